@@ -13,6 +13,7 @@ fn shown(loaded: Result<Config, ConfigErrors>) -> Result<String, ConfigErrors> {
     loaded.map(|plugin| format!("{plugin:?}"))
 }
 
+/// Asserts that each error has a path and a message, and fits one line.
 fn check(errors: &ConfigErrors) {
     assert!(!errors.0.is_empty());
     for error in &errors.0 {
@@ -34,6 +35,7 @@ pub fn config(data: &[u8]) {
     if let Err(errors) = &loaded {
         check(errors);
     }
+
     // Compare with the same tree as a Struct, which has no duplicate members and no integers.
     let Ok(serde_json::Value::Object(tree)) = serde_json::from_slice(data) else {
         return;
@@ -43,6 +45,7 @@ pub fn config(data: &[u8]) {
     if tree.is_empty() || !numbers_of(&tree.clone().into()).iter().all(is_exact) {
         return;
     }
+
     // Nor has it an order, which shows in the body of a refusal.
     let mut sorted = serde_json::Value::from(tree.clone());
     sorted.sort_all_objects();
@@ -52,6 +55,7 @@ pub fn config(data: &[u8]) {
     } else {
         loaded
     };
+
     match (loaded, shown(load(&encode(tree)))) {
         (Err(json), _) if json.to_string().contains("given twice") => {}
         (Ok(json), from_struct) => assert_eq!(from_struct.as_ref(), Ok(&json)),
@@ -137,6 +141,7 @@ pub fn config_struct(data: &[u8]) {
     if let Err(errors) = &loaded {
         check(errors);
     }
+
     if data.first() != Some(&b'\n') || serde_json::from_slice::<serde_json::Value>(data).is_ok() {
         return;
     }
@@ -151,6 +156,7 @@ pub fn config_struct(data: &[u8]) {
         );
         return;
     }
+
     // A re-encoded Struct must load like its JSON equivalent.
     let Some(tree) = decoded.filter(|tree| !tree.fields.is_empty()) else {
         return;
@@ -173,6 +179,7 @@ pub fn path_match(data: &[u8]) {
         return;
     };
     let bare = path.split(|byte| *byte == b'?').next().unwrap_or_default();
+
     // A rule matches canonical paths exactly as its pattern does. For other paths it may match more.
     let is_plain = !bare.ends_with(b"/")
         && bare.starts_with(b"/")
@@ -187,6 +194,7 @@ pub fn path_match(data: &[u8]) {
         lower.strip_suffix('/').unwrap_or(&lower).as_bytes(),
         lower.as_bytes(),
     );
+
     if let Some(covers) = covers(
         &serde_json::json!({"path": {"exact": pattern}}),
         authority,
@@ -194,6 +202,7 @@ pub fn path_match(data: &[u8]) {
     ) {
         assert!(agrees(covers, name == bare), "{pattern:?}");
     }
+
     if let Some(covers) = covers(
         &serde_json::json!({"path": {"prefix": pattern}}),
         authority,
@@ -204,6 +213,7 @@ pub fn path_match(data: &[u8]) {
             "{pattern:?}"
         );
     }
+
     if let Some(covers) = covers(
         &serde_json::json!({"path": {"regex": pattern}}),
         authority,
@@ -226,6 +236,7 @@ pub fn path_match(data: &[u8]) {
             "{pattern:?}"
         );
     }
+
     if let Some(covers) = covers(&serde_json::json!({"hosts": [pattern]}), authority, path) {
         assert_eq!(
             covers,
@@ -271,6 +282,7 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
     let (name, port) = split_port(&authority);
     let has_colon = name.contains(&b':') && !name.ends_with(b"]");
     let name = name.strip_suffix(b".").unwrap_or(name);
+
     // A request with an ambiguous host, or with none, is refused.
     if pattern == "*"
         || name.is_empty()
@@ -279,6 +291,7 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
     {
         return true;
     }
+
     let number = |port: &[u8]| {
         String::from_utf8_lossy(port)
             .trim_start_matches('0')
@@ -290,6 +303,7 @@ fn host_matches(pattern: &str, authority: &[u8]) -> bool {
     {
         return false;
     }
+
     match expected.strip_prefix(b"*") {
         Some(suffix) => name.len() > suffix.len() && name.ends_with(suffix),
         None => name == expected,

@@ -38,6 +38,7 @@ pub fn control_header(data: &[u8]) {
                 }
             );
         }
+
         let end = verdict.terms.claim_end(rule, verdict.outcome(None, b""));
         assert!(status != 200 || !matches!(end, ClaimEnd::Release(_)));
         for ttl in [
@@ -58,6 +59,7 @@ fn reference(lines: &[&[u8]]) -> Option<Directives> {
     };
     let value = lines.iter().map(text).collect::<Vec<_>>().join(", ");
     let dictionary: Dictionary = Parser::new(&value).parse().ok()?;
+
     let mut directives = Directives::default();
     for (name, entry) in &dictionary {
         let item = if let ListEntry::Item(item) = entry {

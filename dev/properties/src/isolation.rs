@@ -72,6 +72,7 @@ pub fn isolation(data: &[u8]) {
         shared.executions.contains(&fresh),
         "a new request of the victim is refused"
     );
+
     for (key, first) in [(KEY, finished), ("running", running)] {
         let retry = shared.send(&victims(key));
         assert!(
@@ -112,6 +113,7 @@ fn attack(proxy: &mut Proxy, steps: &[&[u8]]) -> Vec<Sight> {
             _ => sent.push(proxy.send(&request(rest))),
         }
     }
+
     let answer = |id: &StreamId| {
         let seen = seen(proxy, *id).map(|(status, body)| {
             // This body reveals the rule's typical request duration across all callers.
@@ -128,6 +130,7 @@ fn attack(proxy: &mut Proxy, steps: &[&[u8]]) -> Vec<Sight> {
         (proxy.executions.contains(id), seen)
     };
     let answers: Vec<_> = sent.iter().map(answer).collect();
+
     for id in sent {
         if proxy.is_open(id) {
             proxy.disconnect(id);
@@ -142,6 +145,7 @@ fn request(fields: &[u8]) -> Request {
     let mut next = || fields.next().unwrap_or_default();
     let (key, body) = (next(), next());
     let mut request = Request::post("", body).with("idempotency-key", key);
+
     let mut set = BTreeSet::new();
     for field in fields.take(8) {
         let Some((name, value)) = super::split_once(field, b": ") else {
@@ -151,6 +155,7 @@ fn request(fields: &[u8]) -> Request {
             continue;
         };
         let name = name.to_ascii_lowercase();
+
         // The proxy rejects repeated pseudo-headers.
         let is_repeated_pseudo = name.starts_with(':') && !set.insert(name.clone());
         if name.is_empty() || name == "x-account-id" || is_repeated_pseudo {

@@ -39,6 +39,7 @@ pub fn key_header(data: &[u8]) {
         );
         return;
     }
+
     let value = trim(lines[0]);
     let string = rfc_9651_string(value);
     match &strict {
@@ -54,6 +55,7 @@ pub fn key_header(data: &[u8]) {
             assert!(string.is_none_or(|key| !is_fit(&key)), "{error:?}");
         }
     }
+
     if value.first() == Some(&b'"') {
         assert_eq!(lenient, strict);
     } else {
@@ -66,6 +68,7 @@ pub fn key_header(data: &[u8]) {
             is_bare.then_some(value)
         );
     }
+
     if let Ok(Some(key)) = &lenient {
         // Quoting the key and adding parameters must not change it.
         let mut quoted = b" \"".to_vec();
@@ -77,6 +80,7 @@ pub fn key_header(data: &[u8]) {
         }
         quoted.extend_from_slice(b"\";a;b=\"x,y\"\t");
         assert_eq!(parse(&[&quoted], KeySyntax::Strict), Ok(Some(key.clone())));
+
         let uuid = parse_key(
             lines.iter().copied(),
             &policy(KeySyntax::Lenient, KeyFormat::Uuid),
@@ -128,6 +132,7 @@ pub fn problem_detail(data: &[u8]) {
         assert_eq!(refusal(&masked).as_ref(), Some(&why));
         check(Problem::InvalidKey { why }, &text, &[]);
     }
+
     let headers = vec![(b"location".to_vec(), location.to_vec())];
     let number = u64::from_le_bytes(std::array::from_fn(|at| {
         key.get(at).copied().unwrap_or_default()
@@ -178,12 +183,14 @@ fn masked(line: &[u8]) -> Vec<u8> {
         .collect()
 }
 
+/// Asserts that the reply is a problem document of its kind, with the headers `more`.
 fn check(problem: Problem, type_base: &str, more: &[(Vec<u8>, Vec<u8>)]) {
     let kind = problem.kind();
     let mut config = idempotency::config::Config::clone(&super::plugin(r#""scope": "shared""#));
     config.problem_type_base = type_base.to_owned();
     let status = problem.status(&config.statuses);
     let reply = RefusalContext::default().reply(&problem, &config, None);
+
     let body: serde_json::Value = serde_json::from_slice(reply.body()).expect("JSON");
     assert_eq!(body["type"], format!("{type_base}{kind}"));
     assert_eq!((reply.status, &body["status"]), (status, &status.into()));
@@ -192,6 +199,7 @@ fn check(problem: Problem, type_base: &str, more: &[(Vec<u8>, Vec<u8>)]) {
             && body["detail"].is_string()
             && body["error"]["message"].is_string()
     );
+
     let headers = HeaderBlock::parse(reply.headers).expect("a header map");
     assert_eq!(
         headers.first("content-type"),

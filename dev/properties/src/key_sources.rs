@@ -50,6 +50,7 @@ pub fn key_sources(data: &[u8]) {
         headers: &headers,
         attributes: &NoAttributes,
     };
+
     let fingerprint = digests(&super::plugin(KEYLESS).rules[0], &head, body).current;
     for rule in RULES {
         let rule = &super::plugin(rule).rules[0];
@@ -61,6 +62,7 @@ pub fn key_sources(data: &[u8]) {
             digests.current, fingerprint,
             "the key doesn't change the fingerprint"
         );
+
         let found = digests.found.unwrap_or_default();
         let in_filter = read_head(rule, &head).and_then(|values| values.key(rule, &found));
         assert_eq!(
@@ -68,6 +70,7 @@ pub fn key_sources(data: &[u8]) {
             key,
             "the filter reads the same key"
         );
+
         if let Some(released) = released_key(rule, &head, query, body) {
             assert_eq!(key, Some(released), "a request keeps its key");
         }
@@ -96,6 +99,7 @@ fn check_other_bytes(rule: &Rule, body: &[u8]) {
             &pieces.concat(),
         )
     };
+
     let is_read = |kind: Kind| kind.read(body, &Selection::All, &[]).is_ok();
     if let Some(members) = body.strip_prefix(b"{").filter(|_| is_read(Kind::Json)) {
         let expected = key(JSON, &[body]);
@@ -106,6 +110,7 @@ fn check_other_bytes(rule: &Rule, body: &[u8]) {
             expected
         );
     }
+
     if is_read(Kind::Form) {
         assert_eq!(key(FORM, &[b"n=%FC%&", body]), key(FORM, &[b"n=&", body]));
     }
@@ -122,6 +127,7 @@ fn released_key(
     let mut found = read.map(|read| read.found).unwrap_or_default().into_iter();
     let checked =
         |value: Option<Vec<u8>>| value.map(|value| IdempotencyKey::from_value(&value, &rule.key));
+
     let mut keys = Vec::new();
     for source in &rule.key_from {
         let mut parts = Vec::new();
@@ -141,6 +147,7 @@ fn released_key(
                 .and_then(IdempotencyKey::join),
         );
     }
+
     keys.dedup();
     keys.pop().filter(|_| keys.is_empty())
 }

@@ -18,6 +18,7 @@ pub fn outcome(data: &[u8]) {
     let mut number = || numbers.next().unwrap_or_default();
     let (attempts, flags, status) = (number(), number(), number());
     let status = u16::try_from(status % 1_000).unwrap();
+
     check_source(details, attempts, status);
     check_closed(details, flags);
     check_upstream(status, mark, body);
@@ -34,6 +35,7 @@ fn check_source(details: &[u8], attempts: u64, status: u16) {
             trust,
         )
     };
+
     for trust in [false, true] {
         let (unknown, known) = (of(None, trust), of(Some(attempts), trust));
         for source in [unknown, known] {
@@ -49,6 +51,7 @@ fn check_source(details: &[u8], attempts: u64, status: u16) {
                 );
             }
         }
+
         // An extra attempt never increases certainty.
         let more = of(Some(attempts.saturating_add(1)), trust);
         assert!(more != ResponseSource::NotSent || known == ResponseSource::NotSent);
@@ -56,6 +59,8 @@ fn check_source(details: &[u8], attempts: u64, status: u16) {
             assert!(attempts == 1 || trust, "an earlier attempt may have run");
         }
     }
+
+    // Trust never decreases certainty.
     assert!(
         of(Some(attempts), false) != ResponseSource::NotSent
             || of(Some(attempts), true) == ResponseSource::NotSent
@@ -85,6 +90,7 @@ fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
     let release =
         super::plugin(r#""scope": "shared", "on_failure": "release", "on_unknown": "release""#);
     let rule = &retain.rules[0];
+
     let unmarked = upstream_outcome(rule, status, None, body);
     let marked = upstream_outcome(rule, status, Some(mark), body);
     for outcome in [unmarked, marked] {
@@ -102,6 +108,7 @@ fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
             claim_end(rule, outcome) == ClaimEnd::Complete
         );
     }
+
     // A 500 is always a failure, so only the reason varies.
     let is_lost_text = |body: &[u8]| {
         upstream_outcome(rule, 500, None, body) == Outcome::Failed(Reason::Intermediary)
@@ -113,6 +120,7 @@ fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
         unmarked == Outcome::Completed,
         upstream_outcome(rule, status, None, b"") == Outcome::Completed
     );
+
     // Text around a proxy's error does not hide it. Gzip is recognized only at the start.
     if is_lost && body.len() < MAX_ERROR_PREFIX_BYTES / 2 && !body.starts_with(b"\x1f\x8b") {
         assert!(
@@ -121,6 +129,7 @@ fn check_upstream(status: u16, mark: &[u8], body: &[u8]) {
             body.escape_ascii()
         );
     }
+
     // Each prefix of a candidate is one too, so chunking cannot hide an error.
     if may_become_intermediary(body) {
         assert!((0..body.len()).all(|end| may_become_intermediary(&body[..end])));

@@ -19,12 +19,14 @@ pub fn payload(data: &[u8]) {
             selected.push(pointer);
         }
     }
+
     let paths: Vec<Vec<String>> = selected.iter().map(path).collect();
     let values = [one, other].map(|text| {
         std::str::from_utf8(text)
             .ok()
             .and_then(|text| Value::read(text, 0))
     });
+
     for (selection, only) in [
         (Selection::All, None),
         (Selection::Only(selected.clone()), Some(true)),
@@ -39,6 +41,7 @@ pub fn payload(data: &[u8]) {
                 form.as_deref().map(String::from_utf8_lossy)
             );
         }
+
         if let ([Some(one), Some(other)], [Some(first), Some(second)]) = (&forms, &values) {
             let kept = |value: &Value| match only {
                 Some(only) => value.select(
@@ -55,6 +58,7 @@ pub fn payload(data: &[u8]) {
                 String::from_utf8_lossy(one)
             );
         }
+
         if let (Some(form), Selection::All) = (&forms[0], &selection) {
             assert_eq!(canonical(form, &selection).as_ref(), Some(form));
         }
@@ -76,6 +80,7 @@ pub fn form(data: &[u8]) {
             "{first:?} {second:?}"
         );
     }
+
     let _ = canonical_of(&Kind::Multipart(boundary.to_vec()), other, &Selection::All);
     let sent = [one, other].map(parts);
     let as_parts = |parts: &Parts, boundary: &str| {
@@ -91,6 +96,7 @@ pub fn form(data: &[u8]) {
         body.extend(format!("--{boundary}--\r\n").into_bytes());
         canonical_of(&Kind::Multipart(boundary.into()), &body, &Selection::All).unwrap()
     };
+
     let [first, second] =
         [(&sent[0], "one"), (&sent[1], "an other")].map(|(parts, name)| as_parts(parts, name));
     assert_eq!(first == second, sent[0] == sent[1], "{sent:?}");
@@ -112,6 +118,7 @@ fn fields(form: &[u8]) -> Option<Fields> {
             .or_default()
             .push(unescaped(value)?);
     }
+
     if !names.iter().any(|name| name.contains("[]")) {
         names.clear();
     }
@@ -123,6 +130,7 @@ fn unescaped(text: &[u8]) -> Option<String> {
         .iter()
         .map(|byte| if *byte == b'+' { b' ' } else { *byte })
         .collect();
+
     let mut parts = text.split(|byte| *byte == b'%');
     let mut bytes = parts.next()?.to_vec();
     for part in parts {
@@ -260,10 +268,12 @@ impl Value {
         if number == BigInt::ZERO {
             return Some(Self::Number(number, 0));
         }
+
         let exponent: i64 = exponent.parse().ok()?;
         if exponent.unsigned_abs() >= 10_u64.pow(18) {
             return None;
         }
+
         let mut zeros = exponent - fraction.len() as i64;
         while &number % 10 == BigInt::ZERO {
             number /= 10;
@@ -279,6 +289,7 @@ impl Value {
         } else {
             is_kept
         };
+
         let below = |name: &str| -> Vec<&[String]> {
             let leads = |path: &&[String]| {
                 path.first()
@@ -291,6 +302,7 @@ impl Value {
                 .map(|path| &path[1..])
                 .collect()
         };
+
         let (left, is_empty) = match self {
             Self::List(items) => {
                 let select = |(at, item): (usize, &Option<Self>)| {

@@ -38,6 +38,7 @@ pub fn resp(data: &[u8]) {
             return;
         }
     };
+
     let used = data.len() - rest.len();
     assert!(data.ends_with(rest) && used > 0);
     for cut in (0..used).rev().take(64).chain(0..used.min(64)) {
@@ -47,6 +48,7 @@ pub fn resp(data: &[u8]) {
             "cut at {cut}"
         );
     }
+
     let mut again = Vec::new();
     encode(value, &mut again);
     assert_eq!(decode(&again), Ok((value.clone(), &b""[..])));
@@ -119,6 +121,7 @@ pub fn redis_reply(data: &[u8]) {
             };
             pipeline.submit(PendingCommand::new(command, now, &context));
         }
+
         for _ in 0..20 {
             let mut settled = Vec::new();
             if !pipeline.next_message(&mut context, now).is_empty() {
@@ -132,6 +135,7 @@ pub fn redis_reply(data: &[u8]) {
                 };
                 pipeline.on_end(cause, &mut context, now, &mut settled);
             }
+
             now = now.after(TIMEOUT / 10);
             let _ = pipeline.on_tick(&context, now, &mut settled);
             for settled in settled {
@@ -151,6 +155,7 @@ pub fn redis_reply(data: &[u8]) {
                 }
             }
         }
+
         assert!(pipeline.is_idle() && answers.keys().copied().eq(1..=3));
         let says = |word: &[u8]| data.windows(word.len()).any(|window| window == word);
         for (ticket, answer) in &answers {
@@ -182,6 +187,7 @@ fn operation(ticket: u64) -> Operation {
     );
     let fingerprint = Fingerprint::from_bytes([9; 32]);
     let second = Duration::from_secs(1);
+
     if is_claim(ticket) {
         let on_abandoned = OnAbandoned::Takeover;
         let terms = ClaimTerms {
@@ -197,6 +203,7 @@ fn operation(ticket: u64) -> Operation {
             provenance: Default::default(),
         });
     }
+
     let write = Write::Complete {
         response: Rc::from(&b"kept"[..]),
         record_ttl: second,

@@ -22,6 +22,7 @@ pub fn record_codec(data: &[u8]) {
     let Ok(inflated) = inflate(data.to_vec()) else {
         return assert_eq!((data[0], tombstone_of(data)), (3, None));
     };
+
     if data.first() == Some(&3) {
         let announced = u32::from_le_bytes(data[4..8].try_into().unwrap()) as usize;
         assert!(announced <= MAX_INFLATED_BYTES);
@@ -31,6 +32,7 @@ pub fn record_codec(data: &[u8]) {
     } else {
         assert_eq!(inflated, data);
     }
+
     decoding_loses_nothing(&inflated);
 }
 
@@ -60,12 +62,14 @@ fn decoding_loses_nothing(data: &[u8]) {
             return assert!(data.first().is_none_or(|version| matches!(version, 1 | 2)));
         }
     };
+
     if let Some(text) = stored.seal {
         return assert_eq!(
             encode_sealed(stored.status, text, stored.body.unwrap()).as_deref(),
             Some(data)
         );
     }
+
     // Accepted input must re-encode to the same bytes.
     let headers = stored.headers.iter().copied();
     let encode = |cut: usize| {
@@ -78,6 +82,7 @@ fn decoding_loses_nothing(data: &[u8]) {
         assert_eq!(encoder.body(), body);
         encoder
     };
+
     match stored.body {
         Some(body) if data[0] == 2 => {
             let trailers = stored.trailers.iter().copied();
@@ -105,6 +110,7 @@ fn decoding_loses_nothing(data: &[u8]) {
             );
         }
     }
+
     let tombstone = encode(0).to_tombstone(|name| name.len() % 2 == 0);
     let tombstone = StoredResponse::decode(&tombstone).unwrap();
     let kept: Vec<_> = headers
@@ -120,6 +126,7 @@ fn decoding_loses_nothing(data: &[u8]) {
         seal: None,
     };
     assert_eq!(tombstone, expected);
+
     // Truncated or extended input must be rejected.
     for cut in (0..data.len()).rev().take(40) {
         assert!(
@@ -175,6 +182,7 @@ pub fn outbox_spill(data: &[u8]) {
         data.len()
     );
     let count = outbox.len();
+
     // Spilling and adopting must round-trip.
     let spilled = adopt(data).spill(&[], u64::MAX, now);
     assert_eq!(adopt(&spilled.bytes).spill(&[], u64::MAX, now), spilled);
@@ -182,6 +190,7 @@ pub fn outbox_spill(data: &[u8]) {
         adopt(&outbox.spill(&spilled.bytes, u64::MAX, now).bytes).len(),
         2 * count
     );
+
     // Each write is tried when due, and kept until the store accepts it.
     let mut store = Taking {
         refuses: true,
@@ -191,6 +200,7 @@ pub fn outbox_spill(data: &[u8]) {
     outbox.flush(&mut store, later, &mut |_| {});
     let tried: std::collections::BTreeSet<_> = store.keys.drain(..).collect();
     assert_eq!(tried.is_empty(), count == 0);
+
     store.refuses = false;
     for _ in 0..4 {
         later = later.after(Duration::from_secs(2));
@@ -210,6 +220,8 @@ pub fn embedded_record(data: &[u8]) {
             .unwrap_or_default()
     });
     let (which, at) = (numbers.next().unwrap_or_default(), numbers.next());
+
+    // The store gets one completed record.
     let now = Timestamp::from_millis(1_000);
     let response = {
         let mut encoder = ResponseEncoder::begin(201, [(&b"etag"[..], &b"1"[..])], None).unwrap();
@@ -241,6 +253,8 @@ pub fn embedded_record(data: &[u8]) {
         store.write(&claim_ref, &write, now),
         Ok(WriteReply::Applied)
     );
+
+    // One of the values that hold it is replaced, or overwritten from the offset on.
     let mut names = values.names();
     names.sort();
     let name = &names[which % names.len()];
@@ -255,6 +269,8 @@ pub fn embedded_record(data: &[u8]) {
     }
     values.overwrite(name, &value);
     let is_index = value != before && !before.windows(8).any(|window| window == b"the body");
+
+    // A retry never gets another body, and only damage outside the body's value may free the key.
     let terms = ClaimTerms {
         owner: Owner::from_bytes([8; 16]),
         fingerprint,

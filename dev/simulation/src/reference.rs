@@ -22,6 +22,7 @@ impl Store for ReferenceStore {
                 .insert(claim.key, in_flight(&claim.terms, attempt, now));
             return Ok(ClaimReply::Claimed { attempt });
         }
+
         let record = found.expect("only a claim that takes is decided over nothing");
         let fingerprint = record.fingerprint;
         Ok(match decision {
@@ -66,6 +67,7 @@ impl Store for ReferenceStore {
             WriteDecision::Stale => return Ok(WriteReply::Stale),
             WriteDecision::Apply => {}
         }
+
         let live = found.filter(|record| now < record.expires);
         let (created, attempt, fingerprint) = live
             .map_or((now, claim_ref.attempt, claim_ref.fingerprint), |live| {
@@ -106,6 +108,7 @@ impl Store for ReferenceStore {
                 now.after(*failed_ttl),
             ),
         };
+
         let owner = claim_ref.owner;
         self.0.insert(
             claim_ref.key,

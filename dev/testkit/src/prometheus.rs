@@ -78,6 +78,7 @@ impl Prometheus {
                 .args(["tsdb", "create-blocks-from", "openmetrics"])
                 .args([at("history.txt"), at("data")]));
         }
+
         let targets: Vec<String> = live.iter().map(ToString::to_string).collect();
         let native = crate::documents_of("observability/native-names.yaml").remove(0);
         let config = json!({
@@ -91,6 +92,7 @@ impl Prometheus {
         });
         // JSON is YAML.
         std::fs::write(at("prometheus.yaml"), config.to_string()).unwrap();
+
         let port = Port::new();
         let addr = port.addr();
         let mut command = Command::new(tools.join("prometheus"));
@@ -105,6 +107,7 @@ impl Prometheus {
             port,
             _directory: directory,
         };
+
         poll_until(PATIENCE, "Prometheus is ready", async || {
             let answer = send_once(addr, Protocol::Http1, &Request::get("/-/ready")).await;
             answer
@@ -145,6 +148,7 @@ impl Prometheus {
         if let Some(at) = at {
             write!(path, "&time={at}").unwrap();
         }
+
         let data = self.get(&path).await;
         let series = data["result"].as_array().expect("a vector");
         let one = |series: &Value| {

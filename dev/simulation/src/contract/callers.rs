@@ -32,6 +32,7 @@ pub fn run_and_retry(store: &mut dyn Store, number: u64, length: usize) {
     assert_replayed(store, number, length);
 }
 
+/// Asserts that a retry of the victim's gets its own body of `length` bytes.
 fn assert_replayed(store: &mut dyn Store, number: u64, length: usize) {
     let retry = by(VICTIM, claim(number, number + 1)).run(store, at(2));
     assert_eq!(
@@ -49,11 +50,13 @@ pub fn flood_with_keys(
     aim: impl Fn(Operation) -> Operation,
 ) {
     run_and_retry(store, 0, 100);
+
     let mut refused = 0;
     for number in 0..tries {
         let attack = |operation| aim(by(ATTACKER, operation));
         let claimed = attack(claim(number, number)).run(store, at(1));
         refused += u64::from(claimed == Reply::Claim(Err(StoreError::OverShare)));
+
         // Completed records may be evicted, failed ones never.
         let end = match when_full {
             WhenFull::EvictCompleted => complete(number, number, &response(ATTACKER, 100)),
@@ -70,10 +73,12 @@ pub fn flood_with_keys(
         if claimed == Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 })) {
             attack(end).run(store, at(1));
         }
+
         if number % (tries / 200) == 0 {
             run_and_retry(store, 1 + number, 100);
         }
     }
+
     assert_replayed(store, VICTIMS_KEYS, 100);
     assert_eq!(refused > 0, when_full == WhenFull::Reject, "{refused}");
 }
@@ -88,6 +93,7 @@ pub fn flood_with_answers(store: &mut dyn Store) {
         )
         .run(store, at(0));
     }
+
     for number in 0..200 {
         run_and_retry(store, number, 1_000);
     }

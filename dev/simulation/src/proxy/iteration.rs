@@ -23,6 +23,7 @@ impl Proxy {
         let exchange = stream.exchange;
         let half = stream.half(side);
         assert!(!half.has_ended, "{side:?} is sent beyond its end");
+
         let would_lose = side == Direction::Request && half.is_held_in_part() && !end;
         half.has_ended = end;
         let holds_body = half.is_held && !half.body.is_empty();
@@ -37,6 +38,7 @@ impl Proxy {
                 0
             };
         }
+
         match &piece {
             Piece::Head(lines) => half.head = Some(lines.clone()),
             Piece::Body(bytes) => half.body.extend_from_slice(bytes),
@@ -46,6 +48,7 @@ impl Proxy {
         if half.is_paused_whole || (is_hidden && half.is_held) {
             return;
         }
+
         let (size, is_head) = (
             half.body.len() - half.hidden_bytes,
             matches!(piece, Piece::Head(_)),
@@ -54,6 +57,7 @@ impl Proxy {
         let fits = side == Direction::Request || half.has_watermark || size <= MIN_BUFFER;
         // Envoy appends to its buffer before calling the filter.
         assert!(!holds_body || fits, "{TOO_LARGE_TO_HOLD}");
+
         host.callback = Some(id);
         let worker = &mut self.worker;
         let action = match (side, piece, exchange) {
@@ -81,11 +85,13 @@ impl Proxy {
             }
         };
         worker.host().callback = None;
+
         if is_body {
             let half = worker.host().stream_mut(id).half(side);
             (half.is_buffering, half.has_watermark) =
                 (action == Action::Pause, action == Action::PauseStreaming);
         }
+
         if action == Action::Continue {
             assert!(!would_lose, "{LOSES_DATA}");
             self.let_go(id, side);
@@ -102,6 +108,7 @@ impl Proxy {
                 is_body || action != Action::PauseStreaming,
                 "only a body callback can pause so"
             );
+
             let half = worker.host().stream_mut(id).half(side);
             (half.is_held, half.is_paused_whole) = (true, action == Action::PauseAll);
         }
@@ -114,6 +121,7 @@ impl Proxy {
         if !std::mem::take(&mut half.is_paused_whole) || (!has_body && half.trailers.is_none()) {
             return self.let_go(id, side);
         }
+
         let (body, trailers) = (std::mem::take(&mut half.body), half.trailers.take());
         let end = std::mem::take(&mut half.has_ended);
         self.let_go(id, side);
@@ -137,6 +145,7 @@ impl Proxy {
             half.has_ended,
         );
         let trailers = half.trailers.take();
+
         let arrived = if side == Direction::Request {
             &mut self.forwarded
         } else {
@@ -160,6 +169,7 @@ impl Proxy {
                 self.executions.push(id);
             }
         }
+
         let message = arrived.get_mut(&id).expect("its head went on before");
         message.body.extend(body);
         message.trailers = trailers;
@@ -178,6 +188,7 @@ impl Proxy {
             self.worker.on_close(exchange);
             self.worker.host().callback = None;
         }
+
         self.worker
             .host()
             .streams

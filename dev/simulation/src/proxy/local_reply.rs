@@ -22,6 +22,7 @@ impl Proxy {
             .collect();
         let (made, body) = ((reply.code_details, None), reply.body());
         lines.retain(|(name, _)| *name != "content-length");
+
         let chain = self.host().chain;
         let status = chain.mapped_status.unwrap_or(reply.status);
         if chain.hides_grpc || self.host().stream_mut(id).origin.is_grpc() {
@@ -36,6 +37,7 @@ impl Proxy {
                 true,
             );
         }
+
         let length = body.len().to_string();
         if body.is_empty() {
             lines.retain(|(name, _)| *name != "content-type");
@@ -45,6 +47,7 @@ impl Proxy {
                 lines.push(("content-type", "text/plain"));
             }
         }
+
         self.begin_response(id, made, status, &lines, body.is_empty());
         if !body.is_empty() {
             let is_lost = chain.delays_body && self.host().stream_mut(id).response.is_paused_whole;
@@ -87,6 +90,7 @@ fn trailers_only<'a>(mut lines: Lines<'a>, status: u16, message: &'a str) -> Lin
         *name != "content-type" && (*name != "grpc-message" || message.is_empty())
     });
     lines.push(("content-type", "application/grpc"));
+
     if lines.iter().all(|(name, _)| *name != STATUS) {
         let code = match status {
             400 => "13",
@@ -98,6 +102,7 @@ fn trailers_only<'a>(mut lines: Lines<'a>, status: u16, message: &'a str) -> Lin
         };
         lines.push((STATUS, code));
     }
+
     if !message.is_empty() {
         lines.push(("grpc-message", message));
     }

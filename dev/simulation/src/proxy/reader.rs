@@ -92,12 +92,14 @@ impl Proxy {
         if !self.host().chain.has_reader {
             return self.receive(id, Direction::Request, piece, end);
         }
+
         let at_reader = &mut self.host().stream_mut(id).at_reader;
         match &piece {
             Piece::Head(_) => {}
             Piece::Body(bytes) => at_reader.buffer.extend_from_slice(bytes),
             Piece::Trailers(lines) => at_reader.trailers = Some(lines.clone()),
         }
+
         let (mut reader, size) = (
             std::mem::take(&mut at_reader.reader),
             at_reader.buffer.len(),
@@ -113,6 +115,7 @@ impl Proxy {
         };
         let at_reader = &mut self.host().stream_mut(id).at_reader;
         at_reader.reader = reader;
+
         if action == Action::Continue {
             let (body, is_body) = (
                 std::mem::take(&mut at_reader.buffer),

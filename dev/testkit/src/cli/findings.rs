@@ -39,6 +39,7 @@ impl<V: Validator> Cases<V> {
         let out = V::validate_separately(&files, "on_failure");
         let report: Value =
             serde_json::from_str(&out).unwrap_or_else(|error| panic!("{error}: {out}"));
+
         let mut wrong = vec![];
         for (index, (text, expected)) in self.0.iter().enumerate() {
             let found = report["files"][index]["findings"]
@@ -62,6 +63,7 @@ impl<V: Validator> Cases<V> {
                 ));
             }
         }
+
         assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
         out
     }

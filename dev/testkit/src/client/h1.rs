@@ -103,6 +103,7 @@ impl H1 {
                 headers,
                 ..Response::default()
             };
+
             if head.status >= 200 || head.status == 101 {
                 self.rest = self.body_framing(&head)?;
                 self.partial = head.clone();
@@ -139,6 +140,7 @@ impl H1 {
                         .ok()
                         .and_then(|digits| usize::from_str_radix(digits.trim(), 16).ok())
                         .ok_or_else(|| ClientError::Malformed(format!("chunk size {line:?}")))?;
+
                     if size == 0 {
                         self.partial.trailers =
                             Some(self.read_lines().await?).filter(|lines| !lines.is_empty());
@@ -289,6 +291,7 @@ pub fn encode(request: &Request) -> Vec<u8> {
     for (name, value) in &request.headers {
         push_line(&mut out, name, value);
     }
+
     let chunked = matches!(request.framing, Framing::Chunks(_));
     if chunked {
         push_line(&mut out, b"transfer-encoding", b"chunked");
@@ -302,6 +305,7 @@ pub fn encode(request: &Request) -> Vec<u8> {
         );
     }
     out.extend_from_slice(b"\r\n");
+
     for piece in request.pieces() {
         if chunked {
             out.extend_from_slice(format!("{:x}\r\n", piece.len()).as_bytes());
@@ -311,6 +315,7 @@ pub fn encode(request: &Request) -> Vec<u8> {
             out.extend_from_slice(piece);
         }
     }
+
     if chunked {
         out.extend_from_slice(b"0\r\n");
         for (name, value) in &request.trailers {

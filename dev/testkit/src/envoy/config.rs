@@ -37,6 +37,7 @@ impl Wasm {
                 "target/test-hooks/idempotency.wasm",
             )
         });
+
         let path: &Path = match self {
             Wasm::Dist => &DIST,
             Wasm::TestHooks => &TEST_HOOKS,
@@ -165,6 +166,7 @@ impl FilterSpec {
                 .map_or_else(|| plugin.to_string(), str::to_owned);
             json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": text})
         };
+
         let mut filter = value_of(&WasmFilter::new(Vm::default(), Plugin::new("{}")).to_string());
         filter["name"] = json!(self.name);
         let plugin = &mut filter["typed_config"]["config"];
@@ -179,6 +181,7 @@ impl FilterSpec {
                 "environment_variables": (!self.vm_env.is_empty()).then(|| json!({"key_values": self.vm_env})),
             },
         });
+
         deep_merge(plugin, &own);
         plugin["configuration"] = configuration;
         deep_merge(plugin, &self.patch);
@@ -236,6 +239,7 @@ impl ListenerSpec {
             "name": "envoy.filters.http.router",
             "typed_config": {"@type": "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router"}
         }));
+
         let mut host = json!({"name": "all", "domains": ["*"], "routes": self.routes});
         deep_merge(&mut host, &self.virtual_host);
         let mut hcm = json!({
@@ -256,6 +260,7 @@ impl ListenerSpec {
             }]
         });
         deep_merge(&mut hcm, &self.hcm_patch);
+
         let mut listener = json!({
             "@type": "type.googleapis.com/envoy.config.listener.v3.Listener",
             "name": self.name,

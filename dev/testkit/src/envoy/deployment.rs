@@ -60,6 +60,7 @@ impl Deployment {
                     .origin_addr(origin.addr()),
             )
         };
+
         match store {
             Store::SharedData => {
                 let envoy = builder(plugin).start().await;

@@ -131,6 +131,7 @@ impl Envoy {
         let admin_file = self.dir.path().join("admin-address");
         // A restart must not read the previous admin address.
         let _ = std::fs::remove_file(&admin_file);
+
         let mut command = Command::new(binary());
         command
             // The shipped files use paths relative to the repository.
@@ -167,6 +168,7 @@ impl Envoy {
         if let (true, Some(filter)) = (self.options.is_native, &self.options.main.filter) {
             command.envs(&filter.vm_env);
         }
+
         let mut process = Process::start(command, self.log());
         let expected = match &self.options.shipped {
             Some(bootstrap) => bootstrap["static_resources"]["listeners"]
@@ -174,6 +176,7 @@ impl Envoy {
                 .map_or(0, Vec::len),
             None => 1 + self.options.listeners.len() + self.options.extra_listeners.len(),
         };
+
         let none = ListenerStats::default();
         let started = poll_until(START_PATIENCE, "Envoy ready", async || {
             if process.exited().is_some() {
@@ -196,6 +199,7 @@ impl Envoy {
                 .map(|refused| !refused)
         })
         .await;
+
         if !started {
             process.kill();
             return Err(self.log_text());

@@ -59,6 +59,7 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
         *part = filter(part, redis);
         return;
     }
+
     if leads_to == Some(&execution["name"]) {
         part["address"] = execution["address"].clone();
     } else if let Some(listener) = part.as_object_mut()
@@ -67,6 +68,7 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
     {
         listener.insert("address".to_owned(), execution["address"].clone());
     }
+
     if let Some(filters) = part.get_mut("http_filters").and_then(Value::as_array_mut) {
         let lua = grpc_lua();
         filters.retain(|filter| {
@@ -79,6 +81,7 @@ fn convert_in(part: &mut Value, redis: Option<&str>, execution: &Value) {
             filters.insert(at + 1, claims_filter());
         }
     }
+
     match part {
         Value::Array(items) => items
             .iter_mut()
@@ -129,12 +132,14 @@ fn filter(wasm: &Value, redis: Option<&str>) -> Value {
     };
     let mut filter = value_of(&native.to_string());
     filter["name"] = wasm["name"].clone();
+
     let plugin = &wasm["typed_config"]["config"];
     let settings = &mut filter["typed_config"];
     settings["filter_name"] = plugin["name"].clone();
     settings["filter_config"] = plugin["configuration"].clone();
     // Both modules use the same metric names in tests.
     settings["dynamic_module_config"]["metrics_namespace"] = json!("wasmcustom");
+
     if let Some(redis) = redis {
         let configuration = &mut settings["filter_config"]["value"];
         // Some tests pass invalid JSON on purpose.

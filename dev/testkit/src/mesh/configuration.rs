@@ -117,9 +117,11 @@ impl Configuration {
                 "{} doesn't look up names",
                 cluster["name"]
             );
+
             let discovered = json!({"type": "EDS", "eds_cluster_config": {"service_name": host}, "load_assignment": null});
             json_patch::merge(cluster, &discovered);
         }
+
         for listener in &mut self.listeners {
             walk(listener, &mut |value| {
                 let Some(Value::String(file)) = value.get_mut("filename") else {

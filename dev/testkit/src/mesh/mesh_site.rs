@@ -73,12 +73,14 @@ impl Site {
             resource("Gateway", "default", "eg", gateway),
             resource("HTTPRoute", "default", "payments", route),
         ]);
+
         let shipped = documents_of("envoy/istio/envoyfilter-embedded.yaml");
         cluster.apply(
             shipped
                 .into_iter()
                 .filter(|document| document["kind"] == "VirtualService"),
         );
+
         cluster.set_endpoints(SERVICE, &[origin.addr()]);
         Site { cluster, origin }
     }
@@ -100,18 +102,21 @@ impl Site {
             assert!(first.ran(), "{what}: {first:?}");
             let (retry, _) = ask_until_decided(pod, protocol, &request).await;
             assert!(retry.replays(&first), "{what}: {retry:?}");
+
             let other = payment(&key).body([vec![b'1'; length - 1], vec![b'2']].concat());
             assert_eq!(
                 ask(pod, protocol, &other).await.kind(),
                 refusal(422, "mismatch"),
                 "{what}"
             );
+
             let revoked = ask(pod, protocol, &payment(&key).header(REVOKED, "1")).await;
             assert_eq!(
                 (revoked.status, revoked.text().as_str()),
                 (403, "RBAC: access denied"),
                 "{what}"
             );
+
             assert_eq!(self.origin.executions_of(&key), 1, "{what}");
             assert_eq!(
                 self.origin
@@ -120,6 +125,8 @@ impl Site {
                 "{what}"
             );
         }
+
+        // A GET without a key passes through.
         assert!(
             ask(
                 pod,
@@ -136,6 +143,7 @@ impl Site {
         let key = unique_key();
         let request = payment(&key);
         let barrier = self.origin.hold(&request.path);
+
         let mut answers: FuturesUnordered<_> = (0..CLIENTS)
             .map(|client| ask(pods[client % 2], Protocol::Http1, &request))
             .collect();
@@ -145,6 +153,7 @@ impl Site {
                 refusal(409, "in-flight")
             );
         }
+
         barrier.open();
         let first = answers.next().await.expect("the execution");
         for pod in pods {
@@ -191,6 +200,7 @@ impl Site {
                     .await;
             }
         };
+
         let before = self.origin.executions(|_| true);
         let disturb = async {
             crate::eventually("the load", async || {
@@ -200,6 +210,7 @@ impl Site {
             disturbance.await;
             is_over.set(true);
         };
+
         tokio::join!(all_at_once((0..CLIENTS).map(client)), disturb);
     }
 

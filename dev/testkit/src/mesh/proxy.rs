@@ -42,6 +42,8 @@ impl Proxy {
             ..
         } = configuration;
         let folder = tempfile::tempdir().expect("a temporary directory");
+
+        // Each discovered cluster gets its endpoints from a file.
         let mut discovered = vec![];
         for cluster in clusters
             .iter_mut()
@@ -52,6 +54,8 @@ impl Proxy {
                 publish_endpoints(folder.path(), &host, kubernetes.endpoints(&host));
             discovered.push((text(&cluster["name"]).to_owned(), host));
         }
+
+        // Each filter that comes by ECDS gets its configuration from a file too.
         walk(&mut listeners[0], &mut |filter| {
             if filter
                 .pointer("/config_discovery/config_source/ads")
@@ -68,6 +72,7 @@ impl Proxy {
             source["ads"] = Value::Null;
             json_patch::merge(&mut filter["config_discovery"]["config_source"], &source);
         });
+
         listeners[0]["name"] = json!("ingress");
         bootstrap["node"] = json!({"id": "proxy", "cluster": "mesh"});
         bootstrap["static_resources"] = json!({"listeners": listeners, "clusters": clusters});
@@ -80,6 +85,7 @@ impl Proxy {
             .fold(builder, |builder, (name, value)| builder.env(name, value))
             .start()
             .await;
+
         Proxy {
             envoy,
             shutdown,

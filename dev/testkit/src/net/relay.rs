@@ -61,6 +61,7 @@ impl Relay {
         let listener = TcpListener::bind(addr).await.expect("a free port");
         let road = watch::Sender::new(Road::To(target));
         let (connections, counts) = (Connections::default(), Arc::<Counts>::default());
+
         let (roads, opened, counted) = (
             road.subscribe(),
             Arc::clone(&connections),
@@ -75,6 +76,7 @@ impl Relay {
             opened.lock().unwrap().push(held_until);
             carry(client, roads.clone(), gate)
         });
+
         Relay {
             server,
             road,
@@ -165,6 +167,7 @@ impl Gate {
                 let _ = queue.send(buffer[..length].to_vec());
             }
         };
+
         let write = async {
             while let Some(bytes) = queued.recv().await {
                 self.pass().await;
@@ -178,6 +181,7 @@ impl Gate {
                     .fetch_add(usize::from(queued.is_closed()), Ordering::Relaxed);
             }
         };
+
         tokio::join!(read, write);
     }
 }
@@ -193,6 +197,7 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
     let _ = server.set_nodelay(true);
     let ((from_client, mut to_client), (mut from_server, to_server)) =
         (client.into_split(), server.into_split());
+
     let requests = gate.carry_requests(from_client, to_server, roads.clone());
     let replies_on = roads.clone();
     let replies = async {
@@ -214,6 +219,7 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
                 }
                 .concat();
             }
+
             let damage = gate.counts.damage.lock().unwrap().take_if(|_| is_one);
             let is_done = damage.is_some_and(|damage| damage != Damage::Swapped);
             gate.counts
@@ -226,12 +232,14 @@ async fn carry(client: TcpStream, mut roads: watch::Receiver<Road>, gate: Gate) 
                 Some(Damage::Repeated) => bytes.extend_from_within(..),
                 Some(Damage::Swapped) => overtaken = Some(std::mem::take(&mut bytes)),
             }
+
             if matches!(*replies_on.borrow(), Road::To(_)) {
                 // Requests are still forwarded after their sender has disconnected.
                 let _ = to_client.write_all(&bytes).await;
             }
         }
     };
+
     let led_elsewhere =
         roads.wait_for(|road| !matches!(road, Road::To(to) | Road::Mute(to) if *to == target));
     tokio::select! {

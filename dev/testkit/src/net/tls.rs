@@ -32,6 +32,7 @@ impl Tls {
             port,
             arguments: vec![],
         };
+
         let (certificate, key) = (tls.certificate(), tls.key());
         run(Command::new("openssl")
             .args([
@@ -59,6 +60,7 @@ impl Tls {
                 "-out",
                 &certificate,
             ]));
+
         tls.arguments = [
             ("--tls-port", tls.port.number().to_string()),
             ("--tls-cert-file", certificate.clone()),

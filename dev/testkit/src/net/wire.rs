@@ -106,6 +106,7 @@ impl Wire {
         socket
             .bind(([127, 0, 0, 1], 0).into())
             .expect("a free port");
+
         let path = Arc::clone(&self.path);
         let entrance = Server::start(socket.listen(1024).expect("a free port"), move |client| {
             Arc::clone(&path).connect(client, server)
@@ -185,6 +186,7 @@ impl Path {
             }
             Ok(())
         };
+
         let deliver = async {
             while let Some((arrival, packet)) = arriving.recv().await {
                 wait_for(arrival).await;
@@ -194,6 +196,7 @@ impl Path {
             }
             to.shutdown().await
         };
+
         tokio::try_join!(send, deliver).map(|_| ())
     }
 

@@ -33,6 +33,7 @@ fn scripts_flushed_between_claim_and_completion_lose_nothing(call: Call, scripts
     let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let holder = claim_ref(1, 1);
     assert_eq!(worker.claim(claim(&holder)), CLAIMED);
+
     redis.command(&["SCRIPT", "FLUSH"]);
     let kept = response(b"kept");
     for key in 2..40 {
@@ -46,6 +47,7 @@ fn scripts_flushed_between_claim_and_completion_lose_nothing(call: Call, scripts
             .iter()
             .all(|(_, answer)| matches!(answer, Answer::Claim(Ok(_)) | Answer::Write(Ok(_))))
     );
+
     let fingerprint = holder.fingerprint;
     assert_eq!(
         worker.claim(claim(&claim_ref(1, 2))),
@@ -62,6 +64,8 @@ fn out_of_memory_is_no_answer_and_changes_nothing(call: Call, scripts: &Scripts)
     let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let holder = claim_ref(1, 1);
     assert_eq!(worker.claim(claim(&holder)), CLAIMED);
+
+    // Without memory, a claim and a completion fail, but a release still works.
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert_eq!(
         worker.claim(claim(&claim_ref(2, 1))),
@@ -80,6 +84,7 @@ fn out_of_memory_is_no_answer_and_changes_nothing(call: Call, scripts: &Scripts)
         Err(StoreError::Unavailable)
     );
     assert_eq!(worker.context.take_causes(), [Cause::OutOfMemory]);
+
     redis.command(&["CONFIG", "SET", "maxmemory", "0"]);
     assert_eq!(redis.command(&["DBSIZE"]), "0");
     assert_eq!(worker.write(&holder, write), Ok(WriteReply::Applied));
@@ -100,6 +105,7 @@ fn a_redis_that_refuses_takes_no_claim(call: Call, scripts: &Scripts) {
         );
         assert_eq!(worker.context.take_causes(), [cause]);
     }
+
     let redis = RedisServer::start();
     let mut worker = Worker::with_scripts(&redis, call, *scripts);
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
@@ -148,6 +154,7 @@ fn a_claim_whose_reply_is_lost_finds_itself(call: Call, scripts: &Scripts) {
             "{answer:?}"
         );
     }
+
     assert_eq!(
         worker.write(&claim_ref(2, 1), Write::Release),
         Ok(WriteReply::Applied)
@@ -163,6 +170,7 @@ fn an_operation_that_comes_too_late_does_nothing(call: Call, scripts: &Scripts) 
     for script in [scripts.renew, scripts.complete] {
         redis.command(&["SCRIPT", "LOAD", script.source]);
     }
+
     let renew = Operation::Write(
         claim_ref(1, 1),
         Write::Renew {
@@ -190,6 +198,7 @@ fn an_operation_that_comes_too_late_does_nothing(call: Call, scripts: &Scripts) 
 fn a_worker_learns_the_clock_of_redis_from_its_replies(call: Call, scripts: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = Worker::with_scripts(&redis, call, *scripts);
+
     let ticket = worker.submit(claim(&claim_ref(1, 1)));
     let first = worker.send();
     assert!(
@@ -200,6 +209,7 @@ fn a_worker_learns_the_clock_of_redis_from_its_replies(call: Call, scripts: &Scr
     let mut answered = worker.receive(&first);
     answered.extend(worker.run_all());
     assert_eq!(claim_reply(only(answered, ticket)), CLAIMED);
+
     // From then on one round trip is enough.
     let ticket = worker.submit(claim(&claim_ref(2, 1)));
     let replies = worker.send();
@@ -248,6 +258,7 @@ fn what_was_never_sent_was_not_executed_and_an_overdue_reply_ends_the_stream(
             .pipeline
             .on_tick(&worker.context, worker.now, &mut settled)
     );
+
     worker.now = worker.now.after(Duration::from_millis(10));
     assert!(
         !worker
@@ -270,6 +281,7 @@ fn a_large_response_is_whole_however_it_is_cut(call: Call, scripts: &Scripts) {
         write_reply(worker.run(complete(&claim_ref(1, 1), &kept))),
         Ok(WriteReply::Applied)
     );
+
     let ticket = worker.submit(claim(&claim_ref(1, 2)));
     let mut answered = Vec::new();
     while !worker.pipeline.is_idle() {
@@ -277,6 +289,7 @@ fn a_large_response_is_whole_however_it_is_cut(call: Call, scripts: &Scripts) {
             answered.extend(worker.receive(piece));
         }
     }
+
     let fingerprint = claim_ref(1, 1).fingerprint;
     let completed = ClaimReply::Completed {
         fingerprint,
@@ -289,11 +302,13 @@ fn a_probe_changes_nothing_and_fails_where_writes_fail(call: Call, scripts: &Scr
     let redis = RedisServer::start();
     let mut worker = Worker::with_scripts(&redis, call, *scripts);
     assert_eq!(worker.claim(claim(&claim_ref(1, 1))), CLAIMED);
+
     let mut probe = |of: ClaimRef| write_reply(worker.run(Operation::Probe(of.key, of.owner)));
     let claims = [claim_ref(1, 1), claim_ref(1, 2), claim_ref(2, 1)];
     let dump = format!("DUMP {}\r\n", name(&claim_ref(1, 1)));
     let content = || (redis.command(&["DBSIZE"]), redis.call(dump.as_bytes()));
     let before = content();
+
     for setting in ["maxmemory", "min-replicas-to-write"] {
         redis.command(&["CONFIG", "SET", setting, "1"]);
         assert_eq!(
@@ -307,5 +322,6 @@ fn a_probe_changes_nothing_and_fails_where_writes_fail(call: Call, scripts: &Scr
             [WriteReply::Applied, WriteReply::Stale, WriteReply::Stale].map(Ok)
         );
     }
+
     assert_eq!(content(), before);
 }

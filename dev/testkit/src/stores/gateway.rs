@@ -103,6 +103,7 @@ async fn serve(
         return Ok(refusal(400, "ERR broken body"));
     };
     let body = body.to_bytes();
+
     let header = |name: &str| {
         head.headers
             .get(name)
@@ -117,6 +118,7 @@ async fn serve(
         Some("resp2") if !is_base64 => true,
         Some(_) => return Ok(refusal(400, "ERR unsupported response format")),
     };
+
     let is_pipeline = head.uri.path() == "/pipeline";
     let commands: Vec<Vec<Vec<u8>>> = if is_pipeline {
         let Ok(commands) = serde_json::from_slice::<Vec<Vec<String>>>(&body) else {
@@ -136,6 +138,7 @@ async fn serve(
         }
         vec![words]
     };
+
     let Ok(replies) = ask_redis(redis, &commands).await else {
         return Ok(refusal(503, "ERR no database"));
     };
@@ -146,11 +149,13 @@ async fn serve(
         results.push(value);
         rest = after;
     }
+
     let failed = !is_pipeline && matches!(results[0], Resp::Error(_));
     let status = if failed { 400 } else { 200 };
     if is_resp2 {
         return Ok(answer(status, replies.clone()));
     }
+
     let results: Vec<Value> = results
         .iter()
         .map(|result| result_of(result, is_base64))

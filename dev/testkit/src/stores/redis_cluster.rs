@@ -51,6 +51,7 @@ impl RedisCluster {
             Redis::start_with(&[&own[..], arguments].concat()).await
         }))
         .await;
+
         let mut ids = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
             ids.push(node.ask(&["CLUSTER", "MYID"]).await);
@@ -72,6 +73,7 @@ impl RedisCluster {
                 ok(&nodes[0], &meet).await;
             }
         }
+
         let cluster = RedisCluster {
             nodes,
             ids,
@@ -86,6 +88,7 @@ impl RedisCluster {
                 node.wait_reply("CLUSTER INFO", line).await;
             }
         }
+
         for shard in 0..SHARDS {
             ok(
                 &cluster.nodes[SHARDS + shard],
@@ -106,6 +109,7 @@ impl RedisCluster {
                     .await;
             }
         }
+
         for node in &self.nodes {
             eventually("every node knows the replicas", async || {
                 let replicas = node.command("CLUSTER NODES").await.matches("slave").count();
@@ -176,6 +180,7 @@ impl RedisCluster {
             if keys.is_empty() {
                 break;
             }
+
             let moved = self.nodes[from]
                 .command(&format!(
                     "MIGRATE 127.0.0.1 {port} \"\" 0 5000 KEYS {}",
@@ -187,6 +192,7 @@ impl RedisCluster {
                 "{moved}"
             );
         }
+
         for node in [to, from] {
             ok(
                 &self.nodes[node],
@@ -278,6 +284,7 @@ pub fn three_primaries() -> Vec<RedisServer> {
         )
     };
     let nodes: Vec<RedisServer> = buses.iter().map(node).collect();
+
     let ranges = [(0, 5460), (5461, 10922), (10923, 16383)];
     for ((node, bus), (first, last)) in nodes.iter().zip(&buses).zip(ranges) {
         node.command(&[
@@ -290,6 +297,7 @@ pub fn three_primaries() -> Vec<RedisServer> {
         let bus = bus.number().to_string();
         nodes[0].command(&["CLUSTER", "MEET", "127.0.0.1", &port, &bus]);
     }
+
     for node in &nodes {
         wait_until(PATIENCE, "the cluster is whole", || {
             let info = node.command(&["CLUSTER", "INFO"]);

@@ -85,6 +85,7 @@ pub fn audit(history: &History) -> Verdict {
         }
         .run();
     }
+
     for crash in &history.crashes {
         verdict.find(Kind::Crash, crash.clone());
     }
@@ -148,6 +149,7 @@ fn memory_is_bounded(history: &History, life: &Life, verdict: &mut Verdict) {
         Store::SharedData => records,
         Store::Redis => 0,
     };
+
     let grown = life.rss_end.saturating_sub(life.rss_begin);
     if grown > RSS_SLACK + records {
         let what = format!(
@@ -188,6 +190,7 @@ impl KeyAudit<'_> {
             self.run_is_as_asked(run);
             self.attempt_is_earned(run);
         }
+
         for one in &self.key.tries {
             match &one.got {
                 Got::Whole(answer) => self.answer_is_just(one, answer),
@@ -195,6 +198,7 @@ impl KeyAudit<'_> {
                 Got::Lost | Got::HungUp => {}
             }
         }
+
         match self.history.scenario {
             Scenario::Chaos => self.settled_stays_settled(),
             Scenario::Outages => {
@@ -204,6 +208,7 @@ impl KeyAudit<'_> {
             // A full store may give up a response that it has replayed.
             Scenario::Overload { .. } => self.refusal_lasts(),
         }
+
         if let Some(after) = self.key.wedged {
             self.find(
                 Kind::Wedged,
@@ -229,6 +234,7 @@ impl KeyAudit<'_> {
         for one in &self.key.tries {
             lines.push((one.sent, format!("{one:?}")));
         }
+
         let begin = lines.iter().map(|line| line.0).min().unwrap_or(0);
         let end = self
             .key
@@ -245,6 +251,7 @@ impl KeyAudit<'_> {
         {
             lines.push((happened.from, format!("{happened:?}")));
         }
+
         lines.sort();
         lines
             .iter()
@@ -300,6 +307,7 @@ impl KeyAudit<'_> {
                 .is_some_and(|at| !self.may_be_unwritten(at))
     }
 
+    /// What allows `next` to run after `before`, if anything does.
     fn licence(&self, before: &Execution, next: &Execution) -> Option<Licence> {
         let own = self.key.tries.iter().find(|one| one.id == before.by);
         let heard = self.heard_at(before);
@@ -316,12 +324,14 @@ impl KeyAudit<'_> {
         if !self.key.rule.retains() && self.key.executions.len() <= 1 + self.key.interruptions {
             return Some(Licence::TakenOver);
         }
+
         let own = own?;
         let lease_over = next.start >= own.sent.saturating_add(self.history.lock_ttl);
         let told = next.attempt > before.attempt;
         if self.key.rule.retains() || !lease_over || self.is_written(before) {
             return None;
         }
+
         let between = |one: &&Try| {
             let forwarded = self.key.executions.iter().any(|run| run.by == one.id);
             !forwarded && one.id != next.by && one.ended >= own.sent && one.sent <= next.start
@@ -338,6 +348,7 @@ impl KeyAudit<'_> {
         if !told && !given_back {
             return None;
         }
+
         // An answer that came after the fault shows that it struck another worker.
         let died = self.history.faults.iter().any(|incident| {
             let in_time = incident.until >= own.sent && incident.from <= next.start;
@@ -375,6 +386,7 @@ impl KeyAudit<'_> {
         }
     }
 
+    /// Checks that a refusal has a cause, and that any other response is the key's own.
     fn answer_is_just(&mut self, one: &Try, answer: &Answer) {
         let Answer {
             status,
@@ -389,6 +401,7 @@ impl KeyAudit<'_> {
             }
             return self.bytes_are_its_own(one, body, Some(answer));
         };
+
         let others = || {
             self.key
                 .tries
@@ -405,6 +418,7 @@ impl KeyAudit<'_> {
         let broken = || self.key.executions.iter().any(|run| run.broken);
         let scenario = self.history.scenario;
         let is_chaos = scenario == Scenario::Chaos;
+
         let just = match (status, kind.as_str()) {
             (409, "response-not-kept")
                 if scenario
@@ -466,6 +480,7 @@ impl KeyAudit<'_> {
             (503, "execution-unavailable") => self.key.rule == Rule::Detached,
             _ => false,
         };
+
         if !just {
             self.find(Kind::UnjustRefusal, format!("{answer:?}"));
         }
@@ -488,6 +503,7 @@ impl KeyAudit<'_> {
             }
             return;
         };
+
         let run = self
             .key
             .executions
@@ -496,6 +512,7 @@ impl KeyAudit<'_> {
         let Some(run) = run.filter(|_| key == self.name && *variant == one.variant) else {
             return self.find(Kind::ForeignBytes, format!("{one:?}"));
         };
+
         let Some(answer) = whole else {
             if *length > run.length {
                 self.find(Kind::ForeignBytes, format!("{one:?}"));
@@ -528,6 +545,7 @@ impl KeyAudit<'_> {
             .iter()
             .filter_map(|one| Some((one, end_of(one)?)))
             .collect();
+
         for (at, (first, end)) in ends.iter().enumerate() {
             for run in key.executions.iter().filter(|run| run.start > first.ended) {
                 let on_its_way = self.left_at(run).is_some_and(|at| at <= first.ended);
@@ -538,6 +556,7 @@ impl KeyAudit<'_> {
                     );
                 }
             }
+
             for (other, also) in ends.iter().skip(at + 1) {
                 let both = first.sent.min(other.sent)..first.ended.max(other.ended);
                 let replays = matches!((end, also), (End::Replay(_), End::Replay(_)));
@@ -551,6 +570,7 @@ impl KeyAudit<'_> {
                     self.find(kind, format!("{end:?}, and {also:?}"));
                 }
             }
+
             for later in key.tries.iter().filter(|later| later.sent > first.ended) {
                 let Got::Whole(answer) = &later.got else {
                     continue;

@@ -172,6 +172,7 @@ impl Body {
         } else {
             header
         };
+
         if let Some((line, (key, nth, variant))) =
             line.and_then(|line| Some((line, parse_mark(line)?)))
             && header == Some(line)
@@ -184,6 +185,7 @@ impl Body {
                 length: bytes.len(),
             };
         }
+
         let text = String::from_utf8_lossy(bytes);
         if header.is_none() && !text.contains(NAMES_A_KEY) {
             return Body::Own;

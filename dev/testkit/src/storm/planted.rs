@@ -11,6 +11,7 @@ use crate::Store;
 
 const KEY: &str = "chaos-0-0-0";
 
+/// The `nth` execution, which the try `by` causes. It answers 200 after 10 ms.
 fn run(nth: usize, by: u64, start: Millis) -> Execution {
     let (answered, status, length) = (Some(start + 10), 200, 100);
     Execution {
@@ -26,6 +27,7 @@ fn run(nth: usize, by: u64, start: Millis) -> Execution {
     }
 }
 
+/// A request that ends after 20 ms.
 fn try_of(id: u64, sent: Millis, got: Got) -> Try {
     Try {
         id,
@@ -37,6 +39,7 @@ fn try_of(id: u64, sent: Millis, got: Got) -> Try {
     }
 }
 
+/// The whole response of the `nth` execution.
 fn made(nth: usize, replayed: bool) -> Got {
     let body = Body::Made {
         key: KEY.into(),
@@ -102,6 +105,7 @@ fn taken_over(store: Store, rule: Rule) -> History {
         try_of(2, 3090, made(2, false)),
         try_of(3, 3200, made(2, true)),
     ];
+
     let mut history = history(store, rule, vec![lost, second], tries);
     history.faults.push(Happened {
         fault: Fault::EnvoyKilled(0),
@@ -119,6 +123,7 @@ fn key(history: &mut History) -> &mut KeyHistory {
 fn spoiled(what: &str, mut history: History, kind: Kind, spoil: impl FnOnce(&mut History)) {
     let before = audit(&history);
     assert!(before.findings.is_empty(), "{what}: {:?}", before.findings);
+
     spoil(&mut history);
     let verdict = audit(&history);
     assert!(
@@ -135,6 +140,7 @@ fn audit_finds_nothing_in_histories_that_the_guarantees_allow() {
         assert!(verdict.findings.is_empty(), "{:?}", verdict.findings);
         verdict.licences.into_iter().collect::<Vec<_>>()
     };
+
     assert_eq!(licences(&healthy()), []);
     assert_eq!(
         licences(&taken_over(Store::Redis, Rule::Takeover)),
@@ -144,6 +150,8 @@ fn audit_finds_nothing_in_histories_that_the_guarantees_allow() {
         licences(&taken_over(Store::SharedData, Rule::Takeover)),
         [(Licence::Forgotten, 1)]
     );
+
+    // The first run answers 503, which releases the key, so the third try runs again.
     let mut released = healthy();
     let busy = Execution {
         status: 503,
@@ -180,6 +188,7 @@ fn audit_finds_a_run_without_a_licence() {
     spoiled("nothing was broken", healthy(), Kind::RanTwice, |history| {
         key(history).executions.push(run(2, 3, 1101));
     });
+
     let takeover = || taken_over(Store::Redis, Rule::Takeover);
     spoiled("nobody was killed", takeover(), Kind::RanTwice, |history| {
         history.faults.clear()
@@ -200,6 +209,7 @@ fn audit_finds_a_run_without_a_licence() {
             history.faults[0].fault = Fault::Reloaded(0);
         },
     );
+
     spoiled("within the lease", takeover(), Kind::RanTwice, |history| {
         key(history).executions[1].start = 2900;
         key(history).tries[1].sent = 2890;
@@ -213,6 +223,7 @@ fn audit_finds_a_run_without_a_licence() {
     spoiled("under retain", takeover(), Kind::RanTwice, |history| {
         key(history).rule = Rule::Retain
     });
+
     spoiled(
         "though the client had its answer",
         takeover(),
@@ -236,6 +247,7 @@ fn audit_finds_a_run_without_a_licence() {
             };
         },
     );
+
     let mut forgotten = taken_over(Store::SharedData, Rule::Retain);
     key(&mut forgotten).executions[1].attempt = 1;
     spoiled(
@@ -244,6 +256,7 @@ fn audit_finds_a_run_without_a_licence() {
         Kind::RanTwice,
         |history| history.faults.clear(),
     );
+
     spoiled(
         "the client left, that frees no key",
         takeover(),
@@ -272,6 +285,7 @@ fn audit_finds_answers_that_are_not_the_keys() {
             body,
         })
     };
+
     for (what, body) in [
         ("another key's bytes", body("chaos-0-0-1", 1, 0, 100)),
         ("an answer to another body", body(KEY, 1, 1, 100)),
@@ -282,6 +296,7 @@ fn audit_finds_answers_that_are_not_the_keys() {
             key(history).tries[2].got = replay(body)
         });
     }
+
     spoiled(
         "another body came to the upstream",
         healthy(),
@@ -294,6 +309,7 @@ fn audit_finds_answers_that_are_not_the_keys() {
                 .for_each(|one| one.got = Got::Lost);
         },
     );
+
     spoiled("another status", healthy(), Kind::ForeignBytes, |history| {
         key(history).executions[0].status = 201
     });
@@ -308,6 +324,7 @@ fn audit_finds_answers_that_are_not_the_keys() {
             answer.body = Body::Strange("chaos-0-0-1".into());
         },
     );
+
     spoiled("mixed bytes", healthy(), Kind::StrangeAnswer, |history| {
         key(history).tries[2].got = replay(Body::Strange(String::new()));
     });
@@ -319,6 +336,7 @@ fn audit_finds_answers_that_are_not_the_keys() {
             key(history).tries[3].got = made(1, false);
         },
     );
+
     spoiled(
         "replays of two runs",
         taken_over(Store::Redis, Rule::Takeover),
@@ -342,6 +360,7 @@ fn bytes_of_two_runs_are_strange() {
             length: 100
         }
     );
+
     let other = mark("chaos-0-0-1", 1, 0);
     let mut mixed = one.clone();
     mixed.extend(made_body(&other, 100));
@@ -356,6 +375,7 @@ fn bytes_of_two_runs_are_strange() {
             "{header:?}"
         );
     }
+
     assert_eq!(Body::read(b"upstream connect error", None), Body::Own);
 }
 
@@ -371,6 +391,7 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
                 .push(try_of(5, 1300, refused(409, "in-flight", None)));
         },
     );
+
     spoiled(
         "failed after a replay",
         healthy(),
@@ -382,6 +403,7 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
                 .push(try_of(5, 1300, refused(424, "failed", Some("reset"))));
         },
     );
+
     spoiled(
         "a run after a replay",
         healthy(),
@@ -390,6 +412,7 @@ fn audit_finds_a_key_that_does_not_stay_settled() {
             key(history).executions.push(run(2, 5, 1301));
         },
     );
+
     spoiled(
         "another body is answered after a replay",
         healthy(),
@@ -419,6 +442,7 @@ fn audit_finds_refusals_without_a_cause() {
             key(history).tries[2].got = got
         });
     }
+
     spoiled(
         "a second attempt though nothing broke",
         healthy(),
@@ -441,6 +465,7 @@ fn a_crash_excuses_a_lost_response_only_before_its_client_had_it() {
         from: 1030,
         until: 1031,
     });
+
     spoiled(
         "its client had it",
         cut_off,
@@ -457,6 +482,7 @@ fn audit_finds_what_is_left_behind() {
     spoiled("a crash", healthy(), Kind::Crash, |history| {
         history.crashes.push("Envoy 0".into())
     });
+
     let (quiet, anomalies) = (
         Rest::default,
         BTreeMap::from([("host_errors".to_owned(), 1)]),
@@ -473,6 +499,7 @@ fn audit_finds_what_is_left_behind() {
             history.rests.push(rest)
         });
     }
+
     spoiled("a leak", healthy(), Kind::Memory, |history| {
         let (rss_begin, rss_end) = (100 << 20, 200 << 20);
         history.lives.push(Life {

@@ -49,11 +49,13 @@ impl FakeHost {
             timeout >= Duration::from_millis(1),
             "without a timeout a callout may last for ever"
         );
+
         let lines = HeaderBlock::from_pairs(lines.iter().copied());
         assert_fits(&lines);
         for name in [":method", ":path", ":authority"] {
             assert!(lines.first(name).is_some(), "a callout without {name}");
         }
+
         self.permit_callout()?;
         self.callouts_sent += 1;
         let id = CalloutId(self.callouts_sent);
@@ -77,6 +79,7 @@ impl FakeHost {
             "a pipe opened in a stream's callback: what arrives on it goes with the stream"
         );
         assert!(!self.has_ended && !cluster.is_empty());
+
         self.permit_callout()?;
         self.callouts_sent += 1;
         let id = PipeId(self.callouts_sent);

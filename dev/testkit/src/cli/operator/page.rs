@@ -84,6 +84,7 @@ impl Page {
         let html = own
             .or_else(|| forms.next())
             .unwrap_or_else(|| panic!("{}", self.text()));
+
         let field = |found: regex_lite::Captures<'_>| {
             let tag = found.get(0).unwrap();
             let content = html[tag.end()..]
@@ -100,6 +101,7 @@ impl Page {
             };
             Some((attribute(tag.as_str(), "name")?, value))
         };
+
         let fields = FIELD.captures_iter(html).filter_map(field).collect();
         Form {
             action: attribute(html, "action").unwrap(),
@@ -115,6 +117,7 @@ impl Page {
             .unwrap_or_else(|| panic!("no {id}: {}", self.text()));
         let rest = &self.html[self.html[..at].rfind('<').unwrap()..];
         let name = &rest[1..rest.find(' ').unwrap()];
+
         let mut depth = 0;
         for tag in TAG.find_iter(rest) {
             match tag.as_str()[1..].split([' ', '>']).next().unwrap() {

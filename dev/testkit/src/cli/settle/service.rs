@@ -105,11 +105,13 @@ pub fn noticed() -> RawReply {
     RawReply::whole(204, &[], b"")
 }
 
+/// Reads a question, and asserts that it has a valid and recent signature.
 fn verified(seen: &Seen) -> Question {
     assert_eq!(
         (&*seen.method, &*seen.path, seen.header("content-type")),
         ("POST", PATH, Some("application/json"))
     );
+
     let [id, timestamp, signature] = ["id", "timestamp", "signature"]
         .map(|name| seen.header(&format!("webhook-{name}")).unwrap());
     let key = hmac::Key::new(
@@ -125,6 +127,7 @@ fn verified(seen: &Seen) -> Question {
             .unwrap(),
     )
     .unwrap();
+
     assert!(
         SystemTime::UNIX_EPOCH
             .elapsed()
@@ -133,6 +136,7 @@ fn verified(seen: &Seen) -> Question {
             .abs_diff(timestamp.parse().unwrap())
             < 300
     );
+
     let body: Value = serde_json::from_slice(&seen.body).unwrap();
     let number = number_of(body["data"]["record"].as_str().unwrap());
     Question {

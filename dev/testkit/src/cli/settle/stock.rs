@@ -80,6 +80,7 @@ impl Record {
         let config =
             json!({"store": {"shared_data": {}}, "rules": [{"name": "any", "scope": scope}]});
         let rule = &config::load(config.to_string().as_bytes()).unwrap().rules[0];
+
         let key = format!("secret-key-{}", self.number);
         let digits = store_keys(rule, "", &key, self.caller.as_deref().as_slice())
             .pop_first()
@@ -236,6 +237,7 @@ fn claim_of(record: &Record) -> (ClaimRef, ClaimTerms, Provenance) {
         record_ttl: LIFE,
         on_abandoned: OnAbandoned::Retain,
     };
+
     let (rule, labels) = (record.rule.to_owned(), record.labels.clone());
     (
         claim_ref,
@@ -269,6 +271,7 @@ fn requests(record: &Record) -> impl Iterator<Item = Request> {
         suspects_outage: false,
         reads_request_id: true,
     };
+
     let writer = Writer {
         owner,
         fingerprint,
@@ -281,6 +284,7 @@ fn requests(record: &Record) -> impl Iterator<Item = Request> {
         reason: Reason::Status(500),
         error: String::new(),
     };
+
     [Request::Claim(claim)]
         .into_iter()
         .chain((record.is == Is::Failed).then_some(fail))

@@ -20,6 +20,7 @@ pub async fn start(service: &Service) -> Origin {
         service.origin.clone(),
     );
     let is_freed = Arc::new(AtomicBool::new(false));
+
     front.on(
         "/",
         Behaviour::func(move |seen, _| {
@@ -50,6 +51,7 @@ async fn respond(
         }
         Reply::echo(201).header("x-constant", "1")
     };
+
     if has("validating") && String::from_utf8_lossy(&seen.body).contains("verify_probe") {
         return Reply::status(422);
     }
@@ -65,6 +67,7 @@ async fn respond(
         execute().await;
         return Reply::status(400);
     }
+
     let key = match seen.key().filter(|_| !is_long || has("careless")) {
         Some(_) if has("keyless") => seen.body.clone(),
         Some(key) => key.to_vec(),
@@ -78,6 +81,7 @@ async fn respond(
     if has("single") && !is_known && keys > 0 {
         return Reply::status(422);
     }
+
     let (first, response) = records
         .lock()
         .unwrap()
@@ -91,6 +95,7 @@ async fn respond(
             Reply::status(400)
         };
     }
+
     // The third key is that of `hang-up`, if the checks before it are left out.
     match (is_known, keys) {
         (false, 2) if has("dropping") => return std::future::pending().await,
@@ -109,17 +114,20 @@ async fn respond(
         }
         _ => {}
     }
+
     if has("racy") && !response.initialized() {
         let reply = execute().await;
         let _ = response.set(reply.clone());
         return reply;
     }
+
     let mut is_replay = true;
     let run = async || {
         is_replay = false;
         execute().await
     };
     let mut reply = response.get_or_init(run).await.clone();
+
     if is_replay && (has("lying") || (has("careless") && is_long)) {
         reply = execute().await;
     }

@@ -80,6 +80,7 @@ impl Service {
             }
         };
         let arguments: Vec<&str> = more.iter().copied().flat_map(expand).collect();
+
         let before = self.origin.executions(is_payment);
         let (code, report) = (self.verifier)(curl, &arguments);
         let executions = self.origin.executions(is_payment) - before;
@@ -87,6 +88,8 @@ impl Service {
             Some(executions as u64) <= report["most_executions"].as_u64(),
             "{executions}: {report:#}"
         );
+
+        // The counter gets none of the request's own headers.
         for seen in self.counter.requests() {
             assert!(
                 seen.headers
@@ -95,6 +98,7 @@ impl Service {
                 "{seen:?}"
             );
         }
+
         Run {
             code,
             report,
@@ -122,6 +126,7 @@ impl Run {
             .unwrap()
     }
 
+    /// Asserts that this check has this verdict, and that its report contains `says`.
     #[track_caller]
     pub fn has(&self, name: &str, verdict: &str, says: &str) -> &Self {
         let check = self.check(name);
@@ -147,6 +152,7 @@ impl Run {
         self
     }
 
+    /// Asserts the exit code, and how often the service ran.
     #[track_caller]
     pub fn ended(&self, code: i32, executions: usize) {
         assert_eq!(

@@ -31,6 +31,7 @@ pub fn of_route(
         parent.is_none_or(|parent| parent["spec"]["mergeType"].is_null()),
         "mergeType needs a route as its target"
     );
+
     let policies: Vec<&Value> = own.into_iter().chain(parent.filter(|_| inherits)).collect();
     for policy in &policies {
         known(
@@ -38,6 +39,7 @@ pub fn of_route(
             "targetRefs mergeType wasm dynamicModule lua backends",
         );
     }
+
     // A list comes whole from the most specific policy that has it.
     let entries = |field: &'static str| {
         let owner = policies
@@ -56,6 +58,7 @@ pub fn of_route(
                 .map(move |(index, entry)| (prefix.clone(), index, entry))
         })
     };
+
     let mut extensions = Extensions::default();
     let mut add = |kind: &str, unique: &str, config: Value| {
         let name = format!("envoy.filters.http.{kind}/{unique}");
@@ -77,6 +80,7 @@ pub fn of_route(
             dynamic_module(envoy_proxy, entry),
         );
     }
+
     extensions.clusters.extend(
         entries("backends").map(|(prefix, _, entry)| backend(cluster, gateway, &prefix, entry)),
     );
@@ -99,6 +103,7 @@ fn wasm(cluster: &Cluster, unique: &str, entry: &Value) -> Value {
         .pull(url)
         .unwrap_or_else(|| panic!("Envoy Gateway can't pull {url}"));
     let host_keys = known(&entry["env"], "hostKeys").get("hostKeys");
+
     let mut filter = json!({"@type": WASM_TYPE, "config": {
         "name": entry["name"].as_str().unwrap_or(unique),
         "root_id": text(&entry["rootID"]),
@@ -126,6 +131,7 @@ fn dynamic_module(envoy_proxy: &Value, entry: &Value) -> Value {
         module.unwrap_or_else(|| panic!("the EnvoyProxy has no module {called}")),
         "name source",
     );
+
     json!({
         "@type": "type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter",
         "dynamic_module_config": {"module": {"local": {"filename": known(&module["source"], "type local")["local"]["path"]}}},
@@ -147,6 +153,7 @@ fn backend(cluster: &Cluster, gateway: &Value, prefix: &str, entry: &Value) -> V
         text(&port.expect("the backend's port")["appProtocol"]),
         "kubernetes.io/h2c" | "grpc"
     );
+
     let own = format!(
         "{prefix}/backend/{}/gateway/{}/{}/0",
         text(&entry["name"]),

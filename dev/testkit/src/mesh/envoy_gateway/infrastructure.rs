@@ -22,6 +22,7 @@ pub fn pod(cluster: &Cluster, envoy_proxy: &Value) -> Configuration {
     );
     let container = known(&deployment["container"], "env volumeMounts");
     let volumes = list(&known(&deployment["pod"], "volumes")["volumes"]);
+
     let mount = |mount: &Value| {
         known(mount, "name mountPath readOnly");
         let volume = volumes
@@ -34,6 +35,7 @@ pub fn pod(cluster: &Cluster, envoy_proxy: &Value) -> Configuration {
             .unwrap_or_else(|| panic!("the pod doesn't start: no image {image}"));
         (text(&mount["mountPath"]).to_owned(), content.to_owned())
     };
+
     let bootstrap = bootstrap(known(&envoy_proxy["bootstrap"], "type value"));
     let resources = known(&bootstrap["static_resources"], "listeners clusters");
     Configuration {

@@ -20,6 +20,7 @@ pub fn translate(cluster: &Cluster, workload: &Workload) -> Configuration {
         .expect("the Gateway");
     let envoy_proxy = attachment::envoy_proxy(cluster, gateway);
     let mut configuration = infrastructure::pod(cluster, envoy_proxy);
+
     let (mut filters, mut virtual_hosts) = (vec![], Vec::<Value>::new());
     for route in attachment::routes(cluster, gateway) {
         let extensions = extensions::of_route(cluster, gateway, route, envoy_proxy);
@@ -38,11 +39,13 @@ pub fn translate(cluster: &Cluster, workload: &Workload) -> Configuration {
         add_missing(&mut filters, extensions.filters);
         add_missing(&mut configuration.clusters, extensions.clusters);
     }
+
     let has_grpc = attachment::routes(cluster, gateway).any(is_grpc);
     let filters = order::sorted(filters, has_grpc, list(&envoy_proxy["filterOrder"]));
     configuration
         .listeners
         .insert(0, listener(cluster, gateway, filters, virtual_hosts));
+
     patches::apply(&mut configuration, cluster, gateway);
     configuration
 }
@@ -69,6 +72,7 @@ fn listener(
     let [section] = list(&gateway["spec"]["listeners"]) else {
         panic!("the model knows one listener")
     };
+
     let policy = attachment::policy(cluster, "ClientTrafficPolicy", gateway)
         .map_or(&Value::Null, |policy| &policy["spec"]);
     known(policy, "targetRefs connection http2");
@@ -77,6 +81,7 @@ fn listener(
         &policy["http2"],
         "initialStreamWindowSize initialConnectionWindowSize",
     );
+
     let settings = json!({
         "use_remote_address": true,
         "merge_slashes": true,
@@ -108,6 +113,7 @@ fn routes(
         .iter()
         .map(|filter| (text(&filter["name"]), enabled.clone()))
         .collect();
+
     let rules = list(&known(&route["spec"], "parentRefs hostnames rules")["rules"]);
     let of_rule = |(index, rule)| {
         let [backend] = list(&known(rule, "backendRefs")["backendRefs"]) else {
@@ -132,5 +138,6 @@ fn routes(
         // [Names]
         json!({"name": format!("{own}/match/0/*"), "match": {"prefix": "/"}, "route": {"cluster": own}, "typed_per_filter_config": enabled})
     };
+
     rules.iter().enumerate().map(of_rule).collect()
 }

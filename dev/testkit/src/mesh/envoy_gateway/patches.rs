@@ -29,6 +29,7 @@ pub fn apply(configuration: &mut Configuration, cluster: &Cluster, gateway: &Val
             }
             _ => unknown("patch", patch),
         };
+
         if text(&operation["path"]).is_empty() && operation["jsonPath"].is_null() {
             resources.push(operation["value"].clone());
         } else if let Some(resource) = resources
@@ -48,6 +49,7 @@ fn add(resource: &mut Value, operation: &Value) {
         .locations()
         .map(|place| place.to_json_pointer())
         .collect();
+
     for place in places {
         let path = place + text(&operation["path"]);
         create_parents(resource, &path);

@@ -19,11 +19,13 @@ pub fn attaches(resource: &Value, labels: &Value, workload: &Workload) -> bool {
         "{} has a selector and targetRefs",
         name(resource)
     );
+
     if targets.is_empty() {
         return (is_local || is_in_root(resource))
             && !is_waypoint
             && selects(labels, &workload.labels);
     }
+
     targets.iter().any(|target| {
         let called = text(&known(target, "group kind name")["name"]);
         match (text(&target["group"]), text(&target["kind"])) {

@@ -27,6 +27,7 @@ pub fn all(cluster: &Cluster, workload: &Workload, envoy_filters: &[&Value]) -> 
             ));
         }
     }
+
     match workload.role {
         Role::Sidecar => {
             let mut own = inbound_cluster(cluster, workload);

@@ -21,6 +21,7 @@ pub fn translate(cluster: &Cluster, workload: &Workload) -> Configuration {
     let proxy_config = agent::proxy_config(workload);
     let plugins = plugins::attached(cluster, workload);
     let envoy_filters = envoy_filter::attached(cluster, workload);
+
     let mut configuration = Configuration {
         bootstrap: agent::bootstrap(&proxy_config),
         listeners: vec![listener(cluster, workload, &plugins, &proxy_config)],
@@ -33,6 +34,7 @@ pub fn translate(cluster: &Cluster, workload: &Workload) -> Configuration {
         mounts: workload.mounts.clone(),
         shutdown: agent::shutdown(workload, &proxy_config),
     };
+
     envoy_filter::patch(&mut configuration, workload.role, &envoy_filters);
     clusters::restore_local_address(cluster, workload, &mut configuration.listeners[0]);
     configuration
@@ -58,6 +60,7 @@ fn listener(
     if let Some(window) = window {
         settings["http2_protocol_options"] = json!({"initial_stream_window_size": window, "initial_connection_window_size": 1 << 20});
     }
+
     let http = connection_manager(
         http_filters(workload.role, plugins),
         routes::virtual_hosts(cluster, workload),
@@ -67,6 +70,7 @@ fn listener(
         .into_iter()
         .chain([http])
         .collect();
+
     // [Names]
     let chain_name =
         (workload.role == Role::Waypoint).then(|| clusters::inbound(cluster, workload));
@@ -93,6 +97,7 @@ fn http_filters(role: Role, plugins: &[plugins::Plugin]) -> Vec<Value> {
         http_filter("cors", "Cors", json!({})),
     ];
     let router = vec![http_filter("router", "Router", json!({}))];
+
     if role == Role::Waypoint {
         [security, of_routes, late, router]
     } else {
@@ -112,6 +117,7 @@ fn limits(role: Role, settings: &Value) -> (Option<u64>, Option<u64>) {
         Some("EDGE") => role == Role::Gateway,
         Some(_) => unknown("profile", &settings["profile"]),
     };
+
     let buffer = settings["listenerPerConnectionBufferLimitBytes"]
         .as_u64()
         .filter(|_| role == Role::Gateway);

@@ -36,6 +36,7 @@ pub fn virtual_hosts(cluster: &Cluster, workload: &Workload) -> Vec<Value> {
             .map(text)
             .any(|gateway| own == gateway || own == format!("{}/{gateway}", namespace(service)))
     });
+
     let hosts = bound.map(|(service, _)| {
         let routes: Vec<Value> = list(&service["spec"]["http"])
             .iter()
@@ -47,6 +48,7 @@ pub fn virtual_hosts(cluster: &Cluster, workload: &Workload) -> Vec<Value> {
     if workload.role == Role::Gateway {
         return hosts;
     }
+
     let of_sidecar = json!({"retryOn": "reset-before-request", "attempts": 2});
     let retries = retry_policy(if workload.role == Role::Sidecar {
         &of_sidecar
@@ -69,6 +71,7 @@ fn routes(http: &Value) -> Vec<Value> {
         "timeout": http["timeout"].as_str().unwrap_or("0s"),
         "retry_policy": retry_policy(known(&http["retries"], "attempts retryOn")),
     });
+
     let prefix = |matcher| text(&known(&known(matcher, "uri")["uri"], "prefix")["prefix"]);
     let prefixes = if http["match"].is_null() {
         vec!["/"]
@@ -92,6 +95,7 @@ fn retry_policy(retries: &Value) -> Option<Value> {
         !retry_on.split(',').any(|one| one.parse::<u16>().is_ok()),
         "the model doesn't know statuses in retryOn"
     );
+
     let other_host = json!({
         "name": "envoy.retry_host_predicates.previous_hosts",
         "typed_config": {"@type": "type.googleapis.com/envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate"},
