@@ -61,8 +61,11 @@ pub fn take_turns(subjects: &[Subject], setting: Setting, effort: Effort) -> Fal
             order.iter().try_for_each(|at| loads[*at].run(turn))?;
         }
         for (load, samples) in loads.iter_mut().zip(&mut samples) {
+            let sample = load.take_sample();
             // The first round is the warm-up.
-            samples.extend(Some(load.take_sample()).filter(|_| round > 0));
+            if round > 0 {
+                samples.push(sample);
+            }
         }
     }
 

@@ -75,10 +75,8 @@ impl Case {
         story.page.chapter(
             "An operator pastes the 424 into the console, and enters the payment of the ledger",
         );
-        let (operator, body) = (
-            Operator::sign_in(console.url()).await,
-            self.payment.to_string(),
-        );
+        let operator = Operator::sign_in(console.url()).await;
+        let body = self.payment.to_string();
         let record = operator.find(&self.refusal.text()).await;
 
         let fields = [

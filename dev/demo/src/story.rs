@@ -121,15 +121,15 @@ impl Story {
         };
         let (responses, ()) = tokio::join!(all_at_once(self.envoys.iter().map(send)), overlap);
 
-        let mut groups = [Vec::new(), Vec::new(), Vec::new()];
+        let mut groups: [Vec<Response>; 3] = Default::default();
         for response in responses.into_iter().flatten() {
             let response = response.expect("a response");
-            groups[match (response.status, response.is_replay()) {
-                (201, false) => 0,
-                (201, true) => 1,
-                _ => 2,
-            }]
-            .push(response);
+            let [executed, replayed, others] = &mut groups;
+            match (response.status, response.is_replay()) {
+                (201, false) => executed.push(response),
+                (201, true) => replayed.push(response),
+                _ => others.push(response),
+            }
         }
 
         for group in groups.iter().filter(|group| !group.is_empty()) {

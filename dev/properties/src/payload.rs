@@ -8,6 +8,10 @@ use num_bigint::BigInt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+/// The filter compares no JSON by value that is nested deeper, or whose exponents reach the limit.
+const MAX_DEPTH: usize = 127;
+const EXPONENT_LIMIT: u64 = 10_u64.pow(18);
+
 /// Input lines: space-separated JSON pointers, then two JSON texts.
 pub fn payload(data: &[u8]) {
     let [pointers, one, other] = super::lines(data);
@@ -229,7 +233,7 @@ impl Value {
         let raw: &RawValue = serde_json::from_str(text).ok()?;
         let text = raw.get();
         let is_container = text.starts_with(['{', '[']);
-        if is_container && depth >= 127 {
+        if is_container && depth >= MAX_DEPTH {
             return None;
         }
         Some(match text.as_bytes()[0] {
@@ -270,7 +274,7 @@ impl Value {
         }
 
         let exponent: i64 = exponent.parse().ok()?;
-        if exponent.unsigned_abs() >= 10_u64.pow(18) {
+        if exponent.unsigned_abs() >= EXPONENT_LIMIT {
             return None;
         }
 
@@ -279,7 +283,7 @@ impl Value {
             number /= 10;
             zeros += 1;
         }
-        (zeros.unsigned_abs() < 10_u64.pow(18)).then_some(Self::Number(number, zeros))
+        (zeros.unsigned_abs() < EXPONENT_LIMIT).then_some(Self::Number(number, zeros))
     }
 
     /// Keeps only the values at `paths`, or only the others.

@@ -16,19 +16,26 @@ use idempotency::store::outbox::Outbox;
 use idempotency::store::{Claim, ClaimRef, ClaimReply, Store, StoreError, Write, WriteReply};
 use simulation::fake_cas::FakeCas;
 
+// The versions of a stored response, which its first byte gives.
+const PLAIN: u8 = 1;
+const WITH_TRAILERS: u8 = 2;
+const COMPRESSED: u8 = 3;
+
 /// Decodes arbitrary bytes as a stored response.
 pub fn record_codec(data: &[u8]) {
     compression_loses_nothing(data);
     let Ok(inflated) = inflate(data.to_vec()) else {
-        return assert_eq!((data[0], tombstone_of(data)), (3, None));
+        return assert_eq!((data[0], tombstone_of(data)), (COMPRESSED, None));
     };
 
-    if data.first() == Some(&3) {
+    if data.first() == Some(&COMPRESSED) {
         let announced = u32::from_le_bytes(data[4..8].try_into().unwrap()) as usize;
         assert!(announced <= MAX_INFLATED_BYTES);
         assert_eq!([inflated.len(), inflated.capacity()], [announced; 2]);
         // Neither a tombstone, nor sealed, nor compressed again.
-        assert!(matches!(inflated[..2], [1 | 2, 0]) && inflated[2..4] == data[2..4]);
+        assert!(
+            matches!(inflated[..2], [PLAIN | WITH_TRAILERS, 0]) && inflated[2..4] == data[2..4]
+        );
     } else {
         assert_eq!(inflated, data);
     }
@@ -45,7 +52,7 @@ fn compression_loses_nothing(data: &[u8]) {
         encoder.finish_with_trailers([(&b"t"[..], data)]).unwrap(),
     ] {
         let stored = compress(encoded.clone());
-        assert!(stored == encoded || stored[0] == 3 && stored.len() < encoded.len());
+        assert!(stored == encoded || stored[0] == COMPRESSED && stored.len() < encoded.len());
         assert_eq!(tombstone_of(&stored), tombstone_of(&encoded));
         assert_eq!(bare_tombstone_of(&stored), bare_tombstone_of(&encoded));
         assert_eq!(inflate(stored), Ok(encoded));
@@ -56,10 +63,13 @@ fn decoding_loses_nothing(data: &[u8]) {
     let stored = match StoredResponse::decode(data) {
         Ok(stored) => stored,
         Err(DecodeError::Version(version)) => {
-            return assert!(version == data[0] && !matches!(version, 1 | 2));
+            return assert!(version == data[0] && !matches!(version, PLAIN | WITH_TRAILERS));
         }
         Err(DecodeError::Malformed) => {
-            return assert!(data.first().is_none_or(|version| matches!(version, 1 | 2)));
+            return assert!(
+                data.first()
+                    .is_none_or(|version| matches!(*version, PLAIN | WITH_TRAILERS))
+            );
         }
     };
 
@@ -84,7 +94,7 @@ fn decoding_loses_nothing(data: &[u8]) {
     };
 
     match stored.body {
-        Some(body) if data[0] == 2 => {
+        Some(body) if data[0] == WITH_TRAILERS => {
             let trailers = stored.trailers.iter().copied();
             assert_eq!(
                 encode(body.len() / 2)
@@ -94,7 +104,7 @@ fn decoding_loses_nothing(data: &[u8]) {
             );
             // No reader of version 1 takes it for a response without trailers.
             assert_eq!(
-                StoredResponse::decode(&[&[1], &data[1..]].concat()),
+                StoredResponse::decode(&[&[PLAIN], &data[1..]].concat()),
                 Err(DecodeError::Malformed)
             );
         }
@@ -228,7 +238,7 @@ pub fn embedded_record(data: &[u8]) {
         encoder.push(b"the body that was kept");
         encoder.finish()
     };
-    let second = Duration::from_secs(60);
+    let minute = Duration::from_secs(60);
     let (key, owner) = (StoreKey::from_bytes([3; 32]), Owner::from_bytes([4; 16]));
     let fingerprint = Fingerprint::from_bytes([5; 32]);
     let values = FakeCas::default();
@@ -247,7 +257,7 @@ pub fn embedded_record(data: &[u8]) {
     };
     let write = Write::Complete {
         response: Rc::from(response.as_slice()),
-        record_ttl: second,
+        record_ttl: minute,
     };
     assert_eq!(
         store.write(&claim_ref, &write, now),
@@ -274,8 +284,8 @@ pub fn embedded_record(data: &[u8]) {
     let terms = ClaimTerms {
         owner: Owner::from_bytes([8; 16]),
         fingerprint,
-        lock_ttl: second,
-        record_ttl: second,
+        lock_ttl: minute,
+        record_ttl: minute,
         on_abandoned: OnAbandoned::Retain,
     };
     match store.claim(

@@ -132,6 +132,8 @@ async fn commands_above_the_bounds_wait_and_keep_their_order() {
 
 #[tokio::test]
 async fn peers_that_stall_lose_what_they_hold() {
+    const RESPONSE_BYTES: usize = 100_000;
+
     let redis = Redis::start().await;
     let limits = Limits {
         stream_reply_bytes: 1 << 20,
@@ -153,7 +155,7 @@ async fn peers_that_stall_lose_what_they_hold() {
     // The fourth asks for a large response again and again, and reads none of the replies.
     let mut deaf = ServiceStream::greeted(instance.addr).await;
     assert!(
-        deaf.ask(&complete(1, &"x".repeat(100_000)))
+        deaf.ask(&complete(1, &"x".repeat(RESPONSE_BYTES)))
             .await
             .contains("applied")
     );
@@ -176,6 +178,6 @@ async fn peers_that_stall_lose_what_they_hold() {
             .ask(&claim(1))
             .await
             .len()
-            > 100_000
+            > RESPONSE_BYTES
     );
 }

@@ -16,7 +16,10 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
     let instance = Instance::on(Store::Database(opened.engine), patient()).await;
     let mut stream = ServiceStream::greeted(instance.addr).await;
 
-    let (owner, fingerprint, never) = ("ab".repeat(16), "cd".repeat(32), u64::MAX.to_string());
+    let owner = "ab".repeat(16);
+    let fingerprint = "cd".repeat(32);
+    let nonce = "7";
+    let never = u64::MAX.to_string();
     let lines = include_str!("../../src/scripts.txt")
         .lines()
         .filter(|line| !line.starts_with('#'));
@@ -51,7 +54,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
             .replace("OWNER", &owner)
             .replace("PRINT", &fingerprint);
         let key = format!("idem:{number:064}");
-        let mut words = vec!["EVALSHA", digest, "1", &key, "7", &never];
+        let mut words = vec!["EVALSHA", digest, "1", &key, nonce, &never];
         words.extend(arguments.split_whitespace());
 
         let is_older = ["0.1.0", "0.2.0"].contains(&version);

@@ -174,10 +174,8 @@ async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
 
     let own = "return redis.call('SET', KEYS[1], 1)";
     let cached = redis.ask(&["SCRIPT", "LOAD", own]).await;
-    let (source, appended) = (
-        SCRIPTS.release.source,
-        format!("{} ", SCRIPTS.release.source),
-    );
+    let source = SCRIPTS.release.source;
+    let appended = format!("{source} ");
     #[rustfmt::skip]
     let refused: [(&[&str], &str); 9] = [
         (&["SET", "idem:k", "v"], "-UNKNOWNSCRIPT - the store service runs only EVAL"),

@@ -258,10 +258,8 @@ impl<'a> Load<'a> {
 
         let (request, keys, body) = (Arc::clone(&self.request), self.subject.keys, self.body);
         let next = move || {
-            let (request, number) = (
-                Request::clone(&request),
-                SENT.fetch_add(1, Ordering::Relaxed),
-            );
+            let request = Request::clone(&request);
+            let number = SENT.fetch_add(1, Ordering::Relaxed);
             match keys {
                 _ if request.method == "GET" => request,
                 Keys::New => request.key(format!("new-{number:024}")),
@@ -281,14 +279,11 @@ impl<'a> Load<'a> {
         let (sent, executed) = (shots.len() as u64, counter.read()? - executed_before);
 
         let failed = shots.iter().filter(|shot| shot.status != Some(200)).count();
-        if failed > 0
-            || executed
-                != if *expected == Expected::Executions {
-                    sent
-                } else {
-                    0
-                }
-        {
+        let expected_executions = match expected {
+            Expected::Executions => sent,
+            Expected::NoExecutions => 0,
+        };
+        if failed > 0 || executed != expected_executions {
             return Err(
                 format!("{name}: of {sent} requests, {executed} ran and {failed} failed").into(),
             );

@@ -49,10 +49,8 @@ impl Proxy {
             return;
         }
 
-        let (size, is_head) = (
-            half.body.len() - half.hidden_bytes,
-            matches!(piece, Piece::Head(_)),
-        );
+        let size = half.body.len() - half.hidden_bytes;
+        let is_head = matches!(piece, Piece::Head(_));
         let is_body = matches!(piece, Piece::Body(_));
         let fits = side == Direction::Request || half.has_watermark || size <= MIN_BUFFER;
         // Envoy appends to its buffer before calling the filter.

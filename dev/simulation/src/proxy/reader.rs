@@ -117,10 +117,8 @@ impl Proxy {
         at_reader.reader = reader;
 
         if action == Action::Continue {
-            let (body, is_body) = (
-                std::mem::take(&mut at_reader.buffer),
-                matches!(piece, Piece::Body(_)),
-            );
+            let body = std::mem::take(&mut at_reader.buffer);
+            let is_body = matches!(piece, Piece::Body(_));
             if is_body || !body.is_empty() {
                 self.deliver(id, Direction::Request, Piece::Body(&body), end && is_body);
             }

@@ -166,10 +166,8 @@ pub async fn assert_replayed(
     request: &Request,
     first: &Response,
 ) {
-    let (retry, what) = (
-        ask(envoy, proto, request).await,
-        format!("{proto:?} {}", request.path),
-    );
+    let retry = ask(envoy, proto, request).await;
+    let what = format!("{proto:?} {}", request.path);
     assert!(
         !first.is_replay() && retry.replays(first),
         "{what}: {first:?}, then {retry:?}"

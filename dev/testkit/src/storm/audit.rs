@@ -73,6 +73,9 @@ const RSS_SLACK: u64 = 64 << 20;
 const UNWRITTEN: Millis = 4500;
 /// The longest end of a response that the filter holds.
 const MAX_HELD: usize = 16 << 10;
+const REPORTED_FINDINGS: usize = 20;
+/// How many of the first findings come with their key's history.
+const FINDINGS_WITH_STORY: usize = 5;
 
 pub fn audit(history: &History) -> Verdict {
     let mut verdict = Verdict::default();
@@ -102,7 +105,11 @@ impl Verdict {
     /// Describes the first findings. It is empty if there are none.
     pub fn report(&self) -> String {
         let line = |finding: &Finding| format!("{:?}: {}\n", finding.kind, finding.what);
-        self.findings.iter().take(20).map(line).collect()
+        self.findings
+            .iter()
+            .take(REPORTED_FINDINGS)
+            .map(line)
+            .collect()
     }
 
     fn find(&mut self, kind: Kind, what: String) {
@@ -219,7 +226,7 @@ impl KeyAudit<'_> {
 
     fn find(&mut self, kind: Kind, what: String) {
         let mut what = format!("{} ({:?}): {what}", self.name, self.key.rule);
-        if self.verdict.findings.len() < 5 {
+        if self.verdict.findings.len() < FINDINGS_WITH_STORY {
             what.push_str(&self.story());
         }
         self.verdict.find(kind, what);
@@ -402,7 +409,7 @@ impl KeyAudit<'_> {
             return self.bytes_are_its_own(one, body, Some(answer));
         };
 
-        let others = || {
+        let has_other_body = || {
             self.key
                 .tries
                 .iter()
@@ -461,7 +468,7 @@ impl KeyAudit<'_> {
                     || is_cut_off
                     || has_left && run.answered.is_some() && self.key.rule != Rule::Detached
             }),
-            (422, "mismatch") => others(),
+            (422, "mismatch") => has_other_body(),
             (424, "abandoned") => self.key.rule.retains() && self.was_disturbed(begin, one.ended),
             (424, "failed") => match reason.as_deref() {
                 Some("status") => self.key.executions.iter().any(|run| run.status == 500),

@@ -483,10 +483,8 @@ fn audit_finds_what_is_left_behind() {
         history.crashes.push("Envoy 0".into())
     });
 
-    let (quiet, anomalies) = (
-        Rest::default,
-        BTreeMap::from([("host_errors".to_owned(), 1)]),
-    );
+    let quiet = Rest::default;
+    let anomalies = BTreeMap::from([("host_errors".to_owned(), 1)]);
     #[rustfmt::skip]
     let cases = [
         ("a claim in the gauge", Rest { in_flight: 1, ..quiet() }),

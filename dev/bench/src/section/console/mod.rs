@@ -95,10 +95,8 @@ fn visit(stock: &Stock) -> Fallible<Value> {
     drop(console);
 
     let idle = share::least(&servers);
-    let (seconds, percent) = (
-        |time: Duration| round(time.as_secs_f64(), 1),
-        |share| round(100.0 * share, 1),
-    );
+    let seconds = |time: Duration| round(time.as_secs_f64(), 1);
+    let percent = |share: f64| round(100.0 * share, 1);
     Ok(json!({
         "first_page_seconds": round(search.first_page.max(overview.first_page).max(crowded.first_page).as_secs_f64(), 2),
         "overview_seconds": seconds(overview.whole),

@@ -90,11 +90,12 @@ async fn drive(mut stream: ServiceStream, running: usize, end: Instant) -> Falli
             .reply()
             .await
             .map_err(|status| format!("a stream ended with status {status}"))?;
-        if !reply.contains(if execution.is_completing {
+        let expected = if execution.is_completing {
             "applied"
         } else {
             "claimed"
-        }) {
+        };
+        if !reply.contains(expected) {
             return Err(format!("an execution got the reply {reply:?}").into());
         }
 

@@ -282,10 +282,8 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
 
     for round in 0..=effort.rounds {
         let before: Vec<Spent> = contenders.iter().map(|it| (it.spent)()).collect();
-        let (mut counts, end) = (
-            vec![0; order.len()],
-            Instant::now() + effort.time * u32::try_from(order.len())?,
-        );
+        let mut counts = vec![0; order.len()];
+        let end = Instant::now() + effort.time * u32::try_from(order.len())?;
         while Instant::now() < end {
             fastrand::shuffle(&mut order);
             for &at in &order {

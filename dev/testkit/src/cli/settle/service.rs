@@ -15,6 +15,7 @@ pub const SECRET: &str = "whsec_c2VjcmV0LW9mLXRoZS10ZXN0cy13aXRoLTMyLWJ5dGU=";
 pub const CONTROL: &str = "x-idempotency-control";
 pub const PAID: &str = r#"{"id":"secret-payment"}"#;
 const PATH: &str = "/secret-path?token=secret-token";
+const TIMESTAMP_TOLERANCE_SECONDS: u64 = 300;
 
 #[derive(Clone)]
 pub struct Question {
@@ -128,14 +129,8 @@ fn verified(seen: &Seen) -> Question {
     )
     .unwrap();
 
-    assert!(
-        SystemTime::UNIX_EPOCH
-            .elapsed()
-            .unwrap()
-            .as_secs()
-            .abs_diff(timestamp.parse().unwrap())
-            < 300
-    );
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    assert!(now.abs_diff(timestamp.parse().unwrap()) < TIMESTAMP_TOLERANCE_SECONDS);
 
     let body: Value = serde_json::from_slice(&seen.body).unwrap();
     let number = number_of(body["data"]["record"].as_str().unwrap());

@@ -14,11 +14,9 @@ type Records = Mutex<HashMap<Vec<u8>, (Seen, Arc<OnceCell<Reply>>)>>;
 
 /// Duplicates wait for the first request, and a mismatch gets 400.
 pub async fn start(service: &Service) -> Origin {
-    let (front, records, origin) = (
-        Origin::start().await,
-        Arc::new(Records::default()),
-        service.origin.clone(),
-    );
+    let front = Origin::start().await;
+    let records = Arc::new(Records::default());
+    let origin = service.origin.clone();
     let is_freed = Arc::new(AtomicBool::new(false));
 
     front.on(

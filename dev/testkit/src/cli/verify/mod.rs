@@ -108,11 +108,15 @@ impl Service {
 
     /// Like `verify`, but again if a stall of the machine made a check not testable.
     pub fn verify_timed(&self, curl: &str, more: &[&str]) -> Run {
-        let runs = (0..5).map(|_| self.verify(curl, more));
-        let mut runs = runs
-            .enumerate()
-            .filter(|(nth, run)| *nth == 4 || run.report["summary"]["not-testable"] == 0);
-        runs.next().unwrap().1
+        const TRIES: usize = 5;
+
+        for _ in 1..TRIES {
+            let run = self.verify(curl, more);
+            if run.report["summary"]["not-testable"] == 0 {
+                return run;
+            }
+        }
+        self.verify(curl, more)
     }
 }
 
