@@ -307,6 +307,7 @@ mod tests {
                 "{pattern}"
             );
         }
+
         assert_eq!(PathMatcher::Prefix("/a/".to_owned()).beginning(), "/a");
     }
 
@@ -322,6 +323,7 @@ mod tests {
         ] {
             assert_eq!(host(text), Some(pattern), "{text}");
         }
+
         for text in [
             "",
             "*.",

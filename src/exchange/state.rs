@@ -251,6 +251,7 @@ mod tests {
             Protection::default(),
         );
         let rule = env.config.rules[0].clone();
+
         let request = if has_key {
             Request::new().line("idempotency-key", "k")
         } else {
@@ -268,6 +269,7 @@ mod tests {
             (details, "via_upstream"),
             ("x-idempotency-execution-attempts", "1"),
         ]);
+
         let facts = || ResponseFacts {
             code_details: b"via_upstream",
             attempts: Some(1),
@@ -291,6 +293,7 @@ mod tests {
                 flags: 0,
             })
         };
+
         #[rustfmt::skip]
         let mut events: Vec<Event<'_>> = vec![
             Event::RequestHead { rule, head: &head, end: false, owner: Owner::from_bytes([1; 16]) },
@@ -304,11 +307,14 @@ mod tests {
         if client_leaves {
             events.insert(2, closed());
         }
+
         let mut exchange = Exchange::default();
         seen.note(&exchange);
         for event in events {
             let mut step = exchange.handle(event, Timestamp::from_millis(1), &mut env);
             seen.note(&exchange);
+
+            // The store answers at once, until the exchange asks nothing more.
             while let Some(op) = step.effects.into_iter().find_map(|effect| {
                 if let Effect::Store(op) = effect {
                     Some(op)
@@ -357,6 +363,7 @@ mod tests {
             elapsed,
             remaining,
         };
+
         let mut seen = Seen::default();
         for (rule, claim) in [
             ("", claimed),
@@ -376,6 +383,7 @@ mod tests {
                 walk(rule, claim, status, client_leaves, &mut seen);
             }
         }
+
         let path =
             std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/dev/architecture.md");
         let page = std::fs::read_to_string(&path).unwrap();
@@ -384,6 +392,7 @@ mod tests {
             .expect("the table of the states");
         let (_, after) = rest.split_once("\n\n").unwrap();
         let made = format!("{before}{}\n{after}", seen.table());
+
         if std::env::var_os("UPDATE_DOCUMENTS").is_some() {
             std::fs::write(path, made).unwrap();
         } else {

@@ -124,6 +124,7 @@ mod tests {
             );
             assert_eq!(parsed.is_ambiguous, authority.contains(['@', ',']));
         }
+
         for authority in [
             "a.example:x",
             "a.example:80:80",

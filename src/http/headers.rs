@@ -332,6 +332,7 @@ mod tests {
         let good = HeaderBlock::from_pairs([("a", "xy"), ("b", "z")])
             .as_bytes()
             .to_vec();
+
         for cut in 1..good.len() {
             assert_eq!(
                 HeaderBlock::parse(good[..cut].to_vec()),
@@ -339,12 +340,16 @@ mod tests {
                 "cut at {cut}"
             );
         }
+
         let mut longer = good.clone();
         longer.push(0);
         assert_eq!(HeaderBlock::parse(longer), Err(MalformedHeaders));
+
         let mut no_nul = good.clone();
         *no_nul.last_mut().unwrap() = b'!';
         assert_eq!(HeaderBlock::parse(no_nul), Err(MalformedHeaders));
+
+        // The first four bytes are the number of pairs.
         for count in [3, 0x2000_0000, u32::MAX] {
             let mut more = good.clone();
             more[..4].copy_from_slice(&count.to_le_bytes());
@@ -354,6 +359,8 @@ mod tests {
                 "{count} pairs"
             );
         }
+
+        // The next four are the length of the first name.
         let mut huge = good;
         huge[4..8].copy_from_slice(&[0xff; 4]);
         assert_eq!(HeaderBlock::parse(huge), Err(MalformedHeaders));
@@ -380,6 +387,7 @@ mod tests {
             headers: &headers,
             ..request.head()
         };
+
         assert_eq!(
             (head.method(), head.authority().host, head.path_and_query()),
             (&b"POST"[..], &b""[..], &b""[..])

@@ -173,6 +173,9 @@ mod tests {
                 "{length}"
             );
         }
+
+        // Noise doesn't shrink, and a tombstone or a sealed response is left alone even if it
+        // would.
         let mut random = fastrand::Rng::with_seed(1);
         let noise: Vec<u8> = std::iter::repeat_with(|| random.u8(..))
             .take(2000)

@@ -360,6 +360,7 @@ mod tests {
         let protection = protection(&["a"], Some("a"));
         let claim_ref = claim_ref(&protection);
         let sealed = protection.seal(&claim_ref, response(), Timestamp::from_millis(5000));
+
         let other = Fingerprint::from_bytes([2; 32]);
         let refused = Err(OpenError::Sealed { status: 201 });
         assert_eq!(
@@ -374,6 +375,8 @@ mod tests {
             ),
             refused
         );
+
+        // No bit can change. Only a change in the first byte hides that the response is sealed.
         for at in 0..sealed.len() {
             for bit in 0..8 {
                 let mut changed = sealed.clone();
@@ -394,18 +397,22 @@ mod tests {
         let ClaimRef { key, owner, .. } = claim_ref(&sealing);
         let json = r#"{"key":"k-1"}"#;
         let sealed = sealing.seal_label(&key, &owner, LabelPart::Request, json.to_owned());
+
         // libsodium gives the same.
         assert_eq!(
             sealed,
             "sealed:a:AwMDAwMDAwMDAwMDAwMDAwAXo+xMCk3gQSHMLT9BJRyyqtjS0yiSJn68kWk1"
         );
         assert_eq!(label_sealed_with(&sealed), Some("a"));
+
+        // A filter that seals nothing itself opens the label if it has the key.
         assert_eq!(
             protection(&["c", "a"], None)
                 .open_label(&key, LabelPart::Request, &sealed)
                 .unwrap(),
             json
         );
+
         assert_eq!(sealing.open_label(&key, LabelPart::Error, &sealed), None);
         assert_eq!(
             sealing.open_label(&StoreKey::from_bytes([9; 32]), LabelPart::Request, &sealed),
@@ -415,6 +422,8 @@ mod tests {
             protection(&["c"], None).open_label(&key, LabelPart::Request, &sealed),
             None
         );
+
+        // A label that is not sealed is read as it is.
         assert_eq!(
             sealing.open_label(&key, LabelPart::Request, json).unwrap(),
             json
@@ -441,6 +450,7 @@ mod tests {
             seal_with: None,
             hash_key_env: "KEY_H".to_owned(),
         };
+
         for value in [
             "",
             "s3cret",
@@ -455,6 +465,7 @@ mod tests {
                 "{error}"
             );
         }
+
         assert!(Protection::load(&config, |_| None).is_err());
     }
 }

@@ -479,6 +479,7 @@ mod tests {
             .attribute(&["metadata", "id"], b"m")
             .attribute(&["metadata", "number"], &7.0_f64.to_le_bytes());
         let body = r#"{"id": "\u0062\"", "n": 12e1, "one": 1.0, "data": {"ids": [null, 1.5, "", "a b", "a\n"]}}"#;
+
         for (from, expected) in [
             (r#"[{"header": "x-id"}]"#, some("h")),
             (r#"[{"query": "a"}]"#, some("1")),
@@ -506,6 +507,7 @@ mod tests {
         ] {
             assert_eq!(key(from, &request, body), expected, "{from}");
         }
+
         assert_eq!(
             key(
                 r#"[{"query": "a"}]"#,
@@ -514,12 +516,14 @@ mod tests {
             ),
             Err(KeyError::SeveralLines)
         );
+
         assert_eq!(
             key(r#"[{"body": "/id"}]"#, &request, r#"{"id":"a","id":"b"}"#),
             Err(KeyError::UnreadableBody {
                 why: CanonicalizeError::RepeatedName.as_str()
             })
         );
+
         assert_eq!(
             key(
                 r#"[{"body": "/id"}]"#,
@@ -542,6 +546,7 @@ mod tests {
             .unwrap()
             .unwrap()
         };
+
         assert_ne!(of("1", "11:1"), of("11", "1:1"));
         assert_ne!(of("ab", "c"), of("a", "bc"));
     }

@@ -567,6 +567,7 @@ mod tests {
                 .attribute(&jwt_path("sub"), b"alice")
                 .line("x-org", org)
         };
+
         assert_ne!(
             resolve(&parts, &request("1")).unwrap(),
             resolve(&parts, &request("2")).unwrap()
@@ -582,10 +583,12 @@ mod tests {
                 .line("authorization", token)
         };
         let (old, new) = (request("Bearer old"), request("Bearer new"));
+
         assert_eq!(
             resolve(&[claim("sub")], &old).unwrap(),
             resolve(&[claim("sub")], &new).unwrap()
         );
+
         let by_token = [ScopePart::Authorization];
         assert_ne!(
             resolve(&by_token, &old).unwrap(),
@@ -606,6 +609,7 @@ mod tests {
             .attribute(&["connection", "subject_peer_certificate"], b"alice")
             .attribute(&["a", "b"], b"alice")
             .attribute(&["ab"], b"alice");
+
         let sources = [
             vec![header("x-account-id")],
             vec![header("x-user")],
@@ -623,6 +627,7 @@ mod tests {
             vec![header("x-account-id"), header("x-user")],
             vec![header("x-user"), header("x-account-id")],
         ];
+
         let mut scopes: Vec<_> = sources
             .iter()
             .map(|parts| resolve(parts, &request).unwrap().framed)
@@ -630,6 +635,8 @@ mod tests {
         let mut rule = fixture::rule();
         rule.scope = Scope::Shared;
         scopes.push(resolve_scope(&rule, &request.head()).unwrap().framed);
+
+        // No scope is the beginning of another, so none can be extended into another.
         for (at, one) in scopes.iter().enumerate() {
             let begun: Vec<_> = scopes
                 .iter()
@@ -670,6 +677,7 @@ mod tests {
                 .fold(Request::new(), |request, line| request.line("cookie", line));
             resolve(&[ScopePart::Cookie("sid".to_owned())], &request).map_err(|error| error.fault)
         };
+
         let own = scope(&["sid=a=="]);
         assert!(own.is_ok());
         for lines in [
@@ -681,6 +689,7 @@ mod tests {
         }
         assert_ne!(scope(&["sid=A=="]), own);
         assert!(scope(&[&format!("sid={}", "a".repeat(4096))]).is_ok());
+
         for (lines, fault) in [
             (&["sid=a; sid=b"][..], ScopeFault::Repeated),
             (&["sid=a", "x=1; sid=a"], ScopeFault::Repeated),
@@ -703,6 +712,7 @@ mod tests {
             assert_eq!(fault(header("x-account-id"), &request), ScopeFault::Empty);
             assert_eq!(fault(ScopePart::Authorization, &request), ScopeFault::Empty);
         }
+
         let request = Request::new().attribute(&jwt_path("sub"), b"");
         assert_eq!(fault(claim("sub"), &request), ScopeFault::Empty);
         assert_eq!(
@@ -718,11 +728,13 @@ mod tests {
             .line("x-account-id", "a")
             .line("X-Account-Id", "a");
         assert_eq!(fault(account.clone(), &two), ScopeFault::SeveralLines);
+
         let joined = Request::new().line("x-account-id", "a,a");
         assert_eq!(
             fault(account.clone(), &joined),
             ScopeFault::List { index: 1 }
         );
+
         let two = Request::new()
             .line("authorization", "Bearer a")
             .line("authorization", "Bearer b");
@@ -730,6 +742,7 @@ mod tests {
             fault(ScopePart::Authorization, &two),
             ScopeFault::SeveralLines
         );
+
         for joined in ["Bearer a,Bearer b", "basic YQ==,x", "BEARER a, b"] {
             let request = Request::new().line("authorization", joined);
             assert!(
@@ -755,6 +768,7 @@ mod tests {
                 expected
             );
         }
+
         let tab = Request::new().line("authorization", "Bearer\ta");
         assert_eq!(
             fault(ScopePart::Authorization, &tab),
@@ -772,6 +786,7 @@ mod tests {
             property(&["destination", "port"]),
             property(&["connection", "mtls"]),
         );
+
         for part in [
             ScopePart::Authorization,
             header("x-latin1"),
@@ -804,6 +819,7 @@ mod tests {
                 .line("x", value)
                 .attribute(&jwt_path("sub"), value.as_bytes())
         };
+
         for part in [header("x"), claim("sub")] {
             assert!(resolve(std::slice::from_ref(&part), &request(&fits)).is_ok());
             assert_eq!(
@@ -811,6 +827,7 @@ mod tests {
                 ScopeFault::TooLong { max_length }
             );
         }
+
         let token = |length| Request::new().line("authorization", "a".repeat(length));
         assert!(
             resolve(
@@ -836,8 +853,10 @@ mod tests {
         let error = resolve(&[header("x-account-id")], &request).unwrap_err();
         assert_eq!(error.to_string(), "header x-account-id: a space at byte 6");
         assert!(!format!("{error:?}").contains("SECRET"));
+
         let scope = resolve(&[ScopePart::Constant("SECRET".to_owned())], &request).unwrap();
         assert_eq!(format!("{scope:?}"), "ScopeValues(..)");
+
         let request = Request::new().attribute(&jwt_path("sub"), "SECRET".repeat(100).as_bytes());
         let error = resolve(&[claim("sub")], &request).unwrap_err();
         assert_eq!(error.to_string(), "jwt claim sub: longer than 255 bytes");

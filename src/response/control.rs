@@ -159,6 +159,7 @@ mod tests {
             omits_response: true,
             ttl: Some(Duration::from_secs(90)),
         };
+
         for lines in [
             "outcome=fail, response=omit, ttl=90",
             "\tttl=90 \nresponse=omit\noutcome=fail",
@@ -167,6 +168,7 @@ mod tests {
         ] {
             assert_eq!(parse(lines), Ok(all), "{lines}");
         }
+
         assert_eq!(
             [parse(""), parse("release")],
             [Ok(Directives::default()); 2]
@@ -191,6 +193,7 @@ mod tests {
             "ttl=60s",
             "ttl=1000000000000000",
         ];
+
         for invalid in outcomes
             .into_iter()
             .chain(others)
@@ -202,6 +205,8 @@ mod tests {
                 "{invalid}"
             );
         }
+
+        // Even endless empty lines are refused.
         assert_eq!(
             Directives::parse(std::iter::repeat(&b""[..])),
             Err(Malformed)

@@ -141,6 +141,7 @@ mod tests {
             for line_end in ["\n", "\r\n", "\r"] {
                 let stream = stream.replace('\n', line_end);
                 let (expected, body) = (stream.split('|').next().unwrap(), stream.replace('|', ""));
+
                 for size in 1..=body.len() {
                     let mut last = LastEvent::new(wanted);
                     let read: Vec<u8> = body
@@ -149,6 +150,7 @@ mod tests {
                         .flat_map(|chunk| last.search(chunk))
                         .copied()
                         .collect();
+
                     let found = (last.is_reached(), read.as_slice());
                     assert_eq!(
                         found,

@@ -195,6 +195,7 @@ mod tests {
         let outcome = |status, refusal: Option<&str>, body: &str| {
             upstream_outcome(&rule, status, refusal.map(str::as_bytes), body.as_bytes())
         };
+
         assert_eq!(outcome(201, None, ""), Outcome::Completed);
         assert_eq!(outcome(302, None, ""), Outcome::Completed);
         assert_eq!(outcome(404, None, ""), Outcome::Completed);
@@ -202,6 +203,7 @@ mod tests {
         assert_eq!(outcome(308, None, ""), Outcome::SentElsewhere);
         assert_eq!(outcome(429, None, ""), Outcome::NotProcessed);
         assert_eq!(outcome(503, None, "busy"), Outcome::NotProcessed);
+
         assert_eq!(outcome(500, None, ""), Outcome::Failed(Reason::Status(500)));
         assert_eq!(
             outcome(504, None, "upstream request timeout"),
@@ -215,6 +217,9 @@ mod tests {
             ),
             Outcome::Failed(Reason::Intermediary)
         );
+
+        // The upstream may be another such filter, whose refusal says whether the request may have
+        // run.
         for refusal in [
             "in-flight",
             "store-unavailable",
@@ -247,6 +252,7 @@ mod tests {
                 on_unknown,
                 ..fixture::rule()
             };
+
             for reason in Reason::ALL.into_iter().chain([Reason::Status(500)]) {
                 let policy = if matches!(reason, Reason::Status(_)) {
                     on_failure
@@ -261,6 +267,7 @@ mod tests {
                 };
                 assert_eq!(claim_end(&rule, Outcome::Failed(reason)), expected);
             }
+
             assert_eq!(
                 claim_end(&rule, Outcome::NotSent),
                 ClaimEnd::Release(Released::NotSent)

@@ -196,6 +196,8 @@ mod tests {
                     .join(" "),
             )
         };
+
+        // The filter's own lines are intact, so there is nothing to restore.
         let own = [("content-type", "a/b"), ("x", "1"), ("y", "1"), ("x", "2")];
         let made = [
             (":status", "201"),
@@ -210,6 +212,8 @@ mod tests {
             restore_headers(&[], &[(":status", "204"), ("z", "0")]),
             None
         );
+
+        // A line of the filter's has been doubled, or joined with another value.
         let doubled = [
             (":status", "200"),
             ("x", "1"),
@@ -227,6 +231,8 @@ mod tests {
             restore_headers(&no_store, &joined).unwrap(),
             ":status=200 cache-control=no-store"
         );
+
+        // The content type is the filter's, whether it has sent one or not.
         let invented = [(":status", "200"), ("content-type", "text/plain")];
         assert_eq!(restore_headers(&[], &invented).unwrap(), ":status=200");
         let removed = [(":status", "201")];

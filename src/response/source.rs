@@ -238,6 +238,7 @@ mod tests {
                 trust,
             )
         };
+
         let connect = "{remote_connection_failure|delayed_connect_error:_111}";
         let refused = "{remote_refused_stream_reset}";
         // The details (of a reset, only its reason), the attempts, and whether retries are trusted.
@@ -269,6 +270,7 @@ mod tests {
             );
         }
         assert_ne!(source("", Some(1), false), Upstream);
+
         let unknown = "{remote_connection_failure_of_a_kind}";
         for details in [
             "{connection_termination}",
@@ -282,6 +284,8 @@ mod tests {
                 "{details}"
             );
         }
+
+        // Before any attempt, nothing has been sent, whoever answers.
         for details in [
             "route_not_found",
             "no_healthy_upstream",
@@ -307,6 +311,7 @@ mod tests {
                 started,
             )
         };
+
         assert_eq!(
             closed("downstream_remote_disconnect", 0x4000, false),
             Reason::ClientGone
@@ -321,11 +326,13 @@ mod tests {
             Reason::ClientGone
         );
         assert_eq!(closed("codec_error", 0x4_0000, false), Reason::ClientGone);
+
         assert_eq!(closed("max_duration_timeout", 0, false), Reason::Timeout);
         assert_eq!(
             closed("upstream_max_stream_duration_reached", 0x8_0000, false),
             Reason::Timeout
         );
+
         assert_eq!(
             closed(
                 "upstream_reset_after_response_started{connection_termination}",
@@ -335,6 +342,7 @@ mod tests {
             Reason::Truncated
         );
         assert_eq!(closed("response_timeout", 0x4, false), Reason::Timeout);
+
         assert_eq!(closed("internal_redirect", 0, false), Reason::Redirected);
         assert_eq!(closed("", 0, false), Reason::Replaced);
         assert_eq!(closed("", 0, true), Reason::Truncated);

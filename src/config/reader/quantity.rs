@@ -277,6 +277,7 @@ mod tests {
             ("1h ", Err(Malformed)),
             ("1mo", Err(Malformed)),
         ];
+
         check(
             |text| Ok(duration(text)?.as_millis().try_into().unwrap()),
             &duration_pattern(),
@@ -305,6 +306,7 @@ mod tests {
             ("-1", Err(Malformed)),
             ("", Err(Malformed)),
         ];
+
         check(size, &size_pattern(), &cases);
         assert_eq!(size("18446744073709551615KiB"), Err(Malformed));
     }

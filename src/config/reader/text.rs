@@ -356,6 +356,7 @@ mod tests {
         for text in ["POST", "PATCH", "PUT", "DELETE", "PURGE", "post", "Patch"] {
             assert_eq!(parse(Text::Method, text), Ok(text.to_ascii_uppercase()));
         }
+
         for (text, reason) in [
             ("GET", "safe method"),
             ("head", "safe method"),
@@ -382,6 +383,7 @@ mod tests {
         ] {
             assert!(parse(Text::ProblemTypeBase, text).is_ok(), "{text}");
         }
+
         for text in [
             "",
             "https://",
@@ -410,6 +412,7 @@ mod tests {
     fn a_header_name_is_a_token_without_wildcards() {
         let header = Text::Header(&[(&[&["te", "content-*"]], "another")]);
         assert_eq!(parse(header, "X-Account_ID"), Ok("x-account_id".to_owned()));
+
         for text in [
             "",
             ":authority",
@@ -426,6 +429,7 @@ mod tests {
                 "{text}"
             );
         }
+
         for text in ["TE", "Content-Type"] {
             assert!(
                 parse(header, text)

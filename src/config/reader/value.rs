@@ -523,6 +523,7 @@ pub(crate) mod tests {
         ] {
             assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
         }
+
         for text in [
             "",
             "s",
@@ -549,6 +550,7 @@ pub(crate) mod tests {
     fn a_bare_number_is_refused_with_the_text_to_write() {
         let long = Span("1ms", MAX_DURATION, "60s");
         let short = Span("10ms", "30s", "250ms");
+
         for (json, span, hint) in [
             (Json::Integer(60), &long, "\"60s\" for seconds"),
             (Json::Float(60.0), &long, "\"60s\" for seconds"),

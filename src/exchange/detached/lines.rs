@@ -92,8 +92,10 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" ")
         };
+
         let plain = [("idempotency-key", "k"), ("x", "1"), ("y", ""), ("x", "2")];
         assert_eq!(sent(&plain, 1, true, true), "idempotency-key=k x=1 y= x=2");
+
         for steering in [
             ("x-envoy-retry-on", "5xx"),
             ("x-envoy-max-retries", "3"),
@@ -113,6 +115,8 @@ mod tests {
                 "{steering:?}"
             );
         }
+
+        // A header that `connection` names ends here too.
         assert_eq!(
             sent(
                 &[("connection", "close, X"), ("x", "1"), ("y", "1")],
@@ -122,6 +126,8 @@ mod tests {
             ),
             "y=1"
         );
+
+        // Only a gRPC call loses its `grpc-timeout`.
         let call = [
             ("content-type", "application/grpc"),
             ("grpc-timeout", "1S"),
@@ -135,14 +141,18 @@ mod tests {
             sent(&call[1..], 1, true, true),
             "grpc-timeout=1S te=trailers"
         );
+
+        // Without a body, the client's length is kept.
         assert_eq!(
             sent(&[("content-length", "0")], 1, true, false),
             "content-length=0"
         );
+
         assert_eq!(
             sent(&[], 2, false, true),
             "x-idempotency-attempt=2 idempotency-protection=none"
         );
+
         let forwarded = [
             ("x-forwarded-for", "192.0.2.1"),
             ("x-envoy-external-address", "192.0.2.1"),

@@ -425,6 +425,7 @@ mod tests {
                 line.escape_ascii()
             );
         }
+
         assert_eq!(parse(b"\"a,b\""), Ok(b"a,b".to_vec()));
         assert_eq!(parse(b"\"a\";v=\"x,y\""), Ok(b"a".to_vec()));
     }
@@ -453,6 +454,7 @@ mod tests {
                 Err(KeyError::NotAString { index: 0 })
             );
         }
+
         assert_eq!(
             parse_with(b" k", &STRICT),
             Err(KeyError::NotAString { index: 1 })
@@ -526,6 +528,7 @@ mod tests {
                 "{parameters}"
             );
         }
+
         let many = format!("\"k\"{}", ";p=1".repeat(10_000));
         assert_eq!(parse(many.as_bytes()), Ok(b"k".to_vec()));
     }
@@ -572,6 +575,7 @@ mod tests {
                 "{parameters}: {parsed:?}"
             );
         }
+
         for parameters in [";v=1x", ";v=?1?", ";v=@1.", ";v=1.2.3", ";v\t=1"] {
             assert!(
                 parse(format!("\"k\"{parameters}").as_bytes()).is_err(),
@@ -594,6 +598,7 @@ mod tests {
         ] {
             assert_eq!(parse(line), Err(KeyError::Empty), "{}", line.escape_ascii());
         }
+
         assert_eq!(parse_with(b"", &STRICT), Err(KeyError::Empty));
         assert_eq!(parse(b"\" \""), Err(KeyError::Space { index: 1 }));
     }
@@ -650,6 +655,7 @@ mod tests {
                 "{line}"
             );
         }
+
         assert!(parse_with(b"\"8e03978e-40d5-43e8-bc93-6894a57f9324\"", &UUID).is_ok());
     }
 
@@ -659,16 +665,20 @@ mod tests {
             max_length: 3,
             ..LENIENT
         };
+
         assert_eq!(parse_with(b"abc", &policy), Ok(b"abc".to_vec()));
         assert_eq!(
             parse_with(b"abcd", &policy),
             Err(KeyError::TooLong { max_length: 3 })
         );
+
+        // An escape counts as one byte.
         assert_eq!(parse_with(br#""\"\\\"""#, &policy), Ok(br#""\""#.to_vec()));
         assert_eq!(
             parse_with(br#""\"\\\"\\""#, &policy),
             Err(KeyError::TooLong { max_length: 3 })
         );
+
         assert_eq!(
             parse_with(b"\"abc\";v=\"longer than that\"", &policy),
             Ok(b"abc".to_vec())
@@ -694,6 +704,7 @@ mod tests {
                 "{error:?}"
             );
         }
+
         let key = parse_key([&b"ZZZ"[..]], &LENIENT).unwrap().unwrap();
         assert_eq!(format!("{key:?}"), "IdempotencyKey(3 bytes)");
     }

@@ -162,10 +162,13 @@ mod tests {
             ),
             "{one}"
         );
+
         assert_eq!(
             parts("----q'()+_,-./:=? x", &[AMOUNT, FILE]),
             Ok(one.clone())
         );
+
+        // Every other change does make one.
         for other in [
             &[AMOUNT][..],
             &[AMOUNT, AMOUNT, FILE],
@@ -191,6 +194,8 @@ mod tests {
                 &[&format!("Content-Disposition: {disposition}\r\n\r\n1")],
             )
         };
+
+        // No two of these spellings have the same form.
         let forms = [
             "form-data; name=\"ab\"",
             "form-data; name=\"a\\b\"",
@@ -202,6 +207,7 @@ mod tests {
         for (at, form) in forms.iter().enumerate() {
             assert!(!forms[at + 1..].contains(form), "{form}");
         }
+
         for disposition in [
             "form-data; name=\"ab\"; name=\"c\"",
             "form-data; name=\"ab\"; name*=UTF-8''c",
@@ -228,12 +234,14 @@ mod tests {
     fn what_is_cut_off_is_no_value() {
         let whole = format!("--b\r\n{AMOUNT}\r\n--b--");
         assert!(canonical("multipart/form-data; boundary=b", &whole).is_ok());
+
         for end in 0..whole.len() {
             assert!(
                 canonical("multipart/form-data; boundary=b", &whole[..end]).is_err(),
                 "{end}"
             );
         }
+
         assert!(
             canonical(
                 "multipart/form-data; boundary=b",
@@ -241,6 +249,8 @@ mod tests {
             )
             .is_err()
         );
+
+        // Nothing may stand behind the last boundary, or before the first.
         for more in [
             format!("{whole}\r\nx"),
             format!("{whole}x"),
@@ -248,6 +258,7 @@ mod tests {
         ] {
             assert!(canonical("multipart/form-data; boundary=b", more).is_err());
         }
+
         assert_eq!(
             canonical("multipart/form-data", &whole),
             Err(CanonicalizeError::Kind)
@@ -265,6 +276,7 @@ mod tests {
         assert_eq!(form("a=x+y%2B%C3%A4&b=1"), form("b=1&a=x%20y%2b%c3%a4"));
         assert_ne!(form("a=1&a=2"), form("a=2&a=1"));
         assert_eq!(form(""), Ok("{}".to_owned()));
+
         // Whose quantity is it?
         let items = "item[][sku]=a&item[][sku]=b&item[][quantity]=1";
         assert_ne!(
@@ -272,6 +284,7 @@ mod tests {
             form("item[][sku]=a&item[][quantity]=1&item[][sku]=b")
         );
         assert_eq!(form("a[0]=1&a[1]=2"), form("a[1]=2&a[0]=1"));
+
         for body in ["a=%", "a=%z0", "a=%1", "%FF=1"] {
             assert_eq!(form(body), Err(CanonicalizeError::Form), "{body}");
         }
@@ -282,6 +295,7 @@ mod tests {
         let kind =
             |lines: &[(&str, &str)]| Kind::of(&HeaderBlock::from_pairs(lines.iter().copied()));
         let of = |line: &str| kind(&[("content-type", line)]);
+
         for line in [
             "application/json",
             "Application/JSON ; Charset=\"UTF-8\"",
@@ -290,6 +304,7 @@ mod tests {
         ] {
             assert_eq!(of(line), Kind::Json, "{line}");
         }
+
         for line in [
             "",
             "text/plain",
@@ -300,10 +315,12 @@ mod tests {
             assert_eq!(of(line), Kind::Other, "{line}");
         }
         assert_eq!(kind(&[]), Kind::Other);
+
         let json = ("content-type", "application/json");
         assert_eq!(kind(&[json, ("content-encoding", "gzip")]), Kind::Encoded);
         assert_eq!(of("application/json;charset=latin1"), Kind::Encoded);
         assert_eq!(kind(&[json, ("content-encoding", "identity")]), Kind::Json);
+
         assert_eq!(
             of("multipart/form-data; boundary=\"a;b\""),
             Kind::Multipart(b"a;b".to_vec())

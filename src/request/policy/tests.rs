@@ -1,3 +1,5 @@
+//! Which rule covers a request, and why none does.
+
 use std::rc::Rc;
 
 use proptest::prelude::*;
@@ -56,6 +58,7 @@ fn safe_methods_pass_even_where_the_route_names_a_rule() {
     let rules = [named("r", |rule| {
         rule.matcher.methods = vec!["POST".to_owned(), "PUT".to_owned()]
     })];
+
     for route in [
         RouteOverride::None,
         RouteOverride::Rule(b"r".to_vec()),
@@ -66,6 +69,7 @@ fn safe_methods_pass_even_where_the_route_names_a_rule() {
         }
         assert_eq!(decide(&rules, "CONNECT", b"", &route), "upgrade");
     }
+
     for (method, expected) in [
         ("POST", "r"),
         ("PUT", "r"),
@@ -74,6 +78,7 @@ fn safe_methods_pass_even_where_the_route_names_a_rule() {
     ] {
         assert_eq!(decide(&rules, method, b"/", &RouteOverride::None), expected);
     }
+
     let misspelt =
         ["post", "Put", "POST", "DELETE", ""].map(|one| misspelt_method(&rules[0], one.as_bytes()));
     assert_eq!(misspelt, [Some("POST"), Some("PUT"), None, None, None]);
@@ -90,6 +95,7 @@ fn the_first_rule_that_matches_wins_even_when_it_is_off() {
         on_path("prefix", PathMatcher::Prefix("/api/".to_owned())),
         on_path("regex", regex("/v[0-9]+/pay|/v[0-9]+/pay/.*")),
     ];
+
     for (target, expected) in [
         (&b"/healthz"[..], "rule_off"),
         (b"/api/pay", "exact"),
@@ -128,6 +134,7 @@ fn no_spelling_of_a_path_leads_past_a_rule_in_force() {
         on_path("rest", PathMatcher::Prefix("/v1/".to_owned())),
         on_path("escaped", PathMatcher::Prefix("/caf%C3%A9/".to_owned())),
     ];
+
     for (target, expected) in [
         ("/pay//charges", "exact"),
         ("//pay/./charges/.", "exact"),
@@ -181,6 +188,7 @@ fn an_exception_is_no_wider_than_it_is_written() {
         off(regex("/v[0-9]+/search")),
         on_path("all", PathMatcher::Prefix("/".to_owned())),
     ];
+
     for (target, expected) in [
         ("/charges/search", "rule_off"),
         ("/charges/Search", "all"),
@@ -217,6 +225,7 @@ fn an_ambiguous_host_leads_past_no_rule_in_force() {
         on_host("shadow", "c.example", Mode::Shadow),
         on_host("enforced", "a.example", Mode::Enforce),
     ];
+
     for host in [
         "x@a.example",
         "a.example,b.example",
@@ -241,6 +250,7 @@ fn a_route_picks_a_rule_by_name_or_none() {
         named("off", |rule| rule.mode = Mode::Off),
         named("shadow", |rule| rule.mode = Mode::Shadow),
     ];
+
     for (route, expected) in [
         (RouteOverride::None, "first"),
         (RouteOverride::Off, "route_off"),
@@ -253,6 +263,7 @@ fn a_route_picks_a_rule_by_name_or_none() {
     ] {
         assert_eq!(decide(&rules, "POST", b"/", &route), expected, "{route:?}");
     }
+
     assert_eq!(
         decide(
             &rules,
@@ -307,6 +318,7 @@ fn hosts_match_without_case_and_without_the_port() {
             authority.escape_ascii()
         );
     }
+
     assert!(covers_host(&[], b"any"));
     assert!(covers_host(&[exact("x"), exact("a")], b"a"));
 }
@@ -328,6 +340,7 @@ fn upgrades_are_recognised_on_every_protocol() {
     ));
     assert!(upgrade(Request::new().line(":protocol", "websocket")));
     assert!(upgrade(Request::new().method("CONNECT")));
+
     assert!(!upgrade(Request::new()));
     assert!(!upgrade(Request::new().line("upgrade", "websocket")));
     assert!(!upgrade(Request::new().line("connection", "upgrade")));
@@ -343,6 +356,7 @@ fn grpc_is_recognised_by_its_media_type() {
     let bypass = |request: Request| protocol_bypass(request.head().headers);
     let grpc =
         |value: &[u8]| bypass(Request::new().line("content-type", value)) == Some(Bypass::Grpc);
+
     for value in [
         "application/grpc",
         "Application/gRPC+proto",
@@ -351,6 +365,7 @@ fn grpc_is_recognised_by_its_media_type() {
     ] {
         assert!(grpc(value.as_bytes()), "{value}");
     }
+
     for value in [
         &b"application/json"[..],
         b"application/grpcx",
@@ -369,6 +384,8 @@ fn the_index_skips_the_rules_of_other_paths() {
     let rules = ["/v1/pay", "/v10/pay", "/v2/pay"]
         .map(|path| on_path(path, PathMatcher::Prefix(path.into())));
     let index = RuleIndex::of(&rules);
+
+    // The index leaves the rules from the first one that may match to the end of the list.
     for (path, left) in [
         ("/v1/pay", Some(3)),
         ("/V2/pay/7", Some(1)),
@@ -396,6 +413,7 @@ proptest! {
         });
         let rules: Vec<_> = paths.into_iter().enumerate().map(rule).collect();
         let index = RuleIndex::of(&rules);
+
         for target in targets.iter().map(String::as_bytes) {
             for (method, route) in [
                 ("POST", RouteOverride::None),

@@ -212,6 +212,7 @@ mod tests {
             let bound = |buckets: u32| {
                 f64::from(buckets) * overflow_chance(f64::from(max_records) / f64::from(buckets))
             };
+
             assert!(
                 bound(buckets) <= REFUSAL_CHANCE,
                 "{max_records}: {}",
@@ -254,6 +255,7 @@ mod tests {
                     assert!(!std::mem::replace(&mut seen[bucket as usize], true));
                 }
             }
+
             assert!(seen.into_iter().all(|seen| seen));
         }
     }
@@ -272,6 +274,7 @@ mod tests {
         ] {
             let geometry = Geometry::for_records(max_records);
             let (mut early, mut held, mut least) = (0, 0, u64::MAX);
+
             for _ in 0..trials {
                 let mut loads = vec![0; geometry.buckets() as usize];
                 let mut records = 0;
@@ -283,10 +286,12 @@ mod tests {
                     *load += 1;
                     records += 1;
                 }
+
                 early += u32::from(records < u64::from(max_records));
                 held += records;
                 least = least.min(records);
             }
+
             let held = held / u64::from(trials);
             println!(
                 "{max_records}: {early} of {trials} refused early; first refusal after {least}, {held} on average"

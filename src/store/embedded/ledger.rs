@@ -228,6 +228,7 @@ impl Account {
 mod tests {
     use super::*;
 
+    /// An account whose one caller holds all that is granted.
     const fn says(granted: u32, version: u32) -> Account {
         Account {
             granted,
@@ -241,11 +242,15 @@ mod tests {
     fn a_bucket_that_asks_gets_some_spare_as_long_as_there_is_much() {
         let mut ledger = Ledger::unwritten(2, first_grant(1_600, 2));
         assert_eq!(ledger.total(), 400);
+
+        // The bucket also gets a spare of 50 bytes.
         assert_eq!(
             ledger.grant(0, says(1_000, 1), 1_600, Caller::UNKNOWN),
             Ok(1_050)
         );
         assert_eq!(ledger.total(), 1_250);
+
+        // The other bucket needs 800 bytes more, and only 350 are free.
         let missing = Shortfall {
             bytes: 450,
             over_share: None,
@@ -254,11 +259,14 @@ mod tests {
             ledger.grant(1, says(1_000, 1), 1_600, Caller::UNKNOWN),
             Err(missing)
         );
+
+        // The first bucket gives back. The other then takes all that is left, without a spare.
         ledger.set_account(0, says(500, 2));
         assert_eq!(
             ledger.grant(1, says(1_100, 1), 1_600, Caller::UNKNOWN),
             Ok(1_100)
         );
+
         assert_eq!(Ledger::read(ledger.bytes().to_vec(), 2), Some(ledger));
     }
 
@@ -314,6 +322,7 @@ mod tests {
             let mut ledger = Ledger::unwritten(1, 100);
             let (mut version, mut granted) = (0, 100);
             let mut workers = [Step::Idle; 4];
+
             for _ in 0..100 {
                 let worker = random.choice(&mut workers).unwrap();
                 let is_current = |read: u32| read == version;
@@ -348,6 +357,7 @@ mod tests {
                         Step::Idle
                     }
                 };
+
                 assert!(
                     ledger.total() >= granted.into(),
                     "{granted} of {}",
@@ -355,6 +365,8 @@ mod tests {
                 );
             }
         }
+
+        // The interleavings that matter have occurred often.
         assert!(taken_back > 1_000 && lost > 1_000, "{taken_back}, {lost}");
     }
 }

@@ -401,6 +401,7 @@ mod tests {
         }
     }
 
+    /// A claim whose key belongs to the caller with this number.
     fn of(caller: u8) -> ClaimRef {
         let claim = claim_ref(caller);
         ClaimRef {
@@ -419,6 +420,7 @@ mod tests {
         }
     }
 
+    /// The writes that are due in an outbox that has adopted this spill.
     fn adopted(bytes: &[u8], now: Timestamp) -> Vec<(ClaimRef, Write)> {
         let mut taken = Outbox::new(1 << 20);
         taken.adopt(bytes, now, &mut |_| {});
@@ -439,10 +441,12 @@ mod tests {
             Write::Fail { reason: Reason::Status(502), failed_ttl: record_ttl, error: None },
             Write::Release,
         ];
+
         let mut left = Outbox::new(1 << 20);
         for (index, write) in (1..).zip(&writes) {
             left.push(claim_ref(index), write.clone(), &rule, now, &mut |_| {});
         }
+
         let spill = left.spill(&[], 1 << 20, now);
         assert_eq!((spill.writes, spill.tombstones), (3, 0));
         assert_eq!(
@@ -465,12 +469,15 @@ mod tests {
             error: None,
         };
         left.push(claim_ref(1), fail.clone(), &rule, now, &mut |_| {});
+
+        // The outbox spills ten seconds before it would give the write up.
         let late = now.after(record_ttl).as_millis() - 10_000;
         let bytes = left.spill(&[], 1 << 20, Timestamp::from_millis(late)).bytes;
 
         let mut taken = Outbox::new(1 << 20);
         let now = Timestamp::from_millis(77);
         taken.adopt(&bytes, now, &mut |_| {});
+
         let due = now.after(lock_ttl / 3);
         assert_eq!(
             taken.take_due(due),
@@ -483,6 +490,7 @@ mod tests {
                 }
             ))
         );
+
         taken.settle(
             EntryId(0),
             Err(crate::store::StoreError::Unavailable),
@@ -497,6 +505,7 @@ mod tests {
         let (rule, now) = (Rc::new(fixture::rule()), Timestamp::from_millis(5_000));
         let complete = completion();
         let release = &Write::Release;
+
         // The flood is pushed to each of `workers`, which spill in turn. `kept` of its writes stay
         // whole. The other caller comes last.
         for (write, flood, workers, in_outbox, in_spill, kept, own) in [
@@ -515,6 +524,7 @@ mod tests {
                 }
                 bytes = left.spill(&bytes, in_spill, now).bytes;
             }
+
             let (taken, case) = (adopted(&bytes, now), format!("{workers} floods of {flood}"));
             let whole = |caller, write: &Write| {
                 taken
@@ -534,8 +544,10 @@ mod tests {
         for caller in (1..=4).cycle().take(1_200) {
             outbox.push(of(caller), completion(), &rule, now, &mut |_| {});
         }
+
         let spill = outbox.spill(&[], 500_000, now);
         assert!(spill.tombstones > 0);
+
         let taken = adopted(&spill.bytes, now);
         assert_eq!(
             taken
@@ -559,13 +571,16 @@ mod tests {
                 record_ttl: Duration::from_secs(60),
             }
         };
+
         let mut left = Outbox::new(1 << 20);
         for index in 1..=4 {
             left.push(claim_ref(index), response(), &rule, now, &mut |_| {});
         }
+
         // Room for one response and one tombstone.
         let spill = left.spill(&[], 1_100, now);
         assert_eq!((spill.writes, spill.tombstones), (4, 3));
+
         let taken = adopted(&spill.bytes, now);
         assert_eq!((taken.len(), &taken[0].1), (4, &response()));
         for (_, write) in &taken[1..] {

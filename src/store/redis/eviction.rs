@@ -316,6 +316,7 @@ mod tests {
     fn it_asks_at_once_and_then_from_time_to_time_and_says_what_is_news() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
         let mut watch = EvictionWatch::new(Duration::from_secs(600));
+
         assert!(
             watch.begin(at(5))
                 && watch
@@ -323,6 +324,7 @@ mod tests {
                     .is_none()
         );
         assert!(!watch.begin(at(604)));
+
         let mut now = 5;
         for (found, told, is_evicting) in [
             (Eviction::Keeps, None, false),
@@ -342,6 +344,7 @@ mod tests {
                 (told, is_evicting)
             );
         }
+
         // Without an answer nothing is known anew, and the next check comes soon.
         assert!(watch.begin(at(7_000)));
         assert_eq!(
@@ -358,6 +361,7 @@ mod tests {
             Timestamp::default(),
         );
         assert!(watch.begin(now));
+
         let mut told = Vec::new();
         for range in 0..RANGES {
             assert_eq!(
@@ -371,6 +375,7 @@ mod tests {
             };
             told.extend(watch.on_answer(report(found, true).filter(|_| range != 20), now));
         }
+
         assert_eq!(
             (told, watch.is_evicting(), watch.asking()),
             (vec![drops("allkeys-lru")], true, None)

@@ -369,6 +369,7 @@ mod tests {
         let operation = claim(Duration::from_secs(60), Duration::from_secs(1));
         let (key, owner, fingerprint) = ("ab".repeat(32), "cd".repeat(16), "ef".repeat(32));
         let key = format!("idem:{key}");
+
         assert_eq!(
             argv(&operation),
             [
@@ -389,6 +390,7 @@ mod tests {
                 ""
             ]
         );
+
         let text = operation.argv("idem:", &SCRIPTS, Call::Text, 7, 5_000);
         assert_eq!(
             (&*text[0], &*text[1]),
@@ -420,6 +422,7 @@ mod tests {
         assert_eq!(argv[9], (100u64 * 366 * 24 * 3_600_000).to_string());
     }
 
+    /// A script's reply: its first word, and the rest.
     fn value<'a>(word: &'a str, rest: &[Value<'a>]) -> Vec<Value<'a>> {
         [&[Value::Bulk(word.as_bytes())], rest].concat()
     }
@@ -441,6 +444,7 @@ mod tests {
         ] {
             assert_eq!(read_claim(&value), unexpected, "{value:?}");
         }
+
         assert_eq!(
             read_write(&value("claimed", &[Value::Integer(1)])),
             Err(Fault::Unavailable(Cause::UnexpectedReply))

@@ -165,6 +165,7 @@ mod tests {
                 (text, Some(state))
             );
         }
+
         let report = BodyReport {
             exchange: 3,
             size: 2,
@@ -182,6 +183,7 @@ mod tests {
             State::decode(b"offer 2 7 more"),
             Some(State::Offer { reader: 7 })
         );
+
         for text in [
             &b""[..],
             b"offer",
@@ -192,6 +194,8 @@ mod tests {
         ] {
             assert_eq!(State::decode(text), None);
         }
+
+        // A report has at least 17 bytes, and no progress has the number 9.
         assert_eq!(BodyReport::decode(vec![0; 16]), None);
         assert_eq!(BodyReport::decode(vec![9; 17]), None);
     }

@@ -1,3 +1,5 @@
+//! The canonical form of JSON, and the selection of values from it.
+
 use std::collections::BTreeMap;
 
 use proptest::collection::{btree_map, vec};
@@ -63,6 +65,7 @@ fn numbers_are_compared_by_their_exact_value() {
             assert_eq!(canonical(text).as_deref(), Ok(expected), "{text}");
         }
     }
+
     assert_eq!(
         canonical("1e1000000000000000000"),
         Err(CanonicalizeError::Exponent)
@@ -114,6 +117,7 @@ fn what_is_no_value_says_why() {
         let members: Vec<String> = (0..count).map(|at| format!("\"{at}\":0")).collect();
         format!("{{{}}}", members.join(","))
     };
+
     for text in [
         "",
         "{",
@@ -144,6 +148,7 @@ fn what_is_no_value_says_why() {
     ] {
         assert_eq!(canonical(text), Err(CanonicalizeError::Syntax), "{text}");
     }
+
     for (text, why) in [
         (r#""\ud800""#, CanonicalizeError::LoneSurrogate),
         (r#""\udc00""#, CanonicalizeError::LoneSurrogate),
@@ -166,7 +171,10 @@ fn what_is_no_value_says_why() {
             text.get(..20).unwrap_or(text)
         );
     }
+
     assert_eq!(canonical(b"\"\xff\""), Err(CanonicalizeError::NotUtf8));
+
+    // The limits themselves are allowed.
     assert!(canonical(deep(127)).is_ok());
     assert!(canonical(many(100_000)).is_ok());
 }
@@ -221,6 +229,7 @@ fn sought_values_are_found_whatever_is_selected() {
         "/none",
         "/id/0",
     ]);
+
     for selection in [
         Selection::All,
         Selection::Only(pointers(&["/n"])),
@@ -236,6 +245,7 @@ fn sought_values_are_found_whatever_is_selected() {
             .into_iter()
             .map(|found| found.map(|text| String::from_utf8(text).unwrap()))
             .collect();
+
         let expected = [
             Some("\"ab\""),
             Some("10"),
