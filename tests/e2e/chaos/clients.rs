@@ -64,17 +64,21 @@ impl Crowd {
         let mut rng = Rng::new(mix(self.seed, &format!("client {number}")));
         let mut connections = Connections::default();
         let mut old: VecDeque<(String, Rule)> = VecDeque::new();
+
         for nth in 0.. {
             if self.stop.load(Ordering::Relaxed) {
                 return;
             }
             tokio::time::sleep(self.leisure).await;
+
+            // Now and then, the client retries one of its old keys.
             if !old.is_empty() && rng.one_in(6) {
                 let (key, rule) = old[rng.below(old.len())].clone();
                 let shape = self.shape(&mut rng);
                 self.attempt(&key, rule, shape, &mut connections).await;
                 continue;
             }
+
             let key = format!("chaos-{:x}-{number}-{nth}", self.seed);
             let rule = rng.pick(&[
                 Rule::Takeover,
@@ -86,6 +90,7 @@ impl Crowd {
             ]);
             self.ledger.register(&key, rule);
             self.operation(&key, rule, &mut rng, &mut connections).await;
+
             old.push_back((key, rule));
             if old.len() > REMEMBERED {
                 old.pop_front();
@@ -108,6 +113,7 @@ impl Crowd {
     }
 
     async fn own_tries(&self, key: &str, rule: Rule, rng: &mut Rng, connections: &mut Connections) {
+        // Some operations begin with a try whose client leaves.
         if rng.one_in(5) {
             let leaves = match rng.below(3) {
                 0 => Leaves::BeforeItsBody,
@@ -121,7 +127,9 @@ impl Crowd {
             self.attempt(key, rule, shape, &mut Connections::new())
                 .await;
         }
+
         self.until_final(key, rule, 0, rng, connections).await;
+
         for variant in [0, 1] {
             if rng.one_in(3) {
                 let shape = Shape {
@@ -176,6 +184,7 @@ impl Crowd {
         };
         self.ledger.register(key, Rule::Takeover);
         let limit = Duration::from_secs(1);
+
         self.recorded(key, shape, async |id| {
             let request = self
                 .request(key, Rule::Takeover, shape, id)
@@ -217,6 +226,7 @@ impl Crowd {
             let Ok(mut client) = client else {
                 return Got::Lost;
             };
+
             match shape.leaves {
                 Leaves::Never => {
                     let answer = client.send_within(&request, PATIENT).await;

@@ -61,9 +61,11 @@ fn assert_happened(summary: &Summary, faults: &[&str]) {
 async fn survive(store: Store) -> Summary {
     let plan = plan(store);
     println!("{plan:?}");
+
     let begin = Instant::now();
     let history = Storm::run(plan).await;
     let (summary, verdict) = (Summary::of(&history), audit(&history));
+
     let title = format!(
         "Chaos on {store:?}: {} s, {} Envoy(s) of {} workers, {} clients, CHAOS_SEED={}",
         begin.elapsed().as_secs(),
@@ -74,11 +76,14 @@ async fn survive(store: Store) -> Summary {
     );
     let table = table(&title, &history, &summary, &verdict);
     println!("{table}");
+
     assert!(verdict.findings.is_empty(), "{}", verdict.report());
     assert!(
         !history.lives.is_empty(),
         "no process lived long enough to be weighed"
     );
+
+    // The audit means something only if the storm has provoked every kind of event.
     for name in ["client hung up", "connection lost", "cut off"] {
         assert!(
             summary.tries.get(name).is_some_and(|count| *count > 0),
@@ -99,10 +104,12 @@ async fn survive(store: Store) -> Summary {
         "{} runs are no load",
         summary.executions
     );
+
     assert_happened(
         &summary,
         &["envoy killed and restarted", "listener reloaded"],
     );
+
     if !native::is_asked_for(0) {
         assert_happened(
             &summary,

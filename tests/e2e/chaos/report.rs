@@ -40,6 +40,7 @@ impl Summary {
             };
             *summary.faults.entry(name.to_owned()).or_default() += 1;
         }
+
         for key in history.keys.values() {
             summary.executions += key.executions.len();
             summary.attempts_beyond_first +=
@@ -47,6 +48,7 @@ impl Summary {
             let overlaps =
                 |pair: &&[Execution]| pair[0].answered.is_some_and(|at| at > pair[1].start);
             summary.overlapping += key.executions.windows(2).filter(overlaps).count();
+
             for one in &key.tries {
                 let name = match &one.got {
                     Got::Whole(answer) => {
@@ -60,6 +62,7 @@ impl Summary {
                 *summary.tries.entry(name.to_owned()).or_default() += 1;
             }
         }
+
         summary
     }
 
@@ -92,11 +95,13 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
         };
         let _ = writeln!(text, "  {section:<10} {what:<42} {count:>9}");
     };
+
     summary
         .faults
         .iter()
         .for_each(|(what, count)| row("broken", what, count));
     row("broken", "requests that reached redis late", &history.late);
+
     row("asked", "keys", &history.keys.len());
     summary
         .tries
@@ -106,6 +111,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
         .answers
         .iter()
         .for_each(|(what, count)| row("answers", what, count));
+
     row("upstream", "runs", &summary.executions);
     row(
         "upstream",
@@ -117,6 +123,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
         "runs beside one that was still alive",
         &summary.overlapping,
     );
+
     for (licence, what) in [
         (
             Licence::Released,
@@ -133,6 +140,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
             verdict.licences.get(&licence).unwrap_or(&0),
         );
     }
+
     for life in &history.lives {
         let what = format!(
             "Envoy {}, {} s, {} traps",
@@ -146,6 +154,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
             &format!("{} -> {} MiB", life.rss_begin >> 20, life.rss_end >> 20),
         );
     }
+
     for rest in &history.rests {
         let what = format!(
             "Envoy {}, {} traps in its life: in_flight, outbox",
@@ -157,6 +166,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
             &format!("{}, {}", rest.in_flight, rest.outbox),
         );
     }
+
     let mut kinds: BTreeMap<Kind, usize> = BTreeMap::new();
     for finding in &verdict.findings {
         *kinds.entry(finding.kind).or_default() += 1;

@@ -112,6 +112,7 @@ impl Storm {
         let upstream = Upstream::new(plan.seed, Arc::clone(&ledger));
         let origin = Origin::start().await;
         origin.on("/", upstream.behaviour());
+
         let redis = match plan.store {
             Store::SharedData => None,
             // Redis loses no acknowledged write.
@@ -119,6 +120,7 @@ impl Storm {
                 Some(Redis::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await)
             }
         };
+
         let count = if redis.is_some() { 2 } else { 1 };
         let mut envoys = Vec::new();
         for number in 0..count {
@@ -135,6 +137,7 @@ impl Storm {
                 let link = json!({"settings": {"op_timeout": "0.2s"}});
                 builder = with_link(with_direct_link(builder, "redis-direct", addr), addr, &link);
             }
+
             let envoy = builder.start().await;
             envoys.push(Running {
                 envoy,
@@ -144,6 +147,7 @@ impl Storm {
                 traps_before: 0,
             });
         }
+
         let crowd = Arc::new(Crowd {
             seed: plan.seed,
             ledger: Arc::clone(&ledger),
@@ -151,6 +155,7 @@ impl Storm {
             stop: AtomicBool::new(false),
             leisure: plan.leisure,
         });
+
         Storm {
             plan,
             rng: Rng::new(mix(plan.seed, "faults")),
@@ -173,6 +178,7 @@ impl Storm {
         let end = Instant::now() + self.plan.length;
         let mut bag = Vec::new();
         let mut round = 0;
+
         while Instant::now() < end
             || round == 1 && !bag.is_empty()
             || self.runs() <= MIN_RUNS && Instant::now() < end + PATIENCE * 2
@@ -181,6 +187,7 @@ impl Storm {
                 round += 1;
                 bag = self.acts(round, end);
             }
+
             // Let the load run, so that the next fault hits active requests.
             let meanwhile = self
                 .plan
@@ -191,6 +198,7 @@ impl Storm {
                 let envoy = self.rng.below(self.envoys.len());
                 self.act(Act::Reload(envoy)).await;
             }
+
             let next = self.rng.below(bag.len());
             let act = bag.swap_remove(next);
             let beside = (self.rng.one_in(3) && self.redis.is_some())
@@ -215,6 +223,7 @@ impl Storm {
                 }
             }
         }
+
         if self.redis.is_some() {
             // Ensure one process without traps, whose gauges must return to zero.
             self.act(Act::Kill(1)).await;
@@ -240,11 +249,13 @@ impl Storm {
             Act::TrapAtRequest(any(&mut self.rng)),
             Act::TrapAtResponse,
         ];
+
         let early = end.saturating_duration_since(Instant::now()) > self.plan.length / 2;
         // With Redis the storm's end kills the last one once more.
         if round > 1 && last > 0 || last == 0 && (round == 1 || early) {
             acts.push(Act::Kill(last));
         }
+
         if self.redis.is_some() {
             if early {
                 acts.push(Act::Kill(0));
@@ -257,6 +268,7 @@ impl Storm {
                 Act::Pause(outage),
                 Act::Restart,
             ]);
+
             let delay = self.plan.longest_delay.mul_f64(share(&mut self.rng));
             acts.extend([
                 Act::Delay(any(&mut self.rng), delay),
@@ -267,6 +279,7 @@ impl Storm {
                 Act::ReplaceLink(0),
             ]);
         }
+
         if native::is_asked_for(0) {
             // The native module has no VM or link.
             acts.retain(|act| {
@@ -276,6 +289,7 @@ impl Storm {
                 )
             });
         }
+
         acts
     }
 
@@ -442,6 +456,7 @@ impl Storm {
         for at in 0..self.envoys.len() {
             self.end_life(at);
         }
+
         let in_flight =
             all_at_once(self.envoys.iter().map(|it| it.envoy.metric("in_flight"))).await;
         let keys: Vec<(String, Rule, u8)> = {
@@ -457,10 +472,12 @@ impl Storm {
             }
         });
         all_at_once(probes).await;
+
         let mut rests = Vec::new();
         for (at, in_flight_before) in in_flight.into_iter().enumerate() {
             rests.push(self.rest(at, in_flight_before).await);
         }
+
         for (at, running) in self.envoys.iter().enumerate() {
             let log = running.envoy.log_text();
             let (asked, trapped) = (traps_of(&running.envoy), log.matches(TRAPPED).count());
@@ -470,6 +487,7 @@ impl Storm {
                 ));
             }
         }
+
         let traps_logged = self.traps_logged();
         let late = self
             .envoys
@@ -505,6 +523,7 @@ impl Storm {
             } else {
                 in_flight <= in_flight_before
             };
+
             if at_rest || Instant::now() > deadline {
                 let mut anomalies = BTreeMap::new();
                 for name in [
@@ -524,6 +543,7 @@ impl Storm {
                     in_flight_before,
                 };
             }
+
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     }
@@ -567,6 +587,7 @@ fn plugin(store: Store, envoy: usize, push: u64) -> Value {
         deep_merge(&mut json, &more);
         rule_for(&rule.name(), json)
     };
+
     let cluster = if envoy == DIRECT {
         "redis-direct"
     } else {
@@ -578,6 +599,7 @@ fn plugin(store: Store, envoy: usize, push: u64) -> Value {
     } else {
         "hash"
     };
+
     let store = match store {
         Store::SharedData => {
             json!({"shared_data": {"max_records": 500_000, "max_bytes": 512 << 20}})

@@ -68,6 +68,7 @@ impl Upstream {
         else {
             return Reply::hang_up();
         };
+
         let key = seen.header("idempotency-key").expect("a key").to_owned();
         let attempt = seen
             .header("x-idempotency-attempt")
@@ -76,6 +77,7 @@ impl Upstream {
             .into_iter()
             .find(|variant| request_body(&key, *variant) == seen.body);
         let variant = variant.unwrap_or(NO_VARIANT);
+
         let plan = self.plan(&key, nth);
         let start = self.ledger.clock.now();
         let broken = matches!(plan.end, PlannedEnd::CutOff | PlannedEnd::Reset);
@@ -92,6 +94,7 @@ impl Upstream {
             broken,
         };
         self.ledger.key(&key, |it| it.executions.push(run));
+
         // Simulate work. If Envoy cancels the request, the task ends here.
         tokio::time::sleep(plan.delay).await;
         if let Some(longer) = plan.outlasts_redis.filter(|_| *self.redis_away.borrow()) {
@@ -99,10 +102,12 @@ impl Upstream {
             tokio::time::sleep(longer).await;
         }
         self.ledger.answered(&key, nth);
+
         let mark = mark(&key, nth, variant);
         let body = made_body(&mark, plan.length);
         let reply = Reply::status(plan.status).header("content-type", "text/plain");
         let reply = reply.header(EXECUTION_HEADER, &mark);
+
         // A callout's response skips the filter, so the header would be stored and every replay would trap.
         let passes = !seen.path.starts_with("/detached");
         let reply = if plan.end == PlannedEnd::Whole && passes && self.traps() {
@@ -116,6 +121,7 @@ impl Upstream {
         } else {
             reply
         };
+
         let (begin, rest) = body.split_at(body.len() / 2);
         match plan.end {
             PlannedEnd::Whole => reply.chunk(body),
@@ -137,6 +143,7 @@ impl Upstream {
         }
     }
 
+    /// Uses up one of the `armed` traps, and returns whether there was one.
     fn traps(&self) -> bool {
         self.armed
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |armed| {
@@ -158,6 +165,7 @@ impl Upstream {
         if self.calm.load(Ordering::Relaxed) {
             return plan;
         }
+
         let millis = match rng.below(30) {
             // Longer than a lease.
             0 => 4000,
@@ -168,6 +176,7 @@ impl Upstream {
         let longer = Duration::from_millis(rng.below(1500) as u64);
         plan.outlasts_redis = rng.one_in(2).then_some(longer);
         plan.length = rng.pick(&[100, 200, 400, 3000, 20_000]);
+
         // The third run always succeeds, so that every key settles.
         let luck = if nth < 3 { rng.below(100) } else { 0 };
         match luck {

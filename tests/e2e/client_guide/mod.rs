@@ -170,6 +170,7 @@ fn send_by_rust(intent: &Intent) -> Value {
     if let Some(account) = intent.account {
         request = request.account(account);
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -190,6 +191,7 @@ fn send_by_rust(intent: &Intent) -> Value {
                 .map_err(|error| error.to_string())
         })
     };
+
     match send::send(intent.patience, intent.resent, post) {
         Ok(answer) => json!({
             "answer": answer.status().as_u16(),
@@ -216,12 +218,14 @@ fn languages(folder: &Path) -> Vec<Language> {
         std::fs::write(&path, text).unwrap();
         path
     };
+
     place("intent.sh", &example("intent.sh"));
     place("intent.py", &example("intent.py"));
     place("intent.mjs", &example("intent.mjs"));
     let curl = place("driver.sh", include_str!("driver.sh"));
     let python = place("driver.py", include_str!("driver.py"));
     let node = place("driver.mjs", include_str!("driver.mjs"));
+
     process::run(std::process::Command::new("curl").arg("--version"));
     let mut languages = vec![
         Language::Words("curl", "bash".into(), vec![curl]),
@@ -229,6 +233,7 @@ fn languages(folder: &Path) -> Vec<Language> {
         Language::Program("JavaScript", "node".into(), vec![node]),
         Language::Rust,
     ];
+
     if let Some(go) = std::env::var_os("GO_PATH") {
         place("go.mod", "module guide\n\ngo 1.21\n");
         place("intent/intent.go", &example("intent.go"));
@@ -244,6 +249,7 @@ fn languages(folder: &Path) -> Vec<Language> {
         compile(&go("go"), &["build", "-o", binary.to_str().unwrap(), "."]);
         languages.push(Language::Program("Go", binary, vec![]));
     }
+
     if let Some(javac) = std::env::var_os("JAVAC_PATH") {
         place("Intent.java", &example("Intent.java"));
         place("Driver.java", include_str!("Driver.java"));
@@ -263,6 +269,7 @@ fn languages(folder: &Path) -> Vec<Language> {
             vec!["-cp".into(), folder.to_owned(), "Driver".into()],
         ));
     }
+
     languages
 }
 
@@ -282,6 +289,7 @@ async fn payments(origin: &Origin) -> Envoy {
     with_execution(builder, &default_routes()).start().await
 }
 
+/// The status of the answer, or 0 without one, and whether it is a replay.
 fn answered(outcome: &Value) -> (u64, bool) {
     (
         outcome["answer"].as_u64().unwrap_or_default(),
@@ -293,6 +301,7 @@ fn answered(outcome: &Value) -> (u64, bool) {
 async fn the_guides_clients_run_an_intent_at_most_once() {
     let folder = tempfile::tempdir().unwrap();
     let origin = Origin::start().await;
+
     let created = || Reply::status(201).chunk("paid");
     let fails = |status| Behaviour::Sequence(vec![Reply::status(status), created()]);
     origin.respond("/inline/plain", created());
@@ -305,9 +314,11 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
         barrier
     };
     let stuck = held("/stuck");
+
     let envoy = payments(&origin).await;
     let languages = languages(folder.path());
 
+    // A client tells an answer, a rejection and an unsettled outcome apart.
     let tell = async |language: &Language| {
         let at = |path: &str| Intent::new(envoy.addr(), path);
         let runs = |intent: &Intent| origin.executions_of(&intent.key);
@@ -375,10 +386,13 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
         );
         assert_eq!((runs(&plain), runs(&large)), (1, 1), "{name}");
     };
+
     let refused = async |intent: &Intent, status: &str| {
         let line = |line: &str| line.starts_with(status) && line.ends_with(&intent.path);
         envoy.wait_access_log(line, PATIENCE).await;
     };
+
+    // A client that is refused as in flight comes back, and gets the replay.
     let wait = async |language: &Language| {
         let name = language.name();
         // The first request is another process's, and still runs.
@@ -388,6 +402,7 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
         let first = vec![first.key(&intent.key).body(intent.body)];
         let first = tokio::spawn(burst(intent.to, Protocol::Http1, first));
         origin.wait_executions_of(&intent.key, 1, PATIENCE).await;
+
         let (outcome, ()) = tokio::join!(language.send(&intent), async {
             refused(&intent, "409 ").await;
             barrier.open();
@@ -400,6 +415,8 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
         );
         assert_eq!(origin.executions_of(&intent.key), 1, "{name}");
     };
+
+    // The first try times out while the service works. `status` is what a retry gets meanwhile.
     let leave = async |language: &Language, path: &str, status: &str| {
         let path = format!("{path}/{}", language.name());
         let barrier = held(&path);
@@ -408,11 +425,13 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
             timeout: Duration::from_secs(4),
             ..Intent::new(envoy.addr(), &path)
         };
+
         let outcome = tokio::join!(language.send(&intent), async {
             // By then its first try is over.
             refused(&intent, status).await;
             barrier.open();
         });
+
         assert_eq!(
             origin.executions_of(&intent.key),
             1,
@@ -421,6 +440,8 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
         );
         outcome.0
     };
+
+    // A client that never gets an answer stops when its patience ends.
     let give_up = async |language: &Language| {
         // The timeout exceeds the time a busy machine needs to send a request.
         let (timeout, patience) = (Duration::from_secs(1), Duration::from_secs(6));
@@ -429,6 +450,7 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
             patience,
             ..Intent::new(origin.addr(), "/stuck")
         };
+
         let begin = Instant::now();
         assert_eq!(
             language.send(&intent).await,
@@ -483,6 +505,7 @@ enum Advice {
     Reconcile,
 }
 
+/// The kind, the status and the advice of each refusal in the reference.
 fn refusals() -> Vec<(String, u16, Advice)> {
     let page = testkit::files::read("docs/reference/errors.md");
     let rows = page
@@ -514,6 +537,7 @@ async fn the_guides_clients_do_what_its_table_says() {
             Behaviour::Sequence(vec![refusal, Reply::status(201)]),
         );
     }
+
     // Request arrival times by path.
     let arrivals: Arc<Mutex<HashMap<String, Vec<Instant>>>> = Arc::default();
     let log = Arc::clone(&arrivals);
@@ -535,6 +559,7 @@ async fn the_guides_clients_do_what_its_table_says() {
         }
     });
     origin.on("/asked/", asked);
+
     let unknown = Reply::status(400).header("x-idempotency-refusal", "of-tomorrow");
     origin.respond("/unknown/", unknown);
     for status in MARKED {
@@ -552,6 +577,7 @@ async fn the_guides_clients_do_what_its_table_says() {
             Behaviour::Sequence(vec![first, Reply::status(201)]),
         );
     }
+
     let at = |path: String| Intent::new(origin.addr(), path);
     let tried = |intent: &Intent| origin.executions_of(&intent.key);
     all_at_once(languages(folder.path()).iter().map(async |language| {
@@ -559,6 +585,7 @@ async fn the_guides_clients_do_what_its_table_says() {
         let mut cases: Vec<(Intent, (Value, usize))> = vec![];
         let mut expect = |intent, outcome, tries| cases.push((intent, (outcome, tries)));
         let answer = |status: u16| json!({"answer": status, "content": "", "replayed": false});
+
         for (kind, _, advice) in &table {
             let (outcome, tries) = match advice {
                 Advice::Again => (answer(201), 2),
@@ -572,6 +599,7 @@ async fn the_guides_clients_do_what_its_table_says() {
             json!({"unsettled": "of-tomorrow"}),
             1,
         );
+
         for status in AGAIN {
             expect(at(format!("/{status}/{name}")), answer(201), 2);
         }
@@ -584,6 +612,8 @@ async fn the_guides_clients_do_what_its_table_says() {
         for status in FINAL.into_iter().filter(|status| !hidden(*status)) {
             expect(at(format!("/{status}/{name}")), answer(status), 1);
         }
+
+        // After a resend, these statuses say nothing about the earlier request.
         for status in [401, 403, 407]
             .into_iter()
             .filter(|status| !hidden(*status))
@@ -595,11 +625,13 @@ async fn the_guides_clients_do_what_its_table_says() {
             expect(intent, json!({"unsettled": format!("status {status}")}), 1);
         }
         expect(at(format!("/asked/{name}")), answer(201), 2);
+
         let (intents, expected): (Vec<_>, Vec<_>) = cases.into_iter().unzip();
         let outcomes = language.send_all(&intents).await;
         for ((intent, outcome), expected) in intents.iter().zip(outcomes).zip(expected) {
             assert_eq!((outcome, tried(intent)), expected, "{name} {}", intent.path);
         }
+
         // The first back-off has at most half a second of jitter.
         let times = arrivals.lock().unwrap()[&format!("/asked/{name}")].clone();
         let waited = times[1] - times[0];

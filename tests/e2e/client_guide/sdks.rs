@@ -55,6 +55,7 @@ impl Case {
         }
     }
 
+    /// Whether the outcome is the expected one for `SDKS[sdk]`.
     fn has(&self, sdk: usize, outcome: &Value) -> bool {
         let Some((exceptions, code, words)) = self.error else {
             return outcome["id"] == "done";
@@ -86,6 +87,7 @@ fn provoked(origin: &Origin) -> Vec<Case> {
     }
     let busy = Reply::status(409).header("stripe-should-retry", "true");
     origin.on("/busy/", Behaviour::Sequence(vec![busy, done()]));
+
     let mismatch = "was used for a different request";
     vec![
         Case::new("/plain/replay", (2, 1)).sends(&["a", "a"]),
@@ -159,6 +161,7 @@ fn relayed(origin: &Origin) -> Vec<Case> {
     cases.collect()
 }
 
+/// Starts the filter with the rules that the cases' paths name.
 async fn api(origin: &Origin) -> Envoy {
     let detached = |on_unknown| json!({"execution": "detached", "execute_timeout": "3s", "on_unknown": on_unknown});
     let own_format =
@@ -176,6 +179,7 @@ async fn api(origin: &Origin) -> Envoy {
         ("release", detached("release")),
         ("busy", json!({"not_processed": {"header": "stripe-should-retry", "value": "true"}})),
     ];
+
     let rules = rules.map(|(name, mut settings)| {
         settings
             .as_object_mut()
@@ -185,6 +189,7 @@ async fn api(origin: &Origin) -> Envoy {
         rule_for(name, settings)
     });
     let plugin = json!({"store": {"shared_data": {}}, "execute_cluster": "idempotency-execute", "rules": rules});
+
     let route = |prefix| json!({"match": {"prefix": prefix}, "route": {"cluster": "origin", "timeout": "120s"}});
     let mut misconfigured = route("/no-such-rule");
     misconfigured["metadata"] = json!({"filter_metadata": {"idempotency": {"rule": "unknown"}}});
@@ -200,6 +205,7 @@ async fn api(origin: &Origin) -> Envoy {
     .await
 }
 
+/// Makes the calls with the guide's code for this SDK, and returns their outcomes.
 async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
     let packages = provided::installed(sdk).await;
     let folder = tempfile::tempdir().unwrap();
@@ -212,6 +218,7 @@ async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
     ] {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
+
     let calls = cases.iter().map(|Case { path, key, texts, .. }| {
         json!({"api": format!("http://{}{path}/{sdk}", envoy.addr()), "key": format!("{key}{path}"), "texts": texts})
     });
@@ -228,6 +235,7 @@ async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
         .output()
         .await
         .unwrap();
+
     assert!(
         output.status.success(),
         "{sdk}: {}",
@@ -247,6 +255,7 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
         twin(),
         twin().raises(CONFLICT, "in-flight", "still being executed"),
     ]);
+
     let envoy = api(&origin).await;
     let logged = |status: &str, path: &str| {
         envoy
@@ -279,8 +288,10 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     envoy
         .wait_access_log(|line| line.ends_with("/last"), PATIENCE)
         .await;
+
     for (sdk, mut outcomes) in outcomes.into_iter().enumerate() {
         assert_eq!(outcomes.len(), cases.len());
+        // Either twin may win, so the success is put first.
         outcomes[cases.len() - 2..].sort_by_key(|twin| twin.get("id").is_none());
         for (case, outcome) in cases.iter().zip(outcomes) {
             let path = format!("{}/{}/", case.path, SDKS[sdk]);
@@ -289,6 +300,7 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
                 "{path}: {outcome}, expected {:?}",
                 case.error
             );
+
             let runs = origin
                 .requests()
                 .iter()

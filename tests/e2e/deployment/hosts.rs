@@ -34,6 +34,7 @@ impl Filter {
         if self.is_native {
             native::convert(&mut filter, None, self.folder.path());
         }
+
         filter["@type"] = json!("type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig");
         let [draft, file] = ["draft", "filter.json"].map(|name| self.folder.path().join(name));
         std::fs::write(&draft, json!({"resources": [filter]}).to_string()).unwrap();
@@ -50,6 +51,7 @@ impl Ecds {
             is_native,
         };
         filter.write("x-first", &json!({}));
+
         let discovered = json!({"name": "idempotency", "config_discovery": {
             "config_source": {"path_config_source": {"path": filter.folder.path().join("filter.json")}},
             "type_urls": [
@@ -57,6 +59,7 @@ impl Ecds {
                 "type.googleapis.com/envoy.extensions.filters.http.dynamic_modules.v3.DynamicModuleFilter",
             ],
         }});
+
         let builder = Envoy::builder()
             .native(is_native)
             .workers(1)
@@ -96,6 +99,7 @@ impl Ecds {
             ask(&self.envoy, Protocol::Http1, &request).await.kind(),
             refusal(409, "in-flight")
         );
+
         barrier.open();
         let retry = ask_until_decided(&self.envoy, Protocol::Http1, &request)
             .await
@@ -125,12 +129,15 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
     all_at_once(Store::EACH.map(async |store| {
         let ecds = Ecds::start(store, false).await;
         let execution = ecds.leave().await;
+
         ecds.update("x-second", json!({})).await;
         ecds.update("x-third", json!({})).await;
+
         ecds.assert_finishes(execution).await;
         ecds.envoy
             .wait_log("a replaced configuration has ended", PATIENCE)
             .await;
+
         ecds.update("x-first", json!({})).await;
         ecds.envoy.settled().await;
         ecds.envoy.assert_sound().await;
@@ -143,6 +150,7 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
 async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_failed() {
     all_at_once(Store::EACH.map(async |store| {
         let ecds = Ecds::start(store, false).await;
+        // The second execution's configuration equals that of the first, which already waits.
         let first = ecds.leave().await;
         ecds.update("x-second", json!({})).await;
         ecds.update("x-first", json!({})).await;
@@ -151,6 +159,7 @@ async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_faile
         ecds.assert_is_reset(second).await;
         ecds.assert_finishes(first).await;
 
+        // A new VM ends the executions of a replaced configuration and of the active one alike.
         let of_replaced = ecds.leave().await;
         ecds.update("x-third", json!({})).await;
         let of_active = ecds.leave().await;
@@ -160,6 +169,7 @@ async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_faile
             .await;
         ecds.assert_is_reset(of_replaced).await;
         ecds.assert_is_reset(of_active).await;
+
         ecds.envoy.settled().await;
         assert!(!ecds.envoy.has_trapped());
     }))
@@ -196,6 +206,7 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         "/large",
         Reply::ok((0..200_000).map(|at| (at % 251) as u8).collect::<Vec<_>>()),
     );
+
     let mut bootstrap = released("0.1.0", "envoy/redis.yaml", &origin);
     move_cluster(&mut bootstrap, "redis", redis.addr());
     replace_text(
@@ -210,6 +221,7 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         "\"timeout\": \"8s\"",
     );
     replace_text(&mut bootstrap, "0.1s", "3s");
+
     // This route sends what a filter of version 0.1 sends.
     let routes = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/route_config/virtual_hosts/0/routes";
     let to_link = json!({"match": {"path": "/link"}, "route": {"cluster": "redis-link"},
@@ -220,6 +232,7 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         .as_array_mut()
         .unwrap()
         .insert(0, to_link);
+
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     assert!(envoy.log_contains("the role request_end_hold is deprecated"));
 
@@ -276,6 +289,7 @@ mod also_native {
             }
             assert_eq!(origin.executions_of(&key), 0);
         }
+
         let plain = ask(&envoy, Protocol::Http2, &Request::post("/pay")).await;
         assert_eq!(
             (plain.kind(), plain.header("grpc-status")),
@@ -291,9 +305,11 @@ mod also_native {
         let execution = ecds.leave().await;
         let staying =
             HeldRequest::start(&ecds.envoy, &ecds.origin, Protocol::Http1, "/stays").await;
+
         ecds.update("x-second", json!({})).await;
         let (key, ..) = staying.finish().await;
         assert_eq!(ecds.origin.executions_of(&key), 1);
+
         if ecds.filter.is_native {
             ecds.assert_is_reset(execution).await;
         } else {

@@ -89,6 +89,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         json_of(&read("oci-layout")),
         json!({"imageLayoutVersion": "1.0.0"})
     );
+
     let index = json_of(&read("index.json"));
     assert_eq!(
         index["mediaType"],
@@ -153,6 +154,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
             "plugin.wasm"
         ]
     );
+
     run(Command::new("gzip").args(["-dk"]).arg(at("layer.tar.gz")));
     let config = json_of(&blob(&image, &manifest["config"]));
     let tar = std::fs::read(at("layer.tar")).unwrap();
@@ -160,6 +162,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         config["rootfs"],
         json!({"type": "layers", "diff_ids": [digest(&tar)]})
     );
+
     run(Command::new("tar")
         .arg("-xf")
         .arg(at("layer.tar"))
@@ -174,6 +177,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         .origin_addr(origin.addr())
         .start()
         .await;
+
     let key = unique_key();
     let request = Request::post("/pay").key(&key).body("amount=1");
     let first = ask(&envoy, Protocol::Http1, &request).await;
@@ -221,11 +225,13 @@ fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile:
             described["platform"],
             json!({"architecture": architecture, "os": "linux"})
         );
+
         let manifest = json_of(&blob(&image, described));
         let config = json_of(&blob(&image, &manifest["config"]));
         assert_eq!(config["architecture"], architecture);
         assert_eq!(config["config"]["User"], "65532:65532");
         assert_eq!(config["config"]["Entrypoint"], json!(["/idempotency"]));
+
         let layer = scratch.path().join("layer.tar.gz");
         std::fs::write(&layer, blob(&image, &manifest["layers"][0])).unwrap();
         assert_eq!(
@@ -277,6 +283,7 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
         sums,
         std::fs::read_to_string(two.path().join("SHA256SUMS")).unwrap()
     );
+
     let check = |folder: &Path| {
         Command::new("sha256sum")
             .args(["--check", "--strict", "--quiet"])
@@ -287,6 +294,7 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
     for out in [&one, &two] {
         assert!(check(out.path()).unwrap().status.success());
     }
+
     let listed: BTreeSet<String> = sums
         .lines()
         .map(|line| line.split_once("  ").unwrap().1.to_owned())
@@ -313,6 +321,7 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
     ] {
         assert!(listed.contains(name), "{name}");
     }
+
     // The checksums detect a changed byte.
     let notes = one.path().join("RELEASE-NOTES.md");
     std::fs::write(&notes, std::fs::read_to_string(&notes).unwrap() + " ").unwrap();
@@ -329,6 +338,7 @@ fn runbooks_can_be_published_elsewhere_and_a_schema_goes_along() {
             .arg("--schema")
             .arg(schema.path());
     });
+
     let alerts = std::fs::read_to_string(out.path().join("observability/alerts.yaml")).unwrap();
     assert!(alerts.contains("runbook_url: https://ops.example/run/store-unreachable.md\n"));
     assert!(!alerts.contains("runbook_url: docs/"));
@@ -383,6 +393,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
             .output()
             .unwrap()
     };
+
     let checked = check(&path);
     assert!(
         checked.status.success(),
@@ -390,6 +401,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
         String::from_utf8_lossy(&checked.stderr)
     );
     let bom = json_of(&std::fs::read(&path).unwrap());
+
     // The check can fail.
     let mut broken = bom.clone();
     broken["components"][0]["scope"] = json!("needed");
@@ -403,6 +415,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
         bom["metadata"]["component"]["components"][0]["hashes"],
         hash
     );
+
     let linked = of_scope(&bom, "required");
     assert!(linked.len() > 10, "{linked:?}");
     assert_eq!(linked, crates_in("envoy-idempotency", &["wasm32-wasip1"]));
@@ -412,6 +425,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
             .iter()
             .any(|each| each.starts_with("serde_derive@"))
     );
+
     let lock = std::fs::read_to_string(repository().join("Cargo.lock")).unwrap();
     for component in bom["components"].as_array().unwrap() {
         let checksum = component["hashes"][0]["content"].as_str().unwrap();
@@ -425,6 +439,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
             "{component}"
         );
     }
+
     // Dependencies refer only to listed components.
     let edges = bom["dependencies"].as_array().unwrap();
     let refs: Vec<&Value> = edges.iter().map(|each| &each["ref"]).collect();
@@ -447,6 +462,7 @@ fn the_command_has_a_bill_of_its_own() {
     let out = packed(|command| {
         command.arg("--commands").arg(commands.path());
     });
+
     let bom = json_of(&std::fs::read(out.path().join("sbom-command.cdx.json")).unwrap());
     let targets = ["x86_64-unknown-linux-musl", "aarch64-unknown-linux-musl"];
     assert_eq!(
@@ -485,9 +501,11 @@ fn every_crate_of_the_module_is_under_an_allowed_licence_whose_text_is_shipped()
     ] {
         assert_eq!(allowed(expression), expected, "{expression:?}");
     }
+
     let out = packed(|_| ());
     let bom = json_of(&std::fs::read(out.path().join("sbom.cdx.json")).unwrap());
     let texts = std::fs::read_to_string(out.path().join("THIRD-PARTY-LICENSES.txt")).unwrap();
+
     let mut expressions = BTreeSet::new();
     for component in bom["components"].as_array().unwrap() {
         let text = |field: &str| component[field].as_str().unwrap();
@@ -504,6 +522,7 @@ fn every_crate_of_the_module_is_under_an_allowed_licence_whose_text_is_shipped()
     for expression in expressions {
         assert!(allowed(expression), "{expression}");
     }
+
     for phrase in [
         "Permission is hereby granted, free of charge",
         "TERMS AND CONDITIONS FOR USE, REPRODUCTION",

@@ -66,6 +66,8 @@ async fn the_configurations_that_need_no_more_run_a_key_once() {
         for path in ["/pay", "/atomic/pay", "/streams/pay"] {
             assert_runs_once(&envoy, &origin, path).await;
         }
+
+        // The two files that are named `detached` execute `/streams/` inline.
         let detached = envoy.stat("wasmcustom.idempotency.detached").await;
         assert_eq!(
             detached,
@@ -105,9 +107,11 @@ async fn the_configuration_on_redis_gives_the_table() {
     slow_down_link(&mut bootstrap, "1s", "0.4s");
     move_cluster(&mut bootstrap, "redis", redis.addr());
     let mut envoy = Envoy::shipped(bootstrap).start().await;
+
     let table = table::Table::new(&[envoy.addr()]);
     let origin = table.start_service(service.addr()).await;
     table.assert_rows_without_a_crash(&origin).await;
+
     let crash = async || {
         envoy.kill9();
         envoy.restart().await;
@@ -124,6 +128,7 @@ async fn the_configuration_for_grpc_replays_a_call() {
     ))
     .start()
     .await;
+
     let (_, request) = grpc::new_call("/payments.v1.Payments/Pay");
     let first = grpc::call(&envoy, &request).await;
     assert_eq!(
@@ -146,6 +151,7 @@ async fn tls_redis(tls: &Tls) -> Redis {
         "ACL SETUSER idempotency on >s3cret resetkeys ~idem:* resetchannels -@all {GRANTED}"
     );
     assert_eq!(redis.command(&user).await.lines().next(), Some("+OK"));
+
     // Restrict the default user, so that the documented one is required.
     assert_eq!(
         redis
@@ -180,6 +186,7 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
     let [ours, foreign, other_name] =
         [REDIS_NAME, REDIS_NAME, "DNS:other.example.com"].map(Tls::new);
     let (redis, _other) = (tls_redis(&ours).await, tls_redis(&other_name).await);
+
     for (what, server, trusted, password) in [
         ("another issuer", &ours, &foreign, "s3cret"),
         ("another name", &other_name, &other_name, "s3cret"),
@@ -189,6 +196,7 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
         let answer = refuses(envoy.addr(), &origin).await;
         assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{what}");
     }
+
     assert!(!redis.command("KEYS *").await.contains("idem:"));
 }
 
@@ -211,6 +219,7 @@ async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_route
     let envoy = Envoy::shipped(shipped("envoy/redis-cluster.yaml", &clusters))
         .start()
         .await;
+
     assert_eq!(
         ask(&envoy, Protocol::Http1, &Request::get("/"))
             .await
@@ -274,6 +283,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
         folder.path().to_str().unwrap(),
     );
     let envoy = Envoy::shipped(bootstrap).start().await;
+
     let (key, count) = (
         unique_key(),
         "extension_config_discovery.http_filter.idempotency",
@@ -347,6 +357,7 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
     let source = &mut bootstrap.pointer_mut(listener).unwrap()["config_discovery"];
     assert!(source["default_config"].is_null());
     source["config_source"]["initial_fetch_timeout"] = json!("0.5s");
+
     let envoy = Envoy::shipped(bootstrap).start().await;
     refuses(envoy.addr(), &origin).await;
     assert_eq!(origin.requests().len(), 0);
@@ -363,6 +374,7 @@ async fn what_compose_starts_takes_one_payment_for_two_requests() {
         .map(|word| word.as_str().unwrap())
         .collect();
     let redis = Redis::start_with(&command).await;
+
     let (port, log) = (Port::new(), tempfile::tempdir().unwrap());
     let mut command = Command::new("python3");
     command.arg(repository().join("deploy/payments.py"));
@@ -372,11 +384,13 @@ async fn what_compose_starts_takes_one_payment_for_two_requests() {
     let _service = Process::serving(command, log.path().join("log"), port.addr())
         .await
         .unwrap();
+
     let clusters: [(&str, &[SocketAddr]); 2] =
         [("payments", &[port.addr()]), ("redis", &[redis.addr()])];
     let mut bootstrap = shipped("deploy/envoy.yaml", &clusters);
     unhurried_link(&mut bootstrap);
     let envoy = Envoy::shipped(bootstrap).start().await;
+
     let key = unique_key();
     let request = Request::post("/payments").key(&key).body("{}");
     let first = ask(&envoy, Protocol::Http1, &request).await;
@@ -384,12 +398,14 @@ async fn what_compose_starts_takes_one_payment_for_two_requests() {
         (first.status, first.text().as_str()),
         (201, "{\"id\": \"pay-1\"}")
     );
+
     let retry = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(
         (retry.status, retry.header("idempotent-replayed")),
         (201, Some("true")),
         "{retry:?}"
     );
+
     let count = ask(&envoy, Protocol::Http1, &Request::get("/count")).await;
     assert_eq!(count.text(), "{\"payments\": 1}");
 }
@@ -428,8 +444,10 @@ mod wasm_only {
             } else {
                 "s3cret"
             };
+
             let envoy = tls_envoy(&tls, &origin, &tls, password).await;
             refuses(envoy.addr(), &origin).await;
+
             envoy.wait_log("operations failed: ", PATIENCE).await;
             let log = envoy.log_text();
             let (_, causes) = log.split_once("operations failed: ").unwrap();
@@ -459,6 +477,7 @@ mod wasm_only {
         wrong.respond("/", Reply::ok(module()));
         let digest = hex(&Sha256::digest(module()));
         let nobody = Port::new();
+
         for (what, addr, digest) in [
             (
                 "another digest",
@@ -475,6 +494,7 @@ mod wasm_only {
             let uncovered = ask(&envoy, Protocol::Http1, &Request::get("/")).await;
             assert!(uncovered.status >= 500, "{what}: {uncovered:?}");
         }
+
         assert!(!wrong.requests().is_empty() && !artifacts.requests().is_empty());
         assert_eq!(origin.requests().len(), 0);
     }
@@ -493,6 +513,7 @@ mod wasm_only {
             .unwrap()
             .as_object_mut()
             .unwrap();
+
         let mut needed = BTreeSet::new();
         for section in wasmparser::Parser::new(0)
             .parse_all(&module())
@@ -511,9 +532,11 @@ mod wasm_only {
                 needed.extend(names.filter(|name| name.starts_with("proxy_on_")));
             }
         }
+
         // Envoy always lets a module allocate.
         assert!(needed.remove("proxy_on_memory_allocate"));
         assert_eq!(allowed.keys().cloned().collect::<BTreeSet<_>>(), needed);
+
         // The list is enforced: the module fails to load if an entry is missing.
         assert!(allowed.remove("proxy_register_shared_queue").is_some());
         let log = Envoy::shipped(bootstrap).try_start().await.err().unwrap();

@@ -75,6 +75,7 @@ impl Case {
             &path,
             Behaviour::first_waits_and_gets(&barrier, || Reply::status(503)),
         );
+
         let head = Request::post(&path).key(&key);
         let earlier = Client::connect(addr, self.protocol)
             .await
@@ -82,6 +83,8 @@ impl Case {
             .await
             .unwrap();
         barrier.wait_arrived(1, PATIENCE).await;
+
+        // The upload waits behind that attempt, and Envoy reads only a part of it meanwhile.
         let upload = if self.is_chunked {
             head.body(&body).chunked(&[70_001])
         } else {
@@ -103,6 +106,7 @@ impl Case {
         });
         let answer = answer.unwrap();
         assert!(answer.ran(), "{self:?}: {answer:?}");
+
         let retry = send_once(addr, self.protocol, &upload).await.unwrap();
         assert!(retry.replays(&answer), "{self:?}: {retry:?}");
         let whole = origin.executions(|seen| seen.path == path && seen.body == body);
@@ -118,12 +122,15 @@ async fn check_deadline(envoy: &Envoy, origin: &Origin) {
         &path,
         Behaviour::first_waits_and_gets(&barrier, || Reply::status(201)),
     );
+
     let mut complete = H1::connect(addr).await.unwrap();
     complete
         .write_request(&Request::post(&path).key(&key).body("whole"))
         .await
         .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
+
+    // This upload lacks its last byte.
     let bytes = client::h1::encode(&Request::post("/late").key(unique_key()).body("part"));
     let mut late = H1::connect(addr).await.unwrap();
     late.write_raw(&bytes[..bytes.len() - 1]).await.unwrap();
@@ -131,6 +138,7 @@ async fn check_deadline(envoy: &Envoy, origin: &Origin) {
         late.read_response().await.unwrap().kind(),
         refusal(504, "failed")
     );
+
     barrier.open();
     assert_eq!(
         (
@@ -151,6 +159,7 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
             plugin = on_redis(plugin, Pace::PATIENT);
             builder = linked(builder, redis.addr(), Pace::PATIENT);
         }
+
         let builder = builder.listener(small("small", &plugin, BodyWay::Envoy));
         let mut with_deadline = plugin.clone();
         with_deadline["rules"][0]["body_deadline"] = json!("500ms");
@@ -160,6 +169,7 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
             .plugin(plugin)
             .start()
             .await;
+
         // An HTTP/2 client may send another window after Envoy has stopped reading. By default, that is 16 MiB.
         let listeners = [
             ("main", [(26 * MIB, 3 * MIB), (40 * MIB, 33 * MIB)]),
@@ -182,6 +192,7 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
             }
         }))
         .await;
+
         check_deadline(&envoy, &origin).await;
         envoy.assert_sound().await;
     }))
@@ -204,12 +215,14 @@ mod wasm_only {
             .start()
             .await;
         let addr = envoy.addr_of("small");
+
         // More than the sockets take, and more than the stream's window.
         for (protocol, length) in Protocol::BOTH.into_iter().zip([20 * MIB, MIB]) {
             let key = unique_key();
             let head = Request::post("/upload").key(&key);
             let first = send_once(addr, protocol, &head).await.unwrap();
             let upload = head.body(content(length));
+
             eventually(
                 &format!("{protocol:?}: an upload is fast enough for its replay"),
                 async || {
@@ -235,6 +248,7 @@ mod wasm_only {
                 },
             )
             .await;
+
             assert_eq!(origin.executions_of(&key), 1);
         }
     }

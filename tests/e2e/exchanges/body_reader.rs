@@ -51,6 +51,7 @@ async fn assert_protected(
         request.body.len(),
         request.framing
     );
+
     let answer = send(first, proto, &request).await;
     assert!(answer.ran(), "{what}: {answer:?}");
     let seen = origin.requests().pop().unwrap();
@@ -58,10 +59,12 @@ async fn assert_protected(
         seen.body == request.body && seen.trailers == request.trailers,
         "{what}"
     );
+
     assert!(
         send(again, proto, &request).await.replays(&answer),
         "{what}"
     );
+
     let last = request.body.pop();
     request.body.push(last.map_or(0, |byte| byte ^ 1));
     assert_eq!(
@@ -69,6 +72,7 @@ async fn assert_protected(
         refusal(422, "mismatch"),
         "{what}"
     );
+
     assert_eq!(
         origin
             .requests()
@@ -105,6 +109,7 @@ mod wasm_only {
                 json!({"key": {"from": [{"body": "/id"}]}, "fingerprint": {"body": {"as": "value"}}}),
             ),
         ];
+
         let start = |way| {
             let builder = Envoy::builder()
                 .plugin(on_redis(plugin(&rules), Pace::PATIENT))
@@ -118,6 +123,7 @@ mod wasm_only {
             linked(builder, redis.addr(), Pace::PATIENT).start()
         };
         let (read, ordinary) = tokio::join!(start(BodyWay::ReaderApart), start(BodyWay::Envoy));
+
         let mut rng = Rng::new(33);
         for (proto, path) in Protocol::BOTH
             .into_iter()
@@ -135,6 +141,7 @@ mod wasm_only {
                     }
                 }
             }
+
             let large = Request::post(path)
                 .key(unique_key())
                 .body(vec![0; 3 * LIMIT])
@@ -146,6 +153,7 @@ mod wasm_only {
             );
         }
 
+        // A key in the body is found behind the reader too, and the body reaches no log.
         let event = |body: &str| {
             Request::post("/hook")
                 .header("content-type", "application/json")
@@ -165,6 +173,7 @@ mod wasm_only {
             );
         }
         assert_eq!(origin.executions(|seen| seen.path == "/hook"), 1);
+
         read.wait_access_log(|line| line.starts_with("/hook "), PATIENCE)
             .await;
         assert!(!(read.access_log_lines().concat() + &read.log_text()).contains("secret"));
@@ -202,6 +211,7 @@ mod wasm_only {
             "@type": "type.googleapis.com/envoy.extensions.filters.http.bandwidth_limit.v3.BandwidthLimit",
             "stat_prefix": "slow", "enable_mode": "REQUEST", "limit_kbps": 1,
         }});
+
         let chain =
             |name, filters: &[&Value]| listener(name, filters.iter().copied().cloned().collect());
         let small = |listener| ListenerSpec {
@@ -213,6 +223,7 @@ mod wasm_only {
             hcm_patch: json!({"proxy_100_continue": true}),
             ..chain("continuing", &[&r1, &f1])
         };
+
         let mut builder = Envoy::builder()
             .workers(1)
             .without_filter()
@@ -221,6 +232,7 @@ mod wasm_only {
             .listener(chain("with_setting", &[&r1, &with_setting]))
             .listener(small(chain("small", &[&r1, &f1])))
             .listener(continuing);
+
         // A filter logs each cause only once in a while, so each case has its own.
         let name_of = |case: &str, proto: Protocol| format!("{case}-{proto:?}");
         for proto in Protocol::BOTH {
@@ -245,6 +257,7 @@ mod wasm_only {
                 .listener(small(mistake("small", &[&r1], &[])));
         }
         let (envoy, origin) = builder.with_origin().await;
+
         let post = |path| {
             Request::post(path)
                 .body(Rng::new(1).bytes(LIMIT))
@@ -263,6 +276,7 @@ mod wasm_only {
             ] {
                 assert_protected([envoy.addr_of(name); 2], &origin, proto, request).await;
             }
+
             // No rule covers it, so Envoy's buffer is no limit.
             assert!(
                 send(envoy.addr_of("small"), proto, &post("/other"))
@@ -271,6 +285,7 @@ mod wasm_only {
             );
             assert!(origin.requests().pop().unwrap().body == post("/other").body);
 
+            // A client that leaves within its body has claimed nothing.
             let (key, request) = new_payment("/one");
             let client = Client::connect(envoy.addr_of("paired"), proto).await;
             client.leave_within_the_body(&request).await.unwrap();
@@ -282,6 +297,7 @@ mod wasm_only {
             assert_eq!(origin.executions_of(&key), 1);
         }
 
+        // Each mistake in the order is refused, and the log names its cause.
         let before = origin.requests().len();
         for proto in Protocol::BOTH {
             #[rustfmt::skip]
@@ -313,6 +329,7 @@ mod wasm_only {
                 .await;
             }
         }
+
         // At most the head of a delayed request has reached the service.
         for seen in origin.requests().split_off(before) {
             assert!(

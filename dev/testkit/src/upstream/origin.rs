@@ -484,6 +484,7 @@ impl Handler {
             trailers: vec![],
             complete: true,
         };
+
         while seen.complete
             && let Some(frame) = body.frame().await
         {
@@ -495,9 +496,11 @@ impl Handler {
                 Err(_) => seen.complete = false,
             }
         }
+
         let nth = self.recorder.record(&mut seen);
         let behaviour = self.behaviour_of(&seen.path);
         let reply = behaviour.reply(seen, nth).await;
+
         if !reply.delay.is_zero() {
             tokio::time::sleep(reply.delay).await;
         }
@@ -535,6 +538,7 @@ fn response(reply: Reply) -> http::Response<ReplyBody> {
             .map(|trailers| header_map(&trailers).expect("valid trailers")),
         waiting: None,
     });
+
     *response.status_mut() = http::StatusCode::from_u16(reply.status).expect("a status");
     *response.headers_mut() = header_map(&reply.headers).expect("valid headers");
     response
@@ -561,6 +565,7 @@ impl Body for ReplyBody {
                 std::task::ready!(waiting.as_mut().poll(cx));
                 this.waiting = None;
             }
+
             match this.pieces.pop_front() {
                 Some(Piece::Data(data)) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                 // Yield so that earlier chunks are flushed before a wait or an abort.

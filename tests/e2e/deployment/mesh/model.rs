@@ -109,6 +109,7 @@ async fn a_waypoint_takes_inbound_patches_and_references_only_through_its_gatewa
             "store",
             json!({"ports": [{"port": 9000}]}),
         );
+
         let made = configuration(Role::Waypoint, json!([filter, store])).await;
         let found = (
             order(&made).contains("idempotency"),
@@ -125,12 +126,15 @@ async fn envoy_gateway_takes_one_wasm_list_and_the_oldest_client_policy() {
         spec["targetRefs"] = target("Gateway", "eg");
         resource(kind, "default", "older", spec)
     };
+
     let mut resources = file("envoy-gateway/embedded");
+    // This takes the place of the file's patch policy.
     resources[2] = of_gateway("EnvoyExtensionPolicy", json!({"wasm": wasm}));
     resources.as_array_mut().unwrap().extend([
         of_gateway("ClientTrafficPolicy", json!({})),
         file("envoy-gateway/native")[2].take(),
     ]);
+
     let made = configuration(Role::EnvoyGateway, resources).await;
     assert_eq!(
         order(&made),

@@ -19,6 +19,7 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
         .per_connection_buffer_limit_bytes(24 << 20);
     let (envoy, origin) = envoy.with_origin().await;
     let canary = Canary::new(&envoy).await;
+
     let part = "--b\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n1";
     let members: Vec<String> = (0..1_000_000).map(|at| format!("\"{at}\":0")).collect();
     #[rustfmt::skip]
@@ -35,6 +36,7 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
         ("a long number", JSON, "1".repeat(15 << 20), "0"),
     ];
     let is_value = |what: &str| what.starts_with("a l");
+
     for (what, content_type, body, more) in &rows {
         let key = unique_key();
         let send = |body: String| {
@@ -43,6 +45,7 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
                 .header("content-type", *content_type)
                 .body(body)
         };
+
         let first = ask(&envoy, Protocol::Http1, &send(body.clone())).await;
         assert_eq!(
             (first.status, first.is_replay()),
@@ -55,13 +58,17 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
                 .is_replay(),
             "{what}"
         );
+
         let other = ask(&envoy, Protocol::Http1, &send(format!("{body}{more}"))).await;
         assert_eq!(other.kind(), refusal(422, "mismatch"), "{what}");
         assert_eq!(origin.executions_of(&key), 1, "{what}");
     }
+
     let fallbacks = 3 * rows.iter().filter(|(what, ..)| !is_value(what)).count() as u64;
     // The canary's bodies name no type.
     assert_eq!(envoy.metric("fingerprint.fallback").await, fallbacks + 2);
+
+    // A body above the rule's limit is refused.
     let key = unique_key();
     let longer = Request::post("/pay")
         .key(&key)
@@ -72,5 +79,6 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
         .unwrap();
     assert_eq!(refused.kind(), refusal(413, "payload-too-large"));
     assert_eq!(origin.executions_of(&key), 0);
+
     canary.check_at_the_end(&envoy).await;
 }

@@ -33,6 +33,7 @@ fn malformed() -> [(Value, &'static str); 6] {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
     let (mut envoy, _origin, canary) = one_worker(default_plugin()).await;
+
     for (plugin, says) in malformed() {
         let shown = plugin.to_string();
         let shown = &shown[..shown.len().min(200)];
@@ -42,6 +43,7 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
         assert!(!log.contains("Function: proxy_on_"), "{shown}\n{log}");
     }
     canary.check_at_the_end(&envoy).await;
+
     // Configurations of another message type, or missing entirely.
     #[rustfmt::skip]
     let cases = [
@@ -67,6 +69,7 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
         );
     }
     canary.check_at_the_end(&envoy).await;
+
     envoy
         .reload_listener(plugin_with(json!({"max_response_body_bytes": 1000})))
         .await
@@ -87,6 +90,7 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
         .main(|main| main.filter_mut().plugin_as_struct = true)
         .with_origin()
         .await;
+
     for proto in Protocol::BOTH {
         let key = unique_key();
         let request = Request::post("/pay").key(&key).body("b");
@@ -98,6 +102,7 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
             (None, Some("true")),
             "{again:?}"
         );
+
         #[rustfmt::skip]
         let cases = [
             (request.clone().header("content-type", "a/b"), 409, "mismatch"),

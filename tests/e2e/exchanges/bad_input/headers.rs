@@ -33,6 +33,7 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
         json!([{"property": ["request", "headers", "x-tenant"]}]),
     );
     let (envoy, origin, canary) = one_worker(plugin).await;
+
     let values: [&[u8]; 5] = [
         b"a\xffb",
         b"\xff",
@@ -72,6 +73,7 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                     assert_eq!(seen.header_lines(name), [value], "{what}");
                 }
             }
+
             // Caller names may contain any bytes and must stay distinct.
             let key = unique_key();
             for request in [
@@ -99,6 +101,7 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                 );
                 assert_eq!(origin.executions_of(&key) - before, ran, "{what}");
             }
+
             // Such bytes are invalid in a key.
             for key in [
                 value.to_vec(),
@@ -115,6 +118,7 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                 );
                 assert_eq!(origin.executions(|seen| seen.key() == Some(&key)), 0);
             }
+
             // Envoy may accept or reject framing and routing headers, but nothing may trap.
             for name in [
                 "connection",
@@ -138,11 +142,13 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
                     .await;
                 }
             }
+
             canary
                 .check(&envoy, &format!("{}", value.escape_ascii()))
                 .await;
         }
     }
+
     // Envoy refuses such bytes in a name, and its response passes a filter that has seen no request.
     let start =
         b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: alice\r\nidempotency-key: odd-name\r\nx-";
@@ -167,6 +173,7 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
     let options = Envoy::builder().workers(1).plugin(plugin).hcm_patch(limits);
     let envoy = options.origin_addr(origin.addr()).start().await;
     let canary = Canary::new(&envoy).await;
+
     for proto in Protocol::BOTH {
         for (path, lines, length) in [
             ("/pay", 1500, 10),
@@ -183,6 +190,7 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
             }
             // The key comes last, beyond any header limit.
             let request = request.key(&key).body("b");
+
             for replayed in [None, Some("true")] {
                 let answer = ask(&envoy, proto, &request).await;
                 let found = (answer.status, answer.header("idempotent-replayed"));
@@ -190,6 +198,7 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
                 assert_eq!(origin.executions_of(&key), 1, "{what}");
             }
         }
+
         // A key and a caller of absurd size.
         #[rustfmt::skip]
         let cases = [
@@ -205,6 +214,7 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
             assert!(answer.body.len() < 1000, "{answer:?}");
             assert_eq!(origin.requests().len(), before);
         }
+
         canary.check(&envoy, "headers in thousands").await;
     }
     canary.check_at_the_end(&envoy).await;

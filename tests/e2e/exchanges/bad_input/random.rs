@@ -36,6 +36,7 @@ const FRAGMENTS: [&[u8]; 24] = [
     b"upgrade",
 ];
 
+/// Up to `pieces` fragments, runs of `x` and random bytes, in any order.
 fn noise(rng: &mut Rng, pieces: usize) -> Vec<u8> {
     let count = rng.below(pieces + 1);
     let mut noise = vec![];
@@ -90,6 +91,7 @@ fn fuzzed_plugin() -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn random_http1_requests_never_trap_the_filter() {
     let (envoy, _origin, canary) = one_worker(fuzzed_plugin()).await;
+
     let mut rng = Rng::new(0x1d_e2e1);
     let mut answered = 0;
     for round in 0..300 {
@@ -100,6 +102,7 @@ async fn random_http1_requests_never_trap_the_filter() {
         raw.extend_from_slice(if rng.one_in(5) { b"  /" } else { b" /" });
         raw.extend(noise(&mut rng, 6));
         raw.extend_from_slice(b" HTTP/1.1\r\nhost: api.example.com\r\n");
+
         if !rng.one_in(4) {
             raw.extend_from_slice(b"x-account-id: alice\r\n");
         }
@@ -112,6 +115,7 @@ async fn random_http1_requests_never_trap_the_filter() {
             raw.extend(noise(&mut rng, 4));
             raw.extend_from_slice(b"\r\n");
         }
+
         let length = rng.below(3000);
         let body = rng.bytes(length);
         let framing = rng.below(4);
@@ -140,12 +144,14 @@ async fn random_http1_requests_never_trap_the_filter() {
                 .concat()
             }
         });
+
         let corrupted = rng.one_in(3);
         if corrupted {
             // Corrupt a random byte.
             let at = rng.below(raw.len());
             raw[at] = rng.bytes(1)[0];
         }
+
         let mut stream = TcpStream::connect(envoy.addr()).await.unwrap();
         let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, &raw).await;
         let mut answer = [0; 64];
@@ -164,10 +170,12 @@ async fn random_http1_requests_never_trap_the_filter() {
                 raw.escape_ascii()
             );
         }
+
         if round % 50 == 49 {
             canary.check(&envoy, &format!("round {round}")).await;
         }
     }
+
     assert!(answered > 200, "{answered}");
     canary.check_at_the_end(&envoy).await;
 }
@@ -176,6 +184,7 @@ async fn random_http1_requests_never_trap_the_filter() {
 #[tokio::test(flavor = "multi_thread")]
 async fn random_http2_requests_never_trap_the_filter() {
     let (envoy, _origin, canary) = one_worker(fuzzed_plugin()).await;
+
     let mut rng = Rng::new(0x2d_e2e2);
     let (mut answered, mut reset) = (0, 0);
     let printable =
@@ -190,6 +199,7 @@ async fn random_http2_requests_never_trap_the_filter() {
             rng.pick(&["POST", "PATCH", "GET", "PUT"]),
             &format!("/{path}"),
         );
+
         if rng.one_in(4) {
             request = request.without("x-account-id");
         }
@@ -213,6 +223,7 @@ async fn random_http2_requests_never_trap_the_filter() {
                 request = request.header(name, value);
             }
         }
+
         let length = rng.below(3000);
         request = request.body(rng.bytes(length)).no_content_length();
         if rng.one_in(2) {
@@ -221,6 +232,7 @@ async fn random_http2_requests_never_trap_the_filter() {
         if rng.one_in(5) {
             request = request.trailer("x-trailer", printable(noise(&mut rng, 2)));
         }
+
         let client = H2::connect(envoy.addr()).await.unwrap();
         let Ok(mut stream) = client.open(&request, true).await else {
             continue;
@@ -252,10 +264,12 @@ async fn random_http2_requests_never_trap_the_filter() {
                 }
             }
         }
+
         if round % 50 == 49 {
             canary.check(&envoy, &format!("round {round}")).await;
         }
     }
+
     assert!(answered > 120 && reset > 20, "{answered} {reset}");
     canary.check_at_the_end(&envoy).await;
 }

@@ -23,7 +23,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
         .start()
         .await;
     let canary = Canary::new(&envoy).await;
-    // (name, status line and headers and body, what a retry gets)
+
     let many: String = (0..1500)
         .map(|nth| format!("x-many-{nth}: v\r\n"))
         .collect();
@@ -33,6 +33,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
         .map(|nth| format!("x-large-{nth}: {}\r\n", "v".repeat(30_000)))
         .collect();
     let ok = "HTTP/1.1 200 OK\r\n";
+    // Each row has a name, the response's bytes, and the status that a retry gets.
     let rows: Vec<(&str, Vec<u8>, u16)> = vec![
         ("bytes", [ok.as_bytes(), b"x-b: a\xffb\r\nx-b: \x80\r\ncontent-type: \xfe\r\ncontent-length: 2\r\n\r\n\xff\xfe"].concat(), 200),
         ("location", [ok.as_bytes(), b"location: /\xff\r\netag: \xff\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
@@ -50,6 +51,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
         ("bad-length", b"HTTP/1.1 200 OK\r\ncontent-length: \xff\r\n\r\n".to_vec(), 424),
         ("bad-chunk", b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nbody\r\nzz\r\n".to_vec(), 424),
     ];
+
     for (name, bytes, retry) in rows {
         origin.set(RawReply::new(
             &bytes,
@@ -59,6 +61,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
                 End::KeepOpen
             },
         ));
+
         for proto in Protocol::BOTH {
             let key = unique_key();
             let request = Request::post(&format!("/{name}"))
@@ -67,6 +70,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
                 .body("b");
             let first = send_once(envoy.addr(), proto, &request).await;
             assert_eq!(origin.executions_of(&key), 1, "{name}");
+
             for _ in 0..2 {
                 let again = ask(&envoy, proto, &request).await;
                 assert_eq!(
@@ -92,6 +96,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
                     }
                 }
             }
+
             if name == "bytes" {
                 let first = first.as_ref().unwrap();
                 assert_eq!(first.header_lines("x-b"), [b"a\xffb".as_slice(), b"\x80"]);
@@ -107,10 +112,12 @@ async fn strange_responses_never_trap_and_never_run_twice() {
                 let again = ask(&envoy, proto, &request).await;
                 assert_eq!(again.json()["original_status"], 200, "{name}: {again:?}");
             }
+
             assert_eq!(origin.executions_of(&key), 1, "{proto:?} {name} ran again");
         }
         assert!(!envoy.has_trapped(), "{name}\n{}", envoy.log_text());
     }
+
     origin.set(RawReply::whole(200, &[], b"fine"));
     canary.check_at_the_end(&envoy).await;
 }
