@@ -48,6 +48,7 @@ fn assert_linear<I>(what: &str, start: usize, prepare: impl Fn(usize) -> I, work
             work(input);
             thread_time().saturating_sub(begin)
         };
+
         let (mut shortest, mut longest) = (Duration::MAX, Duration::MAX);
         for _ in 0..REPEATS {
             shortest = shortest.min(time(&small));
@@ -57,11 +58,14 @@ fn assert_linear<I>(what: &str, start: usize, prepare: impl Fn(usize) -> I, work
                 break;
             }
         }
+
         let ratio = longest.as_secs_f64() / shortest.as_secs_f64().max(1e-9);
+        // A run that is too short to measure is repeated at twice the size.
         if shortest < SHORTEST && ratio < BOUND && size < start << 6 {
             size *= 2;
             continue;
         }
+
         println!(
             "{what}: {shortest:?} at {size}, {longest:?} at {}: {ratio:.1} times",
             4 * size
@@ -121,6 +125,7 @@ fn the_key_header() {
             drop(black_box(parse_key([line.as_slice()], &policy)))
         });
     }
+
     assert_linear(
         "key lines",
         1_000,
@@ -155,6 +160,7 @@ fn requests() {
             &RouteOverride::None,
         ));
     };
+
     let target = |path: String| HeaderBlock::from_pairs([(":path", path)]);
     assert_linear(
         "one name",
@@ -180,6 +186,7 @@ fn requests() {
         |size| target(format!("/p?{}", "&".repeat(size))),
         take,
     );
+
     assert_linear(
         "a path that nearly matches",
         300,
@@ -192,12 +199,14 @@ fn requests() {
         |size| target(format!("/{}e", "a/".repeat(size))),
         take,
     );
+
     assert_linear(
         "lines",
         300,
         |size| lines(size, |at| ("x-part".to_owned(), at.to_string())),
         take,
     );
+
     let scopes = |size| HeaderBlock::from_pairs([("x-account", "a".repeat(size))]);
     assert_linear("a scope", 10_000, scopes, take);
     let options = |size| {
@@ -218,6 +227,7 @@ fn keys_in_bodies_without_a_canonical_form() {
         headers: &headers,
         attributes: &NoAttributes,
     };
+
     for piece in [
         "[",
         "\"a\":{",
@@ -252,6 +262,7 @@ fn grpc_messages() {
         hasher.update_body(body);
         assert_eq!(hasher.finish().unfit, None);
     };
+
     let entry =
         |key: usize, value: &[u8]| field(1, [field(1, key.to_string()), field(2, value)].concat());
     let map = |size: usize| {
@@ -266,6 +277,7 @@ fn grpc_messages() {
         }))
     };
     assert_linear("nested maps", 100, nested, take);
+
     assert_linear(
         "empty messages",
         500,
@@ -278,6 +290,7 @@ fn grpc_messages() {
         |size| frame(b"\x0b\x13\x14\x0c".repeat(size)),
         take,
     );
+
     let deflated = |size| {
         let digits: String = (0..size).map(|number: usize| number.to_string()).collect();
         let bytes = miniz_oxide::deflate::compress_to_vec_zlib(&field(1, digits), 1);
@@ -297,6 +310,7 @@ fn header_maps_and_response_heads() {
     assert_linear("a header map", 300, bytes, |bytes| {
         black_box(HeaderBlock::parse(bytes.clone()).is_ok());
     });
+
     let keep =
         |headers: &HeaderBlock| _ = black_box(kept_headers(headers, &config.rules[0]).count());
     assert_linear(
@@ -315,6 +329,7 @@ fn header_maps_and_response_heads() {
         )
     };
     assert_linear("lines and connection options", 800, named, keep);
+
     let heads = |size| {
         let of = |value: &str| lines(size, |at| (format!("n{at:07}"), value.to_owned()));
         (of("own"), of("made"))
@@ -346,6 +361,7 @@ fn kept_responses() {
         |size| size,
         |size| drop(black_box(encoded(*size))),
     );
+
     let config = plugin(r#""scope": "shared""#);
     let rule = &config.rules[0];
     let body = |size| {
@@ -388,6 +404,7 @@ fn redis_answers() {
             },
         );
     }
+
     assert_linear(
         "a long reply in many pieces",
         100_000,
@@ -408,6 +425,7 @@ fn redis_answers() {
             }
         },
     );
+
     assert_linear(
         "a long line",
         10_000,
@@ -440,6 +458,7 @@ fn configurations() {
     let twice = r#""drop_response_headers": [ITEMS], "keep_response_headers": [ITEMS]"#;
     let exact = r#"{"name": "r#", "scope": "shared", "match": {"path": {"exact": "/#"}}}"#;
     let load_text = |json: &String| drop(black_box(load(json.as_bytes())));
+
     // The items replace ITEMS, and each item's index replaces its #.
     for (what, start, whole, item) in [
         ("unknown members", 1_000, "{ITEMS}".to_owned(), r#""unknown#": #"#),
@@ -463,6 +482,7 @@ fn configurations() {
             load_text,
         );
     }
+
     assert_linear("brackets", 300, |size| "[".repeat(size), load_text);
     assert_linear(
         "a long text",
@@ -470,6 +490,7 @@ fn configurations() {
         |size| format!("{{\"store\": \"{}\"}}", "\\n".repeat(size)),
         load_text,
     );
+
     let tree = |size: usize| {
         let value = |at: usize| prost_types::Value {
             kind: Some(prost_types::value::Kind::NumberValue(f64::from(
@@ -523,11 +544,13 @@ fn outboxes() {
         }
         outbox.spill(&[], u64::MAX, now).bytes
     };
+
     assert_linear("what an outbox left", 3_000, spilled, |bytes| {
         let mut outbox = Outbox::new(1 << 20);
         outbox.adopt(bytes, now, &mut |_| {});
         while outbox.flush(&mut Down, now, &mut |_| {}) {}
         assert!(outbox.take_due(now).is_none());
+
         // Leave the writes pending. Retries are paced.
         let (mut later, mut out) = (now.after(Duration::from_secs(1)), 0);
         while outbox.take_due(later).is_some() {

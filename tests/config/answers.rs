@@ -91,6 +91,7 @@ fn a_body_may_reach_its_bounds() {
     ] {
         load(with_body(&body).as_bytes()).unwrap();
     }
+
     for (body, message) in [
         (text("a", 4095), "got 4097 bytes of JSON, expected at most 4096"),
         (text("${title}", 33), "got 33 placeholders, expected at most 32"),
@@ -165,6 +166,7 @@ fn the_nearest_level_gives_the_status_and_the_format() {
         ["rule default"; 4],
     ];
     assert_eq!(levels.map(bodies), expected);
+
     let types =
         ["in-flight", "failed"].map(|kind| &config.refusals.format(kind).unwrap().content_type);
     assert_eq!(
@@ -191,6 +193,7 @@ fn every_refusal_with_a_status_can_have_a_format() {
             .map(|member| member.name)
             .collect::<Vec<_>>()
     };
+
     assert_eq!(
         names("refusals"),
         [vec!["default"], names("statuses"), vec!["misconfigured"]].concat()
@@ -202,6 +205,7 @@ fn only_a_listed_origin_is_allowed() {
     let config = good("cors");
     let [listed, any] = [0, 1].map(|index| config.rules[index].refusals.cors.as_ref().unwrap());
     assert_eq!((listed.credentials, any.credentials), (true, false));
+
     for origin in [
         "https://shop.example",
         "https://a.example.com",
@@ -210,6 +214,7 @@ fn only_a_listed_origin_is_allowed() {
     ] {
         assert!(listed.allows(origin.as_bytes()), "{origin}");
     }
+
     for origin in [
         "null",
         "http://shop.example",
@@ -228,6 +233,7 @@ fn only_a_listed_origin_is_allowed() {
             "{origin}"
         );
     }
+
     for origin in ["", "https://a\r\nb", &"a".repeat(301)] {
         assert!(!any.allows(origin.as_bytes()), "{origin}");
     }
@@ -244,11 +250,13 @@ fn the_services_headers_arrive_in_lower_case() {
             max_ttl,
         })
     };
+
     assert_eq!(
         config.rules[0].control,
         control("x-idempotency-control", false)
     );
     assert_eq!(config.rules[1].control, control("x-outcome", true));
+
     let expected = NotProcessed {
         header: "stripe-should-retry".to_owned(),
         value: "true".to_owned(),

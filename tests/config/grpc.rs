@@ -24,6 +24,7 @@ fn a_setting_arrives_from_the_rule_or_from_defaults_and_the_rule_wins() {
     let streams = EventStreams {
         last_event: Some("data: [DONE]".to_owned()),
     };
+
     for name in ["grpc_full", "grpc_full_in_defaults", "grpc_full_in_both"] {
         let config = good(name);
         let rule = &config.rules[0];
@@ -50,6 +51,7 @@ fn a_rule_without_the_settings_has_neither_calls_nor_streams() {
         ),
         (&None, &None)
     );
+
     let streams: Vec<_> = good("event_streams")
         .rules
         .iter()
@@ -70,6 +72,7 @@ fn a_status_that_is_written_in_one_list_leaves_the_default_of_the_other() {
                 .collect::<Vec<_>>()
         })
     };
+
     assert_eq!(lists(0), [vec![0, 3, 5, 6, 7, 9, 10, 11], vec![12, 16]]);
     assert_eq!(lists(1), [vec![0, 3, 5, 6, 7, 9, 11], vec![10]]);
     assert_eq!(lists(2), [vec![0, 12], vec![16]]);

@@ -59,12 +59,14 @@ fn every_plugin_configuration_that_is_shipped_loads() {
         "envoy/envoy-gateway",
         "deploy",
     ]);
+
     let mut count = 0;
     for path in files {
         let mut found = vec![];
         documents_of(path.to_str().unwrap())
             .iter()
             .for_each(|document| plugin_configurations(document, &mut found));
+
         for text in found
             .iter()
             .filter(|text| !config::is_body_reader(text.as_bytes()))
@@ -79,5 +81,6 @@ fn every_plugin_configuration_that_is_shipped_loads() {
             count += 1;
         }
     }
+
     assert!(count >= 12, "only {count} were found");
 }

@@ -33,6 +33,7 @@ fn mesh_resources_match_their_schemas() {
                     "{}: {kind}",
                     path.display()
                 );
+
                 // The schemas reject unknown fields and wrong types.
                 let mut misspelt = document.clone();
                 misspelt["spec"]["tragetRefs"] = json!([]);
@@ -40,6 +41,7 @@ fn mesh_resources_match_their_schemas() {
                     !mistakes(&validator, &misspelt).is_empty(),
                     "{kind} takes a misspelt field"
                 );
+
                 let fields = document["spec"].as_object().unwrap();
                 for name in fields.keys() {
                     let mut mistyped = document.clone();
@@ -49,10 +51,12 @@ fn mesh_resources_match_their_schemas() {
                         "{kind} takes a fraction as {name}"
                     );
                 }
+
                 kinds.insert(kind.to_owned());
             }
         }
     }
+
     let expected = [
         "ClientTrafficPolicy",
         "EnvoyExtensionPolicy",
@@ -77,6 +81,7 @@ fn gateway_refuses(document: &Value) -> Option<&'static str> {
         .chain(spec.get("targetRef"))
         .collect();
     let has = |value: &Value, name: &str| value.get(name).is_some();
+
     if document["kind"] == "EnvoyProxy" {
         let mut sources = spec["dynamicModules"]
             .as_array()
@@ -89,6 +94,7 @@ fn gateway_refuses(document: &Value) -> Option<&'static str> {
         };
         return (!sources.all(is_right)).then_some("the dynamic module's type and its source");
     }
+
     if has(spec, "targetRef") == has(spec, "targetRefs") {
         return Some("either targetRef or targetRefs must be used");
     }
@@ -98,6 +104,7 @@ fn gateway_refuses(document: &Value) -> Option<&'static str> {
     {
         return Some("the target's group");
     }
+
     let kinds = [
         "Gateway",
         "HTTPRoute",
@@ -112,6 +119,7 @@ fn gateway_refuses(document: &Value) -> Option<&'static str> {
     {
         return Some("the target's kind");
     }
+
     let mut aliases = BTreeSet::new();
     for backend in spec["backends"].as_array().into_iter().flatten() {
         if !aliases.insert(backend["name"].as_str()) {
@@ -122,6 +130,7 @@ fn gateway_refuses(document: &Value) -> Option<&'static str> {
             return Some("a reference to a Service must have a port");
         }
     }
+
     let code = spec["wasm"]
         .as_array()
         .into_iter()
@@ -143,6 +152,7 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
             assert_eq!(gateway_refuses(&document), None, "{}", path.display());
             if document["kind"] == "EnvoyExtensionPolicy" {
                 policies += 1;
+
                 let changed = |pointer: &str, value: Value| {
                     let mut changed = document.clone();
                     *changed.pointer_mut(pointer).unwrap() = value;
@@ -162,6 +172,7 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
             }
         }
     }
+
     assert_eq!(policies, 4);
 }
 
@@ -178,6 +189,7 @@ fn meshes_take_no_503_no_408_and_no_expired_lease_for_not_processed() {
             .for_each(|document| plugin_configurations(document, &mut found));
         let with_rules = found.iter().filter(|text| text.contains("rules"));
         assert_eq!(with_rules.clone().count(), 1, "{}", path.display());
+
         for text in with_rules {
             let defaults = &serde_json::from_str::<Value>(text).unwrap()["defaults"];
             assert_eq!(defaults["on_abandoned"], "retain", "{}", path.display());

@@ -19,6 +19,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
             .map(str::to_owned)
             .collect()
     };
+
     // This header goes to services, which have their own page.
     let to_services = "x-idempotency-attempt";
     let source: String = files("src", "rs").iter().map(read).collect();
@@ -27,6 +28,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
         .map(|rest| rest.split('"').next().unwrap().to_owned())
         .collect();
     assert!(sent.contains(to_services) && sent.len() >= 3, "{sent:?}");
+
     let minimal = br#"{"store": {"shared_data": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     let rule = config::load(minimal).unwrap().rules.remove(0);
     let mut required: BTreeSet<String> = [
@@ -39,6 +41,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
     let to_clients =
         |name: &String| name != to_services && !others.iter().any(|it| name.starts_with(it));
     required.extend(sent.into_iter().filter(to_clients));
+
     for guide in GUIDES {
         let told: BTreeSet<String> = own(&read(guide))
             .into_iter()
@@ -47,6 +50,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
         let strange: Vec<&String> = told.iter().filter(|word| *word != to_services).collect();
         assert_eq!(strange, required.iter().collect::<Vec<_>>(), "{guide}");
     }
+
     for page in [
         "docs/guides/partially-applied-handlers.md",
         "docs/de/partially-applied-handlers.md",

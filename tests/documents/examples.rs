@@ -15,12 +15,14 @@ use crate::page::pages;
 fn every_command_that_is_shown_exists() {
     let targets = make_targets("");
     let command = subcommands();
+
     let mut count = 0;
     for (page, text) in blocks("sh") {
         for line in text.replace("\\\n", " ").lines() {
             let here = format!("{page}: {line}");
             let line = line.split(" #").next().unwrap();
             let words: Vec<&str> = line.split_whitespace().collect();
+
             for pair in words.windows(2) {
                 if pair[0] == "make" && !pair[1].contains('=') {
                     assert!(targets.contains_key(pair[1]), "{here}: no target");
@@ -36,6 +38,7 @@ fn every_command_that_is_shown_exists() {
                     );
                 }
             }
+
             for word in words
                 .iter()
                 .flat_map(|word| word.split(['"', '\'', '$', '(', ')', '<', '@', ':']))
@@ -47,6 +50,7 @@ fn every_command_that_is_shown_exists() {
             }
         }
     }
+
     assert!(count > 5, "only {count} targets and files are named");
 }
 
@@ -63,6 +67,7 @@ fn subcommands() -> BTreeSet<String> {
         .lines()
         .map(str::trim)
         .filter(|line| line.starts_with(|c: char| c.is_ascii_uppercase()));
+
     let word = regex::Regex::new("[A-Z][a-z0-9]*").unwrap();
     let kebab = |variant: &str| {
         let words = word.find_iter(variant.split('(').next().unwrap());
@@ -85,12 +90,14 @@ fn accepted(page: &str, json: &str) -> bool {
     if !known.iter().any(|name| members.contains_key(*name)) {
         return false;
     }
+
     members
         .entry("store")
         .or_insert_with(|| serde_json::json!({"shared_data": {}}));
     members.entry("rules").or_insert_with(
         || serde_json::json!([{"name": "a", "scope": [{"header": "x-account-id"}]}]),
     );
+
     config::load(value.to_string().as_bytes())
         .unwrap_or_else(|errors| panic!("{page}: {errors}\n{json}"));
     true
@@ -150,6 +157,7 @@ fn no_diagram_has_a_semicolon() {
 fn every_python_that_is_shown_parses() {
     let blocks = blocks("python");
     assert!(blocks.len() > 2, "only {} blocks", blocks.len());
+
     let program = "import ast, json, sys, textwrap\n\
         for name, text in json.loads(sys.argv[1]): ast.parse(textwrap.dedent(text), name)";
     let blocks = serde_json::to_string(&blocks).unwrap();
@@ -157,6 +165,7 @@ fn every_python_that_is_shown_parses() {
         .args(["-c", program, &blocks])
         .output()
         .expect("python3");
+
     assert!(
         output.status.success(),
         "{}",

@@ -12,6 +12,7 @@ const CONTENTS: &str = "docs/SUMMARY.md";
 #[test]
 fn every_link_and_anchor_leads_somewhere() {
     let pages = pages();
+
     let mut anchors = 0;
     for page in &pages {
         for link in &page.links {
@@ -25,6 +26,7 @@ fn every_link_and_anchor_leads_somewhere() {
                 continue;
             }
             assert!(!link.contains("://"), "{here}: only https leads outside");
+
             let (file, anchor) = link
                 .split_once('#')
                 .map_or((link.as_str(), None), |(f, a)| (f, Some(a)));
@@ -34,6 +36,7 @@ fn every_link_and_anchor_leads_somewhere() {
                 resolve(&page.path, file)
             };
             assert!(project(&target).exists(), "{here}: no such file");
+
             if let Some(anchor) = anchor {
                 let target = pages.iter().find(|page| page.path == target);
                 let known = target
@@ -44,6 +47,7 @@ fn every_link_and_anchor_leads_somewhere() {
             }
         }
     }
+
     assert!(anchors > 10, "only {anchors} anchors are linked");
 }
 
@@ -77,6 +81,7 @@ fn what_the_messages_and_the_shipped_files_cite_exists() {
     let sources = folders
         .iter()
         .flat_map(|folder| ["rs", "yaml", "py"].map(|kind| files(folder, kind)));
+
     for source in sources.flatten() {
         for cited in citation.captures_iter(&read(&source)) {
             let here = format!("{}: {}", source.display(), &cited[0]);

@@ -58,6 +58,7 @@ fn the_workflows_only_call_make_targets() {
     const TRUST_CHECKOUT: &str = r#" git config --global --add safe.directory "$GITHUB_WORKSPACE""#;
     let (targets, workflows) = (make_targets(""), files(".github/workflows", "yml"));
     assert!(workflows.len() >= 2, "{workflows:?}");
+
     for path in workflows {
         let text = read(&path);
         let commands: Vec<&str> = text
@@ -69,6 +70,7 @@ fn the_workflows_only_call_make_targets() {
             "{}: {commands:?}",
             path.display()
         );
+
         for command in commands
             .into_iter()
             .filter(|command| *command != TRUST_CHECKOUT)
@@ -94,6 +96,7 @@ fn every_test_that_is_named_exists() {
             let at = source
                 .find(&format!("fn {name}("))
                 .unwrap_or_else(|| panic!("{here}: no such function"));
+
             // A test, or a case in a list that a macro turns into tests.
             let attributes = source[..at].rsplit("\n\n").next().unwrap();
             let has_list = ["cases![", "in_both_forms![", "in_each_form![", "on_both!"]
@@ -106,11 +109,13 @@ fn every_test_that_is_named_exists() {
             let is_test = ["#[test]", "#[tokio::test"]
                 .iter()
                 .any(|mark| attributes.contains(mark));
+
             assert!(is_test || is_case, "{here}: no test");
             assert!(!attributes.contains("#[ignore"), "{here}: ignored");
             count += 1;
         }
     }
+
     assert!(count > 0, "no test is named");
 }
 
@@ -121,6 +126,7 @@ fn every_row_of_the_evidence_cites_a_test() {
     let tables = text.split("\n\n").filter(|part| part.starts_with('|'));
     let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
     assert!(!rows.is_empty(), "{page} has no rows");
+
     for row in rows {
         let last_cell = row
             .trim_end_matches([' ', '|'])

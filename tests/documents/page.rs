@@ -29,6 +29,7 @@ impl Page {
             path: path.to_owned(),
             ..Page::default()
         };
+
         // The text of the current heading or code block.
         let mut here: Option<String> = None;
         for event in Parser::new_ext(&text, Options::ENABLE_TABLES) {
@@ -64,6 +65,7 @@ impl Page {
                 _ => {}
             }
         }
+
         page
     }
 
@@ -76,6 +78,7 @@ impl Page {
                 .chars()
                 .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
             let anchor: String = kept.map(|c| if c == ' ' { '-' } else { c }).collect();
+
             let count = seen
                 .entry(anchor.clone())
                 .and_modify(|count| *count += 1)
