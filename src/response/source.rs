@@ -302,6 +302,13 @@ mod tests {
 
     #[test]
     fn a_closed_stream_says_why() {
+        // Envoy's response flags: three about the client, and two about the upstream.
+        const CONNECTION_TERMINATION: u64 = 0x4000;
+        const PROTOCOL_ERROR: u64 = 0x4_0000;
+        const REMOTE_RESET: u64 = 0x1000_0000;
+        const REQUEST_TIMEOUT: u64 = 0x4;
+        const MAX_STREAM_DURATION: u64 = 0x8_0000;
+
         let closed = |details: &str, flags, started| {
             closed_reason(
                 &ClosingFacts {
@@ -313,23 +320,34 @@ mod tests {
         };
 
         assert_eq!(
-            closed("downstream_remote_disconnect", 0x4000, false),
+            closed(
+                "downstream_remote_disconnect",
+                CONNECTION_TERMINATION,
+                false
+            ),
             Reason::ClientGone
         );
         assert_eq!(
-            closed("http2.remote_reset", 0x4000, true),
+            closed("http2.remote_reset", CONNECTION_TERMINATION, true),
             Reason::ClientGone
         );
         assert_eq!(closed("http2.remote_reset", 0, false), Reason::ClientGone);
         assert_eq!(
-            closed("http2.remote_reset", 0x1000_0000, false),
+            closed("http2.remote_reset", REMOTE_RESET, false),
             Reason::ClientGone
         );
-        assert_eq!(closed("codec_error", 0x4_0000, false), Reason::ClientGone);
+        assert_eq!(
+            closed("codec_error", PROTOCOL_ERROR, false),
+            Reason::ClientGone
+        );
 
         assert_eq!(closed("max_duration_timeout", 0, false), Reason::Timeout);
         assert_eq!(
-            closed("upstream_max_stream_duration_reached", 0x8_0000, false),
+            closed(
+                "upstream_max_stream_duration_reached",
+                MAX_STREAM_DURATION,
+                false
+            ),
             Reason::Timeout
         );
 
@@ -341,7 +359,10 @@ mod tests {
             ),
             Reason::Truncated
         );
-        assert_eq!(closed("response_timeout", 0x4, false), Reason::Timeout);
+        assert_eq!(
+            closed("response_timeout", REQUEST_TIMEOUT, false),
+            Reason::Timeout
+        );
 
         assert_eq!(closed("internal_redirect", 0, false), Reason::Redirected);
         assert_eq!(closed("", 0, false), Reason::Replaced);

@@ -87,14 +87,16 @@ mod tests {
                 .unwrap();
             lines
                 .into_iter()
-                .skip(3)
+                .skip(pseudo.len())
                 .map(|(name, value)| format!("{name}={value}"))
                 .collect::<Vec<_>>()
                 .join(" ")
         };
+        // The first attempt of a protected request with a body.
+        let sent_first = |headers: &[(&str, &str)]| sent(headers, 1, true, true);
 
         let plain = [("idempotency-key", "k"), ("x", "1"), ("y", ""), ("x", "2")];
-        assert_eq!(sent(&plain, 1, true, true), "idempotency-key=k x=1 y= x=2");
+        assert_eq!(sent_first(&plain), "idempotency-key=k x=1 y= x=2");
 
         for steering in [
             ("x-envoy-retry-on", "5xx"),
@@ -109,21 +111,12 @@ mod tests {
             ("te", "gzip"),
             ("upgrade", "h2c"),
         ] {
-            assert_eq!(
-                sent(&[steering, ("x", "1")], 1, true, true),
-                "x=1",
-                "{steering:?}"
-            );
+            assert_eq!(sent_first(&[steering, ("x", "1")]), "x=1", "{steering:?}");
         }
 
         // A header that `connection` names ends here too.
         assert_eq!(
-            sent(
-                &[("connection", "close, X"), ("x", "1"), ("y", "1")],
-                1,
-                true,
-                true
-            ),
+            sent_first(&[("connection", "close, X"), ("x", "1"), ("y", "1")]),
             "y=1"
         );
 
@@ -134,13 +127,10 @@ mod tests {
             ("te", "trailers"),
         ];
         assert_eq!(
-            sent(&call, 1, true, true),
+            sent_first(&call),
             "content-type=application/grpc te=trailers"
         );
-        assert_eq!(
-            sent(&call[1..], 1, true, true),
-            "grpc-timeout=1S te=trailers"
-        );
+        assert_eq!(sent_first(&call[1..]), "grpc-timeout=1S te=trailers");
 
         // Without a body, the client's length is kept.
         assert_eq!(
@@ -158,7 +148,7 @@ mod tests {
             ("x-envoy-external-address", "192.0.2.1"),
         ];
         assert_eq!(
-            sent(&forwarded, 1, true, true),
+            sent_first(&forwarded),
             "x-forwarded-for=192.0.2.1 x-envoy-external-address=192.0.2.1"
         );
     }

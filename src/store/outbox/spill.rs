@@ -402,7 +402,7 @@ mod tests {
     }
 
     /// A claim whose key belongs to the caller with this number.
-    fn of(caller: u8) -> ClaimRef {
+    fn claim_of(caller: u8) -> ClaimRef {
         let claim = claim_ref(caller);
         ClaimRef {
             key: claim.key.of_caller(Caller::from_number(caller.into())),
@@ -502,7 +502,8 @@ mod tests {
 
     #[test]
     fn a_caller_that_fills_the_outbox_or_the_spill_loses_only_its_own_writes() {
-        let (rule, now) = (Rc::new(fixture::rule()), Timestamp::from_millis(5_000));
+        let rule = Rc::new(fixture::rule());
+        let now = Timestamp::from_millis(5_000);
         let complete = completion();
         let release = &Write::Release;
 
@@ -518,18 +519,20 @@ mod tests {
             let mut bytes = Vec::new();
             for worker in 1..=workers {
                 let mut left = Outbox::new(in_outbox);
-                (0..flood).for_each(|_| left.push(of(1), write.clone(), &rule, now, &mut |_| {}));
+                (0..flood)
+                    .for_each(|_| left.push(claim_of(1), write.clone(), &rule, now, &mut |_| {}));
                 if worker == workers {
-                    left.push(of(2), own.clone(), &rule, now, &mut |_| {});
+                    left.push(claim_of(2), own.clone(), &rule, now, &mut |_| {});
                 }
                 bytes = left.spill(&bytes, in_spill, now).bytes;
             }
 
-            let (taken, case) = (adopted(&bytes, now), format!("{workers} floods of {flood}"));
+            let taken = adopted(&bytes, now);
+            let case = format!("{workers} floods of {flood}");
             let whole = |caller, write: &Write| {
                 taken
                     .iter()
-                    .filter(|kept| kept.0 == of(caller) && kept.1 == *write)
+                    .filter(|kept| kept.0 == claim_of(caller) && kept.1 == *write)
                     .count()
             };
             assert!(kept.contains(&whole(1, write)), "{case}");
@@ -539,10 +542,11 @@ mod tests {
 
     #[test]
     fn several_callers_over_their_shares_keep_their_statuses() {
-        let (rule, now) = (Rc::new(fixture::rule()), Timestamp::from_millis(5_000));
+        let rule = Rc::new(fixture::rule());
+        let now = Timestamp::from_millis(5_000);
         let mut outbox = Outbox::new(1_000_000);
         for caller in (1..=4).cycle().take(1_200) {
-            outbox.push(of(caller), completion(), &rule, now, &mut |_| {});
+            outbox.push(claim_of(caller), completion(), &rule, now, &mut |_| {});
         }
 
         let spill = outbox.spill(&[], 500_000, now);

@@ -356,10 +356,11 @@ mod tests {
 
     #[test]
     fn on_a_cluster_it_asks_in_every_range_even_if_a_server_is_silent() {
-        let (mut watch, now) = (
-            EvictionWatch::new(Duration::from_secs(600)),
-            Timestamp::default(),
-        );
+        const SILENT_RANGE: usize = 20;
+        const EVICTING_RANGE: usize = 40;
+
+        let mut watch = EvictionWatch::new(Duration::from_secs(600));
+        let now = Timestamp::default();
         assert!(watch.begin(now));
 
         let mut told = Vec::new();
@@ -368,12 +369,13 @@ mod tests {
                 (watch.asking(), range_of(key("idem:", range).as_bytes())),
                 (Some(range), range)
             );
-            let found = if range == 40 {
+            let found = if range == EVICTING_RANGE {
                 drops("allkeys-lru")
             } else {
                 Eviction::Keeps
             };
-            told.extend(watch.on_answer(report(found, true).filter(|_| range != 20), now));
+            let answer = report(found, true).filter(|_| range != SILENT_RANGE);
+            told.extend(watch.on_answer(answer, now));
         }
 
         assert_eq!(

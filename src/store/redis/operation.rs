@@ -326,6 +326,9 @@ mod tests {
     use crate::record::{ClaimTerms, Owner};
     use crate::request::key::StoreKey;
 
+    const NONCE: u64 = 7;
+    const NOT_AFTER: u64 = 5_000;
+
     fn claim_ref() -> ClaimRef {
         ClaimRef {
             key: StoreKey::from_bytes([0xab; 32]),
@@ -357,7 +360,7 @@ mod tests {
     }
 
     fn argv(operation: &Operation) -> Vec<String> {
-        let argv = operation.argv("idem:", &SCRIPTS, Call::Name, 7, 5_000);
+        let argv = operation.argv("idem:", &SCRIPTS, Call::Name, NONCE, NOT_AFTER);
         argv.iter()
             .map(|argument| String::from_utf8(argument.to_vec()).unwrap())
             .collect()
@@ -391,7 +394,7 @@ mod tests {
             ]
         );
 
-        let text = operation.argv("idem:", &SCRIPTS, Call::Text, 7, 5_000);
+        let text = operation.argv("idem:", &SCRIPTS, Call::Text, NONCE, NOT_AFTER);
         assert_eq!(
             (&*text[0], &*text[1]),
             (&b"EVAL"[..], SCRIPTS.claim.source.as_bytes())
@@ -419,7 +422,9 @@ mod tests {
     #[test]
     fn no_life_is_beyond_what_redis_can_add_to_its_clock() {
         let argv = argv(&claim(Duration::MAX, Duration::MAX));
-        assert_eq!(argv[9], (100u64 * 366 * 24 * 3_600_000).to_string());
+        let lock_ttl = &argv[9];
+        let century_millis = 100u64 * 366 * 24 * 3_600_000;
+        assert_eq!(*lock_ttl, century_millis.to_string());
     }
 
     /// A script's reply: its first word, and the rest.
