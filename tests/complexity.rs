@@ -37,6 +37,8 @@ const BOUND: f64 = 10.0;
 const REPEATS: u32 = 4;
 /// Shorter measurements are dominated by clock and cache noise.
 const SHORTEST: Duration = Duration::from_micros(50);
+/// A size grows to at most this many times its start.
+const MAX_GROWTH: usize = 64;
 
 /// `prepare` makes an input of a size, and `work` is timed on it. Sizes grow until there is something to measure.
 fn assert_linear<I>(what: &str, start: usize, prepare: impl Fn(usize) -> I, work: impl Fn(&I)) {
@@ -49,30 +51,30 @@ fn assert_linear<I>(what: &str, start: usize, prepare: impl Fn(usize) -> I, work
             thread_time().saturating_sub(begin)
         };
 
-        let (mut shortest, mut longest) = (Duration::MAX, Duration::MAX);
+        let (mut small_time, mut large_time) = (Duration::MAX, Duration::MAX);
         for _ in 0..REPEATS {
-            shortest = shortest.min(time(&small));
-            longest = longest.min(time(&large));
+            small_time = small_time.min(time(&small));
+            large_time = large_time.min(time(&large));
             // A blatant case needs no repeats.
-            if longest > Duration::from_secs(5) {
+            if large_time > Duration::from_secs(5) {
                 break;
             }
         }
 
-        let ratio = longest.as_secs_f64() / shortest.as_secs_f64().max(1e-9);
+        let ratio = large_time.as_secs_f64() / small_time.as_secs_f64().max(1e-9);
         // A run that is too short to measure is repeated at twice the size.
-        if shortest < SHORTEST && ratio < BOUND && size < start << 6 {
+        if small_time < SHORTEST && ratio < BOUND && size < start * MAX_GROWTH {
             size *= 2;
             continue;
         }
 
         println!(
-            "{what}: {shortest:?} at {size}, {longest:?} at {}: {ratio:.1} times",
+            "{what}: {small_time:?} at {size}, {large_time:?} at {}: {ratio:.1} times",
             4 * size
         );
         assert!(
             ratio < BOUND,
-            "{what}: {shortest:?} at {size}, {longest:?} at {}",
+            "{what}: {small_time:?} at {size}, {large_time:?} at {}",
             4 * size
         );
         return;
@@ -246,6 +248,9 @@ fn keys_in_bodies_without_a_canonical_form() {
 
 #[test]
 fn grpc_messages() {
+    // Multiples of a prime put the keys of a map out of order.
+    const PRIME: usize = 7919;
+
     let config = plugin(
         r#""scope": "shared", "grpc": "protect", "key": {"from": [{"protobuf": 3}]}, "fingerprint": {"body": {"as": "value"}}"#,
     );
@@ -267,7 +272,7 @@ fn grpc_messages() {
         |key: usize, value: &[u8]| field(1, [field(1, key.to_string()), field(2, value)].concat());
     let map = |size: usize| {
         (0..size)
-            .flat_map(|key| entry(key * 7919 % size, b""))
+            .flat_map(|key| entry(key * PRIME % size, b""))
             .collect::<Vec<_>>()
     };
     assert_linear("map entries", 300, |size| frame(map(size)), take);

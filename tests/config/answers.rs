@@ -140,8 +140,13 @@ fn the_nearest_level_gives_the_status_and_the_format() {
         &config.rules[1].refusals,
         &config.rules[2].refusals,
     ];
-    let statuses = |Refusals { statuses: it, .. }: &Refusals| {
-        [it.mismatch, it.in_flight, it.failed, it.response_not_kept]
+    let statuses = |Refusals { statuses, .. }: &Refusals| {
+        [
+            statuses.mismatch,
+            statuses.in_flight,
+            statuses.failed,
+            statuses.response_not_kept,
+        ]
     };
     let expected = [
         [400, 429, 500, 409],

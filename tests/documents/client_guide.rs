@@ -10,7 +10,7 @@ const GUIDES: [&str; 2] = ["docs/guides/clients.md", "docs/de/clients.md"];
 
 #[test]
 fn the_guides_name_the_filters_headers_and_no_others() {
-    let own = |text: &str| -> BTreeSet<String> {
+    let our_headers_in = |text: &str| -> BTreeSet<String> {
         let lower = text.to_lowercase();
         let words = lower.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
         let ours = ["x-idempotency-", "idempotency-", "idempotent-"];
@@ -38,17 +38,18 @@ fn the_guides_name_the_filters_headers_and_no_others() {
     .into();
     // The headers of Envoy and of the execution listener are not the filter's.
     let others = ["x-envoy-", "x-idempotency-execution-"];
-    let to_clients =
-        |name: &String| name != to_services && !others.iter().any(|it| name.starts_with(it));
+    let to_clients = |name: &String| {
+        name != to_services && !others.iter().any(|prefix| name.starts_with(prefix))
+    };
     required.extend(sent.into_iter().filter(to_clients));
 
     for guide in GUIDES {
-        let told: BTreeSet<String> = own(&read(guide))
+        let told: BTreeSet<String> = our_headers_in(&read(guide))
             .into_iter()
             .filter(|word| !word.ends_with('-'))
             .collect();
-        let strange: Vec<&String> = told.iter().filter(|word| *word != to_services).collect();
-        assert_eq!(strange, required.iter().collect::<Vec<_>>(), "{guide}");
+        let named: Vec<&String> = told.iter().filter(|word| *word != to_services).collect();
+        assert_eq!(named, required.iter().collect::<Vec<_>>(), "{guide}");
     }
 
     for page in [

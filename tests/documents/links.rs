@@ -87,9 +87,9 @@ fn what_the_messages_and_the_shipped_files_cite_exists() {
             let here = format!("{}: {}", source.display(), &cited[0]);
             assert!(project(&cited[1]).exists(), "{here}");
             assert!(
-                cited
-                    .get(2)
-                    .is_none_or(|it| Page::parse(&cited[1]).anchors().contains(it.as_str())),
+                cited.get(2).is_none_or(|anchor| Page::parse(&cited[1])
+                    .anchors()
+                    .contains(anchor.as_str())),
                 "{here}"
             );
         }

@@ -105,7 +105,7 @@ fn every_test_that_is_named_exists() {
             let is_case = has_list
                 && [' ', '[']
                     .iter()
-                    .any(|it| source.contains(&format!("{it}{name},")));
+                    .any(|before| source.contains(&format!("{before}{name},")));
             let is_test = ["#[test]", "#[tokio::test"]
                 .iter()
                 .any(|mark| attributes.contains(mark));

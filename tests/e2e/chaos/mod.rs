@@ -34,14 +34,14 @@ fn plan(store: Store) -> Plan {
         leisure: Duration::ZERO,
     };
     // Two thirds of the time for Redis, where more can break.
-    let part = if store == Store::Redis { 40 } else { 20 };
+    let seconds_per_minute = if store == Store::Redis { 40 } else { 20 };
     variable("CHAOS_MINUTES").map_or(short, |minutes| Plan {
-        length: Duration::from_secs(minutes * part),
+        length: Duration::from_secs(minutes * seconds_per_minute),
         // Modest enough for two processors: a machine that stalls breaks leases by itself.
         clients: 16,
         leisure: Duration::from_millis(100),
         pause: Duration::from_secs(3),
-        warm_up: Duration::from_secs(minutes * part / 8).min(Duration::from_secs(20)),
+        warm_up: Duration::from_secs(minutes * seconds_per_minute / 8).min(Duration::from_secs(20)),
         longest_outage: LOCK_TTL * 3,
         longest_delay: Duration::from_secs(10),
         ..short
@@ -115,11 +115,12 @@ async fn survive(store: Store) -> Summary {
             &summary,
             &["vm trapped at a request", "vm trapped at a response"],
         );
-        let traps = (
-            history.traps_logged,
-            summary.fault("vm trapped at a request"),
+        let logged = history.traps_logged;
+        let at_requests = summary.fault("vm trapped at a request");
+        assert!(
+            logged > at_requests,
+            "no VM trapped at a response: {logged} traps, {at_requests} at requests"
         );
-        assert!(traps.0 > traps.1, "no VM trapped at a response: {traps:?}");
     }
     summary
 }

@@ -23,8 +23,8 @@ pub struct Summary {
 impl Summary {
     pub fn of(history: &History) -> Summary {
         let mut summary = Summary::default();
-        for it in &history.faults {
-            let name = match it.fault {
+        for happened in &history.faults {
+            let name = match happened.fault {
                 Fault::EnvoyKilled(_) => "envoy killed and restarted",
                 Fault::TrapAtRequest(_) => "vm trapped at a request",
                 Fault::TrapAtResponse(_) => "vm trapped at a response",

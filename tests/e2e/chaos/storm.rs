@@ -151,7 +151,7 @@ impl Storm {
         let crowd = Arc::new(Crowd {
             seed: plan.seed,
             ledger: Arc::clone(&ledger),
-            envoys: envoys.iter().map(|it| it.envoy.addr()).collect(),
+            envoys: envoys.iter().map(|running| running.envoy.addr()).collect(),
             stop: AtomicBool::new(false),
             leisure: plan.leisure,
         });
@@ -252,7 +252,12 @@ impl Storm {
 
         let early = end.saturating_duration_since(Instant::now()) > self.plan.length / 2;
         // With Redis the storm's end kills the last one once more.
-        if round > 1 && last > 0 || last == 0 && (round == 1 || early) {
+        let kills_last = if last == 0 {
+            round == 1 || early
+        } else {
+            round > 1
+        };
+        if kills_last {
             acts.push(Act::Kill(last));
         }
 
@@ -446,7 +451,10 @@ impl Storm {
     }
 
     fn traps_logged(&self) -> usize {
-        self.envoys.iter().map(|it| traps_of(&it.envoy)).sum()
+        self.envoys
+            .iter()
+            .map(|running| traps_of(&running.envoy))
+            .sum()
     }
 
     /// Stops the faults. Every key must then respond, and the filter must become idle.
@@ -457,12 +465,16 @@ impl Storm {
             self.end_life(at);
         }
 
-        let in_flight =
-            all_at_once(self.envoys.iter().map(|it| it.envoy.metric("in_flight"))).await;
+        let in_flight = all_at_once(
+            self.envoys
+                .iter()
+                .map(|running| running.envoy.metric("in_flight")),
+        )
+        .await;
         let keys: Vec<(String, Rule, u8)> = {
             let keys = self.ledger.keys();
-            let asked = |(key, it): (&String, &KeyHistory)| {
-                Some((key.clone(), it.rule, it.tries.first()?.variant))
+            let asked = |(key, history): (&String, &KeyHistory)| {
+                Some((key.clone(), history.rule, history.tries.first()?.variant))
             };
             keys.iter().filter_map(asked).collect()
         };
@@ -492,7 +504,7 @@ impl Storm {
         let late = self
             .envoys
             .iter()
-            .filter_map(|it| Some(it.relay.as_ref()?.late()))
+            .filter_map(|running| Some(running.relay.as_ref()?.late()))
             .sum();
         let keys = std::mem::take(&mut *self.ledger.keys());
         History {
@@ -556,8 +568,9 @@ impl Crowd {
             let begin = Instant::now();
             while !is_final(&self.probe(key, rule, variant, envoy).await) {
                 if begin.elapsed() > UPLOAD_WAIT + WEDGE_SLACK {
-                    self.ledger
-                        .key(key, |it| it.wedged = Some(millis(begin.elapsed())));
+                    self.ledger.key(key, |history| {
+                        history.wedged = Some(millis(begin.elapsed()));
+                    });
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(100)).await;

@@ -93,7 +93,8 @@ impl Upstream {
             length,
             broken,
         };
-        self.ledger.key(&key, |it| it.executions.push(run));
+        self.ledger
+            .key(&key, |history| history.executions.push(run));
 
         // Simulate work. If Envoy cancels the request, the task ends here.
         tokio::time::sleep(plan.delay).await;

@@ -284,10 +284,8 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     );
     let envoy = Envoy::shipped(bootstrap).start().await;
 
-    let (key, count) = (
-        unique_key(),
-        "extension_config_discovery.http_filter.idempotency",
-    );
+    let stats = "extension_config_discovery.http_filter.idempotency";
+    let key = unique_key();
     let request = Request::post("/pay").key(&key).body("amount=1");
     let first = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(
@@ -295,7 +293,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
         (200, None),
         "{first:?}"
     );
-    let updated = envoy.stat(&format!("{count}.config_reload")).await;
+    let updated = envoy.stat(&format!("{stats}.config_reload")).await;
 
     // A configuration that the filter refuses changes nothing.
     let shipped = documents_of("envoy/ecds/idempotency.yaml").remove(0);
@@ -307,8 +305,8 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     );
     push(&refused);
     eventually("the refusal", async || {
-        envoy.stat(&format!("{count}.update_rejected")).await
-            + envoy.stat(&format!("{count}.config_fail")).await
+        envoy.stat(&format!("{stats}.update_rejected")).await
+            + envoy.stat(&format!("{stats}.config_fail")).await
             > 0
     })
     .await;
@@ -331,7 +329,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
         answer.header("x-again").is_some().then_some(answer)
     })
     .await;
-    assert!(envoy.stat(&format!("{count}.config_reload")).await > updated);
+    assert!(envoy.stat(&format!("{stats}.config_reload")).await > updated);
     assert_eq!((replay.status, &replay.body), (200, &first.body));
     assert_eq!(origin.executions_of(&key), 1);
 }

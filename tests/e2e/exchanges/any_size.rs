@@ -38,7 +38,11 @@ fn small(name: &str, plugin: &Value, body_way: BodyWay) -> ListenerSpec {
 
 /// Returns a body in which a lost or moved part shows: its pattern's length is a prime.
 fn content(length: usize) -> Vec<u8> {
-    let mut bytes = Rng::new(1).bytes(100_003).repeat(length / 100_003 + 1);
+    const PATTERN_BYTES: usize = 100_003;
+
+    let mut bytes = Rng::new(1)
+        .bytes(PATTERN_BYTES)
+        .repeat(length / PATTERN_BYTES + 1);
     bytes.truncate(length);
     bytes
 }
@@ -69,8 +73,11 @@ impl Case {
 
     /// An upload waits for an earlier attempt, runs when that has failed, and is replayed to a client that is still sending.
     async fn check(self, envoy: &Envoy, origin: &Origin) {
-        let (key, barrier, body) = (unique_key(), Barrier::new(), content(self.length));
-        let (path, addr) = (format!("/{key}"), envoy.addr_of(self.listener));
+        let key = unique_key();
+        let path = format!("/{key}");
+        let addr = envoy.addr_of(self.listener);
+        let body = content(self.length);
+        let barrier = Barrier::new();
         origin.on(
             &path,
             Behaviour::first_waits_and_gets(&barrier, || Reply::status(503)),

@@ -26,6 +26,9 @@ use crate::wait::poll_until;
 /// Numbers the executions of all origins in this process, so that no two answers look alike.
 static EXECUTION: AtomicU64 = AtomicU64::new(1);
 
+/// The usual backlog of 128 drops connections of a burst.
+const BACKLOG: u32 = 1024;
+
 /// One request as the upstream saw it.
 #[derive(Clone, Debug)]
 pub struct Seen {
@@ -305,14 +308,12 @@ impl Behaviour {
     ) -> Behaviour {
         let barrier = barrier.clone();
         Behaviour::func(move |seen, nth| {
-            let (barrier, reply) = (
-                barrier.clone(),
-                if nth == 1 {
-                    first(&seen)
-                } else {
-                    Reply::echo_for(&seen)
-                },
-            );
+            let barrier = barrier.clone();
+            let reply = if nth == 1 {
+                first(&seen)
+            } else {
+                Reply::echo_for(&seen)
+            };
             async move {
                 if nth == 1 {
                     barrier.pass().await;
@@ -363,7 +364,6 @@ impl Deref for Origin {
 
 impl Origin {
     pub async fn start() -> Origin {
-        // The usual backlog of 128 drops connections of a burst.
         Self::start_at(([127, 0, 0, 1], 0).into()).await
     }
 
@@ -372,7 +372,7 @@ impl Origin {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
         socket.bind(addr).expect("the port of a stopped origin");
-        Self::serve(socket.listen(1024).unwrap())
+        Self::serve(socket.listen(BACKLOG).unwrap())
     }
 
     /// Serves on an existing listener.

@@ -10,6 +10,8 @@ use testkit::*;
 async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
     const JSON: &str = "application/json";
     const PARTS: &str = "multipart/form-data; boundary=b";
+    const REQUESTS_PER_ROW: u64 = 3;
+
     let plugin = plugin_with(
         json!({"fingerprint": {"body": {"as": "value"}}, "max_request_body_bytes": 16 << 20}),
     );
@@ -35,7 +37,6 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
         ("a large exponent", JSON, "1e999999999".to_owned(), "0"),
         ("a long number", JSON, "1".repeat(15 << 20), "0"),
     ];
-    let is_value = |what: &str| what.starts_with("a l");
 
     for (what, content_type, body, more) in &rows {
         let key = unique_key();
@@ -64,9 +65,14 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
         assert_eq!(origin.executions_of(&key), 1, "{what}");
     }
 
-    let fallbacks = 3 * rows.iter().filter(|(what, ..)| !is_value(what)).count() as u64;
+    let is_value = |what: &str| matches!(what, "a large exponent" | "a long number");
+    let no_values = rows.iter().filter(|(what, ..)| !is_value(what)).count() as u64;
     // The canary's bodies name no type.
-    assert_eq!(envoy.metric("fingerprint.fallback").await, fallbacks + 2);
+    let of_canary = Protocol::BOTH.len() as u64;
+    assert_eq!(
+        envoy.metric("fingerprint.fallback").await,
+        REQUESTS_PER_ROW * no_values + of_canary
+    );
 
     // A body above the rule's limit is refused.
     let key = unique_key();

@@ -9,6 +9,10 @@ use tokio::net::TcpStream;
 use super::one_worker;
 use testkit::*;
 
+const ROUNDS: usize = 300;
+/// The canary is checked after this many rounds.
+const CHECK_EVERY: usize = 50;
+
 const FRAGMENTS: [&[u8]; 24] = [
     b"",
     b" ",
@@ -94,7 +98,7 @@ async fn random_http1_requests_never_trap_the_filter() {
 
     let mut rng = Rng::new(0x1d_e2e1);
     let mut answered = 0;
-    for round in 0..300 {
+    for round in 0..ROUNDS {
         let mut raw = rng
             .pick(&["POST", "PATCH", "GET", "PUT", "post", "P\u{e9}"])
             .as_bytes()
@@ -119,6 +123,7 @@ async fn random_http1_requests_never_trap_the_filter() {
         let length = rng.below(3000);
         let body = rng.bytes(length);
         let framing = rng.below(4);
+        let is_cut_short = framing == 3;
         raw.extend(match framing {
             0 => b"\r\n".to_vec(),
             2 => {
@@ -134,9 +139,9 @@ async fn random_http1_requests_never_trap_the_filter() {
                 ]
                 .concat()
             }
-            // Framing 3 sends less than declared, then disconnects.
+            // A request that is cut short sends less than declared, then disconnects.
             _ => {
-                let declared = length + usize::from(framing == 3);
+                let declared = length + usize::from(is_cut_short);
                 [
                     format!("content-length: {declared}\r\n\r\n").into_bytes(),
                     body,
@@ -156,7 +161,7 @@ async fn random_http1_requests_never_trap_the_filter() {
         let _ = tokio::io::AsyncWriteExt::write_all(&mut stream, &raw).await;
         let mut answer = [0; 64];
         // An incomplete request gets no response unless a rule covers it.
-        let wait = if corrupted || framing == 3 {
+        let wait = if corrupted || is_cut_short {
             Duration::from_millis(100)
         } else {
             PATIENCE
@@ -171,7 +176,7 @@ async fn random_http1_requests_never_trap_the_filter() {
             );
         }
 
-        if round % 50 == 49 {
+        if round % CHECK_EVERY == CHECK_EVERY - 1 {
             canary.check(&envoy, &format!("round {round}")).await;
         }
     }
@@ -189,7 +194,7 @@ async fn random_http2_requests_never_trap_the_filter() {
     let (mut answered, mut reset) = (0, 0);
     let printable =
         |bytes: Vec<u8>| Vec::from_iter(bytes.into_iter().filter(|byte| !byte.is_ascii_control()));
-    for round in 0..300 {
+    for round in 0..ROUNDS {
         let path: String = noise(&mut rng, 6)
             .into_iter()
             .filter(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(byte))
@@ -265,7 +270,7 @@ async fn random_http2_requests_never_trap_the_filter() {
             }
         }
 
-        if round % 50 == 49 {
+        if round % CHECK_EVERY == CHECK_EVERY - 1 {
             canary.check(&envoy, &format!("round {round}")).await;
         }
     }
