@@ -19,6 +19,7 @@ fn explain(more: &[&str]) -> Ended {
         "plugin.json",
         &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string(),
     );
+
     run(&[
         &["--json", "explain", &file, "-H", "idempotency-key: k"],
         more,
@@ -32,6 +33,7 @@ fn claim(more: &[&str]) -> Value {
 
 #[test]
 fn a_command_is_read_as_bash_and_curl_read_it() {
+    // The rest of the command, and the path, the header and the body that curl sends for it.
     #[rustfmt::skip]
     let rows = [
         (r#"a.test/p --data-raw $'{"n":"O\'Neil\u0021\r\n\\"}'"#, "/p", None, "{\"n\":\"O'Neil!\r\n\\\"}"),
@@ -51,6 +53,7 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
         ("a.test/p -H 'x-note;' -d 1", "/p", Some("x-note:"), "1"),
         ("a.test/p --data-urlencode 'a=~* é'", "/p", None, "a=~%2A+%C3%A9"),
     ];
+
     for (rest, path, header, body) in rows {
         let mut plain = vec![
             "--authority=a.test",
@@ -62,12 +65,14 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
             "accept: */*",
         ];
         plain.extend(header.into_iter().flat_map(|line| ["-H", line]));
+
         assert_eq!(
             claim(&["--curl", &format!("curl {rest}")]),
             claim(&plain),
             "{rest}"
         );
     }
+
     assert_eq!(
         claim(&["--curl", "curl a.test/p -X POST -G -d a=1 --url-query b=2"]),
         claim(&["--curl", "curl a.test/p?a=1 -X POST"])
@@ -76,6 +81,7 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
 
 #[test]
 fn a_part_that_is_not_read_is_named_without_its_value() {
+    // "sesame" stands for a secret.
     for (rest, says) in [
         (
             r#"-d 1 -H "authorization: Bearer $TOKEN""#,
@@ -113,6 +119,7 @@ fn a_part_that_is_not_read_is_named_without_its_value() {
         let ended = explain(&["--curl", &format!("curl http://a.test/p {rest}")]).expect(2, says);
         assert!(!format!("{ended:?}").contains("sesame"), "{ended:?}");
     }
+
     for (url, says) in [
         ("{a,b}", "several URLs"),
         ("[1-3]", "several URLs"),
@@ -132,6 +139,7 @@ fn a_variable_in_a_header_that_no_rule_reads_gets_a_warning() {
         0,
         "the header x-token has something that only a shell can expand",
     );
+
     assert_eq!(claim(&with), claim(&["--curl", "curl a.test/p -d 1"]));
     explain(&["--curl", r#"curl a.test/p -d 1 -H "content-type: $TYPE""#]).expect(2, "$TYPE");
 }
@@ -142,6 +150,7 @@ fn a_saved_request_without_the_text_of_its_body_needs_another() {
         json!({"method": "POST", "url": "http://a.test/", "postData": {"params": [{"name": "a"}]}});
     let scratch = Scratch::new();
     let har = scratch.put("saved.har", &json!({"request": request}).to_string());
+
     explain(&["--har", &har]).expect(2, "--body FILE");
     assert_eq!(
         claim(&["--har", &har, "--data=a"]),

@@ -39,6 +39,7 @@ fn findings(documents: &[&Value]) -> Vec<String> {
         &scratch.put("envoy.yaml", &text.join("\n---\n")),
     ])
     .json();
+
     let findings = checked["files"][0]["findings"].as_array().unwrap().iter();
     findings
         .map(|it| {
@@ -64,6 +65,7 @@ fn http_filter(kind: &str, settings: &Value) -> Value {
 #[test]
 fn the_snippet_has_no_execution_listener_and_only_the_native_module_leaves_a_warning() {
     let (wasm, native) = (whole("wasm"), whole("native"));
+
     assert_eq!(
         wasm["static_resources"]["listeners"]
             .as_array()
@@ -93,6 +95,7 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
         let cluster = patched(json!({"name": "payments", "weight": 1}), "", &own);
         json!({"weighted_clusters": {"clusters": [cluster]}})
     };
+
     #[rustfmt::skip]
     let rows = [
         (&*action, json!({"prefix_rewrite": "/v2/"}), "direct-skips"),
@@ -125,6 +128,7 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
             "{patch}"
         );
     }
+
     let rewrite = json!({"route": {"prefix_rewrite": "/v2/"}});
     let off = json!({"metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
     for harmless in [
@@ -137,6 +141,8 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
             "{harmless}"
         );
     }
+
+    // A rewrite does no harm on a route that the rule doesn't cover.
     let elsewhere = patched(json!({"match": {"prefix": "/other"}}), "", &rewrite);
     let mut file = file;
     file.pointer_mut(&host).unwrap()["routes"]
@@ -154,6 +160,7 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
         <[Value; 2]>::try_from(file.pointer(&pointer).unwrap().as_array().unwrap().clone())
             .unwrap();
     let bare = json!({"name": "idempotency", "typed_config": own["typed_config"]["extension_config"]["typed_config"]});
+
     let [lua, rbac, mutation] =
         ["Lua", "RBAC", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
     let rerouting = http_filter("ExtAuthz", &json!({"clear_route_cache": true}));
@@ -162,6 +169,7 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
     let [golang, session] =
         ["golang.v3alpha.Config", "StatefulSession"].map(|kind| http_filter(kind, &json!({})));
     let disabled = patched(mutation.clone(), "", &json!({"disabled": true}));
+
     for (filters, expected) in [
         (
             json!([own, rbac, router]),
@@ -213,6 +221,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
     let bare = own["typed_config"].get("extension_config").unwrap_or(own);
     let [lua, tagging, mutation] =
         ["Lua", "IPTagging", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
+
     let with_metadata: Value = value_of(&read("envoy/recipes/apis.yaml"));
     let mut shipped = with_metadata
         .pointer(&pointer)
@@ -221,6 +230,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
         .unwrap()
         .clone();
     shipped.insert(0, lua.clone());
+
     #[rustfmt::skip]
     let rows = [
         (json!({"idempotency": {"off": true}}), json!([lua, bare, router]), &["error route-stale"][..]),
@@ -239,6 +249,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
             &json!({"metadata": {"filter_metadata": metadata}}),
         );
         *file.pointer_mut(&pointer).unwrap() = filters.clone();
+
         let mut found = findings(&[&file]);
         found.retain(|finding| finding.contains("route-stale"));
         assert_eq!(found, expected, "{metadata} {filters}");
@@ -257,6 +268,7 @@ fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_fo
         let setting = json!({"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true});
         json!({"typed_per_filter_config": {filter["name"].as_str().unwrap(): setting}})
     };
+
     #[rustfmt::skip]
     let rows = [
         (off.clone(), json!([own, lua, router]), true),
@@ -276,6 +288,7 @@ fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_fo
             let file = patched(inline.clone(), &route, &settings);
             let mut file = patched(file, &route, &json!({"match": {"headers": headers}}));
             *file.pointer_mut(&pointer).unwrap() = filters.clone();
+
             let warns = findings(&[&file]).contains(&"warning route-stale".to_owned());
             assert_eq!(
                 warns,
@@ -292,6 +305,7 @@ fn a_header_prefix_is_found_in_a_config_dump_and_in_a_patch() {
     let dump = |prefix: &str| json!({"configs": [{"bootstrap": patched(file.clone(), "", &json!({"header_prefix": prefix}))}]});
     assert_eq!(findings(&[&dump("x-acme")]), ["error direct-prefix"]);
     assert_eq!(findings(&[&dump("")]), [""; 0]);
+
     let patch = json!({"applyTo": "BOOTSTRAP", "patch": {"operation": "MERGE", "value": {"header_prefix": "x-acme"}}});
     let resource = json!({"kind": "EnvoyFilter", "spec": {"configPatches": [patch]}});
     assert!(findings(&[&file, &resource]).contains(&"error direct-prefix".to_owned()));

@@ -16,6 +16,7 @@ const PLUGIN: &str = r#"{
         {"name": "rest", "scope": [{"header": "x-account-id"}], "max_request_body_bytes": 4, "missing_key": "pass"}
     ]}"#;
 
+/// Explains a request under `PLUGIN`, and expects the exit code `code`.
 fn explain(code: i32, arguments: &[&str]) -> Value {
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", PLUGIN);
@@ -32,6 +33,7 @@ fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
         0,
         &[&["--path", "/x?q=1", "-H", "x-account-id: a"][..], &KEY].concat(),
     );
+
     assert_eq!(told["covered"]["rule"], "rest");
     let why = |index: usize| told["rules"][index]["why_not"].as_str().unwrap().to_owned();
     assert!(
@@ -56,6 +58,7 @@ fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
         orders["rules"][5]["why_not"],
         "it matches, but orders comes first"
     );
+
     let off = explain(0, &["--path", "/off"]);
     assert_eq!(
         (&off["covered"], &off["verdict"]["why"]),
@@ -81,6 +84,7 @@ fn what_passes_and_what_is_refused_is_told_with_its_reason() {
             "{arguments:?}"
         );
     }
+
     #[rustfmt::skip]
     let rows = [
         (&["--path", "/orders", "--authority", "a.example.com"][..], 400, "missing-key"),
@@ -102,6 +106,7 @@ fn what_passes_and_what_is_refused_is_told_with_its_reason() {
     }
 }
 
+/// What the request gets if its record is in this state.
 fn answer<'a>(told: &'a Value, record: &str) -> &'a str {
     let answers = told["answers"].as_array().unwrap();
     let found = answers
@@ -121,6 +126,7 @@ fn every_state_of_the_record_has_its_answer() {
         ]
         .concat(),
     );
+
     assert!(answer(&told, "no record").starts_with("forwarded"));
     assert_eq!(
         answer(&told, "in flight, with a valid lease"),
@@ -137,6 +143,7 @@ fn every_state_of_the_record_has_its_answer() {
     assert_eq!(answer(&told, "failed"), "424 failed");
     assert_eq!(answer(&told, "that of a different request"), "422 mismatch");
     assert!(answer(&told, "the store gives no answer").starts_with("503 store-unavailable"));
+
     let statuses = |what: &str| {
         let all = told["upstream_answers"].as_array().unwrap();
         all.iter()
@@ -162,6 +169,8 @@ fn every_state_of_the_record_has_its_answer() {
         answer(&waits, "abandoned: its lease has expired"),
         "424 abandoned"
     );
+
+    // Without the JWT claim and the certificate, the request has no scope.
     explain(1, &[&["--path", "/waits"][..], &KEY].concat());
 }
 
@@ -170,9 +179,11 @@ fn a_request_that_is_let_through_without_a_claim_is_not_called_protected() {
     let scratch = Scratch::new();
     let plugin = r#"{"store": {"shared_data": {}}, "on_store_error": "allow", "rules": [{"name": "a", "scope": "shared"}]}"#;
     let file = scratch.put("plugin.json", plugin);
+
     let told = run(&[&["--json", "explain", &file, "--path", "/"][..], &KEY].concat())
         .expect(0, "")
         .json();
+
     assert!(answer(&told, "the store gives no answer").starts_with("forwarded without protection"));
     assert!(answer(&told, "no record, and the table is full").starts_with("503 store-full"));
     let over_share = answer(&told, "no record, caller over its share");
@@ -192,12 +203,14 @@ fn the_same_key_in_two_spellings_is_one_record_and_another_body_is_another_reque
         )["claim"]
             .clone()
     };
+
     let first = claim("k1", "1", "a");
     assert_eq!(first, claim("\"k1\"", "1", "a"));
     assert_eq!(
         first["redis_key"],
         format!("pay:{}", first["store_key"].as_str().unwrap())
     );
+
     let other = claim("k1", "2", "a");
     assert!(
         first["store_key"] == other["store_key"] && first["fingerprint"] != other["fingerprint"]
@@ -212,6 +225,7 @@ fn a_shadow_keeps_its_own_records_and_credentials_are_not_shown() {
         (&dark["covered"]["mode"], &dark["answers"]),
         (&json!("shadow"), &json!([]))
     );
+
     let orders = explain(
         0,
         &[
@@ -253,6 +267,7 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
             .json()["claim"]
             .clone()
     };
+
     let plain = claim(&[
         "--path",
         "/x?a=1",
@@ -267,12 +282,14 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
         "--data",
         "abc",
     ]);
+
     let curl = "curl -sS -XPOST 'https://api.example.com/x?a=1' \\\n  -H 'Idempotency-Key: k1' -H 'x-account-id: alice' -d abc -o out";
     assert_eq!(claim(&["--curl", curl]), plain);
     assert_eq!(
         claim(&["--curl", &curl.replace("-XPOST", "--max-time 5")]),
         plain
     );
+
     let har = scratch.put(
         "saved.har",
         r#"{"log": {"entries": [
@@ -288,8 +305,10 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
         .expect(0, "api.example.com")
         .out;
     assert!(text.lines().count() <= 40, "{text}");
+
     run(&["explain", &file, "--curl", "curl -F a=b http://a/"]).expect(2, "--body");
     run(&["explain", &file, "--curl", "curl 'http://a/"]).expect(2, "quote");
+
     let secret = "curl http://api.example.com/x -u alice:sesame -H 'idempotency-key: k' -H 'x-account-id: a' -d 1";
     assert!(
         !run(&["explain", &file, "--curl", secret])
@@ -312,11 +331,13 @@ fn a_body_is_shown_as_it_is_compared() {
         ];
         run(&arguments).expect(0, "").json()["covered"].clone()
     };
+
     let covered = explain(
         "application/json",
         r#"{"sent_at": 7, "id": "e1", "amount": 1.50}"#,
     );
     assert_eq!(covered["key"]["value"], "e1");
+
     let part = |source: &str, value: &str| json!({"source": source, "value": value});
     let expected = json!([
         part("compared as", r#"{"amount":1.5,"id":"e1"}"#),
@@ -351,6 +372,7 @@ fn a_rules_own_status_format_and_service_headers_are_told() {
     }]});
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", &plugin.to_string());
+
     let told = run(&["--json", "explain", &file, "--path", "/"])
         .expect(1, "")
         .json();
@@ -366,6 +388,7 @@ fn a_rules_own_status_format_and_service_headers_are_told() {
             .contains("idempotency-key"),
         "{reply}"
     );
+
     run(&["explain", &file, "--path", "/", KEY[0], KEY[1]])
         .expect(0, "400 mismatch")
         .expect(0, "with x-idempotency-control");

@@ -39,6 +39,7 @@ fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
         plugin.as_object_mut().unwrap().remove("$schema");
         plugin
     };
+
     let expected: Value = serde_json::from_str(JSON).unwrap();
     #[rustfmt::skip]
     let rows = [
@@ -75,6 +76,7 @@ fn a_mistake_has_its_line_in_every_form() {
         on_file(&["envoy-snippet"], "file.yaml", text)
             .expect(2, &format!("line {line}: rules[0].lock_ttl"));
     }
+
     let grouped = YAML.replace("namespace: 010", "max_request_body_bytes: 1.000");
     validate("file.yaml", grouped).expect(1, "a fraction or thousands");
     let grouped = JSON.replace(
@@ -96,6 +98,7 @@ fn a_syntax_error_names_its_cause_and_its_line() {
             .map(|byte| if byte == b'x' { 0xe4 } else { byte })
             .collect::<Vec<_>>()
     };
+
     #[rustfmt::skip]
     let rows = [
         ("a.json", format!("// Payments\n{JSON}").into_bytes(), 1, "JSON has no comments"),
@@ -123,6 +126,7 @@ fn a_syntax_error_names_its_cause_and_its_line() {
         for command in ["validate", "envoy-snippet"] {
             let ended = on_file(&[command], name, &content);
             let said = format!("{}{}", ended.out, ended.err);
+
             let has_line = [':', ',']
                 .iter()
                 .any(|end| said.contains(&format!("line {line}{end}")));
@@ -142,6 +146,7 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
             read("envoy/redis-tls.yaml").replace("environment_variable: REDIS_PASSWORD", source);
         run(&["validate", &scratch.put("envoy.yaml", &text)])
     };
+
     for (content, code, says) in [
         ("hunter2", 0, ""),
         ("hunter2\n", 1, "password.txt ends with a newline"),
@@ -156,8 +161,10 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
                 .contains("hunter2")
         );
     }
+
     check("inline_bytes: aHVudGVyMgo=").expect(1, "the value ends with a newline");
     check("filename: in-the-container.txt").expect(0, "");
+
     let validated = Cli::new(&["validate", "-"])
         .input(read("envoy/redis-tls.yaml").as_bytes())
         .env("REDIS_PASSWORD", "hunter2\n")
@@ -183,6 +190,7 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
         ],
     });
     let route = |prefix: &str, metadata: Value| json!({"match": {"prefix": prefix}, "route": {"cluster": "origin"}, "metadata": {"filter_metadata": metadata}});
+
     // What kubectl makes of `{ off: true }`.
     let routes = vec![
         route("/open", json!({"idempotency": {"false": true}})),
@@ -193,6 +201,7 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
         .main(|main| main.filter_mut().plugin_as_struct = true)
         .with_origin()
         .await;
+
     let send = async |path: &str, key: &str, body: &str| {
         ask(
             &envoy,
@@ -202,6 +211,7 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
         .await
         .status
     };
+
     for (path, runs) in [("/payments", 1), ("/health", 2), ("/open", 2)] {
         let key = unique_key();
         assert_eq!(
@@ -211,6 +221,8 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
         );
         assert_eq!(origin.executions_of(&key), runs, "{path}");
     }
+
+    // The limit of 1KB is 1,000 bytes.
     let key = unique_key();
     assert_eq!(send("/payments", &key, &"a".repeat(1001)).await, 413);
     assert_eq!(send("/payments", &key, &"a".repeat(1000)).await, 200);

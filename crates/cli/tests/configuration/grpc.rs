@@ -71,6 +71,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     let mut cases = Cases::default();
     let off = json!({"idempotency-grpc": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true}});
     let route = |number: usize| format!("{MANAGER}/route_config/virtual_hosts/0/routes/{number}");
+
     for (base, lack) in [
         (&inline, "warning/grpc-lua ALREADY_EXISTS"),
         (&detached, "error/grpc-lua neither"),
@@ -83,6 +84,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
             with_chain(base, |filters| filters[1]["disabled"] = json!(true)),
             &[lack],
         );
+
         for (old, new, findings) in [
             ("h:body(true)", "h:body()", &[lack][..]),
             ("envoy_on_response", "envoy_on_request", &[lack]),
@@ -96,6 +98,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
         ] {
             cases.add(edit(&with_chain(base, |_| {}), old, new), findings);
         }
+
         cases.add(
             with_chain(base, |filters| skipping(filters, ":method", "POST")),
             &[lack],
@@ -110,6 +113,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
             }),
             &[doubt],
         );
+
         let from_file = json!({"filename": "grpc.lua"});
         cases.add(
             with_chain(base, |filters| {
@@ -119,6 +123,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
             &[doubt],
         );
     }
+
     let disabled_on = |number| {
         changed(&inline, &route(number), |route| {
             route["typed_per_filter_config"] = off.clone()
@@ -127,6 +132,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     cases.add(disabled_on(0), &["warning/grpc-lua disabled"]);
     // The first route takes all calls.
     cases.add(disabled_on(1), &[]);
+
     let only_web = changed(&detached, MANAGER, |manager| {
         manager["codec_type"] = json!("HTTP1");
         let filters = manager["http_filters"].as_array_mut().unwrap();
@@ -135,6 +141,8 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     });
     cases.add(edit(&only_web, "HTTP1", "AUTO"), &["error/grpc-lua"]);
     cases.add(only_web, &[]);
+
+    // The native module needs no Lua filter.
     let native = bootstrap(&[], &["--host", "native"]).to_string();
     assert!(
         !native.contains("idempotency-grpc") && native.contains("payments-grpc"),
@@ -150,6 +158,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
         .out
         .contains("[grpc-")
     );
+
     cases.check();
 }
 
@@ -160,6 +169,7 @@ fn a_filter_between_the_module_and_lua_is_an_error_for_any_rule() {
         "error/execute-filters HTTPFault",
         "error/grpc-lua can crash Envoy",
     ];
+
     for (base, findings) in [
         (bootstrap(&["--inline"], &[]), &findings[1..]),
         (bootstrap(&[], &[]), &findings),
@@ -175,6 +185,7 @@ fn a_filter_between_the_module_and_lua_is_an_error_for_any_rule() {
             cases.add(apart, findings);
         }
     }
+
     cases.check();
 }
 
@@ -182,6 +193,7 @@ fn a_filter_between_the_module_and_lua_is_an_error_for_any_rule() {
 fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_side() {
     let (inline, detached) = (bootstrap(&["--inline"], &[]), bootstrap(&[], &[]));
     let mut cases = Cases::default();
+
     let http1 = |base: &Value, number: usize| {
         changed(
             base,
@@ -198,6 +210,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         http1(&detached, 2),
         &["error/grpc-http2 idempotency-execute speaks HTTP/1.1 without trailers"],
     );
+
     let following = |base: &Value| {
         edit(
             &base.to_string(),
@@ -213,6 +226,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
     );
     run(&["validate", &Scratch::new().put("direct.json", &direct)])
         .expect(1, "payments-grpc speaks HTTP/1.1");
+
     let routes = format!("{MANAGER}/route_config/virtual_hosts/0/routes");
     let one_route = changed(&inline, &routes, |routes| {
         drop(routes.as_array_mut().unwrap().remove(0))
@@ -221,6 +235,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         one_route,
         &["warning/grpc-http2 no route of the rule has HTTP/2"],
     );
+
     for status in [
         "cancelled",
         "deadline-exceeded",
@@ -233,6 +248,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         });
         cases.add(retrying, &["error/route-retries"]);
     }
+
     let (web, transcoder) = (
         entry("grpc_web", "GrpcWeb"),
         entry("grpc_json_transcoder", "GrpcJsonTranscoder"),
@@ -253,6 +269,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         with_chain(&inline, |filters| filters.insert(2, transcoder)),
         &[],
     );
+
     cases.check();
 }
 
@@ -272,6 +289,7 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
         r#"\"reject\""#,
         r#"\"path\": { \"prefix\": \"/v1/\" }, \"methods\""#,
     );
+
     cases.add(
         with(0, "grpc_web", "GrpcWeb", reject),
         &["warning/grpc-web rule default refuses"],
@@ -280,6 +298,7 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
         with(2, "grpc_web", "GrpcWeb", reject),
         &["warning/grpc-web rule default refuses"],
     );
+
     cases.add(
         edit(
             &with(0, "grpc_web", "GrpcWeb", reject),
@@ -296,6 +315,7 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
         ),
         &["warning/grpc-web rule default refuses"],
     );
+
     cases.add(
         with(0, "connect_grpc_bridge", "FilterConfig", reject),
         &["warning/grpc-refused"],
@@ -308,6 +328,7 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
         with(2, "grpc_json_transcoder", "GrpcJsonTranscoder", reject),
         &[],
     );
+
     cases.check();
 }
 
@@ -318,6 +339,7 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
     let (doubt, in_front) = ("warning/grpc-lua can't tell", "warning/grpc-lua in front");
     let own = plugin("WasmPlugin", "reader", "priority: 11", READER)
         + &plugin("WasmPlugin", "own", "priority: 10", &filter);
+
     let extension = |priority: u8| {
         resource(
             "TrafficExtension",
@@ -336,6 +358,7 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
         );
         resource("EnvoyFilter", "lua", &format!("configPatches: [{patch}]"))
     };
+
     let current = "trafficextension/shop.own~istio-translated-wasmplugin";
     for (lua, findings) in [
         (String::new(), &[doubt][..]),
@@ -363,5 +386,6 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
         ),
         &[],
     );
+
     cases.check();
 }

@@ -55,6 +55,7 @@ fn config_map(entries: &[&str]) -> String {
 fn an_endless_input_is_refused_wherever_a_file_is_read() {
     let scratch = Scratch::new();
     let plugin = scratch.put("plugin.yaml", PLUGIN);
+
     for line in [
         "validate /dev/zero",
         "envoy-snippet /dev/zero",
@@ -71,6 +72,7 @@ fn an_endless_input_is_refused_wherever_a_file_is_read() {
             .collect();
         run(&arguments, "").expect(2, SIZE);
     }
+
     run(
         &[
             "explain",
@@ -108,6 +110,7 @@ fn an_input_of_many_small_parts_is_refused_before_they_fill_the_memory() {
         let curl = format!("curl http://127.0.0.1:1/ {options}");
         run(&["verify", "--dry-run", "--curl", &curl], &input).expect(2, limit);
     }
+
     run(
         &["verify", "--dry-run", "--curl", "@-"],
         &"-v ".repeat(1_000_001),
@@ -122,6 +125,7 @@ fn a_password_and_a_key_set_have_limits_of_their_own() {
         "keys.json",
         &format!(r#"{{"keys": [{}0]}}"#, "0,".repeat(20 << 20)),
     );
+
     let start = "run --upstream http://127.0.0.1:1 --listen 127.0.0.1:0 --scope";
     #[rustfmt::skip]
     let rows = [
@@ -144,6 +148,7 @@ fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
     let aliases_in_aliases = (1..200)
         .map(|n| format!("a{n}: &a{n} [*a{}]\n", n - 1))
         .collect::<String>();
+
     for (text, limit) in [
         ("- ".repeat(100_000), DEPTH),
         ("? ".repeat(100_000), DEPTH),
@@ -161,12 +166,14 @@ fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
         run(&["validate", &file], "").expect(2, limit);
         run(&["envoy-snippet", "-"], &text).expect(2, limit);
         run(&["validate", "-"], &config_map(&[&config_map(&[&text])])).expect(2, limit);
+
         let bootstrap =
             json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
         run(&["validate", "-"], &bootstrap.to_string())
             .expect(2, limit)
             .expect(2, "deep.yaml: line ");
     }
+
     let unclosed = format!("[\"{}", "\n".repeat(1_001_000));
     run(&["validate", "-"], &unclosed).expect(2, "the limit of 1000000 separators");
 }

@@ -19,6 +19,7 @@ fn the_matcher_of_the_snippet_skips_nothing_that_a_rule_covers() {
         {"name": "a", "scope": "shared", "match": {"path": {"prefix": "/a"}}},
         {"name": "b", "scope": "shared", "match": {"path": {"exact": "/b"}}}]});
     let one = |covers: &Value| json!({"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": "shared", "match": covers}]});
+
     for plugin in paths.iter().map(one).chain([several]) {
         let scratch = Scratch::new();
         let file = scratch.put("plugin.json", &plugin.to_string());
@@ -26,6 +27,7 @@ fn the_matcher_of_the_snippet_skips_nothing_that_a_rule_covers() {
             .expect(0, "")
             .out;
         let matched = scratch.put("envoy.yaml", &printed);
+
         let report = run(&["--json", "validate", &matched]).expect(0, "").json();
         let findings = report["files"][0]["findings"].as_array().unwrap();
         assert!(
@@ -33,6 +35,7 @@ fn the_matcher_of_the_snippet_skips_nothing_that_a_rule_covers() {
             "{report:#}\n{printed}"
         );
     }
+
     assert!(
         !read("envoy/embedded.yaml").contains("ExtensionWithMatcher"),
         "the shipped files stay short"

@@ -15,6 +15,7 @@ fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2(
         &with_redis(FILTER, "store", "service: { token_env: TOKEN }"),
     );
     let snippet = |more: &[&str]| run(&[&["envoy-snippet", &plugin], more].concat());
+
     snippet(&[]).expect(2, "add --store-service");
     let parts = snippet(&["--store-service", "127.0.0.1:9000"])
         .expect(0, "port_value: 9000")
@@ -22,6 +23,7 @@ fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2(
     let whole = snippet(&["--store-service", "127.0.0.1:9000", "--whole"])
         .expect(0, "body_reader")
         .out;
+
     let mut cases = Cases::default();
     cases.add(parts, &[]);
     cases.add(&whole, &[]);
@@ -40,5 +42,6 @@ fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2(
         "\"service\": {}, \"cluster\": \"redis-link\"",
     );
     cases.add(link, &["error/redis-cluster leads to a Redis listener"]);
+
     cases.check();
 }

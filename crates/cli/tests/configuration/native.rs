@@ -32,6 +32,7 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
     let by_cluster = scratch.put("cluster.json", &detached_on(json!({"cluster": "link"})));
     run(&["envoy-snippet", &by_url, "--host", "wasm"]).expect(2, "is for the native module");
     run(&["envoy-snippet", &by_cluster, "--host", "native"]).expect(2, "is for the Wasm module");
+
     let whole = run(&["envoy-snippet", &by_url, "--whole"])
         .expect(0, "")
         .out;
@@ -39,6 +40,7 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
         whole.contains("DynamicModuleFilter") && errors(&whole).is_empty(),
         "{whole}"
     );
+
     let socket = whole
         .lines()
         .rfind(|line| line.contains("pipe:"))
@@ -62,6 +64,7 @@ fn what_the_native_module_cannot_do_is_found() {
         .find(|line| line.contains("\"shared_data\""))
         .unwrap()
         .trim();
+
     #[rustfmt::skip]
     let rows = [
         (store, r#""redis": { "cluster": "link" }"#, "redis-url"),
@@ -92,6 +95,7 @@ fn claims_have_to_be_copied_after_they_are_verified() {
             .collect();
         errors(&by_claim.replacen("http_filters:", &format!("http_filters:{lines}"), 1))
     };
+
     assert_eq!(behind(&[&verify]), ["native-claims"]);
     assert_eq!(behind(&[&copy, &verify]), ["native-claims"]);
     assert_eq!(behind(&[&verify, &copy]), [""; 0]);
@@ -104,6 +108,7 @@ async fn a_request_runs_once_through_the_native_snippet() {
         "store": {"redis": {"url": format!("redis://{}", redis.addr()), "timeout": "8s"}},
         "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}],
     });
+
     let (port, admin) = (Port::new(), Port::new());
     let printed = run(&[
         "envoy-snippet",
@@ -116,6 +121,7 @@ async fn a_request_runs_once_through_the_native_snippet() {
         &format!("--admin-port={}", admin.number()),
     ]);
     let file = scratch.put("envoy.yaml", &printed.expect(0, "").out);
+
     let _envoy = Process::serving(
         super::envoy_on(&file),
         scratch.0.path().join("log"),
@@ -123,6 +129,7 @@ async fn a_request_runs_once_through_the_native_snippet() {
     )
     .await
     .unwrap();
+
     let key = unique_key();
     for is_replay in [false, true] {
         let answer = send_once(port.addr(), Protocol::Http1, &Request::payment(&key))

@@ -20,6 +20,7 @@ fn a_readers_configuration_is_valid_and_never_taken_for_the_filter() {
         ];
         run(&[&["--json", "explain", file], &request[..], more].concat())
     };
+
     for (name, text) in [
         ("reader.json", r#"{"role": "body_reader"}"#),
         ("reader.yaml", "role: body_reader\n"),
@@ -32,11 +33,14 @@ fn a_readers_configuration_is_valid_and_never_taken_for_the_filter() {
         run(&["validate", "--strict", &file]).expect(0, "1 body reader");
         explain(&file, &[]).expect(2, "this is a body reader");
     }
+
+    // Beside a reader, the filter is explained as it is without one.
     let ordinary = explain(
         &scratch.put("plugin.yaml", &edit(FILTER, "body_from: reader, ", "")),
         &[],
     )
     .expect(0, "");
+
     let pair =
         plugin("WasmPlugin", "r", "priority: 1", READER) + &plugin("WasmPlugin", "f", "", FILTER);
     let pair = scratch.put("pair.yaml", &pair);
@@ -49,5 +53,6 @@ fn a_readers_configuration_is_valid_and_never_taken_for_the_filter() {
         .json(),
         ordinary.json()
     );
+
     explain(&pair, &["--filter", "r"]).expect(2, "this is a body reader");
 }

@@ -32,6 +32,7 @@ fn the_schema_accepts_every_good_configuration() {
             case.name
         );
     }
+
     let camel = r#"{"store": {"sharedData": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     assert!(load(camel.as_bytes()).is_ok());
     assert!(accepts(&serde_json::from_str(camel).unwrap()));
@@ -126,6 +127,7 @@ fn the_schema_refuses_every_bad_configuration_that_a_schema_can_refuse() {
             accepted.push(case.name.as_str());
         }
     }
+
     assert_eq!(accepted, BEYOND_A_SCHEMA);
 }
 
@@ -146,6 +148,7 @@ fn with(place: &[&str], value: Value) -> Value {
             json!({"shared_data": {}})
         };
     }
+
     let mut at = &mut config;
     for (index, name) in place.iter().enumerate() {
         at = if *name == "*" {
@@ -166,6 +169,7 @@ fn with(place: &[&str], value: Value) -> Value {
             *at = json!({"body": {}});
         }
     }
+
     if let (Value::Object(known), Value::Object(more)) = (&mut *at, &value) {
         known.extend(more.clone());
     } else {
@@ -198,9 +202,11 @@ fn objects(schema: &Value) -> Vec<(Vec<&str>, &Map<String, Value>)> {
         {
             open.push((place.clone(), branch));
         }
+
         if node["items"].is_object() {
             open.push(([&place[..], &["*"]].concat(), &node["items"]));
         }
+
         if let Some(properties) = node["properties"]
             .as_object()
             .filter(|_| node["type"] == "object")
@@ -230,7 +236,9 @@ fn the_schema_names_exactly_the_fields_that_the_loader_knows() {
     let schema = schema();
     let objects = objects(&schema);
     assert!(objects.len() > 12, "{}", objects.len());
+
     for (place, properties) in objects {
+        // The loader's refusal of an unknown field lists those that it knows.
         let config = with(&place, json!({"quite_another_name": 1}));
         let refusals = refusals(&config);
         let known = refusals
@@ -242,12 +250,15 @@ fn the_schema_names_exactly_the_fields_that_the_loader_knows() {
             })
             .unwrap_or_else(|| panic!("{place:?}: {refusals:?}"));
         let known: BTreeSet<&str> = known.split(", ").collect();
+
         let described: BTreeSet<&str> = properties
             .keys()
             .map(String::as_str)
             .filter(|name| !name.contains(char::is_uppercase))
             .collect();
         assert_eq!(described, known, "{place:?}");
+
+        // Each name with an underscore is also there in camel case.
         let camel = properties.len() - described.len();
         assert_eq!(
             camel,
@@ -283,6 +294,7 @@ fn is_refused(place: &[&str], value: Value) -> bool {
 #[test]
 fn the_schemas_bounds_and_words_are_the_loaders() {
     let (mut integers, mut durations, mut choices) = (0, 0, 0);
+
     for (place, setting) in settings(&schema()) {
         if let (Some(least), Some(most)) =
             (setting["minimum"].as_u64(), setting["maximum"].as_u64())
@@ -301,6 +313,7 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
                 );
             }
         }
+
         if let (Some(least), Some(most)) =
             (setting["x-minimum"].as_str(), setting["x-maximum"].as_str())
         {
@@ -320,6 +333,7 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
                 );
             }
         }
+
         if let Some(words) = setting["enum"]
             .as_array()
             .filter(|_| setting["type"] != "boolean")
@@ -328,6 +342,8 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
             for word in words {
                 assert!(!is_refused(&place, word.clone()), "{place:?} {word}");
             }
+
+            // The loader's refusal of another word lists those that it knows, each in quotes.
             let listed = refusals(&with(&place, json!("quite another word")));
             let words: BTreeSet<&str> = words.iter().filter_map(Value::as_str).collect();
             let (_, message) = listed
@@ -339,6 +355,7 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
             assert_eq!(words, known, "{place:?}");
         }
     }
+
     assert!(
         integers > 25 && durations > 10 && choices > 15,
         "{integers} {durations} {choices}"
@@ -353,6 +370,7 @@ fn a_default_that_is_written_out_changes_nothing() {
         config.warnings.clear();
         config
     };
+
     let mut count = 0;
     for (place, setting) in settings(&schema()) {
         let Some(default) = setting.get("default") else {
@@ -365,6 +383,7 @@ fn a_default_that_is_written_out_changes_nothing() {
         assert_eq!(format!("{without:?}"), format!("{written:?}"), "{place:?}");
         count += 1;
     }
+
     assert!(count > 50, "{count}");
 }
 
@@ -381,6 +400,7 @@ fn the_markdown_has_seven_tables_with_a_row_for_each_setting() {
         ]
     );
     assert_eq!(tables.matches("<!-- end of settings -->\n").count(), 7);
+
     for (place, _) in settings(&schema()) {
         // The members of `refusals` share one table.
         if place.iter().rev().nth(1) != Some(&"refusals") {
@@ -390,6 +410,7 @@ fn the_markdown_has_seven_tables_with_a_row_for_each_setting() {
             );
         }
     }
+
     for part in [
         "| `key.max_length` | integer | `255` | The longest key, decoded, in bytes. | 1 to 1024 |\n",
         "| `name` | string | **required** |",

@@ -24,6 +24,7 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
         ("m/filter.yaml", &filter()),
         ("m/sub/routes.yml", &routes("pay")),
     ]);
+
     for paths in [
         "m",
         "m/filter.yaml m/sub/routes.yml",
@@ -43,18 +44,21 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
             "{paths}"
         );
     }
+
     let piped = Cli::new(&["validate", "--json", "m/filter.yaml", "-"])
         .input(routes("pay").as_bytes())
         .current_dir(scratch.path())
         .run();
     assert_eq!(all(&piped, "findings"), ["-:7 error/route-retries"]);
     assert_eq!(piped.json()["files"][0]["filters"][0]["path"], "spec");
+
     assert!(
         !validate(&scratch, "m")
             .expect(1, "m/filter.yaml: no findings here")
             .out
             .contains(": ok")
     );
+
     assert_eq!(
         all(&validate(&scratch, "--json --separately m"), "findings"),
         ["m/sub/routes.yml:null error/no-filter"]
@@ -72,12 +76,14 @@ fn a_bootstrap_has_no_neighbours_but_its_xds_files() {
         ("envoy/x.yaml", &routes("pay")),
         ("envoy/y.yaml", "static_resources: {}"),
     ]);
+
     let line = read("envoy/rds/routes.yaml")
         .lines()
         .position(|it| it.contains("connect-failure,"))
         .unwrap()
         + 1;
     let retries = format!("envoy/rds/routes.yaml:{line} error/route-retries");
+
     let mut found = all(
         &validate(&scratch, "--json envoy --allow scope-forgeable"),
         "findings",
@@ -100,6 +106,7 @@ fn allow_names_one_place_and_says_what_it_did_not_find() {
         ("a.yaml", &routes("a")),
         ("b.yaml", &routes("b")),
     ]);
+
     for place in [
         "a.yaml",
         "./a.yaml:7",
@@ -115,6 +122,7 @@ fn allow_names_one_place_and_says_what_it_did_not_find() {
         );
         assert_eq!(ended.json()["allow_mistakes"], json!([]), "{place}");
     }
+
     for place in [
         "a.yaml:8",
         "a.yaml:spec.ht",
@@ -125,6 +133,7 @@ fn allow_names_one_place_and_says_what_it_did_not_find() {
         let ended = validate(&scratch, &format!(". --allow route-retries@{place}"));
         ended.expect(1, "matches no finding").expect(1, "2 errors");
     }
+
     validate(&scratch, ". --allow route-retry").expect(1, "no such code or setting");
     let ended = validate(
         &scratch,
@@ -152,12 +161,15 @@ fn a_missing_module_is_a_note_unless_it_is_required() {
         .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", "lib")
         .run()
     };
+
     let ended = validate("--strict").expect(0, "dist/idempotency.wasm does not exist");
     assert_eq!(
         (all(&ended, "findings").len(), all(&ended, "notes").len()),
         (0, 2)
     );
+
     validate("--require-module").expect(1, "lib/libidempotency.so does not exist");
+
     scratch.put("dist/idempotency.wasm", "");
     scratch.put("lib/libidempotency.so", "");
     assert_eq!(

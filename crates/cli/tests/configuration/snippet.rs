@@ -21,6 +21,7 @@ fn plugin(store: &str, detached: bool) -> String {
         }
         _ => json!({"shared_data": {}}),
     };
+
     let mut plugin = json!({
         "store": store,
         "rules": [{"name": "p", "scope": [{"header": "x-account-id"}], "trust_route_retries": true}],
@@ -51,6 +52,7 @@ fn whole(scratch: &Scratch, plugin: &str, more: &[&str]) -> String {
         "envoy.yaml",
         &run(&[&command, more].concat()).expect(0, "").out,
     );
+
     let checked = run(&[
         "--json",
         "validate",
@@ -70,6 +72,7 @@ fn a_rule_of_any_size_needs_no_larger_buffer() {
     let mut any_size: serde_json::Value = serde_json::from_str(&usual).unwrap();
     any_size["rules"][0]["fingerprint"] = json!({"body": false, "headers": ["content-digest"]});
     any_size["rules"][0]["max_request_body_bytes"] = json!("unlimited");
+
     let file = std::fs::read_to_string(whole(&Scratch::new(), &any_size.to_string(), &[])).unwrap();
     assert!(
         file.contains("per_connection_buffer_limit_bytes: 2097152"),
@@ -150,6 +153,7 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
     let file = scratch.put("plugin.json", &plugin("redis", true));
     let parts = run(&["snippet", &file]).expect(0, "").out;
     let parts_file = scratch.put("parts.yaml", &parts);
+
     let checked = run(&["--json", "validate", &parts_file])
         .expect(0, "")
         .json();
@@ -167,6 +171,7 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
             "{mark}\n{parts}"
         );
     }
+
     let whole = std::fs::read_to_string(whole(&scratch, &plugin("redis", true), &[])).unwrap();
     for line in parts
         .lines()
@@ -179,6 +184,7 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
             "{line}"
         );
     }
+
     run(&["envoy-snippet", &file, "--topology", "embedded"]).expect(2, "store is redis");
 }
 
@@ -240,6 +246,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         "--data",
         "amount=1",
     ];
+
     for source in [&plugin, &file] {
         let told = run(&[&["--json", "explain", source], &request[..]].concat())
             .expect(0, "")
@@ -254,6 +261,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
             "{kept:?} is not {told:#}"
         );
     }
+
     assert!(redis.command("DBSIZE").await.starts_with(":1"));
 }
 
@@ -329,6 +337,7 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
         port.number().to_string(),
         admin.number().to_string(),
     );
+
     let plugin = r#"{"store": {"shared_data": {}}, "rules": [
         {"name": "p", "scope": [{"header": "x-account-id"}], "match": {"path": {"prefix": "/pay/"}}}]}"#;
     let places = [
@@ -341,10 +350,12 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
         &admin_text,
     ];
     let file = whole(&scratch, plugin, &places);
+
     let (envoy, log) = (port.addr(), scratch.0.path().join("log"));
     let _envoy = Process::serving(super::envoy_on(&file), &log, envoy)
         .await
         .unwrap();
+
     for (path, executions, skips) in [
         ("/other", 2, true),
         ("/other/a.b?c=%2F", 2, true),

@@ -48,6 +48,7 @@ fn cases() -> Vec<(String, &'static str, bool)> {
     let mut add = |mark, text: String, finding, is_expected| {
         cases.push((listener(mark, &text), finding, is_expected))
     };
+
     for (policy, is_open) in [
         ("fail_open", true),
         ("Fail_Open", true),
@@ -75,6 +76,7 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         true,
     );
     add("POLICY", "fail_open: 'true'".into(), "fail-open", true);
+
     for (flag, is_set) in [
         ("yes", true),
         ("'Yes'", true),
@@ -91,6 +93,7 @@ fn cases() -> Vec<(String, &'static str, bool)> {
             !is_set,
         );
     }
+
     for (action, keeps) in [
         ("keep_unchanged", true),
         ("0", true),
@@ -103,6 +106,7 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         );
         add("MANAGER", text, "path-normalization", keeps);
     }
+
     let route = |policy: &str| {
         format!("{{ match: {{ prefix: / }}, route: {{ cluster: a, retry_policy: {policy} }} }}")
     };
@@ -121,6 +125,7 @@ fn cases() -> Vec<(String, &'static str, bool)> {
             retries,
         );
     }
+
     // The loader's message shows the value that it got.
     for value in [
         "0X1f",
@@ -149,6 +154,7 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         "unknown field",
         true,
     );
+
     cases
 }
 
@@ -164,6 +170,7 @@ async fn as_envoy_reads(messages: &[String]) -> Vec<Value> {
         "admin: {{ address: {{ socket_address: {{ address: 127.0.0.1, port_value: 0 }} }} }}\n\
          static_resources:\n  clusters:\n  - name: a\n    metadata:\n      typed_filter_metadata:\n{metadata}"
     );
+
     let address_file = scratch.put("admin", "");
     let mut envoy = tokio::process::Command::from(envoy(&scratch.put("envoy.yaml", &bootstrap)));
     let mut envoy = envoy
@@ -178,6 +185,7 @@ async fn as_envoy_reads(messages: &[String]) -> Vec<Value> {
             .parse::<std::net::SocketAddr>()
             .ok()
     });
+
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder()
         .no_proxy()
@@ -192,6 +200,7 @@ async fn as_envoy_reads(messages: &[String]) -> Vec<Value> {
         .text()
         .await;
     envoy.kill().await.unwrap();
+
     let dump: Value = serde_json::from_str(&dump.unwrap()).unwrap();
     let read = &dump["configs"][0]["bootstrap"]["static_resources"]["clusters"][0]["metadata"]["typed_filter_metadata"];
     (0..messages.len())
@@ -244,6 +253,7 @@ async fn every_spelling_gets_the_findings_of_what_envoy_reads() {
             .collect::<Vec<_>>(),
     )
     .await;
+
     for ((text, finding, is_expected), read) in cases.iter().zip(read) {
         let found = findings(&format!("resources:\n- {text}"));
         assert_eq!(
@@ -263,6 +273,7 @@ async fn every_spelling_gets_the_findings_of_what_envoy_reads() {
 fn a_merge_key_is_refused_as_envoy_refuses_it() {
     let text =
         "static_resources:\n  clusters:\n  - &first { name: a }\n  - <<: *first\n    name: b\n";
+
     let scratch = Scratch::new();
     let verdict = envoy(&scratch.put("envoy.yaml", text))
         .args(["--mode", "validate"])
@@ -272,6 +283,7 @@ fn a_merge_key_is_refused_as_envoy_refuses_it() {
         !verdict.status.success() && String::from_utf8_lossy(&verdict.stderr).contains("'<<'"),
         "{verdict:?}"
     );
+
     Cli::new(&["validate", "-"])
         .input(text.as_bytes())
         .run()

@@ -47,6 +47,7 @@ impl Stores {
             .chain(ended.err.lines())
             .filter(|line| !line.starts_with("warning:"));
         let said: String = lines.collect();
+
         let by_address = PLACES.iter().enumerate().flat_map(|(place, name)| {
             [
                 (format!("{name}.db"), format!("{name}'s file")),
@@ -66,6 +67,7 @@ impl Stores {
             ("Envoy's memory", "memory"),
             ("shared_data", "memory"),
         ];
+
         let mut signs =
             by_address.chain(by_kind.map(|(sign, store)| (sign.to_owned(), store.to_owned())));
         let store = signs
@@ -81,8 +83,10 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
         Stores([Port::new(), Port::new(), Port::new()]),
         Scratch::new(),
     );
+
     let one = ["-", "store=file", "store=url", "redis=url"];
     let up_to_two = [&one[..], &["store=file redis=url"]].concat();
+
     let mut table = format!("flags | variables | file | {}\n", SUBCOMMANDS.join(" | "));
     for in_file in one {
         let members: String = stores
@@ -95,6 +99,7 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
             "idempotency.yaml",
             &format!("run: {{ upstream: \"127.0.0.1:1\", listen: 0{members} }}\n{rules}\n"),
         );
+
         for (flags, variables) in up_to_two
             .iter()
             .flat_map(|flags| up_to_two.iter().map(move |variables| (flags, variables)))
@@ -105,6 +110,7 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
                 if subcommand.starts_with("envoy-snippet") && *flags != "-" {
                     continue;
                 }
+
                 let flags: Vec<_> = stores
                     .options(0, flags)
                     .iter()
@@ -114,6 +120,7 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
                     .split(' ')
                     .chain(flags.iter().map(String::as_str))
                     .collect();
+
                 let ended = Cli::new(&arguments)
                     .with(|command| {
                         command
@@ -129,6 +136,7 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
             table.push('\n');
         }
     }
+
     assert!(
         table == read("crates/cli/tests/configuration/store_choice.txt"),
         "\n{table}"

@@ -97,6 +97,7 @@ const OF_FILES: &[Case] = &[
 #[tokio::test(flavor = "multi_thread")]
 async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand() {
     let (redis, nowhere, scratch) = (Redis::start().await, Port::new(), Scratch::new());
+
     let with_run = |more: &str| {
         format!(
             "run: {{ upstream: \"{}\", listen: 0, {more} }}\n{RULES}",
@@ -125,6 +126,7 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
         &with_run("redis: \"127.0.0.1:1\", store_limit: 1MiB"),
     );
     scratch.put("envoy.yaml", &read("envoy/minimal.yaml"));
+
     let readers = [
         "list".to_owned(),
         format!("inspect {RECORD}"),
@@ -143,6 +145,7 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
                 .map(|(options, sign)| (format!("{subcommand} {options}"), *sign)),
         );
     };
+
     for reader in &readers {
         add(reader, OF_EVERY_CLIENT);
         add(reader, OF_OWN_CLIENT);
@@ -168,6 +171,7 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
         let line = line
             .replace("//REDIS", &format!("//{}", redis.addr()))
             .replace("NOWHERE", &nowhere.addr().to_string());
+
         let mut words: Vec<&str> = line.split(' ').collect();
         let variable = words[0].split_once('=').inspect(|_| _ = words.remove(0));
         let mut command = command(&words);
@@ -179,6 +183,7 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
             "IDEMPOTENCY_SETTLE_SECRET",
             format!("whsec_{}", "a".repeat(44)),
         );
+
         let mut process = Process::start(command, scratch.path().join(unique_key()));
         poll_until(PATIENCE, &format!("{line}: {sign}"), async || {
             let (has_ended, mut said) = (process.exited().is_some(), process.output());
@@ -197,6 +202,7 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
             said.contains(sign).then_some(())
         })
         .await;
+
         process.kill();
     }
 }
@@ -215,12 +221,14 @@ fn assert_covers_the_help(cases: &[(String, &str)]) {
         .lines()
         .filter(|line| !line.starts_with("   "))
         .filter_map(|line| line.split_whitespace().next());
+
     for subcommand in subcommands.filter(|name| *name != "help") {
         let own = cases
             .iter()
             .map(|(line, _)| line)
             .filter(|line| line.split(' ').take(2).any(|word| word == subcommand));
         let tried: BTreeSet<&str> = own.flat_map(|line| line.split(' ')).collect();
+
         for line in run(&[subcommand, "--help"])
             .out
             .lines()
@@ -242,6 +250,7 @@ fn assert_covers_the_help(cases: &[(String, &str)]) {
 async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
     run_in(scratch.path(), &["init"]).expect(0, "wrote");
+
     let (service, store, module) = (
         origin.addr().to_string(),
         redis.addr().to_string(),
@@ -262,6 +271,7 @@ async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
         &[&line[..], &[module.to_str().unwrap()]].concat(),
     )
     .expect(0, "listeners:");
+
     let bootstrap: Value =
         testkit::documents_of(&scratch.put("envoy.yaml", &snippet.out)).remove(0);
     let (one, other) = tokio::join!(
@@ -269,10 +279,12 @@ async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
         Envoy::shipped(bootstrap).start()
     );
     tokio::join!(first_payment(&one), first_payment(&other));
+
     let (key, payment) = new_payment("/pay");
     let payment = payment.authority("shop.test");
     let first = ask(&one, Protocol::Http1, &payment).await;
     let retry = ask(&other, Protocol::Http1, &payment).await;
+
     assert_eq!(origin.executions_of(&key), 1);
     assert!(retry.replays(&first), "{retry:?}");
 }
@@ -286,6 +298,7 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
         "redis: \"redis://one.test:6379\"",
         "store: \"postgres://u@one.test/d\"",
     );
+
     #[rustfmt::skip]
     let rows = [
         (redis, "redis: \"redis://two.test:6379\"", Some("run.redis")),
@@ -310,6 +323,7 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
                 &format!("run: {{ upstream: \"127.0.0.1:1\", {store} }}\n{RULES}"),
             );
         }
+
         let ended = run_in(
             scratch.path(),
             &[
@@ -327,6 +341,8 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
             ended.code == i32::from(moved.is_some()) && ended.out.contains(&says),
             "{old}, then {new}: {ended:#?}"
         );
+
+        // With a store on the command line, no change of the store is reported.
         let with_flag = [
             "validate",
             "--against",

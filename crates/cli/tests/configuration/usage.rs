@@ -8,6 +8,7 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
     run(&["validate"]).expect(2, "FILE");
     run(&["frobnicate"]).expect(2, "frobnicate");
     run(&["validate", "/nowhere/at/all.json"]).expect(2, "/nowhere/at/all.json");
+
     run(&["--version"]).expect(0, env!("CARGO_PKG_VERSION"));
     let help = run(&["--help"]).expect(0, "Exit codes:").out;
     for name in [
@@ -80,12 +81,14 @@ fn a_pipe_has_no_colour_unless_it_is_asked_for() {
             .out
             .contains('\u{1b}')
     );
+
     assert!(
         run(&["--color", "always", "validate", file])
             .expect(0, "ok")
             .out
             .contains('\u{1b}')
     );
+
     let output = command(&["validate", file])
         .env("NO_COLOR", "1")
         .env("CLICOLOR_FORCE", "0")

@@ -33,15 +33,18 @@ fn the_page_is_current() {
         .into_iter()
         .flat_map(|group| group.flags)
         .collect();
+
     let (mut index, mut sections, mut shown) = (String::new(), String::new(), Vec::new());
     for name in subcommands(&help) {
         let help = output(&[name, "--help"]);
         let (about, rest) = help.split_once("\n\nUsage: ").unwrap();
         let about: Vec<String> = about.split("\n\n").map(sentence).collect();
         index += &item(&format!("[`{name}`](#{name}): {}", about[0]));
+
         sections += &format!("## {name}\n\n");
         sections.extend(about.iter().map(|text| paragraph(text)));
         sections += &format!("```text\n{}\n```\n\n", rest.split("\n\n").next().unwrap());
+
         for mut group in groups(&help) {
             group.flags.retain(|flag| !global.contains(flag));
             if !group.flags.is_empty() {
@@ -49,10 +52,12 @@ fn the_page_is_current() {
                 shown.push((name, group));
             }
         }
+
         sections += &examples(&epilogue(
             &manuals.path().join(format!("idempotency-{name}.1")),
         ));
     }
+
     let entries = [
         ("index", index),
         ("global", global.iter().map(Flag::markdown).collect()),
@@ -156,6 +161,7 @@ impl Flag {
                 .collect(),
             None => vec![one_line(&self.help)],
         };
+
         let (mut help, mut notes) = (lines.join("\n"), String::new());
         if let Some(values) = take_note(&mut help, "possible values") {
             notes += &format!(" One of {}.", code_list(values.split(", ")));
@@ -171,6 +177,7 @@ impl Flag {
         if let Some(variable) = take_note(&mut help, "env") {
             notes += &format!(" Environment variable: `{variable}`.");
         }
+
         let mut lines = help.lines();
         let about = lines.next().map(sentence).unwrap_or_default();
         let mut text = item(&format!("`{}`: {about}{notes}", self.usage));

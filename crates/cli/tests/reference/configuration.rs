@@ -43,6 +43,7 @@ fn each_setting_has_an_example_that_loads_and_sets_it() {
         })
         .collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
     let named = examples().flat_map(|(paths, _)| paths).count();
     assert_eq!(
         named,
@@ -56,6 +57,7 @@ fn documented(top: &[Setting]) -> Vec<Documented<'_>> {
     for setting in top {
         collect(setting, setting.name.to_owned(), false, &mut found);
     }
+
     let rule = top
         .iter()
         .find(|setting| setting.name == "rules")
@@ -176,12 +178,14 @@ fn section(Documented { path, setting, .. }: &Documented<'_>) -> Entry {
         "{level} `{path}`\n\n{}",
         paragraph(&setting.description.replace(&own_link, ""))
     );
+
     let mut details = String::new();
     text += &item(&format!(
         "Value: {}",
         allowed(&setting.kind, path, &mut details)
     ));
     text += &details;
+
     text += &item(&match setting.default {
         // The loader's default holds only for some rules.
         Some(default) if path == "on_abandoned" => {
@@ -195,10 +199,12 @@ fn section(Documented { path, setting, .. }: &Documented<'_>) -> Entry {
         None if setting.is_required => "Required".to_owned(),
         None => "Default: not set".to_owned(),
     });
+
     text += &match example(path) {
         (first, yaml) if first == path => format!("\n```yaml\n{yaml}\n```\n\n"),
         (first, _) => format!("- Example: see {}\n\n", link(first)),
     };
+
     (path.clone(), page::relinked(&text))
 }
 
@@ -302,12 +308,14 @@ fn headers() -> String {
             Trait::Removed => "removed",
             Trait::Copies => "removed from covered requests",
         });
+
         let traits = traits.collect::<Vec<_>>().join(", ");
         let treatment = if traits.is_empty() {
             "sent on"
         } else {
             &traits
         };
+
         table.extend(
             row.names
                 .iter()

@@ -37,11 +37,13 @@ pub fn check_file(path: &str, after: &str) {
 fn fill(page: &str, mut entries: Vec<Entry>) -> Result<String, String> {
     let mut parts = page.split(BEGIN);
     let mut filled = parts.next().unwrap().to_owned();
+
     for part in parts {
         let (patterns, rest) = part.split_once(" -->\n").ok_or("a mark is not closed")?;
         let (_, after) = rest
             .split_once(END)
             .ok_or(format!("the block of {patterns} has no end"))?;
+
         let mut block = String::new();
         for pattern in patterns.split_whitespace() {
             let matches = |(name, _): &mut Entry| {
@@ -58,11 +60,13 @@ fn fill(page: &str, mut entries: Vec<Entry>) -> Result<String, String> {
             }
             block += &found;
         }
+
         filled += &format!(
             "{BEGIN}{patterns} -->\n\n{}\n\n{END}{after}",
             block.trim_end()
         );
     }
+
     match entries.first() {
         Some((name, _)) => Err(format!(
             "add {name} to the mark of the block that should show it"
@@ -136,6 +140,7 @@ fn a_page_must_name_each_entry_once() {
         fill(&page("b.* a", "old"), entries.to_vec()),
         Ok(page("b.* a", "- b.c\n- a"))
     );
+
     for wrong in ["a", "* a", "* z"] {
         assert!(
             fill(&page(wrong, "old"), entries.to_vec()).is_err(),

@@ -112,6 +112,7 @@ fn section(problem: &Problem) -> Entry {
         problem,
         &RefusalContext::default().with_content_type(b"application/grpc"),
     );
+
     let wait = |reply: &LocalReply, name: &str, second: u32| match header(reply, name) {
         Some(most) if matches!(problem, Problem::InFlight { .. }) => {
             format!("with `{name}` from {second} to {most}")
@@ -119,6 +120,7 @@ fn section(problem: &Problem) -> Entry {
         Some(value) => format!("with `{name}: {value}`"),
         None => format!("without `{name}`"),
     };
+
     #[rustfmt::skip]
     let parts = [
         format!("## `{}`\n\n", problem.kind()),

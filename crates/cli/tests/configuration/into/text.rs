@@ -163,6 +163,7 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
 #[test]
 fn every_line_stays_but_those_that_it_lists() {
     let ended = insert(RULES, SHOP, &[]).expect(0, "");
+
     let mut rest = ended.out.lines();
     let missing = SHOP.lines().filter(|own| {
         let mut after = rest.clone();
@@ -182,11 +183,13 @@ fn every_line_stays_but_those_that_it_lists() {
             "allow_headers"
         ]
     );
+
     assert!(
         ended.out.contains("2097152  # As Envoy advises"),
         "{}",
         ended.out
     );
+
     #[rustfmt::skip]
     let rows = [
         ("32768", "per_connection_buffer_limit_bytes is 2097152, not 32768"),
@@ -204,6 +207,7 @@ fn every_line_stays_but_those_that_it_lists() {
         let is_said = |line: &str| line.starts_with(&start) && line.ends_with(&end);
         assert!(ended.err.lines().any(is_said), "{start}\n{}", ended.err);
     }
+
     assert!(!ended.err.contains("split"), "{}", ended.err);
     assert!(!ended.out.contains("normalize_path"));
     assert!(
@@ -213,11 +217,13 @@ fn every_line_stays_but_those_that_it_lists() {
         "{}",
         ended.err
     );
+
     assert_eq!(
         filter_names(&ended.out, 0),
         ["cors", "jwt_authn", "idempotency", "router"]
     );
     assert_eq!(codes(&ended.out), ["idle-connections"]);
+
     insert(RULES, &ended.out, &[]).expect(4, "has the idempotency filter already");
 }
 
@@ -228,12 +234,14 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         value_of(SHOP),
         value_of(&insert(RULES, SHOP, &redis).expect(0, "").out),
     );
+
     for json in [shop.to_string(), format!("{shop:#}\n")] {
         assert_eq!(
             serde_json::from_str::<Value>(&insert(RULES, &json, &redis).expect(0, "").out).unwrap(),
             expected
         );
     }
+
     for yaml in [
         format!("\u{feff}{}", SHOP.replace('\n', "\r\n")),
         format!("---\n{SHOP}---\n# The end.\n"),
@@ -242,6 +250,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         let out = insert(RULES, &yaml, &redis).expect(0, "").out;
         assert_eq!(value_of(&out), expected);
     }
+
     let camel = [
         "static_resources",
         "filter_chains",
@@ -258,6 +267,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         codes(&insert(RULES, &camel, &redis).expect(0, "").out),
         ["idle-connections"]
     );
+
     let with_fraction = edit(
         &shop.to_string(),
         "\"num_retries\":2",
@@ -269,6 +279,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
             .out
             .contains("\"num_retries\": 2.0")
     );
+
     let told = insert(RULES, SHOP, &["--json"]).expect(0, "").json();
     assert_eq!(told["changes"][1]["line"], line_of(SHOP, "32768"));
     assert!(
@@ -282,11 +293,13 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
 #[test]
 fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
     let both = with_public_listener(10001);
+
     insert(RULES, &both, &[]).expect(
         2,
         "choose with --listener, among ingress (line 4), public (line",
     );
     insert(RULES, &both, &["--listener", "other"]).expect(2, "the listeners for HTTP are ingress");
+
     let one = insert(RULES, &both, &["--listener", "10001"])
         .expect(0, "")
         .out;
@@ -295,6 +308,7 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
         manager(&mut value_of(&both), 0)
     );
     assert!(filter_names(&one, 1).contains(&"idempotency".to_owned()));
+
     let alike = both.replace(
         "              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n",
         "",
@@ -320,6 +334,7 @@ fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution(
         filter_names(&insert(RULES, &limited, &[]).expect(0, "").out, 0)[2..],
         ["limit", "idempotency", "router"]
     );
+
     let inline = "store: { shared_data: {} }\nrules: [{ name: all, scope: [{ header: x-user }] }]";
     let ended = insert(inline, &limited, &[])
         .expect(0, "set on_abandoned: retain")
@@ -389,6 +404,7 @@ fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_rem
             .expect(4, &format!("envoy.yaml: line {}: ", line_of(&text, place)))
             .expect(4, remedy);
     }
+
     insert(RULES, "dynamic_resources: { lds_config: { ads: {} } }", &[])
         .expect(4, "no listener for HTTP");
     insert(RULES, "", &[]).expect(2, "the file is empty");
@@ -408,10 +424,12 @@ fn the_source_is_not_its_own_output() {
         .append(true)
         .open(&source)
         .unwrap();
+
     let ended = command(&["envoy-snippet", &rules, "--into", &source])
         .stdout(appending)
         .output()
         .unwrap();
+
     assert_eq!(
         (
             ended.status.code(),
