@@ -61,6 +61,7 @@ impl Chromium {
                 "{program} is missing: apt-get install {package}"
             );
         }
+
         let (home, browser_port, driver_port) =
             (tempfile::tempdir().unwrap(), Port::new(), Port::new());
         let serve = async |program: &str, arguments: &[&str], port: &Port| {
@@ -79,18 +80,21 @@ impl Chromium {
                 .await
                 .unwrap_or_else(|why| panic!("{why}"))
         };
+
         let debugging = format!("--remote-debugging-port={}", browser_port.number());
         let profile = format!("--user-data-dir={}/profile", home.path().display());
         let mut arguments = [&FLAGS[..], &[&debugging, &profile, "about:blank"]].concat();
         // The sandbox doesn't start as root.
         arguments.extend(geteuid().is_root().then_some("--no-sandbox"));
         let browser = Group(serve("chromium", &arguments, &browser_port).await);
+
         let driver = serve(
             "chromedriver",
             &[&format!("--port={}", driver_port.number())],
             &driver_port,
         )
         .await;
+
         let capabilities = json!({
             "goog:chromeOptions": {"debuggerAddress": browser_port.addr().to_string()},
             "goog:loggingPrefs": {"browser": "ALL"},
@@ -100,6 +104,7 @@ impl Chromium {
             .connect(&format!("http://{}", driver_port.addr()))
             .await
             .expect("a session of chromedriver");
+
         Self {
             client,
             _driver: driver,

@@ -42,6 +42,7 @@ struct Text {
 pub async fn check(browser: &Browser, name: &str) {
     let folder = project("target/screenshots");
     std::fs::create_dir_all(&folder).unwrap();
+
     for (variant, scheme, width) in [
         ("360", "light", PHONE),
         ("dark", "dark", DESKTOP),
@@ -52,11 +53,13 @@ pub async fn check(browser: &Browser, name: &str) {
             show(browser, scheme, width).await,
         );
         screenshot(browser, &page, &folder.join(format!("{name}.png")), true).await;
+
         assert_eq!(page.width, width, "{name} scrolls sideways");
         assert!(
             page.outgrown.is_empty() && page.broken.is_empty(),
             "{name}: {page:?}"
         );
+
         assert!(
             if scheme == "dark" {
                 page.brightness < 0.1
@@ -65,12 +68,14 @@ pub async fn check(browser: &Browser, name: &str) {
             },
             "{name}: {page:?}"
         );
+
         let Text { text, ratio } = &page.faintest;
         assert!(
             page.texts >= 3 && *ratio >= MIN_CONTRAST,
             "{name}: {text:?} has a contrast of {ratio}"
         );
     }
+
     assert_eq!(browser.complaints().await, [""; 0], "{name}");
 }
 
@@ -85,17 +90,20 @@ pub async fn publish(browser: &Browser, path: &str) {
     .await;
 }
 
+/// Gives the browser this color scheme and width, and measures the page.
 async fn show(browser: &Browser, scheme: &str, width: u64) -> Measures {
     let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
     browser
         .chromium
         .devtools("Emulation.setDeviceMetricsOverride", screen)
         .await;
+
     let media = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
     browser
         .chromium
         .devtools("Emulation.setEmulatedMedia", media)
         .await;
+
     serde_json::from_value(
         browser
             .run(concat!(include_str!("measure.js"), "return measure();"))
@@ -110,6 +118,7 @@ async fn screenshot(browser: &Browser, page: &Measures, file: &Path, is_quick: b
     let clip = json!({"x": 0, "y": 0, "width": page.width, "height": height, "scale": 1});
     let options =
         json!({"clip": clip, "captureBeyondViewport": true, "optimizeForSpeed": is_quick});
+
     let image = browser
         .chromium
         .devtools("Page.captureScreenshot", options)

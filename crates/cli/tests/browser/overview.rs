@@ -41,6 +41,7 @@ async fn have_incidents(shop: &Shop) -> HeldRequest {
         "refunds/declined",
     ];
     let ages_in_seconds = [95, 412, 1_310, 2_875, 8_040, 11_520];
+
     for (path, age) in paths
         .into_iter()
         .chain(["orders/reset"])
@@ -49,6 +50,8 @@ async fn have_incidents(shop: &Shop) -> HeldRequest {
         let key = redis_key(&shop.fail(charge(&format!("/{path}"))).await.digits);
         let created = redis.field(&key, "created").parse::<u64>().unwrap() - age * 1000;
         redis.set_fields(&key, &[("created", &created.to_string())]);
+
+        // This one becomes abandoned: it is in flight, and its lease has ended.
         if path == "orders/reset" {
             redis.set_fields(
                 &key,
@@ -59,6 +62,7 @@ async fn have_incidents(shop: &Shop) -> HeldRequest {
             );
         }
     }
+
     HeldRequest::start(&shop.envoy, &shop.service, Protocol::Http1, "/payments").await
 }
 
@@ -67,8 +71,12 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     let console = shop.console(&["--admin", &admin, "--listen", &port.addr().to_string()]);
     browser.open(console.url()).await;
     browser.wait_for("#running a").await;
+
     browser.fill(&[("#q", "half typed")]).await;
     browser.tab_to("#running a").await;
+
+    // A refresh replaces the chart. The traffic lasts until the new one counts each kind of
+    // request.
     browser
         .run("window.chart = document.querySelector('#traffic svg')")
         .await;
@@ -79,6 +87,7 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
         is_refreshed.set(true);
     };
     tokio::join!(wait, trade(shop, |_| is_refreshed.get()));
+
     assert!(browser.has_focus("#running a").await);
     assert_eq!(browser.text("#q").await, "half typed");
     assert_eq!(
@@ -98,6 +107,7 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
         looks::publish(browser, "docs/images/console.png").await;
     }
 
+    // The page stays open after its console has ended.
     drop(console);
     browser.run("return refresh()").await;
     browser
@@ -121,6 +131,7 @@ async fn trade(shop: &Shop, is_over: impl Fn(f64) -> bool) {
             _ => "/payments",
         });
         assert_eq!(shop.send(&request).await.status, 201);
+
         let seconds = start.elapsed().as_secs_f64();
         let is_retry_storm = (30.0..40.0).contains(&seconds);
         if number % if is_retry_storm { 2 } else { 6 } == 0 {
@@ -129,6 +140,7 @@ async fn trade(shop: &Shop, is_over: impl Fn(f64) -> bool) {
         if number % 19 == 0 {
             assert_eq!(shop.send(&request.body("amount=2")).await.status, 422);
         }
+
         let pause = 0.035 + 0.008 * (seconds / 6.0).sin() + 0.004 * (seconds / 1.3).sin();
         tokio::time::sleep(Duration::from_secs_f64(pause)).await;
     }
@@ -139,15 +151,19 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
     let completed = charge("/payments");
     assert_eq!(shop.send(&completed).await.status, 201);
     let failed = shop.fail(charge("/payments/reset")).await.digits;
+
+    // With their copies, there are 20,000 completed records and 90 failed ones.
     for (digits, copies) in [(shop.digits_of(&completed).await, "19999"), (failed, "89")] {
         shop.redis
             .ask(&["EVAL", COPY, "1", &redis_key(&digits), copies])
             .await;
     }
+
     let rest = Barrier::new();
     let gate = gate(shop.redis.addr(), 1_000_000, &rest);
     let console = shop.console_on(gate.addr, &["--timeout", "2m"]);
     browser.open(console.url()).await;
+
     browser
         .wait_until(
             "document.querySelector('progress')?.value > 0 && document.querySelector('#unknown a')",
@@ -170,6 +186,7 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
             ))
             .await;
     }
+
     browser.wait_for_final("#unknown a").await;
     browser.assert_shows("#survey", "20,090 records").await;
     assert_eq!(browser.count("#unknown a").await, 90);

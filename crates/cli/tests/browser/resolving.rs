@@ -16,10 +16,12 @@ async fn operators_resolve_failed_charges_and_none_runs_twice() {
         "--trace-url",
         &format!("http://{}/trace/{{trace_id}}", traces.addr()),
     ]);
+
     a_pasted_424_becomes_a_201_within_five_clicks(&shop, &console, &browser).await;
     the_trace_server_gets_no_referrer(&traces, &console, &browser).await;
     the_keyboard_is_enough(&shop, &console, &browser).await;
     the_second_operator_is_told_and_the_first_response_stays(&shop, &console, &browser).await;
+
     let names: Vec<_> = console
         .audit_lines()
         .iter()
@@ -34,22 +36,26 @@ async fn a_pasted_424_becomes_a_201_within_five_clicks(
     browser: &Browser,
 ) {
     let failure = shop.fail(charge("/payments/reset")).await;
+
     browser.open(console.url()).await;
     assert_eq!(
         browser.address().await,
         page(console, "/"),
         "the token has left the address"
     );
+
     browser.wait_for("#q:focus").await;
     browser.paste(&failure.refusal).await;
     assert_eq!(browser.text("#q").await, failure.refusal.trim_end());
     browser.click("header button").await;
     browser.assert_shows("#next-retry", "424").await;
     looks::check(browser, "failed").await;
+
     browser.click("#by").await;
     describe_response(browser, "Ada", RECEIPT).await;
     browser.click("#resolve").await;
     browser.assert_shows("#body", RECEIPT).await;
+
     // It would send the change again, and the operator would read that it was not made.
     let second_click = "new MouseEvent('click', {detail: 2, bubbles: true, cancelable: true})";
     let click = format!("return document.querySelector('#confirm').dispatchEvent({second_click})");
@@ -58,11 +64,13 @@ async fn a_pasted_424_becomes_a_201_within_five_clicks(
         false,
         "a double click counts once"
     );
+
     assert_eq!(
         shop.send(&failure.request).await.status,
         424,
         "a preview changes nothing"
     );
+
     browser.click("#confirm").await;
     browser.assert_shows(".notice", "Resolved").await;
     assert_resolved(shop, &failure, RECEIPT).await;
@@ -75,6 +83,7 @@ async fn the_trace_server_gets_no_referrer(traces: &Origin, console: &Console, b
     let path = format!("/trace/{TRACE_ID}");
     let visit = async || traces.requests().into_iter().find(|seen| seen.path == path);
     let visit = poll_until(PATIENCE, "the trace is opened", visit).await;
+
     assert_eq!(visit.header("referer"), None);
     let token = console.url().split_once("token=").unwrap().1;
     assert!(
@@ -83,6 +92,7 @@ async fn the_trace_server_gets_no_referrer(traces: &Origin, console: &Console, b
             .iter()
             .all(|(_, value)| !String::from_utf8_lossy(value).contains(token))
     );
+
     let client = &browser.chromium.client;
     client
         .switch_to_window(client.window().await.unwrap())
@@ -95,6 +105,7 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
         shop.fail(charge("/payments/declined")).await,
         browser.clicks(),
     );
+
     browser.open(&page(console, "/")).await;
     browser.wait_for("#q:focus").await;
     // Unlike a whole refusal, its `instance` leads to a list.
@@ -103,9 +114,11 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
     browser.enter().await;
     browser.wait_for_final("#matches a").await;
     looks::check(browser, "search").await;
+
     browser.tab_to("#matches a").await;
     browser.enter().await;
     describe_response(browser, "Kim", RECEIPT).await;
+
     // Back from the preview, the form still has what was entered.
     for button in ["#resolve", "#back", "#resolve", "#confirm"] {
         browser.tab_to(button).await;
@@ -114,6 +127,7 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
         }
         browser.enter().await;
     }
+
     browser.assert_shows(".notice", "Resolved").await;
     assert_resolved(shop, &failure, RECEIPT).await;
     assert_eq!(browser.clicks(), clicks);
@@ -128,18 +142,22 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
         shop.fail(charge("/payments/declined")).await,
         &browser.chromium.client,
     );
+
     let preview = async |by: &str, body: &str| {
         browser.open(&record_page(console, &failure.digits)).await;
         describe_response(browser, by, body).await;
         browser.click("#resolve").await;
         browser.assert_shows("#body", body).await;
     };
+
+    // Ben's preview stays open in one tab, while Ada resolves the record in another.
     preview("Ben", r#"{"id":"pay_8"}"#).await;
     let second = client.window().await.unwrap();
     client
         .switch_to_window(client.new_window(true).await.unwrap().handle)
         .await
         .unwrap();
+
     preview("Ada", RECEIPT).await;
     browser.click("#confirm").await;
     browser.assert_shows(".notice", "Resolved").await;

@@ -30,6 +30,7 @@ pub struct Failure {
 impl Shop {
     pub async fn start() -> Self {
         let (redis, service) = (Redis::start().await, Origin::start().await);
+
         let names = ["payments", "orders", "refunds"];
         let mut routes = Vec::new();
         for name in names {
@@ -44,6 +45,7 @@ impl Shop {
         routes.push(
             json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}}),
         );
+
         let order = json!({"name": "order", "from": {"header": "x-order"}});
         let labels = json!({"labels": ["method", "path", "key", "caller", "error", order]});
         let plugin = on_redis(
@@ -52,12 +54,14 @@ impl Shop {
         );
         let config = NamedTempFile::with_suffix(".json").unwrap();
         std::fs::write(&config, plugin.to_string()).unwrap();
+
         let builder = Envoy::builder()
             .workers(1)
             .plugin(plugin)
             .routes(routes)
             .origin_addr(service.addr());
         let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
+
         Self {
             envoy,
             redis,

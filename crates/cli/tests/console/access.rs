@@ -27,6 +27,7 @@ fn assert_restricted(page: &Page, referrer_policy: &str) {
     assert_eq!(others, [referrer_policy, "nosniff", "no-store"]);
 }
 
+/// The request with this header in place of its own.
 fn with(request: &Request, name: &str, value: &str) -> Request {
     request.clone().without(name).header(name, value)
 }
@@ -36,6 +37,7 @@ async fn every_page_asset_and_form_needs_the_token() {
     let redis = RedisServer::start();
     let (key, operator) = (redis.failed(1), OnCall::start(&redis.url(), &[]).await);
     assert!(operator.console.addr().ip().is_loopback());
+
     let (before, form) = (redis.record(&key), operator.form(&key, &RELEASE).await);
     let (record, token) = (
         path_of(&key),
@@ -58,6 +60,7 @@ async fn every_page_asset_and_form_needs_the_token() {
                 ..stranger.clone()
             }
         };
+
         #[rustfmt::skip]
         let rows = [
             (stranger.clone(), "needs its token"),
@@ -73,11 +76,13 @@ async fn every_page_asset_and_form_needs_the_token() {
             assert_eq!(page.response.header("set-cookie"), None);
         }
     }
+
     assert_eq!(
         (redis.record(&key), operator.audited("done")),
         (before, vec![])
     );
 
+    // With the session's cookie, also among others, the pages are served.
     for request in &pages {
         let page = operator
             .send(&with(
@@ -103,6 +108,7 @@ async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
     let file = files.put("token", format!("{TOKEN}\r\n").as_bytes());
     let console = Console::start(console(&redis.url(), &["--token-file", &file]));
     assert_eq!(console.url(), format!("http://{}/", console.addr()));
+
     let encoded = encoded(TOKEN);
     for (path, target) in [
         (format!("/?token={encoded}"), "/"),
@@ -127,6 +133,7 @@ async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
         );
         assert!(!cookie.contains("vN1xY7"), "{cookie}");
     }
+
     let operator = Operator::sign_in(&format!("{}?token={encoded}", console.url())).await;
     operator.overview().await.expect(200, "0 records");
     assert!(!console.output().contains("vN1xY7"));
@@ -155,6 +162,7 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
             .await
             .expect(200, "failed");
     }
+
     let sign_in = operator.request(&operator.console.url()[format!("http://{own}").len()..]);
     for host in [
         "other.invalid",
@@ -188,6 +196,7 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
                 .expect(403, "doesn't come from a page");
         }
     }
+
     operator
         .send(&change.clone().without("origin"))
         .await
@@ -197,6 +206,7 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
         .await
         .expect(405, "");
 
+    // The CSRF token is empty, wrong, that of another console, or missing.
     let another = OnCall::start(&redis.url(), &[]).await.form(&key, &[]).await;
     let mut without = form.clone();
     without.fields.remove("csrf");
@@ -211,6 +221,7 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
             assert!(!page.html.contains("name=\"csrf\""));
         }
     }
+
     assert_eq!(
         (redis.record(&key), operator.audited("done")),
         (before, vec![])

@@ -38,6 +38,7 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
         ];
         let [early, late, gone] = [3, 4, 5].map(|number| redis.failed(number));
         let (renewed, running) = (redis.abandoned(6), redis.in_flight(7));
+
         let overview = operator.overview().await;
         let selection = select_all(&overview);
         assert_eq!(selection.fields.len(), 1 + 6);
@@ -46,6 +47,7 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             .await
             .expect(422, "Select the records");
 
+        // A record that changes after the list was shown is left out of the preview.
         let other_owner = "07".repeat(16);
         redis.set_fields(&early, &[("owner", &other_owner)]);
         let preview = operator
@@ -54,6 +56,7 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             .expect(200, "Release 5 records?")
             .expect(200, "A-17");
         assert_eq!(preview.records("others"), [&*early]);
+
         operator
             .submit(&preview.form())
             .await
@@ -69,6 +72,7 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             .expect(403, "");
         assert!(operator.audited("done").is_empty());
 
+        // Three more change between the preview and its confirmation.
         redis.set_fields(&late, &[("owner", &other_owner)]);
         redis.set_fields(&renewed, &[("lease_until", "9999999999999")]);
         redis.command(&["DEL", &gone]);
@@ -76,6 +80,7 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             .submit(&form)
             .await
             .expect(409, "Released 2 of 5 records");
+
         assert_eq!(result.records("released"), released);
         assert_eq!(result.records("others"), [&*late, &gone, &renewed]);
         let others = result.part("others");
@@ -83,6 +88,7 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             ["Changed meanwhile", "Gone meanwhile"].map(|fate| others.matches(fate).count()),
             [2, 1]
         );
+
         assert!(released.iter().all(|key| redis.record(key).is_empty()));
         assert!(
             [&early, &late, &renewed, &running]
@@ -94,10 +100,12 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             2
         );
 
+        // The same confirmation releases nothing a second time.
         operator
             .submit(&form)
             .await
             .expect(409, "Released 0 of 5 records");
+
         assert_eq!(operator.audited("redis_key"), released);
         assert_eq!(operator.audited("note"), ["outage 7"; 2]);
         let decisions = operator
@@ -123,6 +131,7 @@ async fn a_denial_or_a_lost_audit_line_ends_the_batch() {
     let mut command = console(&redis.url(), &["--redis-user", "reader"]);
     command.env("REDIS_PASSWORD", "s3cret");
     let reader = OnCall::of(command).await;
+
     let result = reader
         .submit(&preview_all(&reader, &reader.overview().await).await)
         .await;
@@ -134,10 +143,12 @@ async fn a_denial_or_a_lost_audit_line_ends_the_batch() {
     assert!(reader.audited("done").is_empty());
     reader.get("/decisions").await.expect(200, "None.");
 
+    // Each write to /dev/full fails, so the first audit line is lost.
     let operator = OnCall::start(&redis.url(), &["--audit-log", "/dev/full"]).await;
     let result = operator
         .submit(&preview_all(&operator, &operator.overview().await).await)
         .await;
+
     result
         .expect(500, "Released 1 of 3 records")
         .expect(500, "keep it yourself");
@@ -152,8 +163,10 @@ async fn a_batch_and_the_decisions_are_bounded() {
     const COPY: &str =
         "for n = 1, 1001 do redis.call('COPY', KEYS[1], string.format('idem:%064x', n)) end";
     let redis = RedisServer::start();
+    // With its copies, there are two more failed records than a batch takes.
     redis.command(&["EVAL", &format!("{COPY} return 1"), "1", &redis.failed(1)]);
     let operator = OnCall::start(&redis.url(), &[]).await;
+
     let list = operator
         .filled_in("/search?state=failed&poll")
         .await
@@ -163,12 +176,15 @@ async fn a_batch_and_the_decisions_are_bounded() {
         .submit(&too_many)
         .await
         .expect(422, "from 1 to 1,000 records");
+
     operator
         .submit(&preview_all(&operator, &list).await)
         .await
         .expect(200, "Released 1,000 of 1,000");
+
     let rest = preview_all(&operator, &operator.overview().await).await;
     operator.submit(&rest).await.expect(200, "Released 2 of 2");
+
     let decisions = operator
         .get("/decisions")
         .await

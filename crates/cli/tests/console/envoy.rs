@@ -55,6 +55,7 @@ impl Site<'_> {
         let path = format!("/{rule}/{key}");
         self.origin
             .on(&path, Behaviour::Sequence(vec![reply, Reply::echo(200)]));
+
         let request = match rule {
             "calls" => Request::grpc(&path, grpc::field(1, "amount=1")),
             _ => Request::post(&path).body("amount=1"),
@@ -66,6 +67,7 @@ impl Site<'_> {
             .await
             .unwrap();
         self.origin.wait_executions_of(&key, 1, PATIENCE).await;
+
         let record = self.operator.find(&key).await;
         assert_eq!(self.redis.command(&["TYPE", &record]), self.kind);
         (
@@ -99,6 +101,7 @@ impl Site<'_> {
             .record(&payment.record)
             .await
             .part("next-retry");
+
         let response = self.send(&payment.request).await;
         let code = response
             .grpc_status()
@@ -118,6 +121,7 @@ impl Site<'_> {
             }
             (None, _) => " runs".to_owned(),
         };
+
         assert!(foretold.contains(&says), "{foretold:?}, then {response:?}");
         assert_eq!(
             (response.status, self.origin.executions_of(&payment.key)),
@@ -126,6 +130,7 @@ impl Site<'_> {
         response
     }
 
+    /// `running`, `failed` and `not_kept` are the statuses of a retry in those states.
     async fn assert_each_state_is_foretold(
         &self,
         rule: &str,
@@ -136,6 +141,7 @@ impl Site<'_> {
             .begin(rule, Reply::status(200).wait(&barrier).chunk("late"))
             .await;
         self.retry(&held, running, 1).await;
+
         self.redis.end_lease(&held.record);
         if rule == "custom" {
             self.retry(&held, 410, 1).await;
@@ -151,6 +157,7 @@ impl Site<'_> {
             eventually("a takeover", async || self.send(&held.request).await.ran()).await;
             self.wait_for_outcome(&held).await;
         }
+
         // The first execution can't replace what has happened since.
         barrier.open();
         pending.finish().await.unwrap();
@@ -178,8 +185,10 @@ impl Site<'_> {
         let paid = self.pay("usual", Reply::status(500)).await;
         let refusal = self.retry(&paid, 424, 1).await;
         assert_eq!(self.operator.find(&refusal.text()).await, paid.record);
+
         self.operator.preview(&paid.record, &RELEASE).await;
         self.retry(&paid, 424, 1).await;
+
         self.operator
             .change(&paid.record, &RESOLVE)
             .await
@@ -189,6 +198,7 @@ impl Site<'_> {
             (replay.json(), replay.header("location")),
             (json!({"id": "pay-7"}), Some("/payments/pay-7"))
         );
+
         self.operator
             .change(&paid.record, &FORGET)
             .await
@@ -230,6 +240,7 @@ impl Site<'_> {
                 .expect(200, "Resolved");
             self.retry(&call, 200, 1).await
         };
+
         let message = grpc::field(1, [0xff, b'\r', b'\n', 0].repeat(30));
         let wrapped = BASE64_STANDARD.encode(&message).replacen('/', "\n/", 2);
         let ok = resolved(&[
@@ -243,6 +254,7 @@ impl Site<'_> {
             (ok.grpc_status(), ok.messages(), ok.trailer("x-cost")),
             (Some(0), vec![&message[..]], Some("1"))
         );
+
         assert_eq!(resolved(&[("kind", "OK")]).await.messages(), [b""]);
         let error = resolved(&[("kind", "NOT_FOUND"), ("grpc_message", "100% gone")]).await;
         assert_eq!(
@@ -260,6 +272,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
         grpc_lua: true,
         ..ListenerSpec::new("compact", Some(filter))
     };
+
     let builder = Envoy::builder()
         .workers(1)
         .plugin(plugin("hash"))
@@ -268,6 +281,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     let mut envoy = linked(builder.listener(compact), redis.addr(), Pace::PATIENT)
         .start()
         .await;
+
     let listeners = [(envoy.addr(), "hash"), (envoy.addr_of("compact"), "string")];
     // The grace begins with the first write.
     for (addr, _) in listeners {
@@ -278,6 +292,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
                 .ran()
         );
     }
+
     let (config, redis) = (Config::whole(plugin("hash")), redis.blocking());
     let arguments = [
         "--config",
@@ -306,6 +321,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
         assert_eq!(site.send(&Request::post("/usual")).await.status, 400);
     }))
     .await;
+
     assert_eq!(origin.executions(|_| true), listeners.len() + 46);
     // The conflicts vary with the retries that have met the grace.
     let refusals = 36 + envoy.metric("conflicts").await;
@@ -314,6 +330,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
         &format!("executions: 46 replays: 18 refusals: {refusals}"),
     )
     .await;
+
     envoy.kill9();
     wait_for_chart(
         &OnCall::start(&redis.url(), &arguments).await,

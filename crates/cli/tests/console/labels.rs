@@ -29,6 +29,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
+
         let uuid = "550e8400-e29b-41d4-a716-446655440000";
         let hostile = format!("<b>\u{202e}{}", "x".repeat(400));
         let keys = [
@@ -45,7 +46,10 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             &keys[0],
             &[("request", "req-7"), ("error", "\"card declined\"")],
         );
+
+        // This record has no labels, but its store key begins with 1234.
         let alike = redis.completed(0x1234 << 48, b"paid");
+
         for (text, matches) in [
             ("1234", &[0][..]),
             ("order=1234", &[0]),
@@ -80,6 +84,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
                 "{text}"
             );
         }
+
         assert_eq!(operator.search("1234").await.records("alike"), [alike]);
 
         let facts = format!(
@@ -96,6 +101,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
                 .text()
                 .contains("x…")
         );
+
         operator
             .record(&keys[0])
             .await
@@ -114,6 +120,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             .await
             .expect(200, "Resolved");
         assert!(!resolved.html.contains(uuid));
+
         operator
             .filled_in("/search?q=1234&poll")
             .await
@@ -123,6 +130,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             .await
             .expect(200, "resolved with status 201 by ann")
             .expect(200, &facts);
+
         let output = operator.console.output();
         assert!(
             [uuid, "ACME", "declined", "/pay"]
@@ -139,12 +147,14 @@ async fn a_search_says_where_it_could_not_look() {
         let config = seal::protected();
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
         let protection = Protection::load(&loaded.protect.unwrap(), seal::key).unwrap();
+
         let (sealed, claim) = (redis.failed(1), claim_ref(1, 1));
         let labels = json!({"order": "A-17"}).to_string();
         let labels = protection.seal_label(&claim.key, &claim.owner, LabelPart::Request, labels);
         redis.set_fields(&sealed, &[("labels", &labels)]);
         labelled(&redis, 2, &json!({"key": "k-2"}));
         let bare = redis.failed(3);
+
         let with_keys = async |names: &[&str]| {
             let mut command = console(&redis.url(), &["--config", &config.file()]);
             command
@@ -164,6 +174,7 @@ async fn a_search_says_where_it_could_not_look() {
             assert!(gaps.contains(gap), "{gaps}");
         }
         assert!(!page.text().contains("No record"));
+
         keyless.overview().await.expect(200, "labels encrypted");
         keyless
             .record(&sealed)
@@ -205,14 +216,17 @@ async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
         .unwrap();
     redis.command(&["RENAME", &redis.completed(1, b"paid"), &key]);
     let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
+
     let has_scanned = || {
         redis
             .command(&["INFO", "commandstats"])
             .contains("cmdstat_scan")
     };
+
     for text in ["key=cafe caller=acme", "caller=acme key=cafe"] {
         assert_eq!(operator.find(text).await, key);
     }
+
     let page = operator
         .search("key=cafe caller=other")
         .await
@@ -251,8 +265,11 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
             &[("rule", "refunds"), ("request", "req-7"), ("created", "1")],
         );
     }
+
+    // A hundred newer failures push these records out of the overview.
     (10..110).for_each(|number| drop(redis.failed(number)));
     let operator = OnCall::start(&redis.url(), &[]).await;
+
     assert!(
         !operator
             .overview()
@@ -260,6 +277,7 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
             .records("unknown")
             .contains(&keys[0])
     );
+
     for (filter, matches) in [
         ("reason=timeout", &[0][..]),
         ("state=abandoned", &[1]),
@@ -273,6 +291,7 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
         let page = operator.filled_in(&format!("/search?{filter}&poll")).await;
         assert_eq!(sorted(page.records("matches")), expected, "{filter}");
     }
+
     operator
         .filled_in("/search?reason=reset&poll")
         .await

@@ -46,6 +46,7 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
         let unknown = [redis.failed(2), redis.abandoned(3), reset, redis.failed(1)];
         let running = [redis.in_flight(6), redis.in_flight(5)];
         let completed = [7, 8, 9, 10].map(|number| redis.completed(number, b"paid"));
+
         for (key, minutes) in unknown
             .iter()
             .chain(&running)
@@ -53,6 +54,7 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
         {
             make_older(&redis, key, minutes);
         }
+
         for key in unknown.iter().chain(&running).chain(&completed) {
             redis.set_fields(
                 key,
@@ -66,6 +68,9 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
                 )],
             );
         }
+
+        // Of these keys of others, only the first has the form of a record's, and counts as
+        // unreadable.
         let digits = "f".repeat(64);
         for key in [
             format!("idem:{digits}"),
@@ -82,6 +87,7 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
             totals.contains("3 failed 1 abandoned 2 running 4 completed 1 unreadable"),
             "{totals}"
         );
+
         let groups = "failed reset payments 1 failed status payments 2 abandoned payments 1 running payments 2 \
             completed payments 3 completed refunds 1 unreadable 1";
         assert!(
@@ -89,6 +95,7 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
             "{}",
             page.part("groups")
         );
+
         assert_eq!(
             (page.records("unknown"), page.records("running")),
             (unknown.to_vec(), running.to_vec())
@@ -130,6 +137,7 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
 async fn each_kind_of_search_lists_all_its_matches() {
     for redis in RedisServer::of_each_format() {
         let operator = OnCall::start(&redis.url(), &[]).await;
+
         let keys = [
             redis.failed(0xeb19_260d_0000_0002),
             redis.completed(0xeb19_260d_0000_0001, b"paid"),
@@ -146,7 +154,9 @@ async fn each_kind_of_search_lists_all_its_matches() {
             redis.set_fields(key, &[("request", request), ("trace", trace)]);
             make_older(&redis, key, 10 * at as u64);
         }
+
         let instance = "urn:envoy-idempotency:records/eb19260d";
+        // Each text, and the indices in `keys` of its matches, in order.
         #[rustfmt::skip]
         let rows = [
             (instance, &[0, 1][..]),
@@ -174,8 +184,10 @@ async fn each_kind_of_search_lists_all_its_matches() {
                 "{text}"
             );
         }
+
         let whole = operator.search(&keys[1]).await.expect(303, "");
         assert_eq!(whole.response.header("location"), Some(&*path_of(&keys[1])));
+
         for text in ["req", "*", "eb1?", "ffff", "key=ffff", "a<script>b"] {
             let page = operator
                 .search(text)
@@ -184,6 +196,7 @@ async fn each_kind_of_search_lists_all_its_matches() {
                 .expect(200, text);
             assert!(!page.html.contains("<script>"));
         }
+
         operator
             .search("record=ffff")
             .await

@@ -16,6 +16,7 @@ use testkit::record::{LIFE, claim_ref, name, response};
 
 const MARKUP: &str = "</textarea>\"'><script>alert(1)</script>";
 
+/// Writes a completed record with these bytes as its stored response, and returns its key.
 fn complete(redis: &RedisServer, number: u64, response: Vec<u8>) -> String {
     let key = redis.in_flight(number);
     redis
@@ -41,10 +42,12 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
             "http://127.0.0.1/trace",
         ];
         let operator = OnCall::start(&url, &arguments).await;
+
         let foreign = name(&claim_ref(9, 1));
         redis.command(&["SET", &foreign, "theirs"]);
         let (running, cut) = (redis.in_flight(1), complete(&redis, 6, vec![9]));
         let long = complete(&redis, 5, compress(response("ü".repeat(70_000).as_bytes())));
+
         let (unknown, forget) = (&["resolve", "release"][..], &["forget"][..]);
         #[rustfmt::skip]
         let rows = [
@@ -56,6 +59,7 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
             (&cut, "can't be read", "503 store-unavailable", forget),
             (&foreign, "nor a compact record", "503 store-unavailable", &[]),
         ];
+
         for (key, says, next_retry, actions) in rows {
             let page = operator
                 .record(key)
@@ -69,6 +73,7 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
             );
             assert_eq!(page.actions(), actions, "{says}");
         }
+
         operator
             .record(&name(&claim_ref(10, 1)))
             .await
@@ -112,6 +117,7 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
         )
         .unwrap();
         operator.record(&running).await.expect(200, "not enforced");
+
         config.put("filter.json", b"{");
         let page = operator
             .record(&redis.failed(11))
@@ -126,6 +132,7 @@ async fn markup_in_a_record_or_a_form_is_shown_as_text() {
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
+
         let bytes = MARKUP.as_bytes();
         let mut encoder = ResponseEncoder::begin(200, [(bytes, bytes)], None).unwrap();
         encoder.push(bytes);
@@ -134,11 +141,13 @@ async fn markup_in_a_record_or_a_form_is_shown_as_text() {
             1,
             encoder.finish_with_trailers([(bytes, bytes)]).unwrap(),
         );
+
         let failed = redis.failed(2);
         redis.set_fields(
             &failed,
             &["rule", "request", "trace"].map(|name| (name, MARKUP)),
         );
+
         let header = format!("x-note: {MARKUP}");
         let fields = [
             ("by", MARKUP),
@@ -149,6 +158,7 @@ async fn markup_in_a_record_or_a_form_is_shown_as_text() {
         let form = operator.form(&failed, &RESOLVE).await.with(&fields);
         let preview = operator.submit(&form).await;
         let confirmed = preview.form();
+
         for page in [
             operator.record(&completed).await,
             operator.overview().await,
@@ -177,6 +187,8 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             1,
             protection.seal(&claim_ref(1, 1), stored, Timestamp::default()),
         );
+
+        // Each variable of `keys` gets the key of the name beside it.
         let with_keys = async |keys: &[(&str, &str)]| {
             let mut command = console(&redis.url(), &["--config", &config.file()]);
             command.env_clear().envs(
@@ -189,6 +201,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             with_keys(&[]).await,
             with_keys(&[("KEY_a", "c"), ("KEY_b", "b")]).await,
         );
+
         for operator in [&OnCall::start(&redis.url(), &[]).await, &keyless, &other] {
             let page = operator
                 .record(&sealed)
@@ -196,6 +209,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
                 .expect(200, "encrypted with the key 2026-12");
             assert!(!page.html.contains(CARD));
         }
+
         let failed = redis.failed(2);
         let form = keyless.form(&failed, &RESOLVE).await;
         keyless
@@ -209,6 +223,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
 
         let operator = with_keys(&[("KEY_a", "a"), ("KEY_b", "b")]).await;
         operator.record(&sealed).await.expect(200, CARD);
+
         assert!(
             operator
                 .change(&failed, &RESOLVE)
@@ -217,6 +232,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
                 .contains("{\"id\":\"pay-7\"}")
         );
         assert!(!redis.record(&failed).contains("pay-7"));
+
         keyless
             .record(&failed)
             .await

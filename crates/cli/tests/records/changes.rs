@@ -30,9 +30,11 @@ fn a_removed_record_is_as_if_it_had_never_been() {
                 (&done["done"], &done["was"]["redis_key"]),
                 (&json!("forgotten"), &json!(key))
             );
+
             let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
             assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
         }
+
         forget(&redis, "idem:none", &["--yes"]).expect(1, "no record");
     }
 }
@@ -44,6 +46,7 @@ fn nothing_is_changed_unless_somebody_confirms() {
     let before = redis.record(&key);
     let config = Config::payments(json!({}));
     let (url, file) = (redis.url(), config.file());
+
     forget(&redis, &key, &[]).expect(5, "--yes");
     let resolve = [
         "resolve",
@@ -59,11 +62,13 @@ fn nothing_is_changed_unless_somebody_confirms() {
         .input(b"yes\n")
         .run()
         .expect(5, "--yes");
+
     for (answer, code) in [("no", 5), ("y", 5), ("", 5)] {
         let asking = Cli::new(&["forget", "--redis", &url, "--redis-key", &key]).ask();
         asking.answer(answer).expect(code, "not confirmed");
     }
     assert_eq!(redis.record(&key), before);
+
     Cli::new(&["forget", "--redis", &url, "--redis-key", &key])
         .ask()
         .answer("yes")
@@ -77,6 +82,7 @@ fn several_records_are_changed_after_one_question() {
         let url = redis.url();
         let made = [redis.failed(1), redis.failed(2), redis.in_flight(3)];
         let listed = run(&["list", "--json", "--redis", &url]).expect(0, "").out;
+
         let resolve = [
             "resolve",
             "--release",
@@ -87,6 +93,7 @@ fn several_records_are_changed_after_one_question() {
             "--note",
             "ticket 7",
         ];
+
         // A new session has no controlling terminal to prompt on.
         let without_terminal = |command: &mut std::process::Command| {
             // SAFETY: setsid is async-signal-safe.
@@ -100,11 +107,13 @@ fn several_records_are_changed_after_one_question() {
                 });
             }
         };
+
         Cli::new(&resolve)
             .input(listed.as_bytes())
             .with(without_terminal)
             .run()
             .expect(5, "--yes");
+
         let dry = [&resolve[..], &["--dry-run"]].concat();
         Cli::new(&dry)
             .input(listed.as_bytes())
@@ -119,6 +128,7 @@ fn several_records_are_changed_after_one_question() {
         let done = done
             .expect(4, "2 of 3 records changed")
             .expect(4, "the request may still be running");
+
         let words: Vec<_> = done
             .lines()
             .iter()
@@ -139,6 +149,7 @@ fn a_lease_that_holds_is_let_be() {
         let before = redis.record(&key);
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
+
         forget(&redis, &key, &["--yes"]).expect(4, "--force");
         let resolve = [
             "resolve",
@@ -154,6 +165,7 @@ fn a_lease_that_holds_is_let_be() {
             run(&[&resolve[..], how].concat()).expect(4, "the request may still be running");
         }
         assert_eq!(redis.record(&key), before);
+
         forget(&redis, &key, &["--yes", "--force"]).expect(0, "Removed");
         assert_eq!(redis.record(&key), "");
     }
@@ -216,6 +228,7 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
             ];
             let who = ["--by", "ann", "--note", "ticket 7"];
             let more = [&["--status", "201"], &lines[..], &["--json"], &who].concat();
+
             let done = resolve(&redis, key, json!({"record_ttl": "2h"}), &more)
                 .expect(0, "")
                 .json();
@@ -223,6 +236,7 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
                 (&done["done"], &done["body_bytes"]),
                 (&json!("resolved"), &json!(14))
             );
+
             let claimed = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
             let Ok(ClaimReply::Completed {
                 fingerprint,
@@ -233,6 +247,7 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
             };
             // Another request with this key is still a mismatch.
             assert_eq!(fingerprint, claim_ref(number, 1).fingerprint);
+
             let response = StoredResponse::decode(&response).unwrap();
             assert_eq!(
                 (response.status, response.body, response.origin),
@@ -243,12 +258,14 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
                 (b"location", b"/payments/pay-1"),
             ];
             assert_eq!(response.headers, lines);
+
             let left: u64 = redis.command(&["PTTL", key]).parse().unwrap();
             assert!((7_100_000..=7_200_000).contains(&left), "{left}");
             assert_eq!(
                 ["lease_until", "reason"].map(|name| redis.field(key, name)),
                 ["", ""]
             );
+
             // The record is final and names the operator.
             let shown = run(&["inspect", "--redis", &redis.url(), "--redis-key", key])
                 .expect(0, "by ann; it was: ");
@@ -260,6 +277,7 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
                     .contains(["failed status", "abandoned"][number as usize]),
                 "{shown:?}"
             );
+
             resolve(&redis, key, json!({}), &["--status", "201"]).expect(4, "nothing to resolve");
         }
     }
@@ -272,6 +290,7 @@ fn what_the_old_owner_still_writes_is_stale() {
         let key = redis.abandoned(1);
         resolve(&redis, &key, json!({}), &["--status", "201"]).expect(0, "Resolved");
         let before = redis.record(&key);
+
         let renewal = Write::Renew {
             lock_ttl: LEASE,
             record_ttl: LIFE,
@@ -302,6 +321,7 @@ fn a_released_record_lets_the_retry_run() {
             let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
             assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
         }
+
         let key = redis.completed(2, b"");
         release_at(&url, &key).expect(4, "the service's own response");
     }
@@ -312,9 +332,11 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
     let redis = RedisServer::start();
     let key = redis.failed(1);
     let before = redis.record(&key);
+
     let refuse = |patch: Value, more: &[&str], code: i32, says: &str| {
         resolve(&redis, &key, patch, more).expect(code, says);
     };
+
     for status in ["100", "429", "500", "503", "600"] {
         refuse(json!({}), &["--status", status], 2, "replay_statuses");
     }
@@ -326,6 +348,7 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
         "max_response_body_bytes",
     );
     refuse(json!({"mode": "shadow"}), &["--status", "201"], 4, "shadow");
+
     for line in ["no colon", ": x", "a b: x", "x: a\nb"] {
         refuse(
             json!({}),
@@ -334,6 +357,7 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
             "name: value",
         );
     }
+
     let url = redis.url();
     run(&[
         "resolve",
@@ -347,6 +371,7 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
     ])
     .expect(2, "--config");
     run(&["resolve", "--yes", "--redis", &url, "--redis-key", &key]).expect(2, "--status");
+
     assert_eq!(redis.record(&key), before);
 }
 
@@ -368,6 +393,7 @@ fn lines_that_the_filter_does_not_keep_are_left_out_and_named() {
     for line in &lines {
         more.extend(["--header", line]);
     }
+
     let done = resolve(
         &redis,
         &key,
@@ -375,6 +401,7 @@ fn lines_that_the_filter_does_not_keep_are_left_out_and_named() {
         &more,
     )
     .expect(0, "");
+
     let left_out = [
         "date",
         "connection",
@@ -427,11 +454,13 @@ fn a_body_comes_from_standard_input_too() {
             "--body",
             "-",
         ];
+
         Cli::new(&arguments).input(b"paid").run().expect(2, "--yes");
         Cli::new(&[&arguments[..], &["--yes"]].concat())
             .input(b"\x00paid\xff")
             .run()
             .expect(0, "Resolved");
+
         let Ok(ClaimReply::Completed { response, .. }) =
             redis.claim(&claim_for(&claim_ref(1, 2), Duration::from_secs(1)))
         else {
@@ -458,6 +487,7 @@ fn a_resolved_record_keeps_nothing_of_a_pending_response() {
     for field in fields {
         redis.command(&["HSET", &key, field, "1"]);
     }
+
     let (url, file) = (redis.url(), config.file());
     run(&[
         "resolve",
@@ -472,6 +502,7 @@ fn a_resolved_record_keeps_nothing_of_a_pending_response() {
         "--yes",
     ])
     .expect(0, "Resolved");
+
     let left = redis.command(&["HKEYS", &key]);
     assert!(
         left.contains("resolved_at") && !fields.iter().any(|field| left.contains(field)),
@@ -496,6 +527,7 @@ fn the_instance_of_a_refusal_selects_its_record() {
         let url = redis.url();
         let (key, instance) = failed_under(&redis, 1, "payments");
         let quoted = format!("\"{instance}\",");
+
         for how in [
             &["inspect", &instance][..],
             &["inspect", "--redis-key", &quoted],
@@ -508,6 +540,7 @@ fn the_instance_of_a_refusal_selects_its_record() {
                 key
             );
         }
+
         Cli::new(&["forget", "-", "--yes", "--redis", &url])
             .input(instance.as_bytes())
             .run()
@@ -543,13 +576,16 @@ fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
             .map(|digits| failed_at(&redis, digits));
         let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
         let lines = b"aaaaaaaa\nbbbbbbbb\nurn:envoy-idempotency:records/cccccccc0\ndddddddd\n";
+
         Cli::new(&forget)
             .input(lines)
             .run()
             .expect(4, "aaaaaaaa: several records")
             .expect(4, "2 of 4 records changed");
+
         let statistics = format!("{:?}", redis.command(&["INFO", "commandstats"]));
         assert!(statistics.contains("cmdstat_scan:calls=1,"), "{statistics}");
+
         Cli::new(&forget)
             .input(b"aaaaaaaa")
             .run()
@@ -568,6 +604,7 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
     let before = redis.record(&key);
     let rules = ["payments", "orders"].map(|name| json!({"name": name, "scope": "shared"}));
     let config = Config::of(json!(rules));
+
     let resolve = [
         "resolve",
         "-",
@@ -579,6 +616,7 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
         "--config",
         &config.file(),
     ];
+
     for body in ["-", "/dev/stdin"] {
         Cli::new(&[&resolve[..], &["--body", body]].concat())
             .input(key.as_bytes())
@@ -594,6 +632,7 @@ fn a_record_is_resolved_by_the_rule_that_it_names() {
         let rule = |name: &str, record_ttl: &str| json!({"name": name, "scope": "shared", "record_ttl": record_ttl});
         let config = Config::of(json!([rule("orders", "1h"), rule("payments", "2d")]));
         let (url, file) = (redis.url(), config.file());
+
         let resolve = |record: &str, more: &[&str], input: &str| {
             let place = [
                 "resolve", record, "--yes", "--redis", &url, "--config", &file, "--status", "201",
@@ -602,9 +641,11 @@ fn a_record_is_resolved_by_the_rule_that_it_names() {
                 .input(input.as_bytes())
                 .run()
         };
+
         let (key, instance) = failed_under(&redis, 1, "payments");
         let (renamed, _) = failed_under(&redis, 2, "renamed");
         let before = [&key, &renamed].map(|key| redis.record(key));
+
         resolve(&instance, &["--rule", "orders"], "").expect(4, "belongs to the rule payments");
         resolve(&renamed, &[], "").expect(2, "--rule is needed");
         resolve("-", &[], &format!("{key}\n{renamed}\n")).expect(2, "several rules");
@@ -613,6 +654,7 @@ fn a_record_is_resolved_by_the_rule_that_it_names() {
         resolve(&instance, &["--data", "{\"id\":7}"], "").expect(0, "Resolved");
         resolve(&renamed, &["--rule", "orders", "--data", "paid"], "").expect(0, "Resolved");
         assert!(redis.command(&["TTL", &key]).parse::<u64>().unwrap() > 86_400);
+
         for (key, body, headers) in [
             (
                 &key,

@@ -22,6 +22,7 @@ fn a_compressed_response_is_shown_inflated() {
     let (redis, body) = (redis(), "paid ".repeat(600));
     let compressed = compress(response(body.as_bytes()));
     assert!(compressed.len() < body.len());
+
     let [whole, cut] = [
         (1, &compressed[..]),
         (2, &compressed[..compressed.len() - 4]),
@@ -39,6 +40,7 @@ fn a_compressed_response_is_shown_inflated() {
             .unwrap();
         key
     });
+
     let shown = on(&redis, &["inspect", &whole, "--json", "--show-body"])
         .expect(0, "")
         .json();
@@ -48,6 +50,7 @@ fn a_compressed_response_is_shown_inflated() {
     on(&redis, &["inspect", &whole, "--show-body"])
         .expect(0, "a body of 3000 bytes")
         .expect(0, &body);
+
     let shown = on(&redis, &["inspect", &cut, "--json"])
         .expect(0, "")
         .json();
@@ -62,8 +65,10 @@ fn a_listing_reads_only_heads_in_one_more_round_trip() {
     }
     redis.format = RecordFormat::Hash;
     redis.failed(10);
+
     redis.command(&["CONFIG", "RESETSTAT"]);
     on(&redis, &["list", "--state", "completed"]).expect(0, "10 of 11 records");
+
     let stats = redis.command(&["INFO", "stats", "commandstats"]);
     let sent = stats
         .lines()
@@ -73,6 +78,7 @@ fn a_listing_reads_only_heads_in_one_more_round_trip() {
         sent.parse::<usize>().unwrap() < 10 * HEAD_BYTES + 10_000,
         "{sent}"
     );
+
     // Each round trip begins and ends with TIME: one for the keys, and one for each form.
     assert!(
         stats.contains("cmdstat_time:calls=6,") && !stats.contains("cmdstat_eval"),
@@ -88,17 +94,20 @@ fn a_listing_has_all_that_an_operator_wrote() {
         "resolve", &key, "--yes", "--config", &file, "--status", "201", "--data", "paid",
     ];
     let note = "n".repeat(MAX_NOTE_BYTES - "ann".len());
+
     on(
         &redis,
         &[&resolve[..], &["--by", "anne", "--note", &note]].concat(),
     )
     .expect(2, "--by and --note");
+
     on(
         &redis,
         &[&resolve[..], &["--by", "ann", "--note", &note]].concat(),
     )
     .expect(0, "Resolved");
     assert_eq!(redis.command(&["TYPE", &key]), "string");
+
     let resolved = on(&redis, &["list", "--json"]).json()["resolved"].take();
     assert_eq!(
         [&resolved["from"], &resolved["by"], &resolved["note"]],
@@ -116,6 +125,7 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
     let compact = redis.failed(1);
     redis.format = RecordFormat::Hash;
     let hash = redis.failed(2);
+
     let grant = |rights: &str| {
         redis.command(
             &["ACL", "SETUSER", "operator"]
@@ -135,10 +145,12 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
             "resolve", key, "--yes", "--config", &file, "--status", "201",
         ])
     };
+
     grant(
         "on >pass ~idem:* +hmget +hexists +pttl +time +scan +dbsize +eval +hset +hdel +del +exists +pexpire",
     );
     let before = redis.record(&compact);
+
     assert_eq!(
         operate(&["list", "--json", "--state", "failed"])
             .expect(0, "+getrange")
@@ -167,6 +179,7 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
 fn a_foreign_value_is_unreadable_and_stays() {
     let redis = redis();
     let keys = [1, 2, 3].map(|number| name(&claim_ref(number, 1)));
+
     for (key, [command, value]) in
         keys.iter()
             .zip([["SET", "theirs"], ["SET", ""], ["RPUSH", "theirs"]])

@@ -45,6 +45,7 @@ fn each_state_is_shown_as_it_is() {
             (&in_flight["owner"], &in_flight["fingerprint"]),
             (&json!("01".repeat(16)), &json!("01".repeat(32)))
         );
+
         let left = in_flight["lease_remaining_ms"].as_i64().unwrap();
         assert!((1..=60_000).contains(&left), "{left}");
         let left = in_flight["expires_in_ms"].as_i64().unwrap();
@@ -94,14 +95,17 @@ fn a_body_is_shown_only_where_it_is_asked_for() {
     for redis in RedisServer::of_each_format() {
         let text = redis.completed(1, b"card 4111");
         let bytes = redis.completed(2, b"\xff\x00");
+
         let show = |key: &str, more: &[&str]| {
             let url = redis.url();
             let arguments = [&["inspect", "--redis", &url, "--redis-key", key], more].concat();
             run(&arguments).expect(0, "")
         };
+
         for more in [&[][..], &["--json"]] {
             assert!(!show(&text, more).out.contains("4111"));
         }
+
         show(&text, &["--show-body"]).expect(0, "card 4111");
         assert_eq!(
             show(&text, &["--show-body", "--json"]).json()["response"]["body"],
@@ -119,6 +123,7 @@ fn a_body_is_shown_only_where_it_is_asked_for() {
 #[test]
 fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
     let redis = RedisServer::start();
+
     let spoil: [&[&str]; 12] = [
         &["HSET", "KEY", "v", "2"],
         &["HDEL", "KEY", "v"],
@@ -133,6 +138,7 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
         &["HSET", "KEY", "state", "completed"],
         &["HSET", "KEY", "reason", "haunted"],
     ];
+
     for (number, argv) in spoil.into_iter().enumerate() {
         let number = number as u64;
         let key = redis.failed(number);
@@ -141,6 +147,7 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
             .map(|word| if *word == "KEY" { key.as_str() } else { *word })
             .collect();
         redis.command(&argv);
+
         assert_eq!(
             redis.claim(&claim_for(&claim_ref(number, 2), LEASE)),
             Err(Fault::Unreadable),
@@ -152,6 +159,8 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
             "{argv:?}"
         );
     }
+
+    // A string that is no record is unreadable too.
     let text = name(&claim_ref(99, 1));
     redis.command(&["SET", &text, "1"]);
     assert_eq!(
@@ -159,6 +168,7 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
         Err(Fault::Unreadable)
     );
     assert_eq!(inspect(&redis, &text)["state"], json!("unreadable"));
+
     // Control: the same record without corruption.
     let sound = redis.failed(98);
     assert!(matches!(
@@ -196,6 +206,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
         alice.starts_with("idem:") && alice.len() == 5 + 64,
         "{alice}"
     );
+
     #[rustfmt::skip]
     let same = [
         // Quoted and bare keys are equal, and header names are case-insensitive.
@@ -205,6 +216,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
     for arguments in same {
         assert_eq!(place(&redis, &plain, arguments), alice);
     }
+
     let mut places = vec![alice];
     let mut other =
         |config: &Config, arguments: &[&str]| places.push(place(&redis, config, arguments));
@@ -216,6 +228,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
     let account = ["--scope", "x-account-id=alice", "--key", "order-1"];
     other(&Config::payments(json!({"namespace": "orders"})), &account);
     other(&Config::payments(json!({"mode": "shadow"})), &account);
+
     let several = Config::payments(json!({"scope": [
         {"jwt_claim": "sub", "metadata_key": "payload"}, {"peer_certificate": "uri_san"},
         {"property": ["request", "host"]}, {"constant": "tenant"}, {"authorization": true}]}));
@@ -237,6 +250,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
         &Config::payments(json!({"scope": "shared"})),
         &["--key", "order-1"],
     );
+
     let count = places.len();
     places.sort();
     places.dedup();
@@ -253,6 +267,7 @@ fn a_mistake_is_named_without_what_was_typed() {
             run(&[&["inspect", "--redis", &url, "--config", &file], more].concat()).expect(2, says);
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
     };
+
     refuse(&["--key", "a"], "x-account-id=VALUE (header x-account-id)");
     refuse(
         &["--key", "a", "--scope", "account=s3cret"],
@@ -287,6 +302,7 @@ fn a_mistake_is_named_without_what_was_typed() {
         "no rule of this name; its rules are payments",
     );
     refuse(&["--redis-key", "other:1"], "key_prefix \"idem:\"");
+
     let embedded = testkit::files::project("envoy/embedded.yaml")
         .display()
         .to_string();
@@ -300,6 +316,7 @@ fn a_mistake_is_named_without_what_was_typed() {
         "a",
     ])
     .expect(2, "in the memory of the Envoy process");
+
     let wrong =
         Config::whole(json!({"store": {"redis": {"cluster": "c"}}, "rules": [], "rulez": []}));
     run(&[
@@ -319,10 +336,12 @@ fn a_record_that_never_expires_says_so() {
     for redis in RedisServer::of_each_format() {
         let key = redis.completed(1, b"");
         redis.command(&["PERSIST", &key]);
+
         assert_eq!(inspect(&redis, &key)["expires_in_ms"], Value::Null);
         let ended =
             run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(0, "never");
         assert!(ended.out.contains("201, a body of 0 bytes"), "{ended:?}");
+
         let shortly = Duration::from_millis(1);
         redis.command(&["PEXPIRE", &key, &shortly.as_millis().to_string()]);
         wait_until(PATIENCE, "it is gone", || {
@@ -348,6 +367,7 @@ fn a_response_that_is_on_its_way_is_named_and_its_parts_are_not_shown() {
         .expect(0, "")
         .out
     };
+
     let until = inspect(&redis, &key)["created_ms"].as_u64().unwrap() + 600_000;
     redis.command(&[
         "HSET",
@@ -357,6 +377,7 @@ fn a_response_that_is_on_its_way_is_named_and_its_parts_are_not_shown() {
         "part:0",
         "card 4111",
     ]);
+
     let (pending, text) = (inspect(&redis, &key), show());
     assert_eq!(pending["state"], "completed");
     assert!(

@@ -30,6 +30,7 @@ fn each_state_is_found_and_nothing_else() {
             ("unreadable", name(&claim_ref(5, 1))),
         ];
         redis.command(&["HSET", &by_state[4].1, "v", "9"]);
+
         for foreign in [
             "idem:",
             "idem:short",
@@ -38,6 +39,7 @@ fn each_state_is_found_and_nothing_else() {
         ] {
             redis.command(&["SET", foreign, "1"]);
         }
+
         for (state, key) in &by_state {
             assert_eq!(
                 keys(&list(&redis, &["--state", state])),
@@ -45,12 +47,14 @@ fn each_state_is_found_and_nothing_else() {
                 "{state}"
             );
         }
+
         let two = list(&redis, &["--state", "failed,abandoned"]);
         assert_eq!(
             keys(&two),
             [by_state[1].1.as_str(), by_state[2].1.as_str()],
             "oldest first"
         );
+
         let all = list(&redis, &[])
             .expect(0, "5 of 5 records")
             .expect(0, "1 unreadable");
@@ -73,6 +77,7 @@ fn age_limit_and_prefix_narrow_it() {
     let old = redis.failed(1);
     redis.command(&["HSET", &old, "created", "1000"]);
     let young = redis.failed(2);
+
     assert_eq!(keys(&list(&redis, &["--older-than", "1h"])), [old.as_str()]);
     assert_eq!(
         keys(&list(&redis, &["--key-prefix", &young[..21]])),
@@ -82,12 +87,14 @@ fn age_limit_and_prefix_narrow_it() {
         keys(&list(&redis, &["--newer-than", "1h"])),
         [young.as_str()]
     );
+
     let limited = list(&redis, &["--limit", "1"]).expect(0, "1 more left out by --limit");
     assert_eq!(keys(&limited), [old.as_str()], "the oldest");
     assert_eq!(
         keys(&list(&redis, &["--limit", "1", "--newest"])),
         [young.as_str()]
     );
+
     // A prefix is text, not a pattern.
     let hash = "ab".repeat(32);
     redis.command(&["RENAME", &old, &format!("a*[b]?:{hash}")]);
@@ -99,6 +106,7 @@ fn age_limit_and_prefix_narrow_it() {
         keys(&list(&redis, &["--config", &config.file()])),
         [format!("a*[b]?:{hash}")]
     );
+
     run(&["list", "--redis", &redis.url(), "--older-than", "soon"]).expect(2, "such as 60s");
 }
 
@@ -121,14 +129,17 @@ fn a_user_of_an_acl_needs_the_rights_that_are_documented_and_no_more() {
     .chain(rights.split(' '))
     .collect();
     redis.command(&argv);
+
     let url = redis.url();
     let as_reader = |arguments: &[&str]| {
         let arguments = [arguments, &["--redis", &url, "--redis-user", "reader"]].concat();
         Cli::new(&arguments).env("REDIS_PASSWORD", "pass").run()
     };
+
     let found = as_reader(&["list", "--json"]).expect(0, "");
     assert_eq!(keys(&found), [key.as_str()]);
     as_reader(&["inspect", "--redis-key", &key]).expect(0, "failed");
+
     let before = redis.record(&key);
     as_reader(&["forget", "--yes", "--redis-key", &key]).expect(3, "may not do this");
     assert_eq!(redis.record(&key), before);
@@ -152,11 +163,13 @@ fn the_first_digits_of_a_key_find_its_record() {
         let keys_made: Vec<String> = (1..=3).map(|number| redis.failed(number << 32)).collect();
         let digits = &keys_made[0][5..13];
         assert_eq!(digits, "00000001");
+
         assert_eq!(keys(&list(&redis, &[digits])), [keys_made[0].as_str()]);
         assert_eq!(keys(&list(&redis, &["0000000"])).len(), 3);
         let url = redis.url();
         run(&["list", "--redis", &url, "00000009"]).expect(1, "no record's key begins with");
         run(&["list", "--redis", &url, "order-1"]).expect(2, "hexadecimal");
+
         let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", digits])
             .expect(0, "")
             .json();
@@ -181,6 +194,7 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
             &[("rule", rule), ("reason", reason), ("trace", "4bf9")],
         );
     }
+
     assert_eq!(
         keys(&list(
             &redis,
@@ -193,6 +207,7 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
         3
     );
     run(&["list", "--redis", &redis.url(), "--reason", "tired"]).expect(2, "client_gone");
+
     let counted = list(&redis, &["--summary", "--rule", "payments"]).lines();
     let counted: Vec<_> = counted
         .iter()
@@ -204,6 +219,7 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
         counted,
         [(&status, &payments, &one), (&timeout, &payments, &one)]
     );
+
     let url = redis.url();
     let table = run(&["list", "--redis", &url]).expect(0, "payments").out;
     assert!(table.lines().next().unwrap().contains("EXPIRES"), "{table}");
@@ -216,6 +232,7 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
     ])
     .expect(0, "orders")
     .expect(0, "4bf9");
+
     // The environment names Redis too.
     Cli::new(&["list"])
         .env("IDEMPOTENCY_REDIS_URL", &url)
@@ -246,9 +263,11 @@ mod longest {
     end";
         redis.command(&["EVAL", fill, "1", &template, &MANY.to_string()]);
         redis.command(&["CONFIG", "RESETSTAT"]);
+
         let found = list(&redis, &["--state", "failed"]);
         let found = found.expect(0, &format!("of {} records", MANY + 1));
         assert_eq!(keys(&found).len(), MANY / 1000 + 1);
+
         let stats = redis.command(&["INFO", "commandstats"]);
         let used: Vec<&str> = stats
             .lines()
@@ -270,6 +289,7 @@ mod longest {
             number("calls=") >= 200.0 && number("usec_per_call=") < 5_000.0,
             "{scan}"
         );
+
         let read_only = [
             "scan",
             "dbsize",
@@ -286,6 +306,7 @@ mod longest {
             let name = line.split(':').next().unwrap();
             assert!(read_only.contains(&name), "{name}");
         }
+
         // Progress goes to the terminal, not into the pipe.
         let watched = Cli::new(&["list", "--redis", &redis.url(), "--state", "failed"])
             .run_watched()

@@ -25,12 +25,15 @@ fn changed_meanwhile(
             &["resolve", "--release"],
             &["resolve", "--status", "201"],
         ];
+
         for (number, change) in changes.into_iter().enumerate() {
             let key = make(&redis, number as u64);
             let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
             let asking = Cli::new(&[change, &place[..]].concat()).ask();
+
             meanwhile(&redis, number as u64, &key);
             let (left, ttl) = (redis.record(&key), redis.command(&["PEXPIRETIME", &key]));
+
             asking.answer("yes").expect(6, says);
             assert_eq!(
                 (redis.record(&key), redis.command(&["PEXPIRETIME", &key])),
@@ -130,11 +133,13 @@ fn a_script_is_held_to_the_owner_it_was_shown() {
     for redis in RedisServer::of_each_format() {
         let key = redis.failed(1);
         let (before, url) = (redis.record(&key), redis.url());
+
         for verb in [&["forget"][..], &["resolve", "--release"]] {
             let place = ["--yes", "--redis", &url, "--redis-key", &key, "--owner"];
             run(&[verb, &place[..], &["02"]].concat()).expect(6, "another owner");
             assert_eq!(redis.record(&key), before);
         }
+
         let owner = "01".repeat(16);
         run(&[
             "forget",
@@ -167,10 +172,12 @@ fn nothing_happened() {
         {
             let key = redis.failed(number as u64);
             let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
+
             Cli::new(&[change, &place[..]].concat())
                 .ask()
                 .answer("yes")
                 .expect(0, "");
+
             let claimed = redis.claim(&claim_for(
                 &claim_ref(number as u64, 2),
                 Duration::from_secs(1),

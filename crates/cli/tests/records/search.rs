@@ -55,6 +55,7 @@ impl Store<'_> {
             request: request.into(),
             labels: labels.into(),
         };
+
         match self {
             Self::Redis(redis) => {
                 let (mut claim, mut command) = (record::claim(&claim_ref), Vec::new());
@@ -79,6 +80,7 @@ impl Store<'_> {
                 argv.extend(optional.map(|word| word.as_bytes().into()));
                 encode_command(&mut command, &argv);
                 redis.call(&command);
+
                 let write = match end {
                     End::Running => return name,
                     End::Failed(error) => Write::Fail {
@@ -96,6 +98,7 @@ impl Store<'_> {
                     claim.provenance = provenance;
                 }
                 database.execute(&name, claim);
+
                 let write = match end {
                     End::Running => return name,
                     End::Failed(error) => Request::Fail {
@@ -210,16 +213,19 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         shown.out.contains("req-1\n") && shown.out.contains(" order=ORD-1\n"),
         "{shown:#?}"
     );
+
     let row = r#"method=POST path=/pay key=k-1 caller=alice order=ORD-1 error="no funds" request_id=req-1"#;
     store
         .run(&["list"])
         .expect(0, &format!("failed (status 502)  {row}\n"));
+
     for change in [&["forget"][..], &["resolve", "--release"]] {
         store
             .run(&[change, &[&first, "--dry-run"]].concat())
             .expect(0, "order=ORD-1")
             .expect(0, "502");
     }
+
     let json = store.run(&["inspect", "--json", "--find", "ORD-1"]).json();
     assert_eq!(
         (&json["reason"], &json["status"]),
@@ -252,10 +258,12 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
     for (clues, expected) in cases {
         assert_eq!(names(&store.search(clues, &[])), expected, "{clues:?}");
     }
+
     assert_eq!(
         names(&store.search(&["alice"], &["--state", "failed"])),
         [&first]
     );
+
     store
         .run(&["inspect", "--find", "alice"])
         .expect(2, "2 records fit")
@@ -278,10 +286,12 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         blind_spots(&store.search(&["order=ORD-4", "caller=alice"], &[])),
         json!([completed])
     );
+
     let line = store
         .run(&["list", "--json", "--find", "order=ORD-1"])
         .json();
     assert_eq!(blind_spots(&line), json!([order, completed]));
+
     for command in ["list", "inspect"] {
         store
             .run(&[command, "--find", "order=ORD-4"])
@@ -303,6 +313,7 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
             .run(&[command, "--find", "ORD-1", "eb19260d"])
             .expect(2, "cannot be used with");
     }
+
     store.run(&["list", "ORD-1"]).expect(2, "--find");
     store.run(&["inspect", "ORD-1"]).expect(1, "--find");
     store.run(&["inspect", "12345678"]).expect(1, "--find");
@@ -321,6 +332,7 @@ fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
         ),
         rule("hooks", json!("shared")),
     ]));
+
     let put = |request: &[&str], end| {
         store.put(
             store.key_of(&config, &[&["--key", "k-9", "--rule"], request].concat()),
@@ -329,6 +341,7 @@ fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
             end,
         )
     };
+
     let carol = put(
         &["payments", "--scope", "x-account-id=carol"],
         End::Completed,
@@ -356,6 +369,7 @@ fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
     assert!(
         names(&store.search(&["key=k-9", "caller=carol", "order=ORD-1"], &with_config)).is_empty()
     );
+
     store
         .run(&["list", "--find", "key=k-9", "--find", "caller=carol"])
         .expect(1, "With --config");
@@ -398,17 +412,20 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
             .expect(0, "(encrypted with the key 2026-12)");
         assert!(!closed.out.contains("ORD-5"), "{closed:#?}");
     }
+
     let json = store.run(&["inspect", &name, "--json"]).json();
     assert_eq!(
         (&json["labels"], &json["labels_sealed_with"]),
         (&json!({}), &json!("2026-12"))
     );
+
     let find = ["inspect", "--find", "ORD-5", "--config", &file];
     store.run_with_keys(&find, &["KEY_a"]).expect(0, &name);
     store.run(&find).expect(
         1,
         "not searched: the labels of 1 unresolved record, encrypted with the key 2026-12",
     );
+
     let spots = blind_spots(&store.search(&["order=ORD-5"], &[]));
     assert!(
         spots
@@ -429,6 +446,7 @@ fn labels_stay_text(store: &Store<'_>) {
         &["inspect", "--find", "alice", "--find", &order],
         &["forget", &name, "--dry-run"],
     ];
+
     for (command, format) in commands
         .iter()
         .flat_map(|command| [(command, "--json"), (command, "--color=never")])
@@ -439,6 +457,7 @@ fn labels_stay_text(store: &Store<'_>) {
             "{ended:#?}"
         );
     }
+
     let table = store
         .run(commands[0])
         .expect(0, r#"key=x\u{202e}y order="a\u001b\r\u{7f}"#);
@@ -450,6 +469,7 @@ fn labels_stay_text(store: &Store<'_>) {
             .count(),
         2
     );
+
     let forgotten = store.run(&["forget", &name, "--yes", "--json"]);
     assert!(!forgotten.out.contains(HIDDEN), "{forgotten:#?}");
     assert_eq!(forgotten.json()["was"]["labels"]["order"], order);
@@ -488,6 +508,7 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
             blind_spots(&store.search(&["order=ORD-2"], &["--state", "failed"])),
             spots("unreadable", 1)
         );
+
         restrict("-getrange");
         let strings = 1 + usize::from(redis.format == config::RecordFormat::Compact);
         assert_eq!(

@@ -15,6 +15,7 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
     let mut redis = RedisServer::start();
     let key = redis.failed(1);
     let url = redis.url();
+
     redis.pause();
     let began = Instant::now();
     let commands: [&[&str]; 3] = [
@@ -31,6 +32,7 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
         "{:?}",
         began.elapsed()
     );
+
     redis.kill();
     for arguments in commands {
         let arguments = [arguments, &["--redis", &url]].concat();
@@ -58,6 +60,7 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
     let redis = RedisServer::start_with(&["--requirepass", "s3cret"]);
     let url = redis.url();
     let config = Config::payments(json!({}));
+
     let with = |password: Option<&str>, more: &[&str]| {
         let arguments = [&["list", "--redis", &url], more].concat();
         let ended = Cli::new(&arguments)
@@ -70,11 +73,13 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
         assert!(!format!("{ended:?}").contains("s3cret"), "{ended:?}");
         ended
     };
+
     with(None, &[]).expect(3, "REDIS_PASSWORD");
     with(Some("wrong"), &[]).expect(3, "check --redis-user");
     with(Some("s3cret"), &[]).expect(0, "0 of 0");
     let file = config.put("password", b"s3cret\n");
     with(Some("wrong"), &["--redis-password-file", &file]).expect(0, "0 of 0");
+
     let shown = run(&[
         "list",
         "--redis",
@@ -82,6 +87,7 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
     ]);
     assert!(!shown.err.contains("s3cret"));
     shown.expect(0, "every user can read");
+
     for url in ["s3cret", "http://a:s3cret@b", "redis://:s3cret@127.0.0.1:x"] {
         let ended = run(&["list", "--redis", url]).expect(2, "--redis");
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
@@ -113,9 +119,11 @@ fn tls_trusts_the_given_authority_alone() {
         &record,
         "--redis-ca",
     ];
+
     run(&[&inspect[..], &[&certificate], &own[..]].concat()).expect(0, "failed (status 500)");
     run(&[&inspect[..], &[&stranger.certificate()], &own[..]].concat()).expect(3, "--redis-ca");
     run(&[&inspect[..], &[&certificate]].concat()).expect(3, "--redis-client-cert");
+
     let plain = format!("rediss://{}", redis.addr());
     run(&["list", "--redis", &plain, "--timeout", "500ms"]).expect(3, "does not speak TLS");
     run(&["list", "--redis", &redis.url(), "--redis-ca", &certificate]).expect(2, "rediss://");
@@ -128,6 +136,7 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
     let (sentinel, nobody) = (Sentinel::of(&redis).await, Port::new());
     let key = redis.blocking().failed(1);
     let [down, up] = [nobody.addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
+
     run(&[
         "list",
         "--sentinel",
@@ -138,6 +147,7 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
         &up,
     ])
     .expect(0, "1 of 1");
+
     run(&["list", "--sentinel", "other", "--redis", &up]).expect(3, "No such master");
     run(&["list", "--sentinel", PRIMARY, "--redis", &down])
         .expect(3, "nothing accepts connections there");
@@ -156,6 +166,7 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
         &format!("{down},redis://{}", redis.addr()),
     ])
     .expect(3, "several URLs without --sentinel");
+
     Cli::new(&[
         "forget",
         "--yes",
@@ -197,6 +208,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
             .all(|node| made.iter().any(|(_, at)| at.addr() == node.addr())),
         "all have some"
     );
+
     let url = nodes[1].url();
     let list = || {
         run(&["list", "--json", "--cluster", "--redis", &url])
@@ -209,6 +221,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         found.len() == made.len() && made.iter().all(|(key, _)| found.contains(&&json!(key))),
         "{found:?}"
     );
+
     for (key, node) in made.iter().take(12) {
         run(&["inspect", "--cluster", "--redis", &url, "--redis-key", key]).expect(0, "failed");
         run(&[
@@ -225,6 +238,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         assert_eq!(node.command(&["EXISTS", key]), "0");
     }
     assert_eq!(list().len(), made.len() - 12);
+
     let nobody = Port::new();
     run(&[
         "list",
@@ -263,6 +277,7 @@ fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
         nodes[0].failed(here.unwrap()),
         nodes[2].failed(gone.unwrap()),
     );
+
     nodes[2].kill();
     let inspect = |key: &str| {
         run(&[
@@ -274,6 +289,7 @@ fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
             key,
         ])
     };
+
     inspect(&here).expect(0, "failed");
     inspect(&gone).expect(3, "Redis at");
     run(&["list", "--cluster", "--redis", &nodes[0].url()]).expect(3, "Redis at");
@@ -289,6 +305,7 @@ fn every_subcommand_reads_an_address_and_a_password_file_alike() {
         redis.addr().to_string(),
         config.put("password", "\u{feff}sesame\r\n".as_bytes()),
     );
+
     for address in [
         address.clone(),
         format!("redis://{address}/0"),
@@ -296,6 +313,7 @@ fn every_subcommand_reads_an_address_and_a_password_file_alike() {
     ] {
         let options = ["--redis", &address, "--redis-password-file", &file];
         run(&[&["list"], &options[..]].concat()).expect(0, "");
+
         // Redis has accepted the password before the search for Envoy begins.
         let start = [
             "run",
