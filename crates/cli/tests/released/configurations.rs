@@ -23,6 +23,7 @@ fn collect(version: &'static str) -> String {
     let mut paths = folders
         .map(|(folder, extension)| files(source.join(folder), extension))
         .concat();
+
     let corpus = std::fs::read_dir(source.join("fuzz/corpus/config"))
         .unwrap()
         .map(|entry| entry.unwrap().path());
@@ -36,6 +37,7 @@ fn collect(version: &'static str) -> String {
             == 0
     }));
     paths.sort();
+
     let mut all = String::new();
     for path in paths {
         let text = std::fs::read_to_string(&path).unwrap();
@@ -46,6 +48,7 @@ fn collect(version: &'static str) -> String {
         )
         .unwrap();
     }
+
     for case in config_cases::of_source_tree(&source)
         .iter()
         .filter(|case| case.is_accepted)
@@ -71,14 +74,17 @@ async fn every_released_configuration_is_valid() {
             std::fs::write(path, text).unwrap();
             names.push(name);
         }
+
         // These routes are checked with the bootstrap that refers to them.
         names.retain(|name| *name != "envoy/rds/routes.yaml");
         assert!(names.len() > 50, "{version}: {names:?}");
+
         let output = command(
             Build::Today,
             folder.path(),
             &format!("validate --json {}", names.join(" ")),
         );
+
         let mut errors = Vec::new();
         for file in output.values()[0]["files"].as_array().unwrap() {
             let findings = file["findings"].as_array().unwrap();
@@ -86,6 +92,7 @@ async fn every_released_configuration_is_valid() {
                 .iter()
                 .filter(|finding| finding["severity"] == "error");
             errors.extend(own.map(|finding| format!("{}: {finding}", file["file"])));
+
             if file["file"] == "envoy/redis.yaml" {
                 let warns = findings
                     .iter()
@@ -102,6 +109,7 @@ async fn every_released_configuration_is_valid() {
                 );
             }
         }
+
         // Istio never inserted these two, so "ok" was a wrong result.
         let never_inserted =
             errors.extract_if(.., |error| error.contains(r#""code":"not-inserted""#));
@@ -116,6 +124,7 @@ async fn every_released_configuration_is_valid() {
             _ => &[],
         };
         assert_eq!(never_inserted, expected, "{version}");
+
         assert!(
             output.code == i32::from(!expected.is_empty()) && errors.is_empty(),
             "{version}:\n{}",

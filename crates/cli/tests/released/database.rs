@@ -44,6 +44,7 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
     origin
         .respond("/large", Reply::ok(Rng::new(1).bytes(700_000)))
         .respond("/fail", Reply::status(500));
+
     for (first, second) in [(&one, &other), (&other, &one)] {
         for path in ["/pay", "/large"] {
             let (_, request) = new_payment(path);
@@ -54,6 +55,8 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
             assert_eq!(ask(second, H1, &request.body("amount=2")).await.status, 422);
         }
     }
+
+    // Duplicates race through both modules.
     for (path, status) in [("/pay", 200), ("/fail", 424)].repeat(3) {
         let (key, request) = new_payment(path);
         all_at_once(
@@ -70,6 +73,7 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
         );
         assert_eq!(origin.executions_of(&key), 1, "{path}");
     }
+
     assert_has_shares(&one, &origin).await;
 }
 
@@ -86,9 +90,11 @@ async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
         .await;
         (response, origin.executions_of(&key))
     };
+
     for _ in 0..64 {
         pay("greedy").await;
     }
+
     let ((refused, refused_runs), (served, served_runs)) =
         (pay("greedy").await, pay("modest").await);
     assert_eq!(

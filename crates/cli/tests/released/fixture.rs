@@ -77,11 +77,13 @@ pub async fn assert_kept(
         fixture(version, name, record).await,
         observe(Build::Today).await,
     );
+
     let holds = |fact: &str| match fact.strip_suffix(PRESENT) {
         Some(member) => today.iter().any(|own| own.starts_with(member)),
         None => today.contains(fact),
     };
     let mut lost: Vec<&str> = recorded.lines().filter(|fact| !holds(fact)).collect();
+
     for beginning in changed.iter().filter(|_| version == "0.1.0") {
         let before = lost.len();
         lost.retain(|fact| !fact.starts_with(beginning));
@@ -90,6 +92,7 @@ pub async fn assert_kept(
             "{name}: {beginning:?} has not changed since {version}"
         );
     }
+
     assert!(
         lost.is_empty(),
         "{name}: these facts of {version} don't hold:\n{}",
@@ -185,6 +188,7 @@ pub fn report_of(version: &str, file: &str) -> String {
     .unwrap();
     let main = r#"mod program; fn main() { print!("{}", program::report()); }"#;
     std::fs::write(folder.path().join("main.rs"), main).unwrap();
+
     let mut rustc = Command::new("rustc");
     rustc.current_dir(folder.path()).args([
         "--edition=2024",
@@ -197,6 +201,7 @@ pub fn report_of(version: &str, file: &str) -> String {
     ));
     let dependencies = project("target/released/build/debug/deps");
     testkit::process::run(rustc.arg(format!("-Ldependency={}", dependencies.display())));
+
     testkit::process::run(&mut Command::new(folder.path().join("main")))
 }
 

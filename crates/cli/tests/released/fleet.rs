@@ -57,6 +57,7 @@ async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
                     .origin
                     .respond(&path, Reply::status(201).wait(&barrier).chunk(body.clone()));
                 let (key, request) = new_payment(&path);
+
                 let retries = async {
                     barrier.wait_arrived(1, PATIENCE).await;
                     assert_eq!(
@@ -70,6 +71,7 @@ async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
                     .await
                 };
                 let (response, retry) = tokio::join!(ask(first, H1, &request), retries);
+
                 assert!(
                     response.body == body && retry.replays(&response),
                     "{size} B: {}",
@@ -108,6 +110,7 @@ async fn duplicates_that_race_on_both_versions_run_once() {
             .origin
             .respond("/fail", Reply::status(500))
             .respond("/reset", Reply::hang_up());
+
         for (path, status) in [("/pay", 200), ("/fail", 424), ("/reset", 424)].repeat(10) {
             let (key, request) = new_payment(path);
             all_at_once(
@@ -119,6 +122,7 @@ async fn duplicates_that_race_on_both_versions_run_once() {
                     .map(|envoy| ask(envoy, H1, &request)),
             )
             .await;
+
             for envoy in &fleet.envoys {
                 assert_eq!(
                     ask_until_decided(envoy, H1, &request).await.0.status,
@@ -146,8 +150,10 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
         } = Fleet::start(version, &plugin, Pace::STEADY).await;
         let retained = HeldRequest::start(&envoys[crashing], &origin, H1, "/retain").await;
         let taken = HeldRequest::start(&envoys[crashing], &origin, H1, "/takeover").await;
+
         envoys[crashing].kill9();
         let other = &envoys[1 - crashing];
+
         assert_eq!(
             ask_until_decided(other, H1, &retained.request)
                 .await
@@ -155,6 +161,7 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
                 .status,
             424
         );
+
         let (second, _) = ask_until_decided(other, H1, &taken.request).await;
         assert!(second.ran(), "{second:?}");
         assert_eq!(
@@ -197,9 +204,11 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
         fleet
             .origin
             .respond("/pay", Reply::status(201).chunk(vec![b'x'; 1000]));
+
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(today, H1, &request).await.status, 201);
         today.settled().await;
+
         for until in ["99999999999999", "1"] {
             fleet
                 .set(&["response_until", until, "part:0", "xx", "part:1", "xx"])
@@ -210,6 +219,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
             );
             assert_eq!(ask(today, H1, &request).await.status, 409);
         }
+
         assert_eq!(fleet.origin.executions_of(&key), 1);
     }
 }
@@ -219,13 +229,16 @@ async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
         let running = HeldRequest::start(&fleet.envoys[0], &fleet.origin, H1, "/pay").await;
+
         fleet
             .set(&["grace_lease", "1", "grace_until", "99999999999999"])
             .await;
+
         assert_eq!(
             ask(&fleet.envoys[0], H1, &running.request).await.kind(),
             refusal(409, "in-flight")
         );
+
         let (_, request, response) = running.finish().await;
         for envoy in &fleet.envoys {
             assert_replayed(envoy, &fleet.origin, H1, &request, &response).await;

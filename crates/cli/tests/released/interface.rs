@@ -25,6 +25,7 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
         .filter(|line| !line.starts_with('#'))
         .map(|line| line.split(" | ").collect())
         .collect();
+
     let observe = async |build| {
         let mut facts = Facts::new();
         for case in &cases {
@@ -36,6 +37,7 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
                 plugin(&settings.parse().unwrap()),
             )
             .unwrap();
+
             let arguments = arguments.replace(r"\r\n", "\r\n");
             let output = command(
                 build,
@@ -51,6 +53,7 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
         }
         facts
     };
+
     let changed = ["host with a final dot: fingerprint"];
     assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
     for version in &VERSIONS[1..] {
@@ -66,6 +69,7 @@ fn flags(help: &str) -> Vec<String> {
     let help = help.split("Example").next().unwrap();
     let words: Vec<&str> = help.split_whitespace().collect();
     let mut flags: Vec<String> = Vec::new();
+
     for line in help
         .lines()
         .filter(|line| line.starts_with("  -") || line.starts_with("      --"))
@@ -76,6 +80,7 @@ fn flags(help: &str) -> Vec<String> {
             .map_or((names, ""), |(names, _)| (names, " VALUE"));
         flags.extend(names.split(", ").map(|name| format!("{name}{value}")));
     }
+
     for (at, _) in words
         .windows(2)
         .enumerate()
@@ -91,6 +96,7 @@ fn flags(help: &str) -> Vec<String> {
         );
     }
     flags.extend(described_values(help));
+
     let variables = words.windows(2).filter(|pair| pair[0] == "[env:");
     flags.extend(variables.map(|pair| format!("${}", pair[1].trim_end_matches(['=', ']']))));
     flags
@@ -128,6 +134,7 @@ async fn the_command_has_every_released_flag() {
         let names = listed
             .lines()
             .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+
         let mut facts = Facts::from_iter(flags(&top));
         for name in names.filter(|name| !["", "help"].contains(name)) {
             facts.extend(
@@ -138,6 +145,7 @@ async fn the_command_has_every_released_flag() {
         }
         facts
     };
+
     for version in VERSIONS {
         assert!(assert_kept(version, "flags", &[], &observe).await > 100);
     }
@@ -154,6 +162,7 @@ async fn the_command_prints_the_released_members_about_configurations() {
     ] {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
+
     let observe = async |build| {
         let mut facts = Facts::new();
         for line in [
@@ -179,9 +188,12 @@ async fn the_command_prints_the_released_members_about_configurations() {
         }
         facts
     };
+
     for version in VERSIONS {
         assert!(assert_kept(version, "output", &[], &observe).await > 100);
     }
+
+    // The flag `--socket` is accepted, and changes nothing.
     let snippet = |more| {
         command(
             Build::Today,
@@ -201,6 +213,7 @@ async fn the_filter_has_every_released_metric() {
             .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
             .await;
         first_payment(&envoy).await;
+
         let mut facts = Facts::new();
         for kind in ["Counters", "Gauges", "Histograms"] {
             let stats = envoy.admin_get(&format!("/stats?type={kind}")).await;
@@ -211,6 +224,7 @@ async fn the_filter_has_every_released_metric() {
         }
         facts
     };
+
     for version in VERSIONS {
         let removed = [
             "idempotency.near_cache.hits ",
@@ -234,6 +248,7 @@ async fn every_released_make_target_and_shipped_path_exists() {
         let mut facts: Facts = targets
             .map(|(target, _)| format!("make {target}"))
             .collect();
+
         for folder in ["envoy", "deploy", "observability"] {
             let paths = ["yaml", "json", "service", "py"]
                 .map(|kind| files(root.join(folder), kind))
@@ -248,6 +263,7 @@ async fn every_released_make_target_and_shipped_path_exists() {
         facts.retain(|fact| !fact.contains("/templates/"));
         facts
     };
+
     for version in VERSIONS {
         assert!(assert_kept(version, "project", &["make simulate"], &observe).await > 40);
     }

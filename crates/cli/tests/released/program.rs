@@ -40,6 +40,7 @@ pub fn report() -> String {
             identify(&config, method, path)
         ));
     }
+
     let mut encoder =
         ResponseEncoder::begin(201, [(&b"location"[..], &b"/pay/7"[..])], None).unwrap();
     encoder.push(b"paid");
@@ -68,6 +69,7 @@ fn identify(config: &Config, method: &str, path: &str) -> String {
         headers: &headers,
         attributes: &Tenant,
     };
+
     let (authority, route) = (head.authority(), RouteOverride::None);
     let rule = match decide_coverage(
         &config.rules,
@@ -80,14 +82,17 @@ fn identify(config: &Config, method: &str, path: &str) -> String {
         Coverage::Bypass(bypass) => return bypass.as_str().to_owned(),
         Coverage::Misconfigured => return "misconfigured".to_owned(),
     };
+
     let key = parse_key(headers.lines(&rule.header), &rule.key)
         .unwrap()
         .unwrap();
     let store_key = StoreKey::under(rule, &resolve_scope(rule, &head).unwrap(), &key);
+
     let mut hasher = FingerprintHasher::start(rule, &head);
     hasher.update_body(br#"{"b": 2, "a": 1}"#);
     let plain = hasher.finish().current;
     let fingerprint: Fingerprint = plain.as_hashed(*plain.bytes());
+
     let StoreConfig::Redis(redis) = &config.store else {
         panic!("another store")
     };

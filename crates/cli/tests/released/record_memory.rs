@@ -51,6 +51,7 @@ fn end(number: u8) -> Option<Write> {
     };
     let mut encoder = ResponseEncoder::begin(201, headers, None).unwrap();
     encoder.push(&vec![number; 10 * usize::from(number)]);
+
     #[cfg(release = "0.1.0")]
     let status = Reason::Status;
     #[cfg(not(release = "0.1.0"))]
@@ -61,6 +62,7 @@ fn end(number: u8) -> Option<Write> {
         #[cfg(not(any(release = "0.1.0", release = "0.2.0", release = "0.3.0")))]
         error: None,
     };
+
     Some(match number % 6 {
         #[cfg(not(any(release = "0.1.0", release = "0.2.0")))]
         0 if number % 12 == 6 => complete(
@@ -92,12 +94,14 @@ pub fn report() -> String {
     let StoreConfig::SharedData(settings) = &config.store else {
         panic!("another store")
     };
+
     let values = RefCell::default();
     #[cfg(release = "0.1.0")]
     let mut table = SharedDataStore::open(Map(&values), "payments", settings).unwrap();
     #[cfg(not(release = "0.1.0"))]
     let mut table = SharedDataStore::open(Map(&values), "payments", settings, [7; 16]).unwrap();
     let mut outbox = Outbox::new(1 << 20);
+
     for number in 0..36 {
         let (key, owner) = (
             StoreKey::from_bytes([number; 32]),
@@ -118,6 +122,7 @@ pub fn report() -> String {
             provenance: Default::default(),
         };
         table.claim(&claim, NOW).unwrap();
+
         let claim = ClaimRef {
             key,
             owner,
@@ -130,11 +135,13 @@ pub fn report() -> String {
             None => {}
         }
     }
+
     #[cfg(release = "0.1.0")]
     let spill = outbox.spill(1 << 20, NOW, &mut |_| {}).unwrap();
     #[cfg(not(release = "0.1.0"))]
     let spill = outbox.spill(&[], 1 << 20, NOW).bytes;
     values.borrow_mut().insert("outbox".to_owned(), spill);
+
     values
         .take()
         .iter()

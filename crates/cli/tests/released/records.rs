@@ -116,19 +116,24 @@ impl Setup {
             .respond("/status", Reply::status(500))
             .respond("/resolved", Reply::status(500));
         origin.respond("/reset", Reply::hang_up());
+
         let envoy = self.envoy(build, &origin).await;
         for case in &CASES[..8] {
             ask(&envoy, Protocol::Http1, &request(case)).await;
         }
         envoy.settled().await;
+
         let resolve = self.arguments("resolve --key resolved --status 201 --body body --yes");
         assert_eq!(command(build, self.folder(), &resolve).code, 0);
+
+        // The last requests stay in flight. The restore ends the lease of the abandoned one.
         let mut running = Vec::new();
         for case in &CASES[8..] {
             let barrier = origin.hold(&format!("/{case}"));
             running.push(begin(&envoy, Protocol::Http1, &request(case)).await);
             barrier.wait_arrived(1, PATIENCE).await;
         }
+
         dump::take(&self.redis).await
     }
 
@@ -147,12 +152,14 @@ impl Setup {
         self.restore(dump).await;
         let origin = Origin::start().await;
         let envoy = self.envoy(build, &origin).await;
+
         for case in CASES {
             let other = ask(&envoy, Protocol::Http1, &request(case).body("amount=2")).await;
             // The key of a 307 may be used for the request that follows it.
             if case != "redirect" {
                 facts.insert(format!("{case}: another request gets {:?}", other.kind()));
             }
+
             let before = origin.executions_of(case);
             let retry = match case {
                 "abandoned" => {
@@ -168,6 +175,7 @@ impl Setup {
                 usize::from(case == "abandoned"),
                 "{build:?} {case}: {retry:?}"
             );
+
             facts.insert(format!(
                 "{case}: a retry gets {:?} and runs {runs} times",
                 retry.kind()
@@ -185,6 +193,7 @@ impl Setup {
                     retry.body.escape_ascii()
                 ));
             }
+
             for name in ["location", "x-note"] {
                 let values: Vec<_> = retry
                     .header_lines(name)
@@ -194,6 +203,7 @@ impl Setup {
                 facts.extend((!values.is_empty()).then(|| format!("{case}: {name} is {values:?}")));
             }
         }
+
         let takeover = origin.requests().pop().unwrap();
         facts.insert(format!(
             "abandoned: the attempt is {:?}",
@@ -230,12 +240,14 @@ impl Setup {
                 .map(str::to_owned),
             );
         }
+
         for line in lines {
             let needs_flag =
                 build == Build::Today && version == "0.1.0" && line.starts_with("list");
             let arguments = self.arguments(&line) + if needs_flag { " --object" } else { "" };
             command(build, self.folder(), &arguments).describe(&line, &EXACT, facts);
         }
+
         let nowhere = Port::new();
         let unreachable = command(
             build,
@@ -273,6 +285,7 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
                 .collect::<Vec<_>>(),
         )
         .await;
+
     origin
         .respond("/large", Reply::ok(vec![b'x'; 200_000]))
         .respond("/fail", Reply::status(500));
@@ -280,6 +293,7 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
     let envoy = Build::Today
         .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
         .await;
+
     for (path, status, runs) in [
         ("/pay", 200, 1),
         ("/large", 200, 1),
@@ -295,6 +309,7 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
             "{path}"
         );
     }
+
     envoy.assert_sound().await;
 }
 

@@ -77,6 +77,7 @@ async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
     dump::restore(&setup.redis, records, None).await;
     let (origin, mut facts) = (Origin::start().await, Facts::new());
     let envoy = envoy(setup, build, &origin).await;
+
     for (case, request, _) in cases() {
         let retry = ask(&envoy, H2, &request).await;
         assert_eq!(
@@ -84,6 +85,7 @@ async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
             (case != "internal", 0),
             "{case}"
         );
+
         facts.insert(format!(
             "{case}: a retry gets {} and {:?}",
             retry.status,
@@ -98,12 +100,14 @@ async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
             retry.trailer("x-sum")
         ));
     }
+
     let shown = cases().map(|(case, ..)| format!("inspect --key {case} --show-body --reveal"));
     let resolved =
         "resolve --key internal --grpc-status NOT_FOUND --grpc-message gone --yes".to_owned();
     for line in shown.into_iter().chain([resolved]) {
         command(build, setup.folder(), &setup.arguments(&line)).describe(&line, &EXACT, &mut facts);
     }
+
     facts
 }
 

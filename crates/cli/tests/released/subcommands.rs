@@ -35,6 +35,7 @@ async fn the_subcommands_on_files_print_the_released_members() {
                 .as_bytes(),
         );
         write("call.bin", &grpc::frame(grpc::field(1, "amount=1")));
+
         let call = "--path /shop.Payments/Create -H content-type:application/grpc -H x-account-id:alice --body call.bin";
         for line in [
             "init --scope header:x-account-id own.yaml",
@@ -61,6 +62,7 @@ async fn the_subcommands_on_files_print_the_released_members() {
         }
         facts
     };
+
     for version in &VERSIONS[2..] {
         assert!(assert_kept(version, "output-files", &[], observe).await > 100);
     }
@@ -91,6 +93,7 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
         default_plugin().to_string(),
     )
     .unwrap();
+
     let allowing = |codes: &str| {
         let flags: String = codes
             .lines()
@@ -104,11 +107,13 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
         .values()
         .remove(0)
     };
+
     for version in &VERSIONS[2..] {
         let codes = fixture(version, "codes", async |build| codes(build)).await;
         assert!(codes.lines().count() > 90);
         assert_eq!(allowing(&codes)["allow_mistakes"], json!([]));
     }
+
     assert_ne!(allowing("no-such-code")["allow_mistakes"], json!([]));
 }
 
@@ -130,6 +135,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
         origin
             .respond("/pay/fail", Reply::status(500))
             .respond("/shop.Payments/Create", Reply::grpc_echo());
+
         let (store, admin) = (format!("--redis redis://{}", redis.addr()), Port::new());
         let places = format!(
             "--upstream http://{} --listen 127.0.0.1:0 --admin {}",
@@ -153,6 +159,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
             (refused.kind(), origin.executions_of(&key)),
             (refusal(424, "failed"), 1)
         );
+
         let operator = Operator::sign_in(listening["console"].as_str().unwrap()).await;
         let record = operator.find(&refused.text()).await;
         operator
@@ -162,6 +169,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
             )
             .await;
         run.process.wait_event("audit").await;
+
         send_once(
             addr,
             Protocol::Http2,
@@ -219,6 +227,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
         serving::stop(&mut unreachable, "run without Redis", &mut facts).await;
         facts
     };
+
     for version in &VERSIONS[2..] {
         assert!(assert_kept(version, "output-run", &[], observe).await > 50);
     }
@@ -235,10 +244,12 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
             redis.addr()
         );
         let mut service = serving::start(build, folder.path(), &line);
+
         let printed = service
             .wait_object("its address", |object| object["admin_listen"].is_string())
             .await;
         let admin = printed["admin_listen"].as_str().unwrap().parse().unwrap();
+
         let get = async |path| {
             send_once(admin, Protocol::Http1, &Request::get(path))
                 .await
@@ -248,9 +259,11 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
             eventually(path, async || get(path).await.status == 200).await;
         }
         describe_metrics(&get("/metrics").await.text(), &mut facts);
+
         serving::stop(&mut service, "serve-store", &mut facts).await;
         facts
     };
+
     for version in &VERSIONS[2..] {
         assert!(assert_kept(version, "store-service", &[], observe).await > 15);
     }
@@ -263,6 +276,7 @@ async fn settle_has_the_released_members_and_metrics() {
         let folder = tempfile::tempdir().unwrap();
         let plugin = on_redis(labelled(default_plugin()), Pace::PATIENT);
         std::fs::write(folder.path().join("plugin.json"), plugin.to_string()).unwrap();
+
         let places = format!(
             "--store redis://{} --url http://{}/settle",
             redis.addr(),
@@ -275,6 +289,7 @@ async fn settle_has_the_released_members_and_metrics() {
             .unwrap()
             .parse()
             .unwrap();
+
         // Some gauges have no value before the first pass has ended.
         let metrics = testkit::poll_until(testkit::PATIENCE, "the first pass ends", async || {
             let metrics = send_once(admin, Protocol::Http1, &Request::get("/metrics"))
@@ -286,6 +301,7 @@ async fn settle_has_the_released_members_and_metrics() {
                 .then_some(metrics)
         })
         .await;
+
         let mut facts = metrics
             .lines()
             .filter(|line| line.starts_with("# TYPE "))
@@ -294,6 +310,7 @@ async fn settle_has_the_released_members_and_metrics() {
         serving::stop(&mut settle, "settle", &mut facts).await;
         facts
     };
+
     for version in &VERSIONS[3..] {
         assert!(assert_kept(version, "settle", &[], observe).await > 5);
     }
