@@ -25,6 +25,7 @@ const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
 async fn the_table_holds_on_shared_data_until_a_restart() {
     let (mut shop, table, origin) = Shop::open("").await;
     table.assert_rows_without_a_crash(&origin).await;
+
     let (key, request) = new_payment("/pay");
     assert!(table.ask(&request).await.ran());
     shop.crash().await;
@@ -48,6 +49,7 @@ async fn the_table_holds_on_redis() {
         (table.ask(&request).await.status, origin.executions_of(&key)),
         (503, 0)
     );
+
     redis.resume();
     assert!(table.ask_while(&request, &[409, 503]).await.ran());
     assert_eq!(origin.executions_of(&key), 1);
@@ -113,6 +115,7 @@ impl Shop {
         run(init
             .args(["--upstream", &format!("http://{}", service.addr())])
             .current_dir(&folder));
+
         let file = folder.path().join("idempotency.yaml");
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains("store: \"records.db\""), "{text}");
@@ -126,6 +129,7 @@ impl Shop {
                 .replace("rules:\n", &rules),
         )
         .unwrap();
+
         let (shop, table) = (
             Self {
                 running: start(&folder).await,

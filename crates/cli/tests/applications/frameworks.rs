@@ -24,6 +24,7 @@ async fn express_works_with_keys_from_a_url() {
         issuer.key_set().trim_end_matches("/jwks.json")
     ))
     .await;
+
     works_with_tokens(
         &Application::express().await,
         &issuer,
@@ -40,18 +41,23 @@ async fn django_works_with_its_admin_login_and_sessions() {
         &[["--scope", "cookie:sessionid"], UPLOADS].concat(),
     )
     .await;
+
     let (alice, bob, key) = (
         Session::log_in(&site, "alice").await,
         Session::log_in(&site, "bob").await,
         unique_key(),
     );
+
     let first = alice.check_out(&site, &key, "theme=light").await;
     assert_eq!(first.json()["user"], "alice");
+
+    // Another cookie beside the session's doesn't make another caller.
     assert_eq!(
         alice.check_out(&site, &key, "theme=dark").await.text,
         first.text
     );
     assert_eq!(django.runs("payments").await, 1);
+
     assert_eq!(
         bob.check_out(&site, &key, "theme=light").await.json()["user"],
         "bob"
@@ -78,6 +84,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
         .concat(),
     )
     .await;
+
     a_payment_runs_once_across_a_refresh(&site, &issuer).await;
 
     let (key, before) = (unique_key(), django.runs("payments").await);
@@ -87,6 +94,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
                 .header("authorization", issuer.bearer("alice")),
         )
     };
+
     pay().await.expect(504);
     let refusal = poll_until(PATIENCE, "the claim ends", async || {
         Some(pay().await).filter(|it| it.status != 409)
@@ -99,6 +107,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
         32,
         "{problem}"
     );
+
     site.operate(&[
         "resolve",
         problem["instance"].as_str().unwrap(),
@@ -137,6 +146,7 @@ impl Session {
             .split('"')
             .next()
             .unwrap();
+
         let submit = |origin: &str| {
             let form = format!(
                 "csrfmiddlewaretoken={token}&username={user}&password=correct+horse&next=/admin/"
@@ -151,16 +161,19 @@ impl Session {
                     .body(form),
             )
         };
+
         // Django compares the origin with the scheme and the host that reach it.
         submit(&site.nginx.url.replace("https:", "http:"))
             .await
             .expect(403);
+
         let login = submit(&site.nginx.url).await.expect(302);
         let csrf_token = login.cookie("csrftoken");
         let cookies = format!(
             "csrftoken={csrf_token}; sessionid={}",
             login.cookie("sessionid")
         );
+
         let index = Answer::to(site.get("/admin/").header("cookie", &cookies))
             .await
             .expect(200);
@@ -169,6 +182,7 @@ impl Session {
             "{}",
             index.text
         );
+
         Self {
             cookies,
             csrf_token,

@@ -34,6 +34,7 @@ impl<'a> Site<'a> {
             format!("http://{}", application.addr()),
             port.addr().to_string(),
         );
+
         let init = [
             "init",
             "--upstream",
@@ -46,6 +47,7 @@ impl<'a> Site<'a> {
         run(command(folder.path(), &init).args(options));
         let running = Running::spawn(command(folder.path(), &["run"])).await;
         let nginx = Nginx::shipped(&tls, port.addr()).await;
+
         // Another test may have installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = Client::builder()
@@ -55,6 +57,7 @@ impl<'a> Site<'a> {
             .redirect(reqwest::redirect::Policy::none())
             .no_proxy()
             .timeout(PATIENCE);
+
         Self {
             application,
             nginx,

@@ -27,6 +27,7 @@ fn the_unit_is_valid_and_hardened() {
             String::from_utf8(output.stderr).unwrap(),
         )
     };
+
     let verify = ["verify", "--man=no"];
     assert_eq!(analyze(&verify, &unit), (true, String::new()));
     assert!(
@@ -34,6 +35,7 @@ fn the_unit_is_valid_and_hardened() {
             .1
             .contains("KillMood")
     );
+
     // An exposure of at most 2 on a scale up to 10.
     let security = ["security", "--offline=true", "--threshold=20"];
     assert_eq!(analyze(&security, &unit), (true, String::new()));
@@ -44,7 +46,9 @@ fn the_unit_is_valid_and_hardened() {
         )
         .0
     );
+
     assert_eq!(values(&unit, "MemoryDenyWriteExecute"), ["no"]);
+
     // At a reboot, it must stop before them.
     let after: Vec<_> = values(&unit, "After")
         .into_iter()
@@ -69,6 +73,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     let root = folder.path();
     let unit = install(root);
     let (upstream, listen) = (format!("http://{}", origin.addr()), port.addr().to_string());
+
     let store = unit
         .split_once("--store ")
         .unwrap()
@@ -80,6 +85,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     assert!(
         Path::new(store).starts_with(root.join("state").join(values(&unit, "StateDirectory")[0]))
     );
+
     run(command(
         &root.join("etc"),
         &["init", "--upstream", &upstream, "--listen", &listen],
@@ -93,6 +99,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
             .count()
     };
     assert_eq!(files(), 1);
+
     let request = Request::payment(unique_key());
     let held = Held::begin(&origin, port.addr(), &request).await;
     assert_eq!(values(&unit, "KillMode"), ["mixed"]);
@@ -101,6 +108,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
         values(&unit, "TimeoutStopSec")[0].parse::<u64>().unwrap() > drain + ENVOY_END,
         "{drain}"
     );
+
     let first = held.finish().await;
     assert_eq!((service.exit_code().await, files()), (Some(0), 0));
 
@@ -121,6 +129,7 @@ fn unit() -> String {
     )
 }
 
+/// The value of each line of the unit that sets `key`.
 fn values<'a>(unit: &'a str, key: &str) -> Vec<&'a str> {
     unit.lines()
         .filter_map(|line| line.strip_prefix(key)?.strip_prefix('='))
@@ -140,6 +149,7 @@ fn install(root: &Path) -> String {
             ("/etc/idempotency", &etc),
         ],
     );
+
     let version = include_str!("../../../../.envoy-version").trim();
     let download = format!(
         "{state}/{}/envoy-{version}",
@@ -153,6 +163,7 @@ fn install(root: &Path) -> String {
         std::fs::create_dir_all(folder).unwrap();
     }
     std::os::unix::fs::symlink(binary(), format!("{download}/envoy")).unwrap();
+
     unit
 }
 

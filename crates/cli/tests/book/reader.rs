@@ -54,6 +54,7 @@ struct Reader {
     home: TempDir,
 }
 
+/// Takes the steps of a page, and panics at the first that fails.
 pub async fn follow(page: &str, variants: &[&str]) {
     let steps = steps(page, variants);
     assert!(
@@ -62,11 +63,13 @@ pub async fn follow(page: &str, variants: &[&str]) {
             .any(|(_, step)| matches!(step, Step::Prints(_))),
         "{page} checks no result"
     );
+
     let mut reader = Reader::new();
     for (_, step) in &steps {
         reader.prepare(step).await;
     }
     reader.install();
+
     for (line, step) in &steps {
         println!("{page}:{line}");
         if let Err(why) = reader.take(step) {
@@ -85,9 +88,11 @@ impl Reader {
         let (home, mut ports) = (tempfile::tempdir().unwrap(), Ports::default());
         // Under root, nginx has workers of another user.
         fs::set_permissions(home.path(), Permissions::from_mode(0o755)).unwrap();
+
         ports.reserve(LISTEN);
         let folder = home.path().join("empty");
         fs::create_dir(&folder).unwrap();
+
         let (servers, printed, tools) = Default::default();
         Self {
             servers,
@@ -101,6 +106,7 @@ impl Reader {
         }
     }
 
+    /// Reserves the ports, and provides the servers and tools, that a step needs.
     async fn prepare(&mut self, step: &Step) {
         if let Step::Start { ports, .. } = step {
             ports.iter().for_each(|port| self.ports.reserve(*port));
@@ -108,6 +114,7 @@ impl Reader {
         if let Step::In(folder) = step {
             self.folder = self.clone_root().join(folder);
         }
+
         let Step::Needs(names) = step else { return };
         for name in names {
             if let Ok(port) = name.parse() {
@@ -126,14 +133,17 @@ impl Reader {
         }
     }
 
+    /// Copies the examples, installs the programs, and starts the service if the page needs it.
     fn install(&mut self) {
         COPIED
             .iter()
             .for_each(|folder| self.copy(Path::new(folder)));
+
         let programs = self.home.path().join("bin");
         self.save(&programs.join("idempotency"), COMMAND);
         fs::set_permissions(programs.join("idempotency"), Permissions::from_mode(0o755)).unwrap();
         symlink(binary(), programs.join("envoy")).unwrap();
+
         if self.needs_service {
             let script = format!(
                 "python3 {}/examples/service.py",
@@ -165,17 +175,20 @@ impl Reader {
         match step {
             Step::In(_) | Step::Needs(_) => {}
             Step::Save { file, text } => self.save(&self.folder.join(file), text),
+
             Step::Shows { file, text } => {
                 let indented = |depth| -> String {
                     text.split_inclusive('\n')
                         .map(|line| " ".repeat(depth) + line)
                         .collect()
                 };
+
                 let content = read(file);
                 if !(0..20).any(|depth| content.contains(&indented(depth))) {
                     return Err(format!("{file} doesn't have this text"));
                 }
             }
+
             Step::Start { ports, script } => {
                 let mut terminal = self.terminal(script);
                 ports
@@ -183,6 +196,7 @@ impl Reader {
                     .try_for_each(|port| terminal.wait_until_it_serves(self.ports.real(*port)))?;
                 self.servers.push((ports.clone(), terminal));
             }
+
             Step::Stop { port } => {
                 let index = self
                     .servers
@@ -193,6 +207,7 @@ impl Reader {
                     .1
                     .press_ctrl_c();
             }
+
             Step::Run { status, script } => {
                 let mut terminal = self.terminal(&[SESSION, script].concat());
                 let ended = terminal.wait_for_exit();
@@ -202,6 +217,7 @@ impl Reader {
                     return Err(format!("its exit status is {ended:?}"));
                 }
             }
+
             Step::Prints(shown) => {
                 if let Some(line) = first_missing(&self.ports.replace(shown), &self.printed) {
                     return Err(format!("this line was not printed: {line}"));
@@ -223,6 +239,7 @@ impl Reader {
             home.display(),
             std::env::var("PATH").unwrap()
         );
+
         // A test that runs in the background inherits that Ctrl-C is ignored.
         let mut shell = Command::new("env");
         shell.args([
@@ -232,6 +249,7 @@ impl Reader {
             "-c",
             &self.ports.replace(script),
         ]);
+
         shell
             .current_dir(&self.folder)
             .env("TMPDIR", home)
@@ -253,6 +271,7 @@ impl Reader {
         shell
             .env_remove("IDEMPOTENCY_STORE_URL")
             .env_remove("IDEMPOTENCY_REDIS_URL");
+
         Terminal::open(shell)
     }
 

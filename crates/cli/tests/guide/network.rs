@@ -117,6 +117,7 @@ async fn forward(seen: Seen, order: String, addr: SocketAddr, gates: Gates) -> R
             },
         )
         .await;
+
     let mut request = Request {
         headers: seen.headers,
         ..Request::post(&seen.path)
@@ -128,9 +129,11 @@ async fn forward(seen: Seen, order: String, addr: SocketAddr, gates: Gates) -> R
     let Ok(response) = send_once(addr, Protocol::Http1, &request).await else {
         return Reply::hang_up();
     };
+
     if !is_question {
         gates.pass(&order, Point::AfterCommit).await;
     }
+
     let mut reply = Reply::status(response.status).chunk(response.body);
     reply.headers = response.headers;
     reply

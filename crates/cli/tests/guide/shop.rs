@@ -53,6 +53,7 @@ impl Shop {
             folder.path().join(config),
         )
         .unwrap();
+
         let provider = Provider::start(gates.clone()).await;
         let balancer = load_balancer(gates.clone(), routes.clone()).await;
         let mut instances = Vec::new();
@@ -68,11 +69,13 @@ impl Shop {
                 _port: port,
             });
         }
+
         let (upstream, settle) = (url(&balancer), url(&balancer) + "/settle");
         let running = Running::start_with(&upstream, &["--settle", &settle, "--json"], |command| {
             command.current_dir(folder.path()).envs(environment());
         })
         .await;
+
         Self {
             running,
             provider,

@@ -103,8 +103,10 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
     let request = shop
         .payment(order, 100, if plan.crashes { CRASHING } else { STEADY })
         .await;
+
     let (gate, start) = (shop.gates.close(order, plan.point), Instant::now());
     let first = first_attempt(shop, &request, &gate, plan.crashes).await;
+
     let stall = async {
         sleep(plan.stall).await;
         gate.open();
@@ -115,6 +117,8 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
         shop.assert_true(order, &settled);
         // The original may still be at its gate.
         shop.gates.remove(order);
+
+        // Status 410 says that the payment was cancelled, so the client pays under a new key.
         while receipt.status == 410 {
             keys += 1;
             let again = shop
@@ -133,6 +137,7 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
             keys,
         }
     };
+
     let (told, ()) = tokio::join!(retries, stall);
     if !plan.crashes {
         // A charge after the last check would go unnoticed.
@@ -160,6 +165,7 @@ async fn on_call(shop: &Shop) {
         .await
         .without("idempotency-key")
         .key("known-to-nobody");
+
     let [_original, question] =
         [AfterCharge, BeforeQuestion].map(|point| shop.gates.close(order, point));
     let failed = async || {
@@ -178,6 +184,7 @@ async fn on_call(shop: &Shop) {
     let [record] = found.as_slice() else {
         panic!("{found:?}")
     };
+
     assert_eq!(record["state"], "failed");
     assert_eq!(
         record["labels"],

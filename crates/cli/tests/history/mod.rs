@@ -38,10 +38,12 @@ fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
     pairs
 }
 
+/// Strikes the pairs of faults under load, and audits the history. `short` are the fixed pairs.
 async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
     let origin = Origin::start().await;
     let mut proxies = Proxies::start(way, &origin, &store).await;
     let clients = Clients::new(&origin, proxies.addrs());
+
     let minutes = variable("HISTORY_MINUTES");
     let seed = variable("HISTORY_SEED").unwrap_or_else(|| std::process::id().into());
     let pairs = if minutes.is_some() {
@@ -49,6 +51,7 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
     } else {
         short.to_vec()
     };
+
     let began = Instant::now();
     let faults = async {
         clients.wait_served().await;
@@ -58,10 +61,12 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
             }) {
                 break;
             }
+
             println!("{pair:?} begins at {} ms", clients.ledger.clock.now());
             store.strike(*pair, &mut proxies, &clients).await;
             let ended = Instant::now();
             let recovery = clients.wait_served().await;
+
             // Otherwise the pairs add up to one outage, behind which the large responses pile up.
             clients.wait_answered(ended).await;
             println!(
@@ -72,6 +77,7 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
         }
     };
     let history = clients.send_during(faults).await;
+
     let verdict = audit(&history);
     let keys = history.keys.len();
     println!("{way:?}: {keys} keys, second runs: {:?}", verdict.licences);

@@ -69,6 +69,7 @@ impl Proxies {
             reloads: 0,
             scratch: Scratch::new(),
         };
+
         proxies.instances = match way {
             Way::Run => {
                 let mut instances = Vec::new();
@@ -84,12 +85,14 @@ impl Proxies {
                     let relay = Relay::to(service.addr()).await;
                     services.push((service, relay));
                 }
+
                 let addrs: Vec<_> = services.iter().map(|(_, relay)| relay.addr()).collect();
                 let mut plugin = testkit::default_plugin();
                 plugin["store"] =
                     json!({"redis": {"cluster": CLUSTER, "service": {}, "format": "compact"}});
                 plugin["store"]["redis"]["timeout"] = json!(S::TIMEOUT);
                 plugin["rules"] = rules(0);
+
                 for _ in 0..2 {
                     let builder = Envoy::builder()
                         .native(false)
@@ -103,6 +106,7 @@ impl Proxies {
                 Instances::Service { envoys, services }
             }
         };
+
         proxies
     }
 
@@ -146,6 +150,7 @@ impl Proxies {
                     .map(|it| it.events("reloaded").len())
                     .collect::<Vec<_>>()
             };
+
             let before = counts();
             self.write_rules();
             eventually("both reload", async || {
@@ -193,6 +198,7 @@ impl Proxies {
                 return relay.follow(old.addr());
             }
         }
+
         let next = self.run(store).await;
         if let Instances::Run(instances) = &mut self.instances {
             instances[number] = next;

@@ -69,12 +69,14 @@ impl Servers {
             "--repl-diskless-sync-delay",
             "0",
         ];
+
         let (primary, replica) =
             tokio::join!(Redis::start_with(&arguments), Redis::start_with(&arguments));
         replica
             .ask(&["REPLICAOF", "127.0.0.1", &primary.addr().port().to_string()])
             .await;
         let endpoint = Relay::to(primary.addr()).await;
+
         let servers = Self {
             primary,
             replica,
@@ -134,6 +136,7 @@ async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, 
             Fault::Password => {
                 servers.passwords.push(testkit::unique_key());
                 servers.set_passwords().await;
+                // This writes the new password to the file.
                 servers.password_file();
             }
             Fault::Failover => {
@@ -157,7 +160,9 @@ async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, 
             Fault::Kill => proxies.kill(1, clients).await,
         }
     }
+
     tokio::time::sleep(OVERLAP).await;
+
     for fault in Fault::ENDS.into_iter().filter(|fault| pair.contains(fault)) {
         match fault {
             Fault::Crash => {

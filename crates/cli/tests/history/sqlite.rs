@@ -61,6 +61,7 @@ impl Store for Disk {
                 FailedFlush => self.set(Knob::Flush, libc::EIO),
                 Moved => std::fs::rename(self.file(), self.path("aside.db")).unwrap(),
                 Stall => self.stall(Knob::Flush),
+                // The one process can end only once.
                 KillInWrite | KillInFlush | Stop | Kill
                     if std::mem::replace(&mut has_ended, true) => {}
                 KillInWrite | KillInFlush => {
@@ -76,7 +77,9 @@ impl Store for Disk {
                 Kill => proxies.kill(0, clients).await,
             }
         }
+
         tokio::time::sleep(OVERLAP).await;
+
         if pair.contains(&Moved) {
             std::fs::rename(self.path("aside.db"), self.file()).unwrap();
         }
@@ -84,6 +87,7 @@ impl Store for Disk {
         for knob in [Knob::Write, Knob::Flush, Knob::Seconds] {
             self.set(knob, 0);
         }
+
         if has_ended {
             proxies.replace(0, self, clients).await;
         }

@@ -24,6 +24,7 @@ use self::machine::Machine;
 /// Without `envoy`, the machine has no other than that of the installation, and can download none.
 async fn assert_works(machine: &Machine, command: &Path, envoy: Option<PathBuf>) {
     machine.assert_protects(command, envoy).await;
+
     let inside = Command::new(command)
         .args(["module", "-"])
         .output()
@@ -49,6 +50,7 @@ mod from_source {
             "",
             "Cargo installs only what is committed"
         );
+
         let machine = Machine::new();
         run(Command::new("cargo")
             .args([
@@ -67,6 +69,7 @@ mod from_source {
             .current_dir(machine.path("empty"))
             .env_remove("IDEMPOTENCY_MODULE")
             .env_remove("CARGO_TARGET_DIR"));
+
         assert_works(
             &machine,
             &machine.path("home/bin/idempotency"),

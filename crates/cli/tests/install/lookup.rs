@@ -65,6 +65,7 @@ async fn the_envoy_of_func_e_protects_a_service() {
 async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func_e_in_this_order() {
     let (machine, origin, pinned) = (with_func_e(), Origin::start().await, pinned());
     let program = installed_as_a_tool(&machine);
+
     let places = [
         envoy(machine.path("named/envoy"), &pinned),
         envoy(
@@ -75,11 +76,14 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
         envoy(machine.path("bin/envoy"), "1.36.0"),
         envoy(in_func_e(&machine, "1.39.3"), "1.39.3"),
     ];
+
+    // Each round removes the Envoy that it has found, so the next finds the one after it.
     for (nth, place) in places.iter().enumerate() {
         let mut command = machine.run(&program, origin.addr());
         command
             .env("ENVOY_VERSION", "1.39.3")
             .env("ENVOY_PATH", if nth == 0 { "../named/envoy" } else { "" });
+
         let output = command.output().unwrap();
         let started = places
             .iter()
@@ -89,6 +93,7 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
             "{}: {output:?}",
             place.display()
         );
+
         fs::remove_file(place).unwrap();
     }
 }
@@ -128,6 +133,7 @@ async fn the_envoy_beside_a_link_to_the_program_is_found() {
 async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     let (machine, origin) = (with_func_e(), Origin::start().await);
     let old = envoy(machine.path("bin/envoy"), "1.35.9");
+
     let complaint = |variables: &[(&str, &str)]| {
         let output = machine
             .run(Cli::path(), origin.addr())
@@ -152,6 +158,7 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     ] {
         assert!(said.contains(part), "{part}: {said}");
     }
+
     let last = said.lines().last().unwrap();
     assert!(
         last.starts_with("error: no Envoy was found, and the download from 127.0.0.1:"),
@@ -168,6 +175,7 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
         said,
         "the index is asked directly"
     );
+
     assert!(
         complaint(&[("PIP_INDEX_URL", "ann:secret@127.0.0.1")])
             .contains("PIP_INDEX_URL is not an http")

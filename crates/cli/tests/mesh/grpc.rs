@@ -46,6 +46,7 @@ async fn replays_a_call(role: Role, more: Value) {
         ),
     ]);
     let pod = release.pod().await;
+
     let (key, request) = new_call("/payments.v1.Payments/Pay");
     let request = request.authority(HOST);
     let first = call(&pod, &request).await;
@@ -54,19 +55,23 @@ async fn replays_a_call(role: Role, more: Value) {
         (Some(0), 1),
         "{first:?}"
     );
+
     let retry = call_until_decided(&pod, &request).await;
     assert!(retry.replays_call(&first), "{retry:?}");
+
     assert_eq!(
         call(&pod, &request.clone().header(REVOKED, "1"))
             .await
             .grpc_status(),
         Some(7)
     );
+
     let other = request.body(grpc::frame(grpc::field(1, "amount=2")));
     assert_eq!(
         call(&pod, &other).await.grpc_kind(),
         grpc::refusal(3, "mismatch")
     );
+
     assert_eq!(release.site.origin.executions_of(&key), 1);
 }
 
@@ -99,6 +104,7 @@ fn validate_finds_the_lua_filter_and_only_a_grpc_rule_gets_one() {
             "{role:?}"
         );
     }
+
     let without = values(Role::EnvoyGateway, &json!({"envoyGateway": {"lua": false}}));
     assert!(!render(Role::EnvoyGateway, &without).contains("needs-body"));
     assert_valid(Role::EnvoyGateway, &without, &["--allow", "grpc-lua"]);

@@ -47,9 +47,11 @@ impl Release {
         redis
             .command(&format!("CONFIG SET requirepass {PASSWORD}"))
             .await;
+
         // The timeout tolerates a busy machine.
         let here = json!({"redis": {"url": format!("redis://{}", redis.addr())}, "filter": {"store": {"redis": {"timeout": "8s"}}}});
         deep_merge(&mut values, &here);
+
         let namespace = workload(role).namespace;
         site.cluster.apply_yaml(&render(role, &values));
         site.cluster.apply([
@@ -64,6 +66,7 @@ impl Release {
             ),
             Wasm::Dist.path(),
         );
+
         let mut release = Release {
             site,
             role,
@@ -104,6 +107,7 @@ impl Release {
             self.deployment()["spec"]["strategy"]["rollingUpdate"]["maxUnavailable"],
             0
         );
+
         let (host, running) = (self.store_host(), self.site.running(pods[0]).await);
         for at in 0..self.stores.len() {
             let new = self.store_pod(None).await;
@@ -116,6 +120,7 @@ impl Release {
             };
             self.site.under_load(&pods, replace).await;
         }
+
         let (key, _, first) = running.finish().await;
         self.site.assert_replays(pods[1], &key, &first).await;
     }
@@ -138,6 +143,7 @@ impl Release {
                     _ => argument.as_str().unwrap().to_owned(),
                 },
             );
+
         let mut command = Command::new(Cli::path());
         command.args(arguments).env_clear();
         command.envs(
@@ -146,6 +152,7 @@ impl Release {
                 .environment(&container["env"], &workload(self.role).namespace),
         );
         let store = StoreService::spawn(command).await;
+
         for probe in ["livenessProbe", "readinessProbe"] {
             let path = container[probe]["httpGet"]["path"].as_str().unwrap();
             eventually(probe, async || store.admin_get(path).await.status == 200).await;

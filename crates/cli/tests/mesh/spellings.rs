@@ -61,12 +61,14 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
     ] {
         cases.push((plugin(&spec, ""), "fail-open", is_open));
     }
+
     cases.push((
         plugin(RELOAD, "<<: { record_ttl: 24h }"),
         "unknown field",
         false,
     ));
     cases.push((plugin(RELOAD, "off: true"), "unknown field", true));
+
     // The loader's message shows the value that it got.
     for value in [
         "0X1f",
@@ -84,6 +86,7 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
     ] {
         cases.push((plugin(RELOAD, &format!("mode: {value}")), "got ", true));
     }
+
     let stream = cases
         .iter()
         .map(|(text, ..)| text.as_str())
@@ -99,6 +102,7 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
         .map(Result::unwrap)
         .collect();
     assert_eq!(sent.len(), cases.len());
+
     for ((text, finding, is_expected), sent) in cases.iter().zip(sent) {
         let found = findings(text);
         assert_eq!(found, findings(&sent.to_string()), "{text}");

@@ -21,6 +21,7 @@ pub fn istio(server: &ApiServer) {
             json!({"ports": [{"port": 80}]}),
         )
     };
+
     server.apply(&[
         pod(
             "ingress",
@@ -46,6 +47,7 @@ pub fn istio(server: &ApiServer) {
         ),
         secret("default", "redis", "password"),
     ]);
+
     #[rustfmt::skip]
     let rows = [
         ("istio-gateway", r#"{"selector": {"istio": "ingress"}}"#, "nothing would be protected"),
@@ -66,6 +68,7 @@ pub fn istio(server: &ApiServer) {
     for (target, values, advice) in rows {
         assert_refused(server.render(target, values), advice);
     }
+
     let waypoint_for = |traffic: &str| {
         let listener = json!({"name": "mesh", "port": 15008, "protocol": "HBONE"});
         let spec = json!({"gatewayClassName": "istio-waypoint", "listeners": [listener]});
@@ -78,6 +81,7 @@ pub fn istio(server: &ApiServer) {
             spec,
         )
     };
+
     server.apply(&[
         service(json!({"istio.io/use-waypoint": "waypoint"})),
         waypoint_for("workload"),
@@ -86,11 +90,13 @@ pub fn istio(server: &ApiServer) {
         server.render("istio-waypoint", "{}"),
         "takes no requests to Services",
     );
+
     server.apply(&[waypoint_for("all")]);
     for target in ["istio-gateway", "istio-sidecar", "istio-waypoint"] {
         server.render(target, "{}").unwrap();
         the_install_refuses(server, target);
     }
+
     let notes = server.install("istio-waypoint", "{}").unwrap();
     assert!(
         notes.contains("The store asks for no token") && !notes.contains("not compared"),
@@ -100,6 +106,7 @@ pub fn istio(server: &ApiServer) {
         notes.contains("the pod waypoint drains for only 5 seconds"),
         "{notes}"
     );
+
     a_selector_of_the_root_namespace_reaches_all_others(server);
 }
 
@@ -113,6 +120,7 @@ fn a_selector_of_the_root_namespace_reaches_all_others(server: &ApiServer) {
     );
     own["metadata"]["namespace"] = json!("istio-system");
     server.apply(&[own, secret("istio-system", "redis", "password")]);
+
     let render = |values| server.render_in("istio-system", "istio-gateway", values);
     assert_refused(
         render("{}"),
@@ -147,6 +155,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         }
         resource(&api, "Gateway", "eg", json!({}), spec)
     };
+
     let of_gateway = json!([{"group": GATEWAY_API, "kind": "Gateway", "name": "eg"}]);
     let of_refunds = json!([{"kind": "HTTPRoute", "matchLabels": {"route": "refunds"}}]);
     let waf = json!([{"code": {"type": "Image", "image": {"url": "registry.example/waf:1"}}}]);
@@ -167,6 +176,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         ),
         secret("default", "idempotency-store", "token"),
     ]);
+
     refuses(r#"{"gateway": "public"}"#, "has no Gateway public");
     refuses(r#"{"routes": ["pay"]}"#, "has no HTTPRoute pay");
     refuses(
@@ -181,6 +191,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         r#"{"routes": ["retrying"]}"#,
         "remove `retry` from the HTTPRoute retrying",
     );
+
     let grpc = r#""filter": {"defaults": {"grpc": "protect"}}"#;
     refuses(
         &format!(r#"{{{grpc}, "grpcRoutes": ["payments"]}}"#),
@@ -190,11 +201,13 @@ pub fn envoy_gateway(server: &ApiServer) {
         &format!(r#"{{{grpc}, "envoyGateway": {{"lua": true}}}}"#),
         "the Lua of the EnvoyExtensionPolicy audit",
     );
+
     refuses("{}", "the Gateway has the EnvoyProxy own");
     refuses(
         r#"{"envoyGateway": {"createEnvoyProxy": false}}"#,
         "lacks idempotency-store.default in `bootstrap`",
     );
+
     server.apply(&[gateway(None)]);
     refuses("{}", "install with `--set enabled=false` first");
     let disabled = r#"{"enabled": false}"#;
@@ -204,6 +217,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         r#"{"enabled": false, "module": {"caSecret": "ca"}}"#,
         "Secret ca with the key ca.crt",
     );
+
     let notes = server
         .install("envoy-gateway", &with_routes(disabled))
         .unwrap();
@@ -212,6 +226,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         "{notes}"
     );
     assert!(!notes.contains("\n- "), "the limits come twice: {notes}");
+
     server.apply(&[gateway(Some("idempotency"))]);
     refuses("{}", "correct `envoyGateway.proxyNamespace`");
     server.apply(&[
@@ -222,6 +237,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         "{}",
         "the pod old lacks the variable IDEMPOTENCY_STORE_TOKEN",
     );
+
     server
         .kubectl(
             &["delete", "pod", "old", "--namespace=envoy-gateway-system"],
@@ -229,8 +245,10 @@ pub fn envoy_gateway(server: &ApiServer) {
         )
         .unwrap();
     server.install("envoy-gateway", &with_routes("{}")).unwrap();
+
     the_install_refuses(server, "envoy-gateway");
     only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server);
+
     // The release's own policies are no rivals, and its EnvoyProxy has all that the chart asks of another.
     server
         .render(
@@ -250,6 +268,7 @@ pub fn envoy_gateway(server: &ApiServer) {
             json!({"targetRefs": of_gateway, "connection": connection, "http2": http2}),
         )
     };
+
     server.apply(&[
         policy(
             "EnvoyExtensionPolicy",
@@ -262,9 +281,11 @@ pub fn envoy_gateway(server: &ApiServer) {
         "{}",
         "switch off the Wasm extensions of the EnvoyExtensionPolicy waf",
     );
+
     let values = json!({"envoyGateway": {"wasmBefore": waf, "createClientTrafficPolicy": false}})
         .to_string();
     refuses(&values, "the Gateway has the ClientTrafficPolicy own");
+
     server.apply(&[buffers("2Mi")]);
     let rendered = server
         .render("envoy-gateway", &with_routes(&values))
@@ -274,6 +295,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         "{rendered}"
     );
 
+    // An EnvoyProxy that is like the chart's, but puts the filter in front of authentication.
     let proxy = server
         .kubectl(&["get", "envoyproxy", "idempotency", "--output=json"], "")
         .unwrap();
@@ -282,6 +304,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         json!({"name": "envoy.filters.http.wasm", "before": "envoy.filters.http.jwt_authn"});
     spec["filterOrder"].as_array_mut().unwrap().insert(0, early);
     server.apply(&[policy("EnvoyProxy", "own", spec), gateway(Some("own"))]);
+
     let values =
         json!({"wasmBefore": waf, "createClientTrafficPolicy": false, "createEnvoyProxy": false});
     refuses(

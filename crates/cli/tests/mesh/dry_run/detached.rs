@@ -63,6 +63,7 @@ pub fn the_install_refuses(server: &ApiServer, target: &str) {
         server
             .kubectl(&["create", "--validate=false", "-f", "-"], &manifests)
             .unwrap();
+
         let rendered = server.render(target, &values(target).to_string());
         if let Some((kind, name)) = refused {
             let error = rendered.unwrap_err();
@@ -79,6 +80,7 @@ pub fn the_install_refuses(server: &ApiServer, target: &str) {
                 assert_refused(server.render(target, &wrong.to_string()), table);
             }
         }
+
         server
             .kubectl(&["delete", "--wait=false", "-f", "-"], &manifests)
             .unwrap();
@@ -170,6 +172,7 @@ fn values_that_would_detach_nothing_or_load_no_module_are_refused() {
 fn the_record_commands_take_the_stores_credentials_from_the_file_in_its_pods() {
     let redis = json!({"redis": {"url": "rediss://127.0.0.1:1", "user": "u", "caSecret": "ca", "clientSecret": "c"}});
     let postgres = ON_POSTGRES.replace("db.example:5432", "127.0.0.1:1");
+
     for (values, folder) in [
         (redis.to_string(), "/etc/redis/"),
         (postgres, "/etc/postgres/"),
@@ -180,6 +183,7 @@ fn the_record_commands_take_the_stores_credentials_from_the_file_in_its_pods() {
             .find(|it| it["kind"] == "Deployment")
             .unwrap()["spec"]["template"];
         let address = &pod["spec"]["containers"][0]["env"][0];
+
         let mut list = Command::new(Cli::path());
         list.args(["list", "--config", "-"])
             .env_clear()
@@ -191,6 +195,7 @@ fn the_record_commands_take_the_stores_credentials_from_the_file_in_its_pods() {
         let file = pod["metadata"]["annotations"]["envoy-idempotency/records"]
             .as_str()
             .unwrap();
+
         // It gets as far as the files of the pod's Secrets.
         let error = output(&mut list, file).unwrap_err();
         assert!(

@@ -75,6 +75,7 @@ fn accepts_each_target(server: &ApiServer) {
     let mut at_address = json!({"module": module});
     let of_istio = at_address.to_string();
     at_address["module"]["caSecret"] = json!("ca");
+
     let optional = with_settle(OPTIONAL);
     let usual = TARGETS
         .into_iter()
@@ -119,6 +120,7 @@ fn accepts_the_shipped_manifests(server: &ApiServer) {
         .into_iter()
         .partition(|text| text.contains("\n  backends:\n"));
     assert!(others.len() >= 8, "only {} manifests", others.len());
+
     server.dry_run(&others.join("---\n")).unwrap();
     if let Err(error) = server.dry_run(&with_backends.join("---\n")) {
         assert!(
@@ -129,6 +131,7 @@ fn accepts_the_shipped_manifests(server: &ApiServer) {
         );
         notice("`backends` of an EnvoyExtensionPolicy, which these CRDs lack");
     }
+
     server
         .kubectl(
             &["create", "deployment", "gateway", "--image=istio-proxy"],

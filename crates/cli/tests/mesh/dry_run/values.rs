@@ -68,10 +68,12 @@ fn assert_released_values_hold(version: &str) {
         .lines()
         .map(|line| line.split_once(' ').unwrap())
         .collect();
+
     assert_eq!(
         Vec::from_iter(cases.iter().map(|(target, _)| *target)),
         TARGETS
     );
+
     for (target, values) in cases {
         let filter = validated(&resources(target, values)).unwrap();
         assert_eq!(
@@ -99,6 +101,7 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
     }});
     let rendered = resources("istio-gateway", &values.to_string());
     let filter = validated(&rendered).unwrap();
+
     let hosts = json!(["payments.example.com"]);
     assert_eq!(filter["route_metadata"], false);
     assert_eq!(filter["store"]["redis"]["format"], "hash");
@@ -112,6 +115,7 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
         filter["rules"][1]["match"],
         json!({"path": {"prefix": "/payments"}, "hosts": hosts})
     );
+
     assert!(
         rendered
             .iter()
@@ -159,6 +163,7 @@ fn the_scope_takes_each_part_that_the_filter_knows() {
         names.sort();
         names
     };
+
     let of_chart = read(format!("{CHART}/values.schema.json"));
     let of_filter = output(Command::new(Cli::path()).arg("schema"), "").unwrap();
     assert_eq!(
@@ -190,6 +195,7 @@ fn a_module_at_an_address_needs_no_registry_password() {
             .map(|mut it| it["spec"].take())
             .collect()
     };
+
     let plugins = specs("istio-gateway", "WasmPlugin", &values);
     let sources = plugins
         .iter()
@@ -201,10 +207,12 @@ fn a_module_at_an_address_needs_no_registry_password() {
         render("istio-gateway", &values.to_string()),
         "remove `module.caSecret`",
     );
+
     let tls = json!({"caCertificateRef": {"name": "ca"}});
     let wasm = specs("envoy-gateway", "EnvoyExtensionPolicy", &values).remove(0)["wasm"].take();
     let code = json!({"type": "HTTP", "http": {"url": url, "sha256": sum, "tls": tls}});
     assert_eq!([&wasm[0]["code"], &wasm[1]["code"]], [&code; 2]);
+
     let pulled = specs(
         "envoy-gateway",
         "EnvoyExtensionPolicy",
@@ -266,6 +274,7 @@ fn with_ipv6_the_store_listens_where_its_sidecar_connects() {
 fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
     let [gateway, sidecar, waypoint, envoy_gateway] = TARGETS;
     let direct = r#"{"detachedDirect": ["payments.default.svc.cluster.local"]}"#;
+
     #[rustfmt::skip]
     let rows = [
         (gateway, r#"{"target": ""}"#, "set `target`"),
@@ -304,6 +313,7 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
     for (target, values, advice) in rows {
         assert_refused(render(target, values), advice);
     }
+
     let error = render(gateway, r#"{"redis": {"url": "redis://:hunter2@redis"}}"#).unwrap_err();
     assert!(
         error.contains("set `redis.passwordSecret.name`") && !error.contains("hunter2"),
@@ -320,6 +330,7 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
             "1s",
             "{target}"
         );
+
         let pod = &pod_of(&rendered, "Deployment")["spec"];
         let store = &pod["containers"][0];
         let url = "postgres://shop@db.example:5432/payments?sslrootcert=/etc/postgres/ca/ca.crt\
@@ -332,6 +343,7 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
             !store.to_string().to_lowercase().contains("redis"),
             "{store}"
         );
+
         for flag in [
             "--store-password-file=/etc/postgres/password/secret",
             "--store-limit=50GiB",
@@ -341,6 +353,7 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
                 "{store}"
             );
         }
+
         for (index, (name, secret)) in [("ca", "ca"), ("client", "client"), ("password", "db")]
             .iter()
             .enumerate()
@@ -353,6 +366,7 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
             );
         }
     }
+
     let own = json!({
         "postgres": {"url": "postgresql://db/payments?sslmode=verify-ca", "clientSecret": ""},
         "filter": {"store": {"redis": {"timeout": "2s"}}},
