@@ -9,17 +9,18 @@ use crate::ON_A_DATABASE;
 use crate::build::{Build, SECRETS, sealing};
 
 const H1: Protocol = Protocol::Http1;
+const MAX_RECORDS: usize = 64;
 
 async fn serve(store: &str) -> StoreService {
     StoreService::ready(StoreService::command_on(store)).await
 }
 
-/// Its records are sealed, and it may have 64 of them.
+/// Its records are sealed, and it may have `MAX_RECORDS` of them.
 async fn envoy(build: Build, format: &str, service: &StoreService, origin: &Origin) -> Envoy {
     let plugin = plugin_with(json!({"max_response_body_bytes": 1 << 20}));
     let mut plugin = on_service(sealing(plugin), CLUSTER, Pace::PATIENT);
     plugin["store"]["redis"]["format"] = json!(format);
-    plugin["store"]["redis"]["max_records"] = json!(64);
+    plugin["store"]["redis"]["max_records"] = json!(MAX_RECORDS);
     let builder = Envoy::builder()
         .native(false)
         .workers(1)
@@ -91,12 +92,12 @@ async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
         (response, origin.executions_of(&key))
     };
 
-    for _ in 0..64 {
+    for _ in 0..MAX_RECORDS {
         pay("greedy").await;
     }
 
-    let ((refused, refused_runs), (served, served_runs)) =
-        (pay("greedy").await, pay("modest").await);
+    let (refused, refused_runs) = pay("greedy").await;
+    let (served, served_runs) = pay("modest").await;
     assert_eq!(
         (refused.kind(), refused_runs),
         (refusal(429, "over-share"), 0)

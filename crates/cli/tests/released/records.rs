@@ -11,8 +11,8 @@ use crate::build::{Build, compact, labelled, linked, sealing};
 use crate::dump;
 use crate::fixture::{Facts, assert_kept, command, describe, fixture};
 
-/// Each is the path and the key of a request, and says what its record holds.
-const CASES: [&str; 10] = [
+/// The cases whose request has ended when the records are dumped.
+const ENDED: [&str; 8] = [
     "completed",
     "binary",
     "empty",
@@ -21,9 +21,11 @@ const CASES: [&str; 10] = [
     "status",
     "reset",
     "resolved",
-    "running",
-    "abandoned",
 ];
+/// The cases whose request the service still holds then.
+const HELD: [&str; 2] = ["running", "abandoned"];
+/// Each release has more facts than this about its records. A fixture with fewer is incomplete.
+const TOO_FEW_FACTS: usize = 200;
 /// The members of the command's output whose values don't depend on the time.
 pub const EXACT: [&str; 20] = [
     "state",
@@ -47,6 +49,11 @@ pub const EXACT: [&str; 20] = [
     "message",
     "labels",
 ];
+
+/// Each is the path and the key of a request, and says what its record holds.
+fn cases() -> impl Iterator<Item = &'static str> {
+    ENDED.into_iter().chain(HELD)
+}
 
 pub fn request(case: &str) -> Request {
     Request::post(&format!("/{case}"))
@@ -118,7 +125,7 @@ impl Setup {
         origin.respond("/reset", Reply::hang_up());
 
         let envoy = self.envoy(build, &origin).await;
-        for case in &CASES[..8] {
+        for case in ENDED {
             ask(&envoy, Protocol::Http1, &request(case)).await;
         }
         envoy.settled().await;
@@ -126,9 +133,9 @@ impl Setup {
         let resolve = self.arguments("resolve --key resolved --status 201 --body body --yes");
         assert_eq!(command(build, self.folder(), &resolve).code, 0);
 
-        // The last requests stay in flight. The restore ends the lease of the abandoned one.
+        // Both stay in flight. `restore` ends the lease of the abandoned one.
         let mut running = Vec::new();
-        for case in &CASES[8..] {
+        for case in HELD {
             let barrier = origin.hold(&format!("/{case}"));
             running.push(begin(&envoy, Protocol::Http1, &request(case)).await);
             barrier.wait_arrived(1, PATIENCE).await;
@@ -153,7 +160,7 @@ impl Setup {
         let origin = Origin::start().await;
         let envoy = self.envoy(build, &origin).await;
 
-        for case in CASES {
+        for case in cases() {
             let other = ask(&envoy, Protocol::Http1, &request(case).body("amount=2")).await;
             // The key of a 307 may be used for the request that follows it.
             if case != "redirect" {
@@ -214,9 +221,9 @@ impl Setup {
     /// What the command prints. Each change is to a record of its own.
     async fn outputs(&self, build: Build, version: &str, dump: &str, facts: &mut Facts) {
         self.restore(dump).await;
-        let mut lines = CASES
+        let mut lines: Vec<String> = cases()
             .map(|case| format!("inspect --key {case} --show-body"))
-            .to_vec();
+            .collect();
         lines.extend(
             [
                 "inspect --key absent",
@@ -270,7 +277,9 @@ async fn assert_records_open(version: &'static str, name: &str, change: fn(Value
         setup.responses(build, &dump, &mut facts).await;
         facts
     };
-    assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > 200);
+
+    let fact_count = assert_kept(version, &format!("{name}-read"), &[], observe).await;
+    assert!(fact_count > TOO_FEW_FACTS);
 }
 
 /// The list is that of docs/deploy/redis.md in 0.2.0.

@@ -12,6 +12,8 @@ use crate::fixture::{Facts, assert_kept, command, fixture};
 use crate::records::{EXACT, Setup};
 
 const H2: Protocol = Protocol::Http2;
+/// Each release has more facts than this about its responses. A fixture with fewer is incomplete.
+const TOO_FEW_FACTS: usize = 100;
 
 /// Each request, whose path is its key, with the service's response.
 fn cases() -> [(&'static str, Request, Reply); 5] {
@@ -115,7 +117,9 @@ async fn assert_responses_open(version: &'static str, name: &str, change: fn(Val
     let setup = Setup::new(&change(plugin_with(json!({"grpc": "protect"})))).await;
     let records = fixture(version, name, async |build| record(&setup, build).await).await;
     let observe = async |build| observe(&setup, build, &records).await;
-    assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > 100);
+
+    let fact_count = assert_kept(version, &format!("{name}-read"), &[], observe).await;
+    assert!(fact_count > TOO_FEW_FACTS);
 }
 
 #[tokio::test(flavor = "multi_thread")]
