@@ -119,10 +119,7 @@ impl Shop {
         let file = folder.path().join("idempotency.yaml");
         let text = std::fs::read_to_string(&file).unwrap();
         assert!(text.contains("store: \"records.db\""), "{text}");
-        let (address, rules) = (
-            port.addr(),
-            format!("rules:\n- {}\n", SHORT_TIMES.join("\n- ")),
-        );
+        let rules = format!("rules:\n- {}\n", SHORT_TIMES.join("\n- "));
         std::fs::write(
             file,
             text.replace("store: \"records.db\"", store)
@@ -130,14 +127,12 @@ impl Shop {
         )
         .unwrap();
 
-        let (shop, table) = (
-            Self {
-                running: start(&folder).await,
-                port,
-                folder,
-            },
-            Table::new(&[address]),
-        );
+        let shop = Self {
+            running: start(&folder).await,
+            port,
+            folder,
+        };
+        let table = Table::new(&[shop.port.addr()]);
         let origin = table.start_service(service.addr()).await;
         (shop, table, origin)
     }

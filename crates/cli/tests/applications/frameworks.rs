@@ -42,11 +42,9 @@ async fn django_works_with_its_admin_login_and_sessions() {
     )
     .await;
 
-    let (alice, bob, key) = (
-        Session::log_in(&site, "alice").await,
-        Session::log_in(&site, "bob").await,
-        unique_key(),
-    );
+    let alice = Session::log_in(&site, "alice").await;
+    let bob = Session::log_in(&site, "bob").await;
+    let key = unique_key();
 
     let first = alice.check_out(&site, &key, "theme=light").await;
     assert_eq!(first.json()["user"], "alice");

@@ -21,6 +21,8 @@ const COPIED: [&str; 2] = ["deploy", "examples"];
 const LISTEN: u16 = 10000;
 const POSTGRES: u16 = 5432;
 const SERVICE: u16 = 3000;
+/// A block may show a part of a file that is indented there, by fewer spaces than this.
+const INDENTATION_LIMIT: usize = 20;
 
 /// The command, with a free port where it would take its default one. The brackets keep a port from being replaced.
 const COMMAND: &str = r#"#!/usr/bin/env bash
@@ -184,7 +186,7 @@ impl Reader {
                 };
 
                 let content = read(file);
-                if !(0..20).any(|depth| content.contains(&indented(depth))) {
+                if !(0..INDENTATION_LIMIT).any(|depth| content.contains(&indented(depth))) {
                     return Err(format!("{file} doesn't have this text"));
                 }
             }

@@ -14,6 +14,9 @@ const DESKTOP: u64 = 1200;
 const PHONE: u64 = 360;
 /// WCAG 2.2, success criterion 1.4.3.
 const MIN_CONTRAST: f64 = 4.5;
+/// The brightness of a background is below this in the dark scheme.
+const DARK_BELOW: f64 = 0.1;
+const LIGHT_ABOVE: f64 = 0.8;
 /// The rest of a long list shows nothing new.
 const MAX_SCREENSHOT_HEIGHT: u64 = 2400;
 
@@ -48,10 +51,8 @@ pub async fn check(browser: &Browser, name: &str) {
         ("dark", "dark", DESKTOP),
         ("light", "light", DESKTOP),
     ] {
-        let (name, page) = (
-            format!("{name}-{variant}"),
-            show(browser, scheme, width).await,
-        );
+        let name = format!("{name}-{variant}");
+        let page = show(browser, scheme, width).await;
         screenshot(browser, &page, &folder.join(format!("{name}.png")), true).await;
 
         assert_eq!(page.width, width, "{name} scrolls sideways");
@@ -62,9 +63,9 @@ pub async fn check(browser: &Browser, name: &str) {
 
         assert!(
             if scheme == "dark" {
-                page.brightness < 0.1
+                page.brightness < DARK_BELOW
             } else {
-                page.brightness > 0.8
+                page.brightness > LIGHT_ABOVE
             },
             "{name}: {page:?}"
         );

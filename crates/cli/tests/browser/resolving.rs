@@ -101,10 +101,8 @@ async fn the_trace_server_gets_no_referrer(traces: &Origin, console: &Console, b
 }
 
 async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browser) {
-    let (failure, clicks) = (
-        shop.fail(charge("/payments/declined")).await,
-        browser.clicks(),
-    );
+    let failure = shop.fail(charge("/payments/declined")).await;
+    let clicks_before = browser.clicks();
 
     browser.open(&page(console, "/")).await;
     browser.wait_for("#q:focus").await;
@@ -130,7 +128,7 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
 
     browser.assert_shows(".notice", "Resolved").await;
     assert_resolved(shop, &failure, RECEIPT).await;
-    assert_eq!(browser.clicks(), clicks);
+    assert_eq!(browser.clicks(), clicks_before);
 }
 
 async fn the_second_operator_is_told_and_the_first_response_stays(
@@ -138,10 +136,8 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
     console: &Console,
     browser: &Browser,
 ) {
-    let (failure, client) = (
-        shop.fail(charge("/payments/declined")).await,
-        &browser.chromium.client,
-    );
+    let failure = shop.fail(charge("/payments/declined")).await;
+    let client = &browser.chromium.client;
 
     let preview = async |by: &str, body: &str| {
         browser.open(&record_page(console, &failure.digits)).await;
@@ -152,7 +148,7 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
 
     // Ben's preview stays open in one tab, while Ada resolves the record in another.
     preview("Ben", r#"{"id":"pay_8"}"#).await;
-    let second = client.window().await.unwrap();
+    let bens_tab = client.window().await.unwrap();
     client
         .switch_to_window(client.new_window(true).await.unwrap().handle)
         .await
@@ -162,7 +158,7 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
     browser.click("#confirm").await;
     browser.assert_shows(".notice", "Resolved").await;
 
-    client.switch_to_window(second).await.unwrap();
+    client.switch_to_window(bens_tab).await.unwrap();
     browser.click("#confirm").await;
     browser
         .assert_shows(".notice", "The record has changed meanwhile")

@@ -10,6 +10,10 @@ use testkit::files::read;
 use testkit::scratch::Scratch;
 
 const PLACES: [&str; 3] = ["flag", "variable", "file"];
+/// The indices of `PLACES`.
+const FLAG: usize = 0;
+const VARIABLE: usize = 1;
+const FILE: usize = 2;
 /// Each ends by itself, since no store exists. The console needs a store, so `run` also ends without one.
 const SUBCOMMANDS: [&str; 6] = [
     "run --console",
@@ -79,10 +83,8 @@ impl Stores {
 
 #[test]
 fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
-    let (stores, scratch) = (
-        Stores([Port::new(), Port::new(), Port::new()]),
-        Scratch::new(),
-    );
+    let stores = Stores([Port::new(), Port::new(), Port::new()]);
+    let scratch = Scratch::new();
 
     let one = ["-", "store=file", "store=url", "redis=url"];
     let up_to_two = [&one[..], &["store=file redis=url"]].concat();
@@ -90,7 +92,7 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
     let mut table = format!("flags | variables | file | {}\n", SUBCOMMANDS.join(" | "));
     for in_file in one {
         let members: String = stores
-            .options(2, in_file)
+            .options(FILE, in_file)
             .iter()
             .map(|(name, url)| format!(", {name}: \"{url}\""))
             .collect();
@@ -112,7 +114,7 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
                 }
 
                 let flags: Vec<_> = stores
-                    .options(0, flags)
+                    .options(FLAG, flags)
                     .iter()
                     .map(|(name, url)| format!("--{name}={url}"))
                     .collect();
@@ -126,7 +128,7 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
                         command
                             .current_dir(scratch.path())
                             .env("ENVOY_PATH", testkit::envoy::binary());
-                        for (name, url) in stores.options(1, variables) {
+                        for (name, url) in stores.options(VARIABLE, variables) {
                             command.env(format!("IDEMPOTENCY_{}_URL", name.to_uppercase()), url);
                         }
                     })

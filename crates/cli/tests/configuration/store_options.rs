@@ -173,7 +173,10 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
             .replace("NOWHERE", &nowhere.addr().to_string());
 
         let mut words: Vec<&str> = line.split(' ').collect();
-        let variable = words[0].split_once('=').inspect(|_| _ = words.remove(0));
+        let variable = words[0].split_once('=');
+        if variable.is_some() {
+            words.remove(0);
+        }
         let mut command = command(&words);
         command
             .current_dir(scratch.path())

@@ -14,6 +14,7 @@ use super::network::Point::{self, *};
 use super::shop::{FINAL_WITHIN, Shop, is_final};
 
 const PAYMENTS: usize = 200;
+const AMOUNT: u32 = 100;
 const STEADY: usize = 0;
 /// A crash also hits the other payments on this instance, wherever they are.
 const CRASHING: usize = 1;
@@ -101,7 +102,7 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
     sleep(plan.start).await;
     let order = plan.order.as_str();
     let request = shop
-        .payment(order, 100, if plan.crashes { CRASHING } else { STEADY })
+        .payment(order, AMOUNT, if plan.crashes { CRASHING } else { STEADY })
         .await;
 
     let (gate, start) = (shop.gates.close(order, plan.point), Instant::now());
@@ -122,7 +123,7 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
         while receipt.status == 410 {
             keys += 1;
             let again = shop
-                .payment(order, 100, STEADY)
+                .payment(order, AMOUNT, STEADY)
                 .await
                 .without("idempotency-key");
             receipt = shop
@@ -161,7 +162,7 @@ async fn first_attempt(shop: &Shop, request: &Request, gate: &Barrier, crashes: 
 async fn on_call(shop: &Shop) {
     let order = "A-1042";
     let request = shop
-        .payment(order, 100, STEADY)
+        .payment(order, AMOUNT, STEADY)
         .await
         .without("idempotency-key")
         .key("known-to-nobody");

@@ -30,10 +30,9 @@ fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
             .iter()
             .map(move |second| [faults[at], *second])
     };
-    let (mut pairs, mut rng) = (
-        (0..faults.len()).flat_map(after).collect::<Vec<_>>(),
-        Rng::new(seed),
-    );
+    let mut pairs: Vec<_> = (0..faults.len()).flat_map(after).collect();
+
+    let mut rng = Rng::new(seed);
     pairs.sort_by_cached_key(|_| rng.next());
     pairs
 }
@@ -56,9 +55,11 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
     let faults = async {
         clients.wait_served().await;
         for (round, pair) in pairs.iter().cycle().enumerate() {
-            if minutes.map_or(round == pairs.len(), |minutes| {
-                began.elapsed().as_secs() >= minutes * 60
-            }) {
+            let is_over = match minutes {
+                Some(minutes) => began.elapsed().as_secs() >= minutes * 60,
+                None => round == pairs.len(),
+            };
+            if is_over {
                 break;
             }
 

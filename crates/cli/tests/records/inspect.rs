@@ -203,7 +203,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
         &["--scope", "x-account-id=alice", "--key", "order-1"],
     );
     assert!(
-        alice.starts_with("idem:") && alice.len() == 5 + 64,
+        alice.starts_with("idem:") && alice.len() == "idem:".len() + 64,
         "{alice}"
     );
 

@@ -80,7 +80,10 @@ fn age_limit_and_prefix_narrow_it() {
 
     assert_eq!(keys(&list(&redis, &["--older-than", "1h"])), [old.as_str()]);
     assert_eq!(
-        keys(&list(&redis, &["--key-prefix", &young[..21]])),
+        keys(&list(
+            &redis,
+            &["--key-prefix", &young[.."idem:".len() + 16]]
+        )),
         [young.as_str()]
     );
     assert_eq!(
@@ -155,13 +158,15 @@ fn a_user_of_an_acl_needs_the_rights_that_are_documented_and_no_more() {
 }
 
 const MANY: usize = 100_000;
+/// The template of the many records, and every thousandth copy of it.
+const FAILED_OF_MANY: usize = MANY / 1000 + 1;
 
 /// The digits come from the access log, a refusal or a Redis key.
 #[test]
 fn the_first_digits_of_a_key_find_its_record() {
     for redis in RedisServer::of_each_format() {
         let keys_made: Vec<String> = (1..=3).map(|number| redis.failed(number << 32)).collect();
-        let digits = &keys_made[0][5..13];
+        let digits = &keys_made[0]["idem:".len()..][..8];
         assert_eq!(digits, "00000001");
 
         assert_eq!(keys(&list(&redis, &[digits])), [keys_made[0].as_str()]);
@@ -266,7 +271,7 @@ mod longest {
 
         let found = list(&redis, &["--state", "failed"]);
         let found = found.expect(0, &format!("of {} records", MANY + 1));
-        assert_eq!(keys(&found).len(), MANY / 1000 + 1);
+        assert_eq!(keys(&found).len(), FAILED_OF_MANY);
 
         let stats = redis.command(&["INFO", "commandstats"]);
         let used: Vec<&str> = stats
@@ -311,7 +316,7 @@ mod longest {
         let watched = Cli::new(&["list", "--redis", &redis.url(), "--state", "failed"])
             .run_watched()
             .expect(0, "of about 100001 keys");
-        assert_eq!(watched.out.lines().count(), 1 + MANY / 1000 + 1);
+        assert_eq!(watched.out.lines().count(), 1 + FAILED_OF_MANY);
         assert!(!found.err.contains('\r'), "{}", found.err);
     }
 }

@@ -155,7 +155,7 @@ impl Store<'_> {
             .run(&[&["inspect", "--json", "--config", &config.file()], request].concat())
             .json();
         StoreKey::from_bytes(
-            parse_hex(&absent["redis_key"].as_str().unwrap().as_bytes()[5..]).unwrap(),
+            parse_hex(&absent["redis_key"].as_str().unwrap().as_bytes()[PREFIX.len()..]).unwrap(),
         )
     }
 }
@@ -491,10 +491,10 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
         let restrict = |right| redis.command(&["ACL", "SETUSER", "default", "+@all", right]);
 
         restrict("-scan");
-        for caller in [("caller=alice", vec![&*name]), ("caller=bob", vec![])] {
+        for (caller, expected) in [("caller=alice", vec![&*name]), ("caller=bob", vec![])] {
             assert_eq!(
-                names(&store.search(&["key=k-1", caller.0], &["--config", &config.file()])),
-                caller.1
+                names(&store.search(&["key=k-1", caller], &["--config", &config.file()])),
+                expected
             );
         }
         store

@@ -10,6 +10,10 @@ use testkit::record::{FORMATS, LEASE, claim_for, claim_ref, failure, name};
 use testkit::redis::{PRIMARY, Sentinel};
 use testkit::{Port, RedisServer, Tls};
 
+/// The last hash slots of the first and of the second node of `three_primaries`.
+const LAST_SLOT_OF_FIRST: u16 = 5460;
+const LAST_SLOT_OF_SECOND: u16 = 10922;
+
 #[test]
 fn a_redis_that_is_gone_or_silent_is_no_answer() {
     let mut redis = RedisServer::start();
@@ -183,6 +187,8 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
 
 #[test]
 fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
+    const RELEASED: usize = 12;
+
     let mut nodes = three_primaries();
     let mut made = Vec::new();
     for number in 0..60 {
@@ -191,7 +197,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
             .command(&["CLUSTER", "KEYSLOT", &name(&claim_ref)])
             .parse()
             .unwrap();
-        let at = usize::from(slot > 5460) + usize::from(slot > 10922);
+        let at = usize::from(slot > LAST_SLOT_OF_FIRST) + usize::from(slot > LAST_SLOT_OF_SECOND);
         let node = &mut nodes[at];
         node.format = FORMATS[number as usize % 2];
         node.claim(&claim_for(&claim_ref, LEASE)).unwrap();
@@ -222,7 +228,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         "{found:?}"
     );
 
-    for (key, node) in made.iter().take(12) {
+    for (key, node) in made.iter().take(RELEASED) {
         run(&["inspect", "--cluster", "--redis", &url, "--redis-key", key]).expect(0, "failed");
         run(&[
             "resolve",
@@ -237,7 +243,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         .expect(0, "Released");
         assert_eq!(node.command(&["EXISTS", key]), "0");
     }
-    assert_eq!(list().len(), made.len() - 12);
+    assert_eq!(list().len(), made.len() - RELEASED);
 
     let nobody = Port::new();
     run(&[
@@ -251,7 +257,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     run(&["list", "--redis", &url]).expect(2, "--cluster");
     let (elsewhere, _) = made
         .iter()
-        .skip(12)
+        .skip(RELEASED)
         .find(|(_, node)| node.addr() != nodes[1].addr())
         .unwrap();
     run(&["inspect", "--redis", &url, "--redis-key", elsewhere]).expect(3, "--cluster");
@@ -270,8 +276,8 @@ fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
             .unwrap()
     };
     let (here, gone) = (
-        (0..).find(|number| slot(*number) <= 5460),
-        (0..).find(|number| slot(*number) > 10922),
+        (0..).find(|number| slot(*number) <= LAST_SLOT_OF_FIRST),
+        (0..).find(|number| slot(*number) > LAST_SLOT_OF_SECOND),
     );
     let (here, gone) = (
         nodes[0].failed(here.unwrap()),

@@ -113,9 +113,9 @@ fn section(problem: &Problem) -> Entry {
         &RefusalContext::default().with_content_type(b"application/grpc"),
     );
 
-    let wait = |reply: &LocalReply, name: &str, second: u32| match header(reply, name) {
+    let wait = |reply: &LocalReply, name: &str, one_second: u32| match header(reply, name) {
         Some(most) if matches!(problem, Problem::InFlight { .. }) => {
-            format!("with `{name}` from {second} to {most}")
+            format!("with `{name}` from {one_second} to {most}")
         }
         Some(value) => format!("with `{name}: {value}`"),
         None => format!("without `{name}`"),

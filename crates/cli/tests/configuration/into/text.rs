@@ -164,17 +164,17 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
 fn every_line_stays_but_those_that_it_lists() {
     let ended = insert(RULES, SHOP, &[]).expect(0, "");
 
+    // Each of the shop's lines must come after the one that was found last.
     let mut rest = ended.out.lines();
-    let missing = SHOP.lines().filter(|own| {
+    let mut missing: Vec<&str> = Vec::new();
+    for own in SHOP.lines() {
         let mut after = rest.clone();
-        after
-            .any(|line| line == *own)
-            .then(|| rest = after)
-            .is_none()
-    });
-    let missing: Vec<&str> = missing
-        .map(|line| line.trim().split(':').next().unwrap())
-        .collect();
+        if after.any(|line| line == own) {
+            rest = after;
+        } else {
+            missing.push(own.trim().split(':').next().unwrap());
+        }
+    }
     assert_eq!(
         missing,
         [
