@@ -79,6 +79,8 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     origin
         .respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]))
         .respond("/fail", Reply::status(500));
+
+    // The old module leaves records that are completed, failed and in flight.
     let mut completed = Vec::new();
     for path in ["/pay", "/large"].repeat(10) {
         let (_, request) = new_payment(path);
@@ -93,11 +95,13 @@ async fn assert_table_survives_the_swap(version: &'static str) {
         ask(&envoy, H1, &running.request).await.kind(),
         refusal(409, "in-flight")
     );
+
     let (_, request, response) = running.finish().await;
     completed.push((response, request));
     for (response, request) in &completed {
         assert_replayed(&envoy, &origin, H1, request, response).await;
     }
+
     assert_eq!(
         (
             ask(&envoy, H1, &failed).await.status,
@@ -113,9 +117,12 @@ async fn the_embedded_table_of_0_1_0_stays_in_use_until_the_namespace_changes() 
     let (mut envoy, origin) = with_module_of("0.1.0").with_origin().await;
     let (_, request) = new_payment("/pay");
     let response = ask(&envoy, H1, &request).await;
+
     let why = swap(&mut envoy).await.unwrap_err();
     assert!(why.contains("namespace"), "{why}");
     assert_replayed(&envoy, &origin, H1, &request, &response).await;
+
+    // With a new namespace, Envoy takes today's module.
     let with_namespace = |listener: &mut ListenerSpec| {
         listener.filter_mut().wasm = Wasm::Dist;
         listener.filter_mut().plugin["store"]["shared_data"] = json!({"namespace": "new"});
@@ -147,6 +154,7 @@ fn with_old_link(
     move_cluster(&mut bootstrap, "redis", redis);
     let of_link =
         |kind: &str| bootstrap["static_resources"][kind].as_array().unwrap()[1..].to_vec();
+
     builder = of_link("listeners")
         .into_iter()
         .fold(builder, envoy::Builder::extra_listener);
@@ -173,6 +181,8 @@ async fn a_write_that_a_release_owes_is_made_after_the_swap() {
             _ => linked(builder, relay.addr(), Pace::STEADY),
         };
         let mut envoy = builder.origin_addr(origin.addr()).start().await;
+
+        // The relay is cut while the service works, so the result stays in the outbox.
         let barrier = Barrier::new();
         origin.respond(
             "/pay",
@@ -193,6 +203,7 @@ async fn a_write_that_a_release_owes_is_made_after_the_swap() {
         }
         swap(&mut envoy).await.unwrap();
         envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
+
         relay.lead_to(redis.addr());
         eventually("a replay", async || {
             ask(&envoy, H1, &request).await.is_replay()
@@ -207,6 +218,7 @@ async fn todays_module_runs_in_the_released_files() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond("/large", Reply::ok(vec![b'x'; 200_000]));
     let bootstrap = |version, file| Build::Released(version).bootstrap(file, Build::Today, &origin);
+
     for (version, file) in [
         ("0.1.0", "envoy/embedded.yaml"),
         ("0.2.0", "envoy/embedded.yaml"),
@@ -239,6 +251,7 @@ async fn todays_module_runs_in_the_released_files() {
             .await;
         assert_runs_once(&envoy, &origin, "/pay").await;
     }
+
     for version in VERSIONS {
         println!("envoy/redis.yaml of {version}");
         let linked = bootstrap(version, "envoy/redis.yaml");

@@ -34,6 +34,7 @@ rules:
         "/form/laravel",
         Reply::ok("").header("set-cookie", "session=other-s3cret"),
     );
+
     let options = [
         "--config",
         &scratch.put("rules.yaml", RULES),
@@ -42,6 +43,8 @@ rules:
         "--json",
     ];
     let running = Running::start(&url(&origin), &options).await;
+
+    // Each row has a path, credentials, the advice, and the metric's count so far.
     #[rustfmt::skip]
     let rows = [
         ("/form/steady", "", "which its replay will lack", 0),
@@ -50,17 +53,20 @@ rules:
         ("/api", "AWS4-HMAC-SHA256 Credential=a, Signature=s3cret", "sign each request anew", 2),
         ("/traced", "", "new in each token or request", 3),
     ];
+
     for (path, credentials, says, count) in rows {
         let (key, request) = new_payment(path);
         let request = request
             .header("cookie", "session=s3cret")
             .header("authorization", credentials)
             .header("traceparent", "1");
+
         let first = running.ask(&request).await;
         assert!(
             running.ask(&request).await.replays(&first) && origin.executions_of(&key) == 1,
             "{first:?}"
         );
+
         running.wait_output(says).await;
         let metrics = running.probe("/metrics").await.text();
         let line = metrics
@@ -71,6 +77,7 @@ rules:
             "{path}: {line:?}"
         );
     }
+
     settle(&running).await;
     assert_eq!(
         (
@@ -86,6 +93,7 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", Reply::ok("").header("server", "gunicorn"));
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
+
     let (key, payment) = new_payment("/pay");
     for request in [&Request::get("/pay"), &payment, &payment] {
         assert_eq!(
@@ -96,6 +104,7 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     }
     assert_eq!(origin.executions_of(&key), 1);
 
+    // Neither a page of the same origin nor a navigation gets the advice.
     let from = |page: &str| {
         Request::post("/pay")
             .authority("api.test")
@@ -107,6 +116,7 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
         .await;
     settle(&running).await;
     assert_eq!(times(&running, "cors: { origins"), 0);
+
     for _ in 0..2 {
         assert_eq!(running.ask(&from("https://shop.test")).await.status, 400);
     }
@@ -126,6 +136,7 @@ async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
     );
     let (origin, scratch) = (RawOrigin::start(reply).await, Scratch::new());
     let running = Running::init(scratch.path(), &origin.addr().to_string(), &[]).await;
+
     let (key, payment) = new_payment("/pay");
     assert_eq!(running.ask(&payment).await.status, 502);
     running
@@ -138,6 +149,7 @@ async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
         ),
         (424, 1)
     );
+
     assert_eq!(running.ask(&new_payment("/pay").1).await.status, 502);
     running
         .wait_output("content length not allowed in 1xx or 204")
@@ -175,10 +187,12 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
     );
     let envoy = scratch.put("envoy", &script);
     std::fs::set_permissions(&envoy, std::fs::Permissions::from_mode(0o755)).unwrap();
+
     let running = Running::start_with(&url(&origin), &["--scope", "shared"], |command| {
         command.env("ENVOY_PATH", envoy);
     })
     .await;
+
     running
         .ask(
             &new_payment("/pay")
@@ -188,6 +202,8 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
         .await;
     settle(&running).await;
     assert_eq!(times(&running, "--trusted-proxy"), 0);
+
+    // Two requests come through a proxy, and only one line names the option.
     for _ in 0..2 {
         let (key, payment) = new_payment("/behind");
         assert!(
@@ -203,6 +219,7 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
         );
         assert_eq!(seen.header("x-idempotency-forwarded-mark"), None);
     }
+
     eventually("each request has its line", async || {
         times(&running, "/behind") == 2
     })

@@ -21,6 +21,7 @@ const CLAIMS: [&str; 6] = [
     "shop",
 ];
 
+/// Signs tokens with a key of its own.
 struct Issuer(EcdsaKeyPair);
 
 impl Issuer {
@@ -39,6 +40,7 @@ impl Issuer {
     fn bearer(&self, changed: &Value) -> String {
         let mut claims = json!({ "sub": "alice", "iss": "https://issuer.test", "aud": "shop", "exp": now() + 600 });
         deep_merge(&mut claims, changed);
+
         let signed = format!(
             "{}.{}",
             BASE64.encode(r#"{"alg":"ES256"}"#),
@@ -90,6 +92,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
             .replays(&first)
     );
 
+    // A token that becomes valid in seconds is accepted, but not one that does in ten minutes.
     assert!(
         running
             .ask(&with(
@@ -122,6 +125,8 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
         "Basic YWxpY2U6".to_owned(),
     ];
     let in_query = format!("/pay/x?access_token={}", &token[7..]);
+
+    // No spelling of the path, with a key or without, lets a request pass without a valid token.
     for path in [
         "/pay/x",
         "//pay/x",
@@ -151,6 +156,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     }
     assert_eq!(origin.requests().len(), 1);
 
+    // Another caller has keys of its own, and a request without a key runs.
     assert!(
         running
             .ask(&with(&payment, &issuer.bearer(&json!({ "sub": "bob" }))))
@@ -163,6 +169,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
             .await
             .ran()
     );
+
     for uncovered in [
         Request::get("/pay/x"),
         Request::post("/login"),
@@ -174,6 +181,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
         origin.requests().last().unwrap().header("authorization"),
         Some(&*refused[0])
     );
+
     let says_why = |event: &Value| event["token_failure"] == "Jwt is expired";
     eventually("the reason is printed", async || {
         running.events("request").iter().any(says_why)
@@ -192,6 +200,7 @@ async fn keys_that_a_server_gives_later_are_used() {
     ]
     .concat();
     let running = Running::start(&url(&origin), &options).await;
+
     running
         .wait_output("gives no keys, so covered requests get 503")
         .await;
@@ -205,6 +214,7 @@ async fn keys_that_a_server_gives_later_are_used() {
         [503, 503]
     );
 
+    // The server of the keys comes up.
     let server = Origin::serve(port.listen());
     server.respond("/.well-known/jwks.json", Reply::ok(issuer.key_set()));
     eventually("the payment runs", async || {
@@ -237,11 +247,13 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
         &[&CLAIMS[..4], &clients].concat(),
     )
     .await;
+
     let (key, payment) = new_payment("/pay");
     let ask = async |mut claims: Value| {
         claims["aud"] = Value::Null;
         running.ask(&with(&payment, &issuer.bearer(&claims))).await
     };
+
     for claims in [
         json!({}),
         json!({"client_id": "other", "azp": "web"}),
@@ -252,11 +264,13 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
             (401, 0)
         );
     }
+
     let first = ask(json!({"client_id": "web"})).await;
     assert!(
         first.ran() && ask(json!({"azp": clients[5]})).await.replays(&first),
         "{first:?}"
     );
+
     assert_eq!(
         (
             ask(json!({"client_id": "web", "iss": "other"}))
@@ -277,6 +291,7 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
     )
     .await;
     running.wait_output("a replay outlives a logout").await;
+
     let (key, payment) = new_payment("/pay");
     let ask = async |protocol, lines: &[&str]| {
         let request = lines
@@ -286,6 +301,7 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
             });
         send_once(running.addr, protocol, &request).await.unwrap()
     };
+
     let first = ask(Protocol::Http1, &["koa:sess=s3cret; theme=dark"]).await;
     for protocol in [Protocol::Http1, Protocol::Http2] {
         assert!(
@@ -302,6 +318,7 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
         }
     }
     assert_eq!(origin.executions_of(&key), 1);
+
     assert!(ask(Protocol::Http1, &["koa:sess=other"]).await.ran());
     assert!(
         !running.output().contains("s3cret") && !running.output().contains("per_connection_buffer")

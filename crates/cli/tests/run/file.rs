@@ -28,6 +28,7 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     )
     .await;
     let run = |arguments: &[&str]| run_in(scratch.path(), arguments);
+
     origin.respond("/pay", Reply::status(500));
     let (key, payment) = new_payment("/pay");
     running.ask(&payment).await;
@@ -47,6 +48,7 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     );
     run(&["forget", &instance, "--dry-run"]).expect(0, "completed");
 
+    // A retry may have another multipart boundary.
     let upload = |boundary: &str| {
         let body = format!(
             "--{boundary}\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a\"\r\n\r\nab\r\n--{boundary}--\r\n"
@@ -95,9 +97,11 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
         &format!("resolve ab --status 201 --redis {redis}"),
         &format!("inspect --key k --redis {redis}"),
     ];
+
     for line in incomplete {
         run(line).expect(2, "this folder has no idempotency.yaml");
     }
+
     let file = scratch.put(
         "idempotency.yaml",
         &format!("run: {{ upstream: 7 }}\n{RULES}"),
@@ -112,6 +116,8 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
             "{ended:?}"
         );
     }
+
+    // These have all their arguments, so the broken file is not read.
     for (line, code) in [
         ("list", 0),
         ("inspect ab", 1),
@@ -125,6 +131,7 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
                 .contains(USING)
         );
     }
+
     run("run --scope shared").expect(2, "--upstream: missing");
     run("run --inline").expect(2, "--scope is missing");
 
@@ -145,7 +152,9 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
         |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()),
         redis.url(),
     );
+
     scratch.put("password", "sesame");
+    // The file names no store, the default one, and a Redis with a password.
     for options in [
         "",
         " --upstream 127.0.0.1:1",
@@ -178,6 +187,7 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
         )
         .expect(2, "ENVOY_PATH");
     }
+
     run("list").expect(3, "127.0.0.1:1");
 }
 
@@ -223,6 +233,7 @@ fn another_store_under_run_is_a_changed_store() {
                 &format!("{RULES}run:\n  upstream: '127.0.0.1:1'\n  store: '{store}'\n"),
             );
         }
+
         let checked = run_in(
             scratch.path(),
             &["validate", "--json", "new.yaml", "--against", "old.yaml"],
@@ -253,11 +264,14 @@ fn validate_and_run_find_the_same_mistakes() {
     ] {
         scratch.put(&format!("sub/{name}"), &text);
     }
+
     let (tokens, claim) = (
         "jwt_issuer: i, jwt_audience: a, jwks:",
         "rules: [{ name: a, scope: [{ jwt_claim: sub, metadata_key: k }] }]",
     );
     let scope = |part: &str| format!("rules: [{{ name: a, scope: [{part}] }}]");
+
+    // Each row has members of `run`, the rules, and the mistake, if there is one.
     #[rustfmt::skip]
     let rows = [
         ("tls_cert: chain, tls_key: key, trusted_proxy: [10.0.0.0/8, '::1'], timeout: 2m", RULES, ""),
@@ -294,6 +308,8 @@ fn validate_and_run_find_the_same_mistakes() {
             "sub/a.yaml",
             &format!("run: {{ upstream: 127.0.0.1:1, listen: 0, {run} }}\n{rules}"),
         );
+
+        // Without a mistake, `run` gets as far as its search for Envoy.
         let checked = run_in(scratch.path(), &["validate", "--strict", "sub/a.yaml"])
             .expect(i32::from(!mistake.is_empty()), mistake);
         let started = start(scratch.path(), &["--config", "sub/a.yaml"]).expect(
@@ -324,6 +340,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         yaml.contains(r#"store: "records.db""#) && !yaml.contains("shared_data"),
         "{yaml}"
     );
+
     run("validate --strict").expect(0, "ok, rules api, api.2, default");
     run("envoy-snippet idempotency.yaml")
         .expect(2, "`serve-store --store`")
@@ -355,6 +372,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     init("--recipe mcp --path /rpc --timeout 2m")
         .expect(0, r#"exact: "/rpc""#)
         .expect(0, r#"timeout: "2m""#);
+
     for (options, mistake) in [
         (
             "--recipe stripe --recipe github --path /hooks",
@@ -372,6 +390,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     ] {
         assert!(!init(options).expect(2, mistake).err.contains("sesame"));
     }
+
     run("init - --listen 80").expect(2, "--upstream: missing");
     let ended = Cli::new(&["init", "-", "--upstream", "127.0.0.1:8080"])
         .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
@@ -396,6 +415,7 @@ fn the_help_leads_with_what_most_people_need() {
             .lines()
             .filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
         let flags: Vec<&str> = flags.collect();
+
         assert!(flags.ends_with(&["json", "color"]), "{flags:?}");
         assert!(
             !["run", "init"].contains(&subcommand)
@@ -403,6 +423,7 @@ fn the_help_leads_with_what_most_people_need() {
             "{flags:?}"
         );
     }
+
     let completions = help("completions fish");
     let offers = |name: &str| {
         completions

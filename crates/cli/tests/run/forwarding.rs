@@ -32,6 +32,7 @@ async fn seen(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<
         ("x-idempotency-forwarded-for", "10.0.0.1"),
         ("x-idempotency-forwarded-proto", "forged"),
     ];
+
     let mut all = Vec::new();
     for path in ["/uncovered", "/inline", "/detached", "/direct"] {
         let (key, request) = new_payment(path);
@@ -43,6 +44,7 @@ async fn seen(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<
             running.ask(&request).await.ran() && origin.executions_of(&key) == 1,
             "{path}"
         );
+
         let seen = origin.requests().pop().unwrap();
         for (name, _) in steering {
             assert_eq!(
@@ -66,6 +68,7 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
         "10.1.2.3/8,2001:db8::1",
     ];
     let running = Running::start(&url(&origin), &arguments).await;
+
     for seen in seen(&origin, &running, &SENT).await {
         assert_eq!(
             seen.header_lines("x-forwarded-for"),
@@ -80,6 +83,8 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
             );
         }
     }
+
+    // Without a proxy in front, the service learns of Envoy's own peer.
     for seen in seen(&origin, &running, &[]).await {
         assert_eq!(
             [
@@ -90,6 +95,7 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
         );
     }
 
+    // The retry comes through a proxy, and still gets the replay.
     let key = unique_key();
     let plain = Request::post("/peer").authority("shop.test:443").key(&key);
     let first = running.ask(&plain).await;
@@ -112,6 +118,7 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
         ],
     )
     .await;
+
     for seen in seen(
         &origin,
         &running,
@@ -126,6 +133,7 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
             ],
             [Some("127.0.0.1"), Some("http")]
         );
+
         assert!(
             seen.header("x-request-id")
                 .is_some_and(|id| id != "request-7")

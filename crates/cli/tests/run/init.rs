@@ -16,6 +16,7 @@ fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
         run(&[&["init"], options].concat()).expect(0, "--config idempotency.yaml");
         assert!(read(folder.path().join("idempotency.yaml")).lines().count() < 35);
         run(&["validate", "--strict", "idempotency.yaml"]).expect(0, "ok, rule default");
+
         let whole = run(&["envoy-snippet", "idempotency.yaml", "--whole"])
             .expect(0, "")
             .out;
@@ -48,6 +49,7 @@ fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
         ])
         .expect(0, "")
         .out;
+
         let checked = run(&["--json", "validate", &scratch.put("sized.yaml", &yaml)])
             .expect(0, "")
             .json();
@@ -59,6 +61,7 @@ fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
             "{filter}"
         );
     }
+
     run(&["init", "-", "--rate", "146"]).expect(2, "shorten --record-ttl");
     run(&["init", "-", "--record-ttl", "1s"]).expect(2, "record_ttl");
 }
@@ -78,6 +81,8 @@ fn a_failure_is_kept_as_long_as_a_response() {
             "{yaml}"
         );
         run(&["validate", "--strict", &scratch.put("both.yaml", &yaml)]).expect(0, "ok, rule");
+
+        // Without its `failed_ttl`, the file gets a warning.
         let without: Vec<_> = yaml
             .lines()
             .filter(|line| !line.contains("failed_ttl:"))
@@ -89,6 +94,7 @@ fn a_failure_is_kept_as_long_as_a_response() {
         ])
         .expect(1, "its retry then runs again");
     }
+
     let edited = run(&["init", "-"])
         .out
         .replace("record_ttl: 24h", "record_ttl: 30d");
@@ -100,6 +106,7 @@ fn a_failure_is_kept_as_long_as_a_response() {
 fn a_store_in_which_failures_can_be_resolved_keeps_them_for_a_week() {
     let scratch = Scratch::new();
     let upstream = "--upstream http://127.0.0.1:1";
+
     for (options, failed_ttl) in [
         (upstream.to_owned(), Some(7)),
         (format!("{upstream} --store redis://127.0.0.1:1"), Some(7)),
@@ -136,6 +143,7 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
     init(&format!("{settle} header:x-api-key"))
         .expect(0, "--labels method,path,key,caller adds them");
     assert!(!written().contains("caller]"));
+
     let tokens = init(&format!(
         "{settle} jwt:sub --jwks http://127.0.0.1:1/keys --jwt-issuer a --jwt-audience b"
     ));
@@ -152,6 +160,7 @@ fn a_file_is_only_replaced_on_request() {
     run(&["init", &file]).expect(4, "--force");
     run(&["init", &file, "--force", "--scope", "header:two words"]).expect(2, "two words");
     assert_eq!(read(&file), "mine");
+
     run(&["init", &file, "--force"]).expect(0, "wrote");
     assert!(
         read(&file).contains("execution: detached")
@@ -165,6 +174,7 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
     let snippet = |yaml: &str| {
         run(&["envoy-snippet", &scratch.put("own.yaml", yaml), "--whole"]).expect(0, "")
     };
+
     for (options, timeout) in [
         (&[][..], "29.9s"),
         (&["--timeout=5s"], "4.9s"),
@@ -182,6 +192,7 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
             !timeouts.is_empty() && timeouts.iter().all(|it| *it == timeout),
             "{timeouts:?}"
         );
+
         run(&[
             "validate",
             "--strict",
@@ -191,8 +202,11 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
         ])
         .expect(0, "ok, rule");
     }
+
     let usual = scratch.put("usual.yaml", &run(&["init", "-"]).out);
     run(&["envoy-snippet", &usual]).expect(0, " timeout: 29.9s");
+
+    // A rule that needs longer than the others gets advice.
     let slow =
         "rules:\n- { name: slow, match: { path: { prefix: /slow } }, execute_timeout: 2m }\n";
     snippet(&run(&["init", "-"]).out.replace("rules:\n", slow))
@@ -221,11 +235,14 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
         ("--upstream UP --recipe checkout --labels error", "labels: [error], execute_timeout: 2m, respond_timeout: 30s"),
         ("--upstream UP --recipe github", "labels: [method, path], wait_timeout: 8s"),
     ];
+
     for (options, expected) in rows {
         let line = format!("init - {}", options.replace("UP", "127.0.0.1:1"));
+
         let yaml = run(&line.split_whitespace().collect::<Vec<_>>())
             .expect(0, "")
             .out;
+
         let is_wanted = |line: &&str| line.starts_with("labels: ") || line.contains("_timeout: ");
         assert_eq!(
             yaml.lines()
@@ -238,6 +255,8 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
         );
         run(&["validate", "--strict", &scratch.put("own.yaml", &yaml)]).expect(0, "ok, rule");
     }
+
+    // These options are mistakes.
     #[rustfmt::skip]
     let rows = [
         ("init - --timeout 1m --execute-timeout 5s", "--execute-timeout: got 5s, expected at least the timeout of 1m"),
@@ -274,12 +293,14 @@ fn explain_names_both_limits_and_the_labels_that_are_stored() {
             "authorization: a",
         ])
     };
+
     explain("store: records.db, timeout: 5s, execute_timeout: 1m")
         .expect(
             0,
             "as attempt 1, for at most 1m (after 5s the client is told to retry, and it goes on)",
         )
         .expect(0, " key, until the request has completed");
+
     let out = explain("timeout: 5s")
         .expect(0, "as attempt 1, for at most 5s\n")
         .out;
@@ -296,18 +317,21 @@ fn init_says_when_settle_could_store_no_answer() {
         "--settle",
         "http://127.0.0.1:1/settle",
     ];
+
     assert!(
         run(&init)
             .expect(0, "")
             .err
             .contains("its labels lack caller")
     );
+
     assert_eq!(
         run(&[&init[..], &["--labels", "key,caller"]].concat())
             .expect(0, "")
             .err,
         ""
     );
+
     let said = run(&[&init[..], &["--scope", "cookie:session"]].concat())
         .expect(0, "")
         .err;

@@ -21,6 +21,7 @@ fn run(arguments: &[&str], password: &str) -> Ended {
             || (default[0] == "--scope" && arguments.contains(&"--config"));
         all.extend(default.iter().filter(|_| !is_replaced));
     }
+
     Cli::new(&[&all, arguments].concat())
         .env("ENVOY_PATH", "/nowhere/envoy")
         .env("REDIS_PASSWORD", password)
@@ -46,6 +47,8 @@ fn each_mistake_gets_one_line_without_a_secret() {
     );
     let native = r#"{"store": {"redis": {"url": "redis://127.0.0.1"}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     let native = scratch.put("native.json", native);
+
+    // Each row has arguments, the password, the exit code and the advice.
     #[rustfmt::skip]
     let rows = [
         (&[][..], "", 2, "ENVOY_PATH"),
@@ -72,6 +75,7 @@ fn each_mistake_gets_one_line_without_a_secret() {
         (&["--config", &repeated], "", 2, "line 1: rules[0].name"),
         (&["--config", &native], "", 2, "name the server with --redis URL"),
     ];
+
     for (arguments, password, code, advice) in rows {
         let ended = run(arguments, password).expect(code, advice);
         assert!(
@@ -80,6 +84,7 @@ fn each_mistake_gets_one_line_without_a_secret() {
         );
         assert!(!ended.err.contains("sesame"), "{ended:?}");
     }
+
     let failed = run(&["--json", "--listen", &busy], "")
         .expect(2, "already in use")
         .lines();
@@ -108,18 +113,23 @@ fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
             "sesame",
         )
     };
+
     let all = "+set +getrange +setrange +strlen";
     for right in all.split(' ') {
         let others = format!("~idem:* {all} {}", right.replace('+', "-"));
         start(&others, json!({})).expect(3, &format!("lacks {right} for compact records"));
     }
+
     start("~idem:*", json!({}))
         .expect(3, &format!("lacks {all} for"))
         .expect(3, "format: hash");
     start(&format!("~idem:* {all}"), json!({"key_prefix": "shop:"})).expect(3, "lacks ~shop:* for");
+
     // These pass the check, and end at the search for Envoy.
     start("~idem:*", json!({"format": "hash"})).expect(2, "ENVOY_PATH");
     start(&format!("~shop:* {all}"), json!({"key_prefix": "shop:"})).expect(2, "ENVOY_PATH");
+
+    // The check also passes on a full Redis, and no start has written anything.
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     start(&format!("~idem:* {all}"), json!({})).expect(2, "ENVOY_PATH");
     assert!(
@@ -144,12 +154,14 @@ fn a_filter_that_envoy_rejects_ends_the_start_with_the_reason() {
     let config =
         br#"{"protect": {"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"},
         "rules": [{"name": "a", "scope": "shared"}]}"#;
+
     let ended = Cli::new(&arguments)
         .input(config)
         .env("ENVOY_PATH", testkit::envoy::binary())
         .env("KEY", "sesame")
         .env("HASH_KEY", "sesame")
         .run();
+
     let ended = ended.expect(2, "Envoy did not load the filter");
     assert!(
         !ended.err.contains("1.36"),

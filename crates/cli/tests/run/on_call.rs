@@ -6,6 +6,7 @@ use testkit::cli::{Cli, Running, run_in, url};
 use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Reply, Request, new_payment, refusal};
 
+/// Lets a new payment fail. Returns its key, its request, and the `instance` of its 424.
 async fn failed(running: &Running, path: &str) -> (String, Request, String) {
     let (key, payment) = new_payment(path);
     running.ask(&payment).await;
@@ -25,10 +26,12 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
     let run = |arguments: &[&str]| run_in(scratch.path(), arguments);
     let (key, payment, instance) = failed(&running, "/orders/A-1042/pay").await;
+
     for (clue, count) in [("A-1042", 1), ("path=A-1042", 1), ("A-104", 0)] {
         let listed = run(&["list", "--json", "--find", clue]);
         assert_eq!(listed.out.matches("redis_key").count(), count, "{listed:?}");
     }
+
     for command in [&["resolve", "--release"][..], &["forget"]] {
         run(&[command, &["3418", "--yes"]].concat()).expect(2, "may be an order's number");
     }
@@ -44,6 +47,7 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
             .contains("forget")
     );
     resolve(&["--replace", "--data", r#"{"id": "pay-1"}"#, "--by", "ann"]).expect(0, "Replaced");
+
     let retry = running.ask(&payment).await;
     assert_eq!(
         (retry.status, &*retry.text(), origin.executions_of(&key)),
@@ -55,6 +59,7 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
         ["ann", "failed status"]
     );
 
+    // Only a resolution can be replaced.
     let (key, paid) = new_payment("/pay");
     let first = running.ask(&paid).await;
     assert!(running.ask(&paid).await.replays(&first));
@@ -76,6 +81,8 @@ async fn a_list_is_changed_whole_or_not_at_all() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", Reply::status(500));
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
+
+    // Each row has the text before the first name, the separator, and the exit code.
     for (before, between, code) in [
         ("", " ", 0),
         ("", "\r", 0),
@@ -87,6 +94,8 @@ async fn a_list_is_changed_whole_or_not_at_all() {
             failed(&running, "/pay").await,
             failed(&running, "/pay").await,
         ];
+
+        // The second record is named twice, by its short ID.
         let digits = &all[1].2.rsplit('/').next().unwrap()[..8];
         let names = [before, &all[0].2, between, digits, between, digits].concat();
         Cli::new(&["forget", "-", "--yes"])
@@ -94,6 +103,7 @@ async fn a_list_is_changed_whole_or_not_at_all() {
             .current_dir(scratch.path())
             .run()
             .expect(code, "");
+
         for (key, payment, _) in &all {
             running.ask(payment).await;
             assert_eq!(
@@ -114,6 +124,7 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
     let (key, payment) = new_payment("/pay");
     let first = running.ask(&payment).await;
     assert!(running.ask(&payment).await.replays(&first));
+
     let record = run(&[
         "inspect",
         "--json",
@@ -138,11 +149,13 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
         )
         .unwrap()
     };
+
     let owner = u128::from_str_radix(owner, 16).unwrap();
     assert_eq!(
         [probe(owner), probe(!owner)],
         [row::Reply::Applied, row::Reply::Stale]
     );
+
     assert_eq!(run(&["list", "--json"]).out, "");
     assert!(running.ask(&payment).await.ran() && origin.executions_of(&key) == 2);
 }

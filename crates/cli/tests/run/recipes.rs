@@ -10,6 +10,7 @@ use testkit::files::files;
 use testkit::scratch::Scratch;
 use testkit::{Origin, Request};
 
+/// The arguments of `init -` with these options.
 fn init(options: &str) -> Vec<&str> {
     ["init", "-"]
         .into_iter()
@@ -29,6 +30,7 @@ fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
             .map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned())
             .collect()
     );
+
     let offers = [
         run(&["init", "--help"]).expect(0, "").out,
         run(&["completions", "bash"]).expect(0, "").out,
@@ -44,6 +46,8 @@ fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
         run(&["validate", "--strict", &scratch.put("one.yaml", &yaml)])
             .expect(0, &format!("ok, rule {name}"));
     }
+
+    // Each recipe is named twice, in one file.
     let twice: Vec<String> = names
         .iter()
         .chain(&names)
@@ -68,6 +72,7 @@ fn the_store_has_room_for_the_recipes_own_time() {
         let written = run(&[&["--json"], &init(options)[..]].concat())
             .expect(0, "")
             .json();
+
         assert!(
             written["yaml"]
                 .as_str()
@@ -117,6 +122,7 @@ fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
                 .expect(0, "")
                 .out
         });
+
         let settings = |yaml: &str| -> BTreeSet<String> {
             let lines = yaml
                 .lines()
@@ -124,11 +130,13 @@ fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
             lines.map(str::to_owned).collect()
         };
         assert_eq!(settings(&usual), settings(&inline));
+
         let of_execution: Vec<_> = inline
             .lines()
             .filter(|line| line.contains("execut"))
             .collect();
         assert_eq!(of_execution, ["  execution: inline"]);
+
         let (usual, inline) = (
             scratch.put("usual.yaml", &usual),
             scratch.put("inline.yaml", &inline),
@@ -155,6 +163,7 @@ fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_th
             }
             .plugin(None)
             .unwrap();
+
             let rule = idempotency::config::load(&plugin.json)
                 .unwrap()
                 .rules
@@ -170,6 +179,7 @@ fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_th
                 )
             )
         };
+
         assert_eq!(rule(DEFAULTS), rule(""), "{}", recipe.name);
     }
 }
@@ -183,12 +193,14 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
     ])
     .expect(0, "--store records.db");
     let running = Running::start(&url(&origin), &["--config", &file]).await;
+
     // The suggested request has its key where the rule reads it.
     running
         .wait_output(
             r#"/webhooks/stripe -H 'Content-Type: application/json' -d '{"id":"order-1"}'"#,
         )
         .await;
+
     let event = Request::post("/webhooks/stripe").json(&json!({"id": "order-1"}));
     let checkout = Request::post("/checkout_sessions").json(&json!({}));
     for request in [event, checkout.clone().key("k")] {
@@ -198,6 +210,7 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
             "{first:?}"
         );
     }
+
     assert_eq!(
         running.ask(&checkout).await.json()["code"],
         "idempotency_key_required"
@@ -219,6 +232,7 @@ async fn run_protects_the_form_that_it_suggests() {
             .out,
     );
     let running = Running::start(&url(&origin), &["--config", &file]).await;
+
     running
         .wait_output("-d 'txn_id=order-1' -d 'payment_status=order-1' -d 'verify_sign=order-1'")
         .await;
@@ -227,6 +241,7 @@ async fn run_protects_the_form_that_it_suggests() {
         "`retain` would lose events: {}",
         running.output()
     );
+
     let message = Request::post("/webhooks/paypal-ipn")
         .header("content-type", "application/x-www-form-urlencoded")
         .body("txn_id=order-1&payment_status=order-1&verify_sign=order-1");
@@ -248,6 +263,7 @@ fn explain_takes_the_scope_of_each_recipe_from_the_request() {
         "webhook-id",
     ];
     let headers = names.map(|name| format!("--header={name}: {ID}"));
+
     for recipe in recipe::all() {
         let file = scratch.put(
             "one.yaml",
@@ -255,6 +271,7 @@ fn explain_takes_the_scope_of_each_recipe_from_the_request() {
                 .expect(0, "")
                 .out,
         );
+
         let matcher = recipe
             .yaml
             .lines()
@@ -264,6 +281,7 @@ fn explain_takes_the_scope_of_each_recipe_from_the_request() {
             .split(' ')
             .find(|word| word.starts_with('/'))
             .unwrap();
+
         let mut arguments = vec!["explain", &file, "--path", path, "--data", &body];
         arguments.extend(headers.iter().map(String::as_str));
         run(&arguments).expect(0, recipe.name);

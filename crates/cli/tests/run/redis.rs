@@ -29,6 +29,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
         )
         .await
     };
+
     let mut running = start().await;
     let rate = running.events("listening")[0]["sustained_keys_per_second"]
         .as_f64()
@@ -38,6 +39,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
         "2 GiB hold a day of {rate} keys per second"
     );
 
+    // At the stop, one running request has a client, one has lost it, and a connection is idle.
     let (with_client, without_client) = (origin.hold("/waiting"), origin.hold("/left"));
     let ((waiting_key, waiting), (left_key, left)) =
         (new_payment("/waiting"), new_payment("/left"));
@@ -55,6 +57,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     .await;
     let (late_key, late) = new_payment("/late");
     assert_eq!(idle.send(&late).await.unwrap().status, 503);
+
     with_client.open();
     let first = pending.finish().await.unwrap();
     running.wait_output("/waiting").await;
@@ -81,6 +84,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
         [1, 1, 0]
     );
 
+    // A second Ctrl-C doesn't wait for the request that hangs.
     origin.hold("/hangs");
     let _hanging = running.begin(&origin, &new_payment("/hangs").1).await;
     running.signal(libc::SIGINT);
@@ -107,6 +111,7 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
             "-strlen",
         ])
         .await;
+
     let write = |format: &str, rule: &str| {
         let config = json!({"store": {"redis": {"format": format}}, "rules": [{"name": rule, "scope": "shared"}]});
         scratch.put("idempotency.json", &config.to_string())
@@ -117,6 +122,7 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
         &["--config", &file, "--redis", &address, "--json"],
     )
     .await;
+
     let rate = running.events("listening")[0]["sustained_keys_per_second"]
         .as_f64()
         .unwrap();
@@ -125,11 +131,13 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
         "2 GiB hold a day of {rate} hashes per second"
     );
 
+    // The reload fails, and the old configuration goes on.
     write("compact", "second");
     running
         .wait_output("lacks +set +getrange +setrange +strlen for compact records")
         .await;
     assert_eq!(running.events("reload_failed").len(), 1);
+
     let (key, request) = new_payment("/pay");
     let first = running.ask(&request).await;
     assert!(
@@ -159,12 +167,14 @@ async fn one_node_of_a_cluster_is_enough() {
         ],
     )
     .await;
+
     running
         .wait_output("records are in the Redis Cluster at")
         .await;
     running
         .wait_output("or loses the store for longer than lock_ttl")
         .await;
+
     for number in 0..20 {
         let (key, request) = (
             format!("order-{number}"),
@@ -177,17 +187,20 @@ async fn one_node_of_a_cluster_is_enough() {
         );
         assert_eq!(origin.executions_of(&key), 1);
     }
+
     running
         .console()
         .await
         .overview()
         .await
         .expect(200, "20 completed");
+
     let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
     assert!(
         !bootstrap.contains("connect_timeout: 0.1s"),
         "a remote node needs longer"
     );
+
     assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));
 }
 
@@ -210,19 +223,23 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
         .await
     };
     let mut running = start().await;
+
     let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
     let pending = running.begin(&origin, &request).await;
     write("25h");
     running.wait_output("reloaded").await;
 
+    // Redis is out of reach, so the result keeps the command from ending.
     road.cut();
     running.signal(libc::SIGTERM);
     running.wait_output("stopping").await;
     barrier.open();
     let first = pending.finish().await.unwrap();
+
     // The command looks at the gauges ten times a second.
     let early = tokio::time::timeout(Duration::from_secs(3), running.exit_code()).await;
     assert!(early.is_err(), "it has stopped without Redis");
+
     road.lead_to(redis.addr());
     assert_eq!(running.exit_code().await, Some(0));
     assert!(start().await.ask(&request).await.replays(&first));
@@ -250,6 +267,7 @@ async fn the_start_lines_say_how_redis_can_lose_records() {
             &["--scope", "shared", "--redis", &address, "--json"],
         )
         .await;
+
         let notes = running.events("listening")[0]["notes"].to_string();
         assert_eq!(
             notes.matches("warning: ").count(),

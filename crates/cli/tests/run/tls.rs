@@ -50,6 +50,7 @@ impl Service {
             Arc::new(Mutex::new(presenting(tls))),
         );
         let (current, (sender, requests)) = (Arc::clone(&config), mpsc::channel());
+
         std::thread::spawn(move || {
             for socket in listener.incoming() {
                 let connection = ServerConnection::new(current.lock().unwrap().clone()).unwrap();
@@ -69,6 +70,7 @@ impl Service {
                 }
             }
         });
+
         Self {
             port,
             config,
@@ -86,6 +88,7 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         "roots.pem",
         &(read(own.certificate()) + &read(of_another.certificate())),
     );
+
     let of_redis = Tls::new("IP:127.0.0.1");
     let user = [
         "--tls-auth-clients",
@@ -100,6 +103,7 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         "+@all",
     ];
     let _redis = Redis::start_with(&[&of_redis.arguments()[..], &user].concat()).await;
+
     let (address, password) = (
         format!("rediss://idem@{}", of_redis.addr()),
         scratch.put("password", "sesame\n"),
@@ -110,6 +114,7 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         ["--scope", "header:x-account-id", "--redis", &address, "--redis-password-file", &password],
         ["--redis-ca", &certificate, "--redis-client-cert", &certificate, "--redis-client-key", &key],
     ];
+
     let authority = format!("localhost:{}", service.port);
     let arguments = [arguments.as_flattened(), &["--console"]].concat();
     let running = Running::start_with(&format!("https://{authority}"), &arguments, |command| {
@@ -119,6 +124,7 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
     })
     .await;
 
+    // A certificate for another name is refused, and so is one from an unknown issuer.
     let request = new_payment("/pay").1;
     for wrong in [&of_another, &untrusted] {
         *service.config.lock().unwrap() = presenting(wrong);
@@ -127,16 +133,19 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
     running
         .wait_output(&format!("TLS with https://{authority} fails"))
         .await;
+
     *service.config.lock().unwrap() = presenting(&own);
     let first = running.ask(&request).await;
     assert!(
         first.ran() && running.ask(&request).await.replays(&first),
         "{first:?}"
     );
+
     let [(name, head)] =
         <[_; 1]>::try_from(service.requests.try_iter().collect::<Vec<_>>()).unwrap();
     assert_eq!(name.as_deref(), Some("localhost"));
     assert!(head.contains(&format!("host: {authority}")), "{head:?}");
+
     running
         .console()
         .await
@@ -144,6 +153,7 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         .await
         .expect(200, "1 completed");
 
+    // The password is in no file of Envoy, nor in its command line or the output.
     let files = std::fs::read_dir(running.folder().unwrap())
         .unwrap()
         .map(|entry| entry.unwrap().path());
@@ -171,6 +181,7 @@ async fn a_service_with_a_key_of_p384_under_tls_1_2_is_reached() {
             .env_remove("SSL_CERT_DIR");
     })
     .await;
+
     let request = new_payment("/pay").1;
     let first = running.ask(&request).await;
     assert!(

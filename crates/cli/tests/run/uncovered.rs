@@ -79,6 +79,7 @@ fn listed() -> Vec<String> {
         .split("\n## ")
         .next()
         .unwrap();
+
     let names = section
         .split('`')
         .skip(1)
@@ -89,6 +90,7 @@ fn listed() -> Vec<String> {
     names
 }
 
+/// The headers that the manual doesn't let differ, sorted by name.
 fn unlisted(headers: &[(Vec<u8>, Vec<u8>)]) -> Lines {
     let listed = listed();
     let is_listed = |name: &str| {
@@ -97,6 +99,7 @@ fn unlisted(headers: &[(Vec<u8>, Vec<u8>)]) -> Lines {
                 .map_or(it == name, |begin| name.starts_with(begin))
         })
     };
+
     let lines = headers
         .iter()
         .map(|(name, value)| (String::from_utf8_lossy(name).to_lowercase(), value.clone()));
@@ -105,6 +108,7 @@ fn unlisted(headers: &[(Vec<u8>, Vec<u8>)]) -> Lines {
     lines
 }
 
+/// Sends a request past `run` and through it, and compares what both ends see.
 async fn assert_same(origin: &RawOrigin, running: &Running, start: &str, rest: &str) {
     let bytes = format!("{start}\r\nHost: shop.test\r\n{rest}");
     let result = |response: Response| {
@@ -117,6 +121,7 @@ async fn assert_same(origin: &RawOrigin, running: &Running, start: &str, rest: &
             response.body,
         )
     };
+
     let before = origin.requests().len();
     let without = result(send_raw(origin.addr(), bytes.as_bytes()).await);
     assert_eq!(
@@ -151,6 +156,7 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
         "post /pay/x HTTP/1.1\r\nHost: shop.test",
         "POST /pay/x HTTP/1.1\r\nHost: a\r\nUpgrade: x\r\nConnection: upgrade",
     ];
+
     let mut replayed = 0;
     for start in starts.iter().map(String::as_str).chain(others) {
         let (key, before) = (unique_key(), origin.requests().len());
@@ -162,6 +168,7 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
             (400, before),
             "{start}"
         );
+
         let bytes = format!("{start}\r\nIdempotency-Key: {key}\r\nContent-Length: 1\r\n\r\na");
         let (first, retry) = (
             running.ask_raw(bytes.as_bytes()).await,
@@ -174,6 +181,7 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
         );
         replayed += usize::from(retry.is_replay());
     }
+
     assert_eq!(
         replayed,
         starts.len() + others.len() - 2,
@@ -228,6 +236,7 @@ async fn the_service_and_the_client_see_the_same_with_and_without_run() {
     );
     let from_flags = Running::start(&upstream, &options).await;
     let from_file = Running::init(scratch.path(), &upstream, &options).await;
+
     let many: String = (0..200)
         .map(|number| format!("X-{number}: a\r\n"))
         .chain(["\r\n".to_owned()])
@@ -236,15 +245,20 @@ async fn the_service_and_the_client_see_the_same_with_and_without_run() {
         for (start, rest) in ORDINARY.iter().chain(&[("GET /many HTTP/1.1", &*many)]) {
             assert_same(&origin, running, start, rest).await;
         }
+
+        // A request without a host gets the service's.
         assert_eq!(
             running.ask_raw(b"OPTIONS / HTTP/1.0\r\n\r\n").await.status,
             200
         );
         assert_eq!(origin.requests().pop().unwrap().authority, upstream);
+
         assert_covered(&origin, running).await;
         assert_own_headers_are_removed(&origin, running).await;
         assert_framing_is_checked(&origin, running).await;
     }
+
+    // The file from `init` passes a path on as it is, and `run` with flags alone normalizes it.
     for (sent, normalized) in SPELLINGS {
         assert_same(
             &origin,
@@ -274,6 +288,7 @@ rules:
     );
     scratch.put("idempotency.yaml", &(run + rules));
     let running = Running::start_in(scratch.path()).await;
+
     origin.respond("/", Reply::ok("late").after(Duration::from_secs(2)));
     let (key, covered) = new_payment("/pay");
     let passing = [
@@ -282,6 +297,7 @@ rules:
         Request::post("/pay/report"),
         new_payment("/shop").1,
     ];
+
     let answers =
         futures_util::future::join_all(passing.iter().chain([&covered]).map(|it| running.ask(it)))
             .await;

@@ -54,12 +54,14 @@ fn a_url_means_what_its_parts_mean_as_options() {
             ],
         ),
     ];
+
     for (url, options) in rows {
         let ended = snippet(&scratch, url).expect(0, "");
         let with_options = snippet(&scratch, options).expect(0, "");
         assert_eq!(without_command(&ended), without_command(&with_options));
         assert!(!ended.err.contains("warning"), "{ended:?}");
     }
+
     for (url, advice) in [
         ("redis://idem:sesame@redis.test:6379", "use --password-file"),
         ("idem:sesame@redis.test:6379", "expected HOST:PORT"),
@@ -99,6 +101,7 @@ fn envoy_takes_a_service_with_tls() {
         "--module",
         module.to_str().unwrap(),
     ];
+
     let whole = snippet(&scratch, &options).expect(0, "").out;
     for line in [
         "port_value: 443",
@@ -108,6 +111,7 @@ fn envoy_takes_a_service_with_tls() {
     ] {
         assert!(whole.contains(line), "{line}");
     }
+
     let file = scratch.put("envoy.yaml", &whole);
     process::run(Command::new(testkit::envoy::binary()).args(["--mode", "validate", "-c", &file]));
 }
@@ -116,10 +120,13 @@ fn envoy_takes_a_service_with_tls() {
 fn a_password_file_from_echo_is_named_with_the_command_that_mends_it() {
     let scratch = Scratch::new();
     let file = scratch.put("pass word", "sesame\r\n");
+
     let warning = snippet(&scratch, &["--password-file", &file])
         .expect(0, "ends with a line break")
         .err;
     assert!(!warning.contains("sesame"));
+
+    // The command in the warning removes the line break.
     let line = warning
         .lines()
         .find(|line| line.contains("ends with a line break"))

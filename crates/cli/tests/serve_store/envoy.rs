@@ -36,6 +36,7 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
 async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_sidecar() {
     let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
     let service = StoreService::start(redis.addrs()[0]).await;
+
     let istio = format!(
         "outbound|9000||{}.{}.svc.cluster.local",
         "s".repeat(63),
@@ -51,6 +52,7 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
         .hcm_patch(json!({"stream_idle_timeout": "2s"}))
         .start()
         .await;
+
     let (direct, proxied) = ([service.addr()], [sidecar.addr()]);
     let (one, two) = tokio::join!(
         envoy(&origin, &istio, &direct),
@@ -73,6 +75,7 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
     }
     assert!(redis.keys().await.iter().filter(|keys| **keys > 0).count() >= 3);
 
+    // While one Envoy runs a request, the other refuses its duplicates.
     let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
     let first = begin(&one, Protocol::Http1, &request).await;
     barrier.wait_arrived(1, PATIENCE).await;
@@ -89,6 +92,7 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
     );
     assert!(!one.log_contains("operations failed"), "{}", one.log_text());
 
+    // Only the four streams of the direct Envoy stay open.
     eventually("the sidecar has closed its idle streams", async || {
         service.metric("streams").await == 4
     })
@@ -117,16 +121,19 @@ async fn under_load(envoy: &Envoy, origin: &Origin, event: impl Future<Output = 
             keys.borrow_mut().push(key);
         }
     };
+
     let progress = async || {
         let goal = keys.borrow().len() + 100;
         eventually("more payments", async || keys.borrow().len() >= goal).await;
     };
+
     tokio::join!(all_at_once((0..16).map(client)), async {
         progress().await;
         event.await;
         progress().await;
         is_over.set(true);
     });
+
     for key in keys.take() {
         assert_eq!(origin.executions_of(&key), 1);
     }
@@ -142,6 +149,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     // An instance that begins behind the relay stands for the successor of the one that has stopped.
     let relay = Relay::to(drained.addr()).await;
     let envoy = envoy(&origin, CLUSTER, &[relay.addr(), restless.addr()]).await;
+
     let carries_load = async |service: &StoreService| {
         eventually("all streams move here", async || {
             service.metric("streams").await == 4
@@ -172,6 +180,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
             killed.metric(REPLIES).await > before
         })
         .await;
+
         assert_eq!(killed.process.kill(), None);
         assert_eq!(
             (
@@ -185,6 +194,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
             .await;
     })
     .await;
+
     envoy.settled().await;
     envoy.assert_sound().await;
 }
@@ -198,6 +208,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
         StoreService::start(relay.addr()),
         StoreService::start(redis.addr())
     );
+
     let mut plugin = on_service(default_plugin(), CLUSTER, Pace::STEADY);
     plugin["store"]["redis"]["streams"] = json!(4);
     let cluster = service_cluster(CLUSTER, &[cut_off.addr(), healthy.addr()]);
@@ -209,6 +220,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
     let envoy = builder.origin_addr(origin.addr()).start().await;
     first_payment(&envoy).await;
 
+    // Payments are held until all four streams are open.
     let (barrier, mut payments) = (origin.hold("/held"), Vec::new());
     while payments.len() < 16
         || cut_off.metric("streams").await + healthy.metric("streams").await < 4
@@ -219,9 +231,11 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
         barrier.wait_arrived(payments.len(), PATIENCE).await;
     }
     assert!(cut_off.metric("streams").await > 0);
+
     relay.cut();
     barrier.open();
     envoy.wait_log("operations failed", PATIENCE).await;
+
     for (key, request, pending) in payments {
         let first = pending.finish().await.unwrap();
         eventually("the replay", async || {
@@ -230,6 +244,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
         .await;
         assert_eq!(origin.executions_of(&key), 1);
     }
+
     assert_eq!(
         (
             cut_off.metric("redis_up").await,
@@ -255,6 +270,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
             .into();
         filter
     };
+
     #[rustfmt::skip]
     let cases = [
         ("wrong", json!({"service": {"token_env": "WRONG"}}), "refuses the token"),
@@ -263,6 +279,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         ("http1", json!({"cluster": "http1"}), "an HTTP/2 cluster"),
         ("elsewhere", json!({"cluster": "elsewhere"}), "is not the store service"),
     ];
+
     // An Envoy without a route for the stream, such as a waypoint.
     let elsewhere = Envoy::builder()
         .workers(1)
@@ -270,6 +287,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         .routes(Vec::new())
         .start()
         .await;
+
     let no_change = json!({});
     let mut builder = Envoy::builder()
         .native(false)
@@ -286,6 +304,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         ));
     }
     let envoy = builder.start().await;
+
     for (name, _, advice) in cases {
         eventually(advice, async || {
             let answer = send_once(envoy.addr_of(name), Protocol::Http1, &new_payment("/pay").1)
@@ -296,6 +315,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         })
         .await;
     }
+
     assert_eq!(
         (
             origin.requests().len(),
@@ -304,6 +324,8 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         (0, "0")
     );
     assert!(service.log_text().contains("not_http2"));
+
+    // The listener with the right settings works, and no token is in the log.
     assert_runs_once(&envoy, &origin, "/pay").await;
     assert!(
         !envoy.log_contains("s3cret") && !envoy.log_contains("redis_proxy"),
@@ -337,6 +359,7 @@ async fn a_large_response_is_replayed_while_the_replica_is_down() {
     let service =
         StoreService::start_with(Cli::path(), redis.addr(), &["--min-replicas", "1"], &[]).await;
     let envoy = envoy(&origin, CLUSTER, &[service.addr()]).await;
+
     let (barrier, (key, request)) = (Barrier::new(), new_payment("/large"));
     origin.respond(
         "/large",
@@ -344,11 +367,13 @@ async fn a_large_response_is_replayed_while_the_replica_is_down() {
             .wait(&barrier)
             .chunk(Rng::new(1).bytes(300_000)),
     );
+
     let running = begin(&envoy, Protocol::Http1, &request).await;
     barrier.wait_arrived(1, PATIENCE).await;
     redis.cut_replication().await;
     barrier.open();
     let first = running.finish().await.unwrap();
+
     eventually("the replay", async || {
         ask(&envoy, Protocol::Http1, &request).await.replays(&first)
     })

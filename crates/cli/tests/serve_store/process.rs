@@ -10,6 +10,7 @@ use testkit::{Port, Redis, ServiceStream, StoreService, Tls, eventually};
 
 use super::TOKEN;
 
+/// The command that claims `key`, as a filter sends it.
 fn claim(key: &str) -> Vec<&str> {
     let call = [
         "EVAL",
@@ -40,6 +41,7 @@ fn a_mistake_at_the_start_is_a_usage_error() {
     );
     // The port is taken, so not even a broken check would listen beyond loopback.
     let everywhere = taken.replace("127.0.0.1", "0.0.0.0");
+
     #[rustfmt::skip]
     let cases: [(&[&str], &str, &str); 6] = [
         (&["--listen", &everywhere], "", "set IDEMPOTENCY_STORE_TOKEN, or give --no-token"),
@@ -49,6 +51,7 @@ fn a_mistake_at_the_start_is_a_usage_error() {
         (&["--listen", &taken], "", "in use"),
         (&["--listen", "127.0.0.1:0", "--drain-time", "soon"], "", "a number and a unit"),
     ];
+
     for (arguments, token, says) in cases {
         let ended = Cli::new(&[&["serve-store", "--redis", &url], arguments].concat())
             .env(TOKEN, token)
@@ -70,9 +73,11 @@ async fn a_stream_needs_one_of_the_tokens_and_none_is_logged() {
             .await
             .err()
     };
+
     for value in ["Bearer s3cret-one", "Bearer s3cret-two"] {
         assert_eq!(refusal(value).await, None, "{value}");
     }
+
     for value in [
         "Bearer s3cret-on",
         "Bearer s3cret-one1",
@@ -89,6 +94,7 @@ async fn a_stream_needs_one_of_the_tokens_and_none_is_logged() {
         ServiceStream::open(service.addr(), PATH, &[]).await.err(),
         Some(status::UNAUTHENTICATED)
     );
+
     assert_eq!(
         service
             .metric("refusals_total{reason=\"wrong_token\"}")
@@ -113,6 +119,7 @@ async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
     redis.kill();
     let service = StoreService::spawn(StoreService::command(Cli::path(), redis.addr())).await;
     let status = async |path| service.admin_get(path).await.status;
+
     assert_eq!(
         [
             status("/healthz").await,
@@ -121,8 +128,10 @@ async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
         ],
         [200, 503, 404]
     );
+
     redis.restart().await;
     service.wait_ready().await;
+
     redis.kill();
     eventually("the outage shows", async || {
         service.metric("redis_up").await == 0
@@ -162,6 +171,7 @@ async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
     let redis = Replicated::start(&[]).await;
     let arguments = ["--min-replicas", "1", "--key-prefix", "own:"];
     let service = StoreService::start_with(Cli::path(), redis.addr(), &arguments, &[]).await;
+
     assert!(
         ServiceStream::greeted(service.addr())
             .await
@@ -170,6 +180,7 @@ async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
             .contains("claimed")
     );
     assert_eq!(redis.replica.ask(&["EXISTS", "own:1"]).await, "1");
+
     redis.cut_replication().await;
     let reply = ServiceStream::greeted_with(service.addr(), "500")
         .await
@@ -187,6 +198,7 @@ async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
         format!("redis://{}", sentinel.addr()),
         format!("rediss://{}", tls.addr()),
     );
+
     for (key, access) in [
         ("idem:sentinel", [&plain, "--sentinel", PRIMARY]),
         ("idem:tls", [&secure, "--redis-ca", &tls.certificate()]),
@@ -202,6 +214,7 @@ async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
         command.arg("--redis").args(access);
         let service = StoreService::spawn(command).await;
         service.wait_ready().await;
+
         assert!(
             ServiceStream::greeted(service.addr())
                 .await
@@ -232,6 +245,7 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
         without("-evalsha").await,
     );
     let other_keys = without("resetkeys ~other:*").await;
+
     for (address, arguments, cause) in [
         (redis.replica.addr(), &[][..], "read_only"),
         (redis.addr(), &["--min-replicas", "2"], "no_replicas"),
@@ -243,6 +257,7 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
         let mut command = StoreService::command(Cli::path(), address);
         command.args(arguments);
         let service = StoreService::spawn(command).await;
+
         eventually(cause, async || {
             service
                 .log_text()
@@ -257,6 +272,7 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
         );
     }
 
+    // Without the rights for compact records it is ready, and warns.
     let only_hashes = without("-set -setrange -getrange -strlen").await;
     let service = StoreService::start(only_hashes.addr()).await;
     assert!(service.log_text().contains("can't write compact records"));
@@ -296,11 +312,14 @@ async fn each_new_connection_reads_the_password_file() {
         &scratch.put("password", "first\n"),
     ];
     let service = StoreService::start_with(Cli::path(), redis.addr(), &arguments, &[]).await;
+
+    // The password changes, and the service loses its connection.
     scratch.put("password", "second\n");
     redis
         .ask(&["ACL", "SETUSER", "filter", "resetpass", ">second"])
         .await;
     redis.ask(&["CLIENT", "KILL", "USER", "filter"]).await;
+
     eventually("a claim", async || {
         ServiceStream::greeted(service.addr())
             .await

@@ -15,6 +15,7 @@ const COMPLETE: &str = "outcome=complete";
 /// This record is released, and fails again, while its first question is under way.
 const REPLACED: u64 = 99;
 
+/// What becomes of a record.
 #[derive(Clone, Copy, PartialEq)]
 enum Ends {
     Completed,
@@ -77,6 +78,7 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
             body,
         )
     };
+
     let same: fn(&mut Record) = |_| {};
     #[rustfmt::skip]
     let cases: Vec<(fn(&mut Record), RawReply, Ends)> = vec![
@@ -117,6 +119,7 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         (|it| it.rule = "shadow", paid(), Ends::NotAsked),
         (|it| it.rule = "off", paid(), Ends::NotAsked),
     ];
+
     let numbered = cases
         .into_iter()
         .zip(0..)
@@ -136,6 +139,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
             .map(|case| case.0.clone())
             .chain([Record::new(REPLACED)]),
     );
+
     let (replies, store) = (cases.clone(), Arc::clone(&stock));
     let service = Service::start(move |question, before| match (question.number, before) {
         (REPLACED, 0) => {
@@ -150,6 +154,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         (number, _) => replies[number as usize].1.clone(),
     });
     let service = service.await;
+
     // A proxy of the environment would get the questions in absolute form, which the service refuses.
     let proxy = service.url().split("/secret").next().unwrap().to_owned();
     let address = stock.address();
@@ -174,6 +179,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         vec![REPLACED],
     ]
     .concat();
+
     for number in &open {
         service.wait_asked(*number, 2).await;
     }
@@ -190,6 +196,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     settling
         .wait_metric("open_records", open.len() as u64 + 1)
         .await;
+
     let audit = settling.events("audit");
     let told = settling.stop().await;
 
@@ -197,6 +204,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     let untouched = [numbers(|ends| ends != Ends::Completed), vec![REPLACED]].concat();
     assert_eq!(stock.numbers("failed,abandoned,in-flight"), untouched);
     assert!(service.questions().len() >= completed.len() + 2 * open.len());
+
     for (Record { number, .. }, _, ends) in &cases {
         let asked = service.about(*number);
         match ends {
@@ -211,7 +219,9 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
             }
         }
     }
+
     assert_ne!(service.about(REPLACED)[0].id, service.about(REPLACED)[1].id);
+
     let gaps: Vec<_> = told
         .lines()
         .filter_map(|line| line.strip_prefix("warning: rule ")?.split(',').next())
@@ -225,6 +235,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         ]
     );
 
+    // The questions describe their records.
     let (question, record) = (&service.about(0)[0].body, stock.inspect(&name_of(0)));
     let created = question["data"]["created"].as_str().unwrap();
     assert!(
@@ -239,12 +250,14 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         (&question["type"], &question["data"]),
         (&json!("idempotency.record.open"), &data)
     );
+
     let abandoned = &service.about(1)[0].body["data"];
     assert_eq!(
         json!([abandoned["state"], abandoned["reason"], abandoned["status"]]),
         json!(["abandoned", "abandoned", null])
     );
 
+    // The stored responses are the service's answers.
     let response = &record["response"];
     let headers = json!([
         ["location", "/payments/1"],
@@ -254,6 +267,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         json!([response["status"], response["headers"], response["body"]]),
         json!([201, headers, PAID])
     );
+
     let call = |number| stock.inspect(&name_of(number))["response"]["grpc"].take();
     assert_eq!(
         call(2)["messages"],
@@ -263,6 +277,8 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         call(3),
         json!({"status": 5, "name": "NOT_FOUND", "message": "no such", "messages": []})
     );
+
+    // Each completed record has one line in the audit.
     let mut audited: Vec<_> = audit
         .iter()
         .map(|line| number_of(line["redis_key"].as_str().unwrap()))
@@ -309,6 +325,8 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
             ..record
         }
     };
+
+    // The configuration has the key of the first record, and lacks that of the second.
     stock.add([sealed(1, "2026-12"), sealed(2, "2025-01")]);
     let keys = ["KEY_a", "KEY_b"].map(|name| (name, seal::key(name).unwrap()));
     let service = Service::start(|_, _| paid()).await;
@@ -317,6 +335,7 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
         command.envs(keys.clone());
     });
     let settling = settling.await;
+
     settling
         .wait_metric("questions_total{outcome=\"completed\"}", 1)
         .await;
@@ -336,6 +355,7 @@ async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
     );
     let name = Record::scoped(None, 1).name();
     assert_eq!(stock.inspect(&name)["response"]["sealed_with"], "2026-12");
+
     let reveal = [
         "inspect",
         "--reveal",

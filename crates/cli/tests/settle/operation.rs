@@ -31,12 +31,16 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
         }
     })
     .await;
+
+    // The first instance is killed after a question that the service can't answer yet.
     let killed = Settling::start(&address, &config, &service).await;
     service.wait_asked(0, 1).await;
     drop(killed);
 
     let first = Settling::start(&address, &config, &service).await;
     first.wait_metric("open_records", 10).await;
+
+    // During the outage the service learns the outcomes, and a second instance starts.
     set_open(false);
     knows.store(true, Ordering::SeqCst);
     let second = Settling::start(&address, &config, &service).await;
@@ -50,6 +54,7 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
         ),
         (Some(10), None)
     );
+
     set_open(true);
 
     let mut audited = Vec::new();
@@ -64,11 +69,13 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
         audited.extend(confirmed.map(|line| number_of(line["redis_key"].as_str().unwrap())));
         assert!(settling.stop().await.contains("warning: "));
     }
+
     audited.sort_unstable();
     assert!(
         audited == all.collect::<Vec<_>>() && audited == stock.numbers("completed"),
         "{audited:?}"
     );
+
     let asked = service.about(0);
     assert!(asked.len() >= 2 && asked.iter().all(|question| question.id == asked[0].id));
 }
@@ -85,11 +92,14 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
         }
     })
     .await;
+
     let settling = Settling::start(&stock.address(), &config, &service).await;
     eventually("four questions hang", async || {
         service.questions().len() >= 4
     })
     .await;
+
+    // Another caller's question is the next one that is asked.
     stock.add([Record::new(0)]);
     settling
         .wait_metric("questions_total{outcome=\"completed\"}", 1)
@@ -102,11 +112,13 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
         Some(4)
     );
 
+    // After their time is up, four more questions hang at the stop.
     settling.wait_output("it took longer than 10 s").await;
     eventually("the next ones hang", async || {
         service.questions().len() >= 9
     })
     .await;
+
     let began = Instant::now();
     settling.stop().await;
     assert!(began.elapsed() < Duration::from_secs(8));
@@ -119,6 +131,7 @@ async fn it_waits_for_its_file_and_follows_the_configuration() {
     let settling = Settling::start(file.to_str().unwrap(), &config, &service).await;
     settling.wait_metric("store_up", 0).await;
     assert!(!file.exists());
+
     let stock = Stock::database(file.to_str().unwrap());
     stock.add([
         Record {
@@ -127,6 +140,8 @@ async fn it_waits_for_its_file_and_follows_the_configuration() {
         },
         Record::new(2),
     ]);
+
+    // The rules stay as they were, so only the failed record is asked about.
     config.put("filter.json", b"{");
     settling.wait_output("it keeps the rules that it has").await;
     settling
@@ -134,6 +149,7 @@ async fn it_waits_for_its_file_and_follows_the_configuration() {
         .await;
     assert!(service.about(1).is_empty());
 
+    // Under `retain`, the abandoned record is asked about too.
     let retaining = Config::payments(json!({"labels": ["key"], "on_abandoned": "retain"}));
     std::fs::copy(retaining.file(), config.file()).unwrap();
     settling
@@ -157,6 +173,7 @@ async fn no_change_of_the_file_hides_an_open_record() {
         rule: "renamed",
         ..Record::new(1)
     }]);
+
     let settling = Settling::start(&stock.address(), &config, &service).await;
     settling.wait_metric("open_records", 1).await;
     settling
@@ -170,6 +187,7 @@ async fn no_change_of_the_file_hides_an_open_record() {
     settling
         .wait_output("another key_prefix needs a restart")
         .await;
+
     stock.add([Record::new(2)]);
     settling
         .wait_metric("questions_total{outcome=\"completed\"}", 1)
@@ -192,6 +210,7 @@ async fn another_application_on_the_store_is_not_asked_about_our_payments() {
             ..Record::new(2)
         },
     ]);
+
     let settling = Settling::start(&stock.address(), &other, &service).await;
     service.wait_asked(2, 2).await;
     assert_eq!(
@@ -201,6 +220,7 @@ async fn another_application_on_the_store_is_not_asked_about_our_payments() {
         ),
         (0, Some(1))
     );
+
     assert!(
         settling
             .stop()
@@ -233,11 +253,13 @@ async fn a_pass_leaves_redis_most_of_its_time() {
         "for n = 1, 50000 do redis.call('SET', 'other:' .. n, '') end",
         "0",
     ]);
+
     let (began, settling) = (
         Instant::now(),
         Settling::start(&redis.url(), &config, &service).await,
     );
     settling.wait_metric("open_records", 0).await;
+
     let (took, stats) = (began.elapsed(), redis.command(&["INFO", "commandstats"]));
     let scans = stats
         .lines()
@@ -245,6 +267,7 @@ async fn a_pass_leaves_redis_most_of_its_time() {
         .unwrap();
     let (calls, rest) = scans.split_once(",usec=").unwrap();
     let busy = Duration::from_micros(rest.split(',').next().unwrap().parse().unwrap());
+
     assert!(
         calls.parse::<u32>().unwrap() > 90 && busy < took / 10,
         "{scans} in {took:?}"
@@ -280,6 +303,7 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
         "run": {"upstream": "127.0.0.1:1", "listen": listen.replace("127.0.0.1", "0.0.0.0")},
         "rules": [{"name": "payments", "scope": "shared"}],
     }));
+
     #[rustfmt::skip]
     let rows = [
         (&*url, "", &plain, "IDEMPOTENCY_SETTLE_SECRET is not set"),
@@ -290,6 +314,7 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
         (&url, SECRET, &protected, "the environment variable KEY_a has no key"),
         (&url, SECRET, &of_run, "is the listener of `run`"),
     ];
+
     for (url, secret, config, says) in rows {
         let arguments = [
             "settle",

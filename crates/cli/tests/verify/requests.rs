@@ -10,12 +10,14 @@ use testkit::{Behaviour, Origin, Port, Reply};
 async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     let origin = Origin::start().await;
     let request = curl(origin.addr(), "/");
+
     run(&["verify", "--curl", &request]).expect(5, "at most 35 executions");
     Cli::new(&["verify", "--curl", &request])
         .ask()
         .answer("no")
         .expect(5, "not confirmed");
     run(&["verify", "--curl", &request, "--dry-run"]).expect(0, "up to 20 times");
+
     for (more, says) in [
         ("--digest", "--digest"),
         ("-b jar", "-b with a file"),
@@ -28,6 +30,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     ] {
         run(&["verify", "--yes", "--curl", &format!("{request} {more}")]).expect(2, says);
     }
+
     for wrong in [
         "--skip=retry",
         "--other-caller=x-account-id: alice",
@@ -38,6 +41,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         run(&["verify", "--yes", "--curl", &request, wrong])
             .expect(2, wrong.split('=').next().unwrap());
     }
+
     let closed = Port::new();
     run(&[
         "verify",
@@ -48,6 +52,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     ])
     .expect(3, "Nothing was sent");
     assert_eq!(origin.requests().len(), 0);
+
     Cli::new(&["verify", "--curl", &request])
         .ask()
         .answer("yes")
@@ -55,6 +60,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     assert_eq!(origin.requests().len(), 2);
 
     run(&["verify", "--yes", "--curl", &curl(closed.addr(), "/")]).expect(3, "refused");
+
     origin.hold("/held");
     Cli::new(&[
         "verify",
@@ -66,6 +72,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     .run_watched()
     .expect(3, "checking retry")
     .expect(3, "--timeout");
+
     origin.respond("/huge", Reply::ok(vec![b'a'; 9 << 20]));
     run(&["verify", "--yes", "--curl", &curl(origin.addr(), "/huge")])
         .expect(3, "larger than 8 MiB");
@@ -83,6 +90,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
             .env("IDEMPOTENCY_VERIFY_CURL", format!("@{file}"))
             .run()
             .expect(1, "ran again");
+
         let seen = origin.requests().pop().unwrap();
         assert!(
             !format!(
@@ -94,6 +102,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
         );
         seen
     };
+
     let body = scratch.put("body", "a=1\n");
     let seen = sent(
         &format!(
@@ -117,6 +126,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
         (seen.header("request-id").unwrap().len(), seen.key()),
         (20, None)
     );
+
     let seen = sent(
         r#"/ --json '{"a":["\":",1.10], "b": {"idempotencyKey" : "REAL"}}'"#,
         &[],
@@ -126,6 +136,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
             .starts_with(br#"{"a":["\":",1.10], "b": {"idempotencyKey" : ""#)
             && seen.key().is_none()
     );
+
     assert!(
         sent("/?a=1\\&token=REAL -d x=1", &["--key-field=token"])
             .path
@@ -152,6 +163,7 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
                 .header("location", "/a?sesame")
         }),
     );
+
     let junit = scratch.put("junit.xml", "");
     for (path, element) in [("echo", "&lt;wrong&gt;"), ("pay", "<failure")] {
         let request = format!(
@@ -176,6 +188,7 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
                 form,
             ]
             .concat());
+
             let all = format!("{}{}{}", ended.out, ended.err, read(&junit));
             assert!(
                 all.contains("x-custom")
@@ -184,6 +197,7 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
                 "{all}"
             );
         }
+
         assert!(read(&junit).contains(element));
     }
 }

@@ -1,4 +1,6 @@
 //! Where a run must stop, refuse or hold back, because its requests are real.
+//!
+//! `ended` takes the exit code, and the number of executions.
 
 use testkit::cli::run;
 use testkit::verify::{Run, Service, curl, mock};
@@ -118,6 +120,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     )
     .await
     .ended(1, 4);
+
     hang_up(
         &service,
         "/slow-dropping",
@@ -127,6 +130,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     )
     .await
     .ended(0, 3);
+
     hang_up(&service, "/slow-unknown", &[], "pass", "424")
         .await
         .ended(0, 3);
@@ -150,6 +154,7 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
     )
     .await
     .ended(0, 3);
+
     hang_up(&service, "/slow-broken", &[], "not-testable", "got 502")
         .await
         .ended(0, 6);
@@ -161,6 +166,7 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
     let service = Service::start(command).await;
+    // `code` is the exit code, and `executions` is how many requests reach the service.
     let ran = |rest: &str, more: &[&str], code, says: &str, executions| {
         let (request, before) = (
             format!("curl http://{}/ {rest}", service.origin.addr()),
@@ -174,6 +180,8 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         );
     };
     let last = || service.origin.requests().pop().unwrap();
+
+    // The output says where the fresh key goes.
     ran(
         "-d a=1 -H 'Idempotency-Token: REAL'",
         &[],
@@ -188,6 +196,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         ),
         (20, true)
     );
+
     ran(
         "-d idempotency_ttl=60",
         &[],
@@ -199,6 +208,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         (&last().body[..], last().key().is_some()),
         (&b"idempotency_ttl=60"[..], true)
     );
+
     ran(
         "-d idempotency_key=REAL",
         &["--dry-run"],
@@ -207,6 +217,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         0,
     );
 
+    // These may be keys, but are sent as they are.
     for doubtful in [
         "-d a=1 -H 'PayPal-Request-Id: REAL'",
         "-d a=1 -H 'X-GitHub-Delivery: REAL'",
@@ -224,6 +235,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
             0,
         );
     }
+
     ran(
         "-d a=1 -H 'Request-Id: REAL'",
         &["--key-header=request"],
@@ -245,6 +257,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         "such as the header x-request-id,",
         2,
     );
+
     ran(
         r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#,
         &["--dry-run"],
@@ -252,6 +265,8 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         "No key was found",
         0,
     );
+
+    // These are refused before anything is sent.
     ran(
         "-d a=1 -H 'Idempotency-Ref: REAL'",
         &[],

@@ -8,6 +8,7 @@ use testkit::{Behaviour, Reply};
 
 use super::command;
 
+/// Writes the file of a recipe, and returns its path.
 pub fn recipe(scratch: &Scratch, name: &str) -> String {
     scratch.put(
         &format!("{name}.yaml"),
@@ -41,6 +42,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
             .verify(&request, &["--config", &recipe(&scratch, name)])
             .fails("retry", "ran again")
             .ended(1, 2);
+
         let seen = service.origin.requests().pop().unwrap();
         let sent = format!(
             "{:?}{}",
@@ -70,6 +72,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         ])
         .expect(2, says);
     }
+
     let event = format!(
         "curl http://{}/webhooks/stripe --json '{{\"id\":\"a\"}}'",
         service.origin.addr()
@@ -84,6 +87,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         &event,
     ])
     .expect(2, "would not get a fresh key");
+
     assert_eq!(service.origin.requests().len(), before);
 }
 
@@ -98,6 +102,7 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         "a.json",
         &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string(),
     );
+
     let mismatch = Reply::status(422).header("x-idempotency-refusal", "mismatch");
     let replies = vec![
         Reply::ok("a"),
@@ -106,6 +111,7 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         mismatch,
     ];
     service.origin.on("/", Behaviour::Sequence(replies));
+
     service
         .verify(
             &curl(service.origin.addr(), "/"),
@@ -123,6 +129,8 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         )
         .fails("other-body", "another rule")
         .ended(1, 4);
+
+    // The key is a UUID in quotes.
     let seen = service.origin.requests().pop().unwrap();
     let key = seen.header("x-op").unwrap();
     assert_eq!((key.len(), key.trim_matches('"').len()), (38, 36));

@@ -20,6 +20,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
             "validation_context": {"trusted_ca": {"filename": certificate}},
         },
     }});
+
     let builder = Envoy::builder()
         .without_filter()
         .origin_addr(service.origin.addr())
@@ -33,6 +34,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
             listener.listener_patch = json!({"filter_chains": chains});
         });
     let envoy = builder.start().await;
+
     let port = envoy.addr().port();
     let verify = |options: &str| {
         let route = format!("https://localhost:{port}/ --resolve localhost:{port}:127.0.0.1");
@@ -41,6 +43,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
             &[],
         )
     };
+
     verify(&format!("--cacert {certificate}"))
         .fails("retry", "HTTP/2")
         .ended(1, 2);
@@ -49,9 +52,11 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
         seen[0].header("x-connection"),
         seen[1].header("x-connection")
     );
+
     verify("-k --http1.1")
         .fails("retry", "HTTP/1.1")
         .ended(1, 2);
+
     let other = Tls::new("DNS:localhost");
     verify(&format!("--cacert {}", other.certificate()))
         .has("retry", "not-testable", "certificate")
@@ -76,11 +81,14 @@ async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
         .env_remove("NO_PROXY")
         .run()
     };
+
     verify("-L --retry 3").expect(1, "No redirect is followed");
     assert_eq!(
         (origin.requests().len(), elsewhere.requests().len()),
         (1, 0)
     );
+
+    // Only a proxy that the command names gets the requests.
     verify(&format!("-x {url}")).expect(1, "ran again");
     assert_eq!(
         (origin.requests().len(), elsewhere.requests().len()),

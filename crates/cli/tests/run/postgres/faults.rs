@@ -62,6 +62,8 @@ async fn crash(postgres: &mut Postgres, shop: &mut Shop) {
 async fn crash_in_the_commit_of_a_result(postgres: &mut Postgres, shop: &mut Shop) {
     let (handler, (_, request)) = (shop.origin.hold("/slow"), new_payment("/slow"));
     let pending = shop.running.begin(&shop.origin, &request).await;
+
+    // The commit of the result sleeps until the server restarts.
     let start = postgres.sql("SELECT pg_postmaster_start_time()");
     at_each_commit(
         postgres,
@@ -70,6 +72,7 @@ async fn crash_in_the_commit_of_a_result(postgres: &mut Postgres, shop: &mut Sho
     handler.open();
     postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')");
     postgres.restart();
+
     shop.assert_replayed(&request, &pending.finish().await.unwrap())
         .await;
     end_fault(postgres);
@@ -86,12 +89,16 @@ async fn stall(postgres: &Postgres, shop: &mut Shop) {
 async fn locked_row(postgres: &Postgres, shop: &mut Shop) {
     let (handler, (_, request)) = (shop.origin.hold("/locked"), new_payment("/locked"));
     let pending = shop.running.begin(&shop.origin, &request).await;
+
     let _holder =
         postgres.hold("SELECT FROM idempotency_v1.records WHERE open_since IS NOT NULL FOR UPDATE");
     handler.open();
     postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock')");
+
+    // The result waits for its row, and another key still runs.
     shop.pay(new_payment("/pay").1).await;
     assert!([409, 503].contains(&shop.running.ask(&request).await.status));
+
     postgres.release();
     shop.assert_replayed(&request, &pending.finish().await.unwrap())
         .await;
@@ -103,6 +110,7 @@ async fn locked_table(postgres: &Postgres, shop: &mut Shop) {
         || postgres.sql("SELECT count(*) FROM idempotency_v1.records WHERE open_since IS NOT NULL");
     let _holder = postgres.hold("LOCK idempotency_v1.records IN SHARE MODE");
     shop.assert_refuses_new_keys().await;
+
     postgres.release();
     shop.pay(new_payment("/pay").1).await;
     assert_eq!(rows(), "0");
@@ -115,6 +123,7 @@ async fn read_only(postgres: &Postgres, shop: &mut Shop) {
     shop.assert_refuses_new_keys().await;
     let (request, first) = shop.first_payment();
     shop.assert_replayed(request, first).await;
+
     postgres.set("default_transaction_read_only", "off");
     shop.assert_resumes().await;
 }
@@ -122,6 +131,7 @@ async fn read_only(postgres: &Postgres, shop: &mut Shop) {
 async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
     let (handler, (_, request)) = (shop.origin.hold("/full"), new_payment("/full"));
     let pending = shop.running.begin(&shop.origin, &request).await;
+
     at_each_commit(
         postgres,
         "RAISE disk_full USING MESSAGE = 'No space left on device'",
@@ -129,6 +139,7 @@ async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
     handler.open();
     shop.assert_refuses_new_keys().await;
     shop.running.wait_output("No space left on device").await;
+
     end_fault(postgres);
     shop.assert_replayed(&request, &pending.finish().await.unwrap())
         .await;
@@ -144,6 +155,7 @@ async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
         let path = format!("/jump/{days}");
         let (handler, (_, request)) = (shop.origin.hold(&path), new_payment(&path));
         let pending = shop.running.begin(&shop.origin, &request).await;
+
         postgres.sql(&format!(
             "UPDATE fake.jump SET length = '{} hours'",
             days * 24
@@ -158,6 +170,7 @@ async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
             -days
         ));
         shop.assert_resumes().await;
+
         handler.open();
         let first = pending.finish().await.unwrap();
         assert!(
@@ -175,6 +188,7 @@ async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
         .await;
     shop.assert_refuses_new_keys().await;
     assert_eq!(shop.running.ask(&shop.first_payment().0).await.status, 503);
+
     // This fails if the schema was created again.
     postgres.sql("ALTER SCHEMA gone RENAME TO idempotency_v1");
     shop.assert_resumes().await;
@@ -194,6 +208,7 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
         "10m",
     ];
     let mut running = Running::start(&url(&origin), &options).await;
+
     postgres.sql("ALTER TABLE idempotency_v1.records SET UNLOGGED, SET (autovacuum_enabled = off)");
     let _snapshot = postgres.hold("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1");
     postgres.sql(
@@ -220,9 +235,11 @@ async fn it_works_through_pgbouncer_in_transaction_mode() {
     let mut postgres = Postgres::start_with(&["default_transaction_isolation=serializable"]);
     let pooler = PgBouncer::start(&postgres);
     let mut shop = Shop::open(&pooler.url()).await;
+
     shop.origin
         .respond("/large", Reply::ok(Rng::new(1).bytes(250_000)));
     shop.pay(new_payment("/large").1).await;
+
     for _ in 0..10 {
         let (_, request) = new_payment("/pay");
         let answers = all_at_once((0..5).map(|_| shop.decided(&request))).await;
@@ -234,6 +251,7 @@ async fn it_works_through_pgbouncer_in_transaction_mode() {
             (1, 1)
         );
     }
+
     postgres.kill();
     shop.assert_refuses_new_keys().await;
     postgres.restart();

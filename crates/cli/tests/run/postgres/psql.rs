@@ -26,6 +26,7 @@ cp old.key signed.key
 chmod a+rx . ./*.crt
 "#;
 
+/// What `psql` and the command do with one URL.
 #[derive(Clone, Copy)]
 enum Both {
     Connect,
@@ -56,12 +57,15 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
             .args(["-ec", CERTIFICATES])
             .current_dir(scratch.path()),
     );
+
+    // The first start creates the store's tables.
     Location::parse(&postgres.url(), scratch.path())
         .unwrap()
         .serve(Purpose::Run, None)
         .unwrap()
         .engine
         .close(PATIENCE);
+
     let (port, silent) = (postgres.addr().port(), silent.local_addr().unwrap());
     let at =
         |host: &str, options: &str| format!("{host}:{port}/postgres?hostaddr=127.0.0.1&{options}");
@@ -72,6 +76,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
     } else {
         Connect
     };
+
     #[rustfmt::skip]
     let of_own = vec![
         (with("sslmode=require"), Connect),
@@ -93,6 +98,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         (with("target_session_attrs=standby"), Refuse),
         (format!("{silent},127.0.0.1:{port}/postgres?connect_timeout=2"), Connect),
     ];
+
     let of_version_1 = vec![
         (with("sslmode=require"), Connect),
         (
@@ -104,6 +110,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
             Refuse,
         ),
     ];
+
     let of_signed = vec![
         (
             at("db.test", "sslmode=verify-full&sslrootcert=root.crt"),
@@ -114,6 +121,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
             Refuse,
         ),
     ];
+
     let mut wrong = Vec::new();
     for (name, version, rows) in [
         ("own", "1.3", of_own),
@@ -132,6 +140,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
             &format!("ssl = on\nssl_max_protocol_version = 'TLSv{version}'\n"),
         );
         postgres.restart();
+
         for (rest, both) in rows {
             let url = format!("postgres://postgres@{rest}");
             let psql = program("psql", scratch.path())
@@ -140,6 +149,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
                 .output()
                 .unwrap();
             let own = run_in(scratch.path(), &["list", "--store", &url]);
+
             let is_right = match both {
                 Connect => psql.status.success() && own.code == 0,
                 Refuse => !psql.status.success() && own.code != 0,
@@ -155,6 +165,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
+
     // Before version 16, `psql` takes `system` for a file, and then verifies nothing under `require`.
     let system = format!(
         "postgres://postgres@{}",

@@ -15,6 +15,7 @@ use super::{Paid, kill};
 const A_WHILE: Duration = Duration::from_millis(300);
 const PAGE_BYTES: usize = 4096;
 
+/// A `run` on a disk that can fail, and the payments whose records it must keep.
 struct Site {
     running: Running,
     origin: Origin,
@@ -33,6 +34,7 @@ impl Site {
             command.envs(disk.environment());
         })
         .await;
+
         let paid = vec![Paid::at(&running, "/pay").await];
         Self {
             running,
@@ -75,6 +77,7 @@ impl Site {
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         };
+
         let began = std::time::Instant::now();
         // The engine tries again several times in that time.
         eventually(says, async || {
@@ -83,6 +86,7 @@ impl Site {
             !warnings().is_empty() && began.elapsed() > 4 * A_WHILE
         })
         .await;
+
         let retry = running.ask(&paid[0].request).await;
         assert!(
             retry.status == 503 || retry.replays(&paid[0].response),
@@ -106,6 +110,7 @@ impl Site {
             warnings().is_empty()
         })
         .await;
+
         paid.push(Paid {
             key,
             request,
@@ -123,6 +128,7 @@ impl Site {
             paid,
         } = self;
         let ((key, request), barrier) = (new_payment("/held"), origin.hold("/held"));
+
         disk.stall(Knob::Flush);
         let response = {
             let mut answer = std::pin::pin!(running.ask(&request));
@@ -130,9 +136,13 @@ impl Site {
                 disk.wait_stalled().await;
                 tokio::time::sleep(A_WHILE).await;
             };
+
+            // While the flush of the claim stalls, the service doesn't run.
             tokio::select! { early = &mut answer => panic!("{early:?}"), () = stalled() => {} }
             assert_eq!(origin.executions_of(&key), 0);
             disk.set(Knob::Flush, 0);
+
+            // While the flush of the result stalls, the client gets no response.
             barrier.wait_arrived(1, PATIENCE).await;
             disk.stall(Knob::Flush);
             barrier.open();
@@ -141,9 +151,11 @@ impl Site {
                 timeout(A_WHILE, &mut answer).await.is_err(),
                 "the response is ahead of its record"
             );
+
             disk.set(Knob::Flush, 0);
             answer.await
         };
+
         paid.push(Paid {
             key,
             request,
@@ -171,10 +183,12 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
         let path = format!("/running/{value}/");
         let ((key, request), barrier) = (new_payment(&path), site.origin.hold(&path));
         let pending = site.running.begin(&site.origin, &request).await;
+
         site.disk.set(knob, value);
         barrier.open();
         let response = pending.finish().await.unwrap();
         site.outage(says, |disk| disk.set(knob, 0)).await;
+
         eventually("the result is stored", async || {
             site.running.ask(&request).await.is_replay()
         })
@@ -186,11 +200,13 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
         });
     }
 
+    // The clock jumps ahead, back, and to the right time.
     for days in [400, -400, 0] {
         site.disk.set(Knob::Seconds, days * DAY);
         site.assert_all_kept().await;
         site.paid.push(Paid::at(&site.running, "/pay").await);
     }
+
     site.assert_all_survive_a_kill().await;
 }
 

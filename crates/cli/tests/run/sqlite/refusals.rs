@@ -24,6 +24,7 @@ pub const RUN: &[&str] = &[
 const SERVE: &[&str] = &["serve-store", "--listen=127.0.0.1:0"];
 const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
 
+/// Expects the subcommand to refuse `store` with the text `says`, and returns its output.
 #[track_caller]
 pub fn refused(folder: &Path, subcommand: &[&str], store: &str, says: &str) -> String {
     expect_refusal(
@@ -50,6 +51,7 @@ fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
             Ok(())
         })
     };
+
     let mut process = Process::start(command, log.path());
     let (code, output) = (
         wait_until(PATIENCE, &what, || process.exited()).code(),
@@ -78,6 +80,7 @@ fn a_slip_creates_no_file() {
     std::os::unix::fs::symlink("gone.db", folder.join("link.db")).unwrap();
     scratch.put("lost.db-wal", "a log");
     let before = contents(folder);
+
     for slip in [
         "127.0.0.1:1",
         "localhost:1",
@@ -92,6 +95,7 @@ fn a_slip_creates_no_file() {
     ] {
         refused(folder, RUN, slip, "expected a file such as records.db");
     }
+
     for (subcommand, store, says) in [
         (RUN, "missing/records.db", "there is no such folder"),
         (RUN, "~/a.db", "~ is not expanded"),
@@ -107,6 +111,7 @@ fn a_slip_creates_no_file() {
     ] {
         refused(folder, subcommand, store, says);
     }
+
     assert_eq!(contents(folder), before);
     assert!(contents(&folder.join("data")).is_empty());
 }
@@ -118,6 +123,7 @@ fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
         let config = format!("run:\n  store: {value}\nrules: [{{ name: a, scope: shared }}]");
         command(&[&RUN[..3], &["--config", &scratch.put("own.yaml", &config)]].concat())
     };
+
     for (value, says) in [
         ("<no value>", "not filled in"),
         ("'{{ .Values.store }}'", "not filled in"),
@@ -130,6 +136,7 @@ fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
         expect_refusal(scratch.path(), start(value), says);
     }
     assert_eq!(contents(scratch.path()).len(), 1);
+
     // This refusal tells that the file was chosen.
     for (value, file) in [
         ("<no value>", "<no value>"),
@@ -167,6 +174,7 @@ fn a_password_is_refused_and_not_repeated() {
             &format!("run: {{ store: '{url}' }}\nrules: [{{ name: a, scope: shared }}]"),
         );
         let in_file = command(&[&RUN[..3], &["--config", &config]].concat());
+
         for output in [
             refused(scratch.path(), RUN, url, "password"),
             expect_refusal(scratch.path(), in_file, "password"),
@@ -209,6 +217,7 @@ fn the_option_overrides_the_environment_which_overrides_the_configuration() {
         ("etc/c.db", ""),
         ("etc/own.yaml", config),
     ]);
+
     for (option, variable, chosen) in [
         (Some("--store=a.db"), "b.db", "a.db"),
         (None, "b.db", "b.db"),
@@ -221,6 +230,8 @@ fn the_option_overrides_the_environment_which_overrides_the_configuration() {
             .env("IDEMPOTENCY_STORE_URL", variable);
         expect_refusal(scratch.path(), command, &format!("/{chosen} is empty"));
     }
+
+    // The variable of Redis overrides nothing: beside `run.store`, it is a mistake.
     for subcommand in [&RUN[..3], &["list"]] {
         let mut command = command(subcommand);
         command
@@ -242,6 +253,7 @@ fn a_file_that_is_foreign_newer_or_read_only_stays_untouched() {
         ("empty.db-wal", "a log"),
     ]);
     let path = |name| scratch.path().join(name);
+
     // Another program has crashed, and left its log.
     let foreign = Connection::open(path("foreign.db")).unwrap();
     foreign
@@ -251,6 +263,7 @@ fn a_file_that_is_foreign_newer_or_read_only_stays_untouched() {
         .execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE records (a)")
         .unwrap();
     drop(foreign);
+
     for name in ["newer.db", "read-only.db"] {
         create(&path(name));
     }
@@ -259,6 +272,7 @@ fn a_file_that_is_foreign_newer_or_read_only_stays_untouched() {
         .execute_batch("PRAGMA user_version = 2")
         .unwrap();
     std::fs::set_permissions(path("read-only.db"), std::fs::Permissions::from_mode(0o400)).unwrap();
+
     let before = contents(scratch.path());
     for (name, says) in [
         ("text.db", "it is no store of idempotency"),

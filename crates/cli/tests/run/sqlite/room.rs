@@ -18,6 +18,7 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
         .unwrap()
         .execute_batch(fill_and_empty)
         .unwrap();
+
     let script =
         "mkdir volume; mount -t tmpfs -o size=16m none volume; cp once.db volume/records.db";
     let arguments = [
@@ -29,6 +30,7 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
         "--store=volume/records.db",
     ];
     let running = Running::from_command(after_script(scratch.path(), script, &arguments)).await;
+
     Paid::at(&running, "/pay")
         .await
         .assert_kept(&running, &origin)
@@ -47,6 +49,7 @@ async fn one_caller_gets_429_before_another_gets_503() {
         origin.respond("/flood", reply);
         let running =
             Running::init(scratch.path(), &url(&origin), &["--store-limit", "1MiB"]).await;
+
         let flood = async |_| {
             let (path, key) = (
                 format!("/flood/{}", "a".repeat(padding)),
@@ -57,6 +60,7 @@ async fn one_caller_gets_429_before_another_gets_503() {
                 .await
                 .status
         };
+
         loop {
             let statuses = all_at_once((0..16).map(flood)).await;
             assert!(
@@ -68,6 +72,7 @@ async fn one_caller_gets_429_before_another_gets_503() {
                 break;
             }
         }
+
         Paid::at(&running, "/pay")
             .await
             .assert_kept(&running, &origin)
