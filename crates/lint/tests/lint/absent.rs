@@ -35,6 +35,7 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
         "{ name: a, hostname: pay.example }",
         "{ name: b, hostname: www.example }",
     );
+
     for files in [
         envoy_gateway(),
         istio(ON_GATEWAY) + &route("pay", "eg", "/pay", ""),
@@ -53,6 +54,7 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
             ),
             &[],
         );
+
         cases.add(files.clone() + &gateway(HTTP), ANY);
         cases.add(files.clone() + &gateway(own), &[]);
         let both = files.clone() + &gateway(&format!("{own}, {other}"));
@@ -61,6 +63,7 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
             edit(&both, "[{ name: eg }]", "[{ name: eg, sectionName: a }]"),
             &[],
         );
+
         cases.add(
             edit(
                 &files,
@@ -69,6 +72,8 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
             ),
             &[],
         );
+
+        // Another rule has no hosts, and helps only if it covers the route's path.
         let beside = |path: &str| {
             let rule = format!(
                 "{{ name: q, scope: shared, on_abandoned: retain, match: {{ path: {{ prefix: {path} }} }} }}"
@@ -82,6 +87,7 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
         cases.add(beside("/cart"), ANY);
         cases.add(beside("/pay"), &[]);
     }
+
     cases.check();
     validate(&with_hosts(&istio(INGRESS), "pay.example")).expect(0, "more hosts than the rules");
 }
@@ -97,6 +103,7 @@ fn a_grpc_route_needs_a_rule_for_its_hosts_that_takes_calls() {
                 &format!("parentRefs: [{{ name: eg }}]\n{rules}"),
             )
     };
+
     let mut cases = Cases::default();
     cases.add(
         calls("pay.Payments"),
@@ -135,6 +142,7 @@ fn merged_gateways_take_neither_their_own_settings_nor_their_own_patches() {
         patched(&(own.clone() + &class + &proxy(true))),
         patched(&(own.clone() + &class + &proxy(false))),
     );
+
     let mut cases = Cases::default();
     cases.add(
         &merged,
@@ -154,6 +162,7 @@ fn merged_gateways_take_neither_their_own_settings_nor_their_own_patches() {
         envoy_gateway() + &resource("EnvoyProxy", "own", "concurrency: 2") + &proxy(true),
         &["warning/policy-conflict can't tell"],
     );
+
     cases.add(&apart, &[]);
     cases.add(
         for_class(&apart),
@@ -175,6 +184,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
     let pay = route("payments", "eg", "/payments", "");
     let with = |listeners: &str| patched(&(gateway(listeners) + &pay));
     let (two, mut cases) = (format!("{HTTP}, {HTTPS}"), Cases::default());
+
     cases.add(with(HTTP), &[]);
     cases.add(
         with(&HTTP.replace("http", "web")),
@@ -185,6 +195,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
         patched(&gateway(&two)),
         &["warning/patch-target route is not in these files"],
     );
+
     cases.add(
         edit(
             &with(&two),
@@ -197,18 +208,21 @@ fn each_listener_of_the_filter_needs_its_patches() {
         edit(&with(&two), "[{ name: eg }]", "[{ name: eg, port: 80 }]"),
         &[],
     );
+
     cases.add(
         with(&format!(
             "{HTTP}, {{ name: db, port: 5432, protocol: TCP }}"
         )),
         &[],
     );
+
     let on_same_port = "{ name: other, port: 80, protocol: HTTP, hostname: a.test }";
     cases.add(with(&format!("{HTTP}, {on_same_port}")), &[]);
     cases.add(
         with(&format!("{on_same_port}, {HTTP}")),
         &["error/patch-target default/eg/other"; 2],
     );
+
     cases.add(with(HTTP).replace("default/eg/http", "tcp-80"), &[]);
     cases.add(
         with(HTTP).replace("default/eg/http", "tcp-8080"),
@@ -218,6 +232,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
         edit(&with(HTTP), "name: default/eg/http", "name: default/eg/htp"),
         &["error/patch-target stop_iteration"],
     );
+
     let section = edit(
         &envoy_gateway(),
         ON_ROUTE,
@@ -241,6 +256,7 @@ fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
     ))
     .expect(1, "write kind: WasmPlugin");
     validate(&format!("{reader}{}", edit(filter, "spec:", "Spec:"))).expect(1, "error[no-filter]");
+
     validate(&(pair.clone() + &resource("VirtualServices", "v", "")))
         .expect(1, "error[unknown-kind]");
     validate(&(pair.clone() + &resource("Ｇａｔｅｗａｙ", "g", ""))).expect(1, "in ASCII letters");
@@ -250,6 +266,7 @@ fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
             + &resource("TCPRoute", "t", "")),
     )
     .expect(0, "ok");
+
     let scratch = Scratch::new();
     Check::new([scratch.put("r.yaml", reader), scratch.put("f.yaml", filter)])
         .run()
@@ -261,6 +278,7 @@ fn a_field_that_no_check_reads_is_named_as_not_checked() {
     let beside = |kind, spec| envoy_gateway() + &resource(kind, "n", spec);
     let excluded = "template: { metadata: { labels: { istio: ingressgateway }, annotations: { traffic.sidecar.istio.io/excludeInboundPorts: \"80\" } } }";
     let patches = read("envoy/istio/envoyfilter-embedded.yaml");
+
     #[rustfmt::skip]
     let rows = [
         (beside("Gateway", "allowedListeners: {}"), "spec.allowedListeners of the kind Gateway"),
@@ -275,6 +293,7 @@ fn a_field_that_no_check_reads_is_named_as_not_checked() {
         (istio(INGRESS) + &resource("Deployment", "d", excluded), "excludeInboundPorts"),
         (edit(&patches, "context: GATEWAY", "context: GATEWAY\n      proxy: { proxyVersion: a }"), "match.proxy"),
     ];
+
     for (text, what) in rows {
         let scratch = Scratch::new();
         let report = Check::new([scratch.put("a.yaml", &text)]).run_json().json();
@@ -283,6 +302,7 @@ fn a_field_that_no_check_reads_is_named_as_not_checked() {
             "{what}: {report}"
         );
     }
+
     for text in [envoy_gateway(), istio(INGRESS)] {
         assert!(!validate(&text).expect(0, "ok").out.contains("of the kind"));
     }

@@ -60,6 +60,7 @@ fn completed(text: &str) -> String {
     let timeout = cluster
         .filter(|_| !text.contains("execute_timeout"))
         .and(Some("defaults: { execute_timeout: 30s }\n"));
+
     [text]
         .into_iter()
         .chain(store)
@@ -72,6 +73,7 @@ fn completed(text: &str) -> String {
 fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
     let scratch = Scratch::new();
     let name = |path: &Path| path.to_str().unwrap().to_owned();
+    // Each source has its name, its text, and the file to check.
     let mut sources: Vec<(String, String, String)> = vec![];
     for path in ["envoy", "deploy/envoy.yaml"]
         .map(|path| files(path, "yaml"))
@@ -89,6 +91,7 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
         }
     }
     assert!(sources.len() > 35, "{}", sources.len());
+
     let check = Check::new(sources.iter().map(|(.., file)| file));
     let ended = check
         .separately()
@@ -98,6 +101,7 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
         .allow("scope-forgeable")
         .run_json()
         .json();
+
     let mut wrong = vec![];
     for (index, (source, text, _)) in sources.iter().enumerate() {
         let findings = ended["files"][index]["findings"]
@@ -107,6 +111,7 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
             .iter()
             .map(|finding| finding["code"].as_str().unwrap())
             .collect();
+
         // A page may show a fragment without the filter.
         let is_fragment = !["rules", "kind: ", ".Wasm"]
             .iter()
@@ -118,9 +123,11 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
             if is_fragment { &["no-filter"][..] } else { &[] },
             |(.., codes)| codes,
         );
+
         if codes != expected.iter().copied().collect() {
             wrong.push(format!("{source}:\n{text}\n{findings:#?}"));
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
 }

@@ -91,6 +91,7 @@ fn header(value: &str) -> String {
 #[test]
 fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
     let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+    // These values come from what the execution listener lacks.
     for value in [
         "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:payload:sub)%",
         "%METADATA(DYNAMIC:envoy.filters.http.ext_authz:user)%",
@@ -105,6 +106,8 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
             &["error/execute-context lacks"],
         );
     }
+
+    // These come from the request, the route or the upstream, which it has.
     for value in [
         "%REQ(x-verified)%",
         "%METADATA(ROUTE:own:tenant)%",
@@ -114,6 +117,7 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
     ] {
         cases.add(plain().route(&header(value)), &[]);
     }
+
     let claim = header("%DYNAMIC_METADATA(own:user)%");
     for level in ["/route_config", "/route_config/virtual_hosts/0"] {
         cases.add(
@@ -121,6 +125,7 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
             &["error/execute-context own:user"],
         );
     }
+
     #[rustfmt::skip]
     let rows = [
         ("match: { tls_context: { validated: true } }", "error/execute-context tls_context"),
@@ -131,6 +136,8 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
     for (yaml, finding) in rows {
         cases.add(plain().route(yaml), &[finding]);
     }
+
+    // A route matters only if a rule covers its path, in any spelling.
     let other = |prefix: &str| {
         format!("{{ match: {{ prefix: {prefix} }}, route: {{ cluster: payments }}, {claim} }}")
     };
@@ -142,6 +149,7 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         plain().first_route(&[MAIN, EXECUTION], &other("/PAY")),
         &["error/execute-context own:user"],
     );
+
     // The execution listener can have its own.
     let writer = "metadata: [{ metadata_namespace: own }]";
     cases.add(
@@ -150,6 +158,7 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
             .filter(&[EXECUTION], 1, "set_metadata.v3.Config", writer),
         &[UNKNOWN],
     );
+
     let internal = "internal_only_headers: [x-user]";
     cases.add(plain().merge(&[MAIN], "/route_config", internal), &[]);
     cases.add(
@@ -180,10 +189,12 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
     for (kind, yaml, findings) in rows {
         cases.add(plain().filter(&[MAIN, EXECUTION], 1, kind, &yaml), findings);
     }
+
     cases.add(
         plain().filter(&[MAIN], 1, LIMIT, "stat_prefix: all"),
         &["error/execute-filters skips it"],
     );
+
     let by_address = "route: { rate_limits: [{ actions: [{ remote_address: {} }] }] }";
     cases.add(plain().route(by_address), &[]);
     cases.add(
@@ -192,6 +203,7 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
             .filter(&[MAIN, EXECUTION], 1, LIMIT, "{}"),
         &["error/execute-context remote_address", UNKNOWN],
     );
+
     let session = plain().filter(&[MAIN], 0, "stateful_session.v3.StatefulSession", "{}");
     cases.add(session, &["error/execute-context tells the router"]);
 
@@ -216,6 +228,7 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         plain().cluster("connection_pool_per_downstream_connection: true"),
         &["error/execute-context connection_pool"],
     );
+
     let certificates = plain().merge(&[MAIN], "", "forward_client_cert_details: SANITIZE_SET");
     cases.add(certificates.clone(), &[]);
     let sanitizing = certificates.merge(&[EXECUTION], "", "forward_client_cert_details: SANITIZE");
@@ -233,6 +246,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
     let (mut cases, plain) = (Cases::default(), Bootstrap::new);
     let removes = "mutations: { request_mutations: [{ remove_on_match: { key_matcher: { prefix: x-ten } } }] }";
     let changing = || plain().filter(&[MAIN], 0, MUTATION, removes);
+
     cases.add(
         changing().route("match: { headers: [{ name: x-canary }] }"),
         &[],
@@ -253,6 +267,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
         ),
         &[ANOTHER[0], UNKNOWN],
     );
+
     let per_route = "typed_per_filter_config: { own: { mutations: { query_parameter_mutations: [{ remove: a }] } } }";
     cases.add(
         changing()
@@ -278,6 +293,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
             .route("typed_per_filter_config: { own: {} }"),
         &["error/execute-context anew"],
     );
+
     let scoped = |manager: &mut Value| {
         let table = json!({"virtual_hosts": manager.as_object_mut().unwrap().remove("route_config").unwrap()["virtual_hosts"]});
         manager["scoped_routes"] = json!({"scoped_route_configurations_list": {"scoped_route_configurations": [{"route_configuration": table}]}});
@@ -369,6 +385,7 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
     let on_redis = Bootstrap(value_of(
         &read("envoy/redis.yaml").replace(r#""prefix": "/" }"#, r#""prefix": "/pay" }"#),
     ));
+
     cases.add(
         by_header(Bootstrap::new()),
         &["warning/cluster-header idempotency-execute"],
@@ -377,6 +394,7 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
         by_header(on_redis.clone()),
         &["error/cluster-header change the records"],
     );
+
     let listed =
         by_header(on_redis).merge(&[MAIN], "/route_config", "internal_only_headers: [x-to]");
     cases.add(listed.clone(), &[]);
@@ -388,6 +406,7 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
         ),
         &["warning/cluster-header behind a balancer"],
     );
+
     let prefixed = Bootstrap::new().merge(&[""], "", "header_prefix: x-own");
     cases.add(prefixed.clone(), &[]);
     cases.add(
@@ -403,6 +422,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
     let denies = |prefix: &str| {
         format!("{{ match: {{ prefix: {prefix} }}, direct_response: {{ status: 403 }} }}")
     };
+
     cases.add(plain().second_listener(|it| it), &[]);
     cases.add(
         plain().second_listener(|it| it.first_route(&[MAIN], &denies("/admin"))),
@@ -412,6 +432,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         plain().second_listener(|it| it.first_route(&[MAIN], &denies("/pay"))),
         &["error/execute-routes public"],
     );
+
     let other_host = |it: Bootstrap| {
         it.merge(
             &[MAIN],
@@ -423,6 +444,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         plain().second_listener(other_host),
         &["error/execute-routes public"],
     );
+
     let route = "/route_config/virtual_hosts/0/routes/0";
     cases.add(
         plain().merge(&[MAIN], route, "request_headers_to_remove: [x-user]"),
@@ -439,6 +461,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         ),
         &[],
     );
+
     cases.add(
         plain().merge(
             &[EXECUTION],
@@ -447,6 +470,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         ),
         &["error/route-retries"],
     );
+
     let from_server = |manager: &mut Value| {
         manager.as_object_mut().unwrap().remove("route_config");
         manager["rds"] = value_of("{ route_config_name: public, config_source: { ads: {} } }");
@@ -481,6 +505,7 @@ fn a_route_may_retry_what_its_copy_for_the_rules_methods_leaves() {
             .route(&format!("match: {{ headers: [{canary}] }}"));
         retrying.first_route(&[MAIN, EXECUTION], &copy)
     };
+
     cases.add(split("(?i)POST|PATCH", canary), &[]);
     cases.add(split("POST", canary), &["error/route-retries"]);
     cases.add(

@@ -37,6 +37,7 @@ fn found(covers: &Value, matcher: &Value) -> Option<String> {
     let file = json!({"http_filters": [{"name": "idempotency", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcher",
         "xds_matcher": matcher, "extension_config": filter}}]});
+
     let scratch = Scratch::new();
     let file = scratch.put("file.yaml", &file.to_string());
     let report = Check::new([file]).run_json().json();
@@ -45,6 +46,7 @@ fn found(covers: &Value, matcher: &Value) -> Option<String> {
         json!(["p"]),
         "{report:#}"
     );
+
     let findings = report["files"][0]["findings"].as_array().unwrap();
     let finding = findings
         .iter()
@@ -60,6 +62,7 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
     let any = |one: Value, two: Value| json!({"or_matcher": {"predicate": [one, two]}});
     let regex = |regex: &str| json!({"safe_regex": {"regex": regex}});
     let plain = || when(":path", regex(r"(/[\w-][\w.-]*)*/?(\?.*)?"));
+
     let covers_all = json!({});
     let covers_pay = json!({"path": {"prefix": "/pay"}});
     let covers_one = json!({"path": {"exact": "/pay"}});
@@ -67,6 +70,8 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
     let is_post = || when(":method", json!({"exact": "POST"}));
     let prefix = |text: &str| json!({"prefix": text});
     let in_any_case = |text: &str| json!({"prefix": text, "ignore_case": true});
+
+    // Each row has what the rule covers, the matcher, and whether it skips a covered request.
     #[rustfmt::skip]
     let rows = [
         (&covers_all, map("exact_match_map", ":method", json!({"GET": skip(), "HEAD": skip()})), false),
@@ -115,10 +120,12 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
         (&covers_pay, skip_if(when("x-internal", json!({"exact": "1"}))), true),
         (&covers_pay, skip_if(both(when("x-internal", json!({"exact": "1"})), when(":path", json!({"exact": "/x"})))), false),
     ];
+
     for (covers, matcher, skips) in rows {
         let found = found(covers, &matcher);
         assert_eq!(found.is_some(), skips, "{covers} {matcher:#} {found:?}");
     }
+
     let message = found(&covers_one, &path(json!({"exact": "/pay?dry-run"}))).unwrap();
     assert!(
         message.contains("POST /pay?dry-run, which rule p covers"),

@@ -26,6 +26,7 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
     let gateways = gateway("public", "istio: ingressgateway")
         + &gateway("out", "istio: egressgateway")
         + &gateway("edge", "app: edge");
+
     #[rustfmt::skip]
     let rows = [
         ("pay.example", "public", "", RETRIES),
@@ -44,6 +45,8 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
             findings,
         );
     }
+
+    // The labels of the ingress gateway's pods tell whether `edge` selects them.
     let on_edge = ingress.clone() + &gateways + &virtual_service("pay.example", "edge", "");
     cases.add(
         on_edge.clone() + &deployment("in", "istio: ingressgateway", 1),
@@ -54,6 +57,7 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         RETRIES,
     );
 
+    // An earlier route without retries takes the rule's path.
     let first =
         "http: [{ match: [{ uri: { prefix: /pay } }], route: [], retries: { attempts: 0 } }, ";
     let behind = ingress.clone()
@@ -73,6 +77,7 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         RETRIES,
     );
 
+    // A delegate has the hosts of its root.
     for (host, findings) in [("pay.example", RETRIES), ("www.example", &[])] {
         let root =
             format!("hosts: [{host}]\ngateways: [public]\nhttp: [{{ delegate: {{ name: d }} }}]");
@@ -82,6 +87,7 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
             findings,
         );
     }
+
     for (host, findings) in [
         ("pay", RETRIES),
         ("pay.shop.svc.cluster.local", RETRIES),
@@ -90,6 +96,7 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
     ] {
         cases.add(istio(SERVICE) + &virtual_service(host, "", ""), findings);
     }
+
     cases.add(
         envoy_gateway() + &virtual_service("pay.example", "public", ""),
         &[],
@@ -102,6 +109,7 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
     const RETRY: &str = "retry: { attempts: 2 }";
     let (own, mut cases) = (envoy_gateway(), Cases::default());
     let (wide, in_istio) = (edit(&own, ON_ROUTE, ON_GATEWAY), istio(ON_GATEWAY));
+
     cases.add(own.clone() + &route("old", "eg", "/pay", RETRY), &[]);
     for (gateway, prefix, findings) in [
         ("eg", "/pay/old", RETRIES),
@@ -117,6 +125,7 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
             findings,
         );
     }
+
     let traffic = |name, target: &str, count: u32| {
         resource(
             "BackendTrafficPolicy",
@@ -125,6 +134,7 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
         )
     };
     let on_cart = traffic("c", "targetRefs: [{ kind: HTTPRoute, name: cart }]", 2);
+
     cases.add(own.clone() + &traffic("r", ON_ROUTE, 2), RETRIES);
     cases.add(
         own.clone() + &traffic("g", ON_GATEWAY, 2) + &traffic("r", ON_ROUTE, 0),

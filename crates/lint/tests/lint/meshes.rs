@@ -53,6 +53,7 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
             findings,
         );
     }
+
     let on_gateway = istio(&format!("{GATEWAY}\nmatch: [{{ mode: SERVER }}]"));
     cases.add(
         on_gateway.clone() + &resource("Gateway", "g", "gatewayClassName: istio"),
@@ -62,6 +63,7 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
         on_gateway + &resource("Gateway", "g", "gatewayClassName: istio-waypoint"),
         &[],
     );
+
     let on_edge =
         istio("selector: { matchLabels: { app: edge, version: v1 } }\nmatch: [{ mode: SERVER }]");
     cases.add(
@@ -72,6 +74,7 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
         on_edge + &resource("Gateway", "g", "selector: { app: other }"),
         &[],
     );
+
     let foreign = resource(
         "EnvoyFilter",
         "e",
@@ -82,6 +85,7 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
         istio("type: NETWORK"),
         &["error/not-inserted type: NETWORK"],
     );
+
     let waypoint = edit(
         &read("envoy/istio/envoyfilter-embedded.yaml"),
         "context: GATEWAY",
@@ -107,6 +111,7 @@ fn only_the_last_window_of_the_filters_workloads_counts() {
         istio("selector: { matchLabels: { app: pay } }"),
         Cases::default(),
     );
+
     let small = filter.clone() + &window("pay", 1, 65_536);
     cases.add(&small, SMALL);
     cases.add(filter + &window("shop", 1, 65_536), &[]);
@@ -126,6 +131,7 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
             &format!("http: [{{ route: [], {retries} }}]"),
         )
     };
+
     #[rustfmt::skip]
     let rows = [
         ("", &["warning/route-retries grpc-status"][..]),
@@ -141,6 +147,7 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
         // The clients' proxies retry in front of the service's sidecar.
         cases.add(istio("match: [{ mode: SERVER }]") + &routes(retries), &[]);
     }
+
     #[rustfmt::skip]
     let rows = [
         ("numRetries: 2", &["error/route-retries 503"][..]),
@@ -180,11 +187,13 @@ fn a_mesh_needs_retain_or_a_drain_time() {
         )
     };
     let slow = resource("HTTPRoute", "pay", "rules: [{ timeouts: { request: 2m } }]");
+
     cases.add(
         takeover(&istio("")),
         &["warning/rollout terminationDrainDuration"],
     );
     cases.add(takeover(&istio("")) + &pods("1m30s"), &[]);
+
     let webhook = edit(
         &takeover(&istio("")),
         "name: p,",
@@ -199,6 +208,7 @@ fn a_mesh_needs_retain_or_a_drain_time() {
         takeover(&istio("")) + &pods("1m30s") + &slow,
         &["warning/rollout too short"],
     );
+
     let late = "name: p, execution: detached_direct, execute_timeout: 2m, respond_timeout: 5s,";
     cases.add(
         edit(&takeover(&crate::unprotected::istio("")), "name: p,", late) + &pods("1m30s"),
@@ -207,6 +217,7 @@ fn a_mesh_needs_retain_or_a_drain_time() {
             "warning/rollout too short",
         ],
     );
+
     cases.add(
         takeover(&envoy_gateway()),
         &["warning/rollout drainTimeout"],
@@ -224,6 +235,7 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
     let mut cases = Cases::default();
     let right = with_redis(&istio(""), OUTBOUND, "service: {}");
     cases.add(&right, &[]);
+
     for wrong in [
         "store",
         "outbound|9000|store.shop.svc.cluster.local",
@@ -237,6 +249,7 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
             &["error/redis-cluster outbound|PORT||"],
         );
     }
+
     cases.add(
         with_redis(
             &istio(""),
@@ -249,6 +262,7 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         with_redis(&istio(""), "redis-link", ""),
         &["warning/redis-cluster store.redis.service"],
     );
+
     cases.add(
         right.clone() + &service("port: 9000, name: grpc-store"),
         &[],
@@ -265,6 +279,7 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         right + &service("port: 9001, name: grpc"),
         &["error/redis-cluster 9001"],
     );
+
     for (variable, findings) in [
         ("name: TOKEN, valueFrom: HOST", &[][..]),
         ("name: OTHER, valueFrom: HOST", &["error/environment TOKEN"]),
@@ -293,6 +308,7 @@ fn in_envoy_gateway_the_store_service_is_a_backend() {
         CLUSTER,
         "service: {}",
     );
+
     cases.add(
         right.clone() + &service("port: 9000, appProtocol: kubernetes.io/h2c"),
         &[],
@@ -301,6 +317,7 @@ fn in_envoy_gateway_the_store_service_is_a_backend() {
         right.clone() + &service("port: 9000, name: grpc"),
         &["error/store-service-http2 name: grpc"],
     );
+
     cases.add(
         edit(&right, CLUSTER, "records"),
         &["error/redis-cluster gateway/shop/eg/0"],

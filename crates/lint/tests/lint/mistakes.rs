@@ -144,6 +144,8 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         assert!(text.contains(from), "envoy/{file}.yaml has no {from:?}");
         files.push(scratch.put(&format!("{number}.yaml"), &text.replacen(from, to, 1)));
     }
+
+    // The unchanged files follow the changed ones.
     let right: std::collections::BTreeSet<&str> =
         MISTAKES.iter().map(|mistake| mistake.0).collect();
     files.extend(right.iter().map(|file| {
@@ -152,6 +154,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
             .unwrap()
             .to_owned()
     }));
+
     let ended = Check::new(files)
         .separately()
         .allow("on_failure")
@@ -179,6 +182,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
             }
             None => changed_lines(&original, &changed),
         };
+
         let is_it = |finding: &Value| {
             let line = finding["line"].as_u64().unwrap_or_default() as usize;
             finding["code"] == *code && finding["severity"] == *severity && lines.contains(&line)
@@ -189,6 +193,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
             let notes = ended["files"][index]["notes"].as_array().unwrap();
             found(index).iter().chain(notes).any(is_it)
         };
+
         if !ok {
             wrong.push(format!(
                 "{file}: {from:?} -> {to:?}: wanted {severity} {code} in lines {lines:?}, got {:#?}",
@@ -197,6 +202,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+
     for (index, file) in right.iter().enumerate() {
         assert!(
             found(MISTAKES.len() + index).is_empty(),
@@ -204,6 +210,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
             found(MISTAKES.len() + index)
         );
     }
+
     let kinds: std::collections::BTreeSet<&str> =
         MISTAKES.iter().map(|mistake| mistake.4).collect();
     assert!(
@@ -235,6 +242,7 @@ fn only_the_listener_for_clients_may_close_a_request_after_its_respond_timeout()
         r#""execute_cluster""#,
         r#""on_store_error": "allow", "execute_cluster""#,
     );
+
     let mut cases = Cases::default();
     cases.add(shorten(&with("5s"), 1), &[]);
     cases.add(

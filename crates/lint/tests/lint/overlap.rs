@@ -73,6 +73,7 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
     let spaced = json!({"regex": "/my pay"});
     let template = |text: &str| json!({"path_match_policy": {"typed_config": {"@type": "x.UriTemplateMatchConfig", "path_template": text}}});
     let mut cases = Cases::default();
+
     #[rustfmt::skip]
     let rows = [
         (&rest, regex("/auth/(verify|callback)"), NO),
@@ -113,6 +114,7 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
         (&versioned, prefix("/static/"), NO),
         (&versioned, regex("/v[2-3]/[a-z]+/7"), YES),
     ];
+
     for (path, condition, findings) in rows {
         let routes = [retrying(condition), plain(prefix("/"))];
         cases.add(
@@ -132,6 +134,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
     let hedging = json!({"route": {"hedge_policy": {"hedge_on_per_try_timeout": true}, "request_mirror_policies": [{}]}});
     let small = || json!({"request_body_buffer_limit": 10});
     let mut cases = Cases::default();
+
     #[rustfmt::skip]
     let rows = [
         (vec![plain(prefix("/")), retrying(prefix("/rest/"))], NO),
@@ -152,9 +155,11 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
         (vec![with(plain(prefix("/")), small())], &["error/buffer-limit"]),
         (vec![plain(regex("/a|/b"))], &["warning/rule-unrouted"]),
     ];
+
     for (routes, findings) in rows {
         cases.add(file(&[rest()], &[host("*", &routes)]), findings);
     }
+
     let off = json!({"name": "search", "mode": "off", "match": {"path": prefix("/rest/search")}});
     for (path, findings) in [("/rest/search/", NO), ("/rest/Search/", YES)] {
         cases.add(
@@ -165,6 +170,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
             findings,
         );
     }
+
     for (domain, findings) in [
         ("www.example.com", NO),
         ("*.example.org", NO),
@@ -180,6 +186,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
             findings,
         );
     }
+
     for (name, findings) in [
         ("a.test", YES),
         ("b.test", &["warning/route-retries on the host"]),
@@ -190,6 +197,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
             findings,
         );
     }
+
     let chosen =
         json!({"domains": ["*"], "matcher": {"on_no_match": {"action": {"typed_config": all()}}}});
     cases.add(
@@ -206,6 +214,7 @@ fn one_mistake_is_found_among_many_rules_and_routes() {
     );
     let mut rules: Vec<Value> = rules.collect();
     rules.push(json!({"name": "late", "match": {"path": {"exact": "/v1/r7/x"}}}));
+
     let routes = (0..300).flat_map(|at| {
         [
             retrying(regex(&format!("/v1/s{at}/.*"))),
@@ -213,6 +222,7 @@ fn one_mistake_is_found_among_many_rules_and_routes() {
         ]
     });
     let routes: Vec<Value> = routes.chain([retrying(prefix("/v2/r299"))]).collect();
+
     let mut cases = Cases::default();
     cases.add(
         file(&rules, &[host("*", &routes)]),
@@ -243,6 +253,7 @@ fn a_setting_that_many_routes_take_has_one_finding() {
             &format!("{routes}\n              - match"),
         )
     };
+
     let mut cases = Cases::default();
     for file in ["envoy/embedded.yaml", "envoy/detached.yaml"] {
         cases.add(
@@ -254,6 +265,7 @@ fn a_setting_that_many_routes_take_has_one_finding() {
             &["warning/mirroring request_mirror"],
         );
     }
+
     let timed = "retry_policy:\n                retry_on: 5xx\n                per_try_timeout: 1s";
     cases.add(
         with_routes("envoy/embedded.yaml", timed),

@@ -64,6 +64,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
     let right = envoy(&[&reader]);
     let on_route =
         |text: &str, more: &str| edit(text, ROUTE, &format!("{ROUTE}\n                {more}"));
+
     cases.add(&right, &[]);
     cases.add(envoy(&[]), &["error/reader-missing body_from"]);
     cases.add(
@@ -82,6 +83,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         ),
         &["error/reader-order name: reader"],
     );
+
     cases.add(
         edit(&right, "\"body_from\": \"reader\",", ""),
         &[
@@ -105,6 +107,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         edit(&right, READER, "{ role: body_reader, x: 1 }"),
         &["error/config role", "error/reader-missing"],
     );
+
     // The reader is a Wasm filter that changes no route.
     cases.add(
         on_route(
@@ -126,6 +129,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         ),
         &[],
     );
+
     let disabled = edit(&right, "{ name: reader,", "{ name: reader, disabled: true,");
     cases.add(&disabled, &["error/reader-selection disabled: true"]);
     cases.add(
@@ -135,6 +139,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         ),
         &[],
     );
+
     let skipping = |method: &str| {
         let input = "{ typed_config: { \"@type\": x.HttpRequestHeaderMatchInput, header_name: \":method\" } }";
         let skip = "{ action: { typed_config: { \"@type\": x.SkipFilter } } }";
@@ -169,6 +174,7 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         &["warning/reader-between change its body"][..],
         &["warning/reader-between may hold"][..],
     );
+
     #[rustfmt::skip]
     let rows = [
         ("decompressor.v3.Decompressor", "", changes),
@@ -184,6 +190,7 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         ("rbac.v3.RBAC", "", &[]),
         ("cors.v3.Cors", "", &[]),
     ];
+
     for (kind, settings, findings) in rows {
         let other = entry("other", kind, settings);
         cases.add(envoy(&[&reader, &other]), findings);
@@ -215,6 +222,7 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         &[changes[0], refuses, misses],
     );
     cases.add(envoy(&[&transcoder, &reader]), &[refuses, misses]);
+
     cases.add(
         envoy(&[&reader, "{ name: envoy.filters.http.buffer }"]),
         holds,
@@ -237,6 +245,7 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
         let pair = |readers: &str, own: &str| {
             plugin(kind, "r", readers, READER) + &plugin(kind, "f", own, FILTER)
         };
+
         #[rustfmt::skip]
         let rows = [
             ("priority: 2", "priority: 1", &[][..]),
@@ -259,6 +268,7 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
         for (readers, own, findings) in rows {
             cases.add(pair(readers, own), findings);
         }
+
         let right = pair("priority: 5", "priority: 1");
         cases.add(
             edit(&right, "namespace: shop", "namespace: other"),
@@ -272,10 +282,13 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             edit(&right, "FAIL_RELOAD", "FAIL_OPEN"),
             &["error/fail-open FAIL_OPEN"],
         );
+
+        // Another plugin matters if it stands between the two, on the same workloads.
         cases.add(
             right.clone() + &plugin(kind, "waf", "priority: 3", "{}"),
             &["warning/reader-between priority: 3"],
         );
+
         let on_pay = pair(&edit(PAY, "1", "5"), PAY);
         #[rustfmt::skip]
         let rows = [
@@ -290,6 +303,7 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             );
         }
         cases.add(right + &plugin(kind, "waf", "priority: 6", "{}"), &[]);
+
         cases.add(
             plugin(kind, "f", "", FILTER),
             &["warning/reader-missing another file"],
@@ -323,12 +337,14 @@ fn the_patches_of_an_envoy_filter_are_applied_in_their_order() {
             &format!("configPatches:\n{}", patches.concat()),
         )
     };
+
     let (reader, mut cases) = (wasm("reader", READER), Cases::default());
     let (readers, own) = (
         patch("BEFORE", "router", &reader),
         patch("BEFORE", "router", &wasm("f", FILTER)),
     );
     let buffer = patch("BEFORE", "router", "{ name: envoy.filters.http.buffer }");
+
     #[rustfmt::skip]
     let rows = [
         (&[&*readers, &own][..], &[][..]),
@@ -343,6 +359,7 @@ fn the_patches_of_an_envoy_filter_are_applied_in_their_order() {
     for (patches, findings) in rows {
         cases.add(envoy_filter("e", patches), findings);
     }
+
     cases.add(
         envoy_filter("a", &[&readers]) + &envoy_filter("b", &[&own]),
         &["error/reader-order nothing sets"],
@@ -363,6 +380,7 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
         policy("p", &[FILTER]) + &buffer(),
         &["error/reader-missing"],
     );
+
     let head_only = edit(
         FILTER,
         "name: p,",
@@ -373,6 +391,7 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
         edit(&right, "http2: { initialStreamWindowSize: 2Mi }", ""),
         &["warning/buffer-limit HTTP/2 stream"],
     );
+
     cases.add(
         policy("p", &[READER]),
         &["error/no-filter", "warning/reader-unused"],
@@ -388,6 +407,7 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
             "warning/policy-conflict which is older",
         ],
     );
+
     cases.add(
         edit(&right, "failOpen: false", "failOpen: true"),
         &["error/fail-open name: w0"],

@@ -23,6 +23,7 @@ fn lists_are_read_at_any_depth() {
         json!({ "kind": "List", "items": [{ "kind": "VirtualServiceList", "items": [service] }] });
     let scratch =
         Scratch::with_files(&[("filter.yaml", &filter()), ("list.json", &list.to_string())]);
+
     Check::in_folder(scratch.path(), &["."]).run().expect(
         1,
         "error[route-retries] line 1, items[0]: items[0]: spec.http[0]",
@@ -43,9 +44,11 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
         ("tsconfig.json", "{ // comment\n}"),
     ];
     let scratch = Scratch::with_files(&others);
+
     Check::in_folder(scratch.path(), &["."])
         .run()
         .expect(2, "no YAML or JSON file to check");
+
     scratch.put("filter.yaml", &filter());
     scratch.put(
         "role.yaml",
@@ -57,6 +60,7 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
         .run_json()
         .expect(0, "10 skipped paths")
         .json();
+
     let names = |member: &str| -> Vec<Value> {
         report[member]
             .as_array()
@@ -80,6 +84,7 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
         ),
         ["./link.yaml:null warning/unread-file"]
     );
+
     scratch.put(
         "plugin.json",
         r#"{ "store": { "shared_data": {} }, "rules": [], }"#,
@@ -87,6 +92,7 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
     Check::in_folder(scratch.path(), &["."])
         .run()
         .expect(1, "./plugin.json: 1 error");
+
     scratch.put("routes.yaml", "kind: VirtualService\nspec: [");
     Check::in_folder(scratch.path(), &["."])
         .run()
@@ -117,6 +123,7 @@ fn the_files_of_unrelated_installations_have_together_the_findings_that_they_hav
     let paths = ["envoy/istio", "envoy/envoy-gateway"]
         .map(|folder| files(folder, "yaml"))
         .concat();
+    // Each file moves to a namespace of its own.
     for (number, path) in paths.iter().enumerate() {
         let own = format!("team{number}");
         let moved =
@@ -129,6 +136,7 @@ fn the_files_of_unrelated_installations_have_together_the_findings_that_they_hav
                 });
         scratch.put(&format!("{own}.yaml"), &moved);
     }
+
     let alone = all(
         &Check::in_folder(scratch.path(), &["."])
             .separately()
@@ -172,6 +180,7 @@ fn alternatives_are_each_checked_with_the_other_files() {
         ("b.yaml", &other),
         ("c.yaml", &routes("pay")),
     ]);
+
     let ended = Check::in_folder(scratch.path(), &["."]).run_json();
     assert_eq!(
         all(&ended, "findings"),
@@ -196,6 +205,7 @@ fn a_comment_allows_a_warning_in_its_place_and_no_error() {
         routes("pay")
     );
     let scratch = Scratch::with_files(&[("renamed.yaml", &renamed), ("hidden.yaml", &hidden)]);
+
     Check::in_folder(scratch.path(), &["renamed.yaml"])
         .strict()
         .run()
@@ -221,6 +231,7 @@ fn the_last_line_says_what_was_not_checked() {
                 .all(|it| last.contains(it)),
             "{out}"
         );
+
         assert!(
             Check::in_folder(scratch.path(), &["a.yaml"])
                 .run_json()

@@ -135,6 +135,7 @@ fn selection() -> Rows {
     let on_gateway = istio("targetRefs: [{ kind: Gateway, name: public }]");
     let gateway = |name| resource("Gateway", name, "gatewayClassName: istio");
     let attached = on_gateway.clone() + &gateway("public");
+
     vec![
         (istio(&format!("{INGRESS}\nmatch: [{{ mode: SERVER }}]")), BOTH, istio(INGRESS)),
         (sidecar.clone() + &deployment("pay", "app: pay, istio: ingressgateway", 1), BOTH, right.clone()),
@@ -187,6 +188,7 @@ fn waypoints() -> Rows {
     );
     let second =
         |app| right.clone() + &resource("Service", "old", &format!("selector: {{ app: {app} }}"));
+
     vec![
         (istio(NAMED) + &rest, &["error/not-inserted ignores selectors"], right.clone()),
         (istio(NAMED), &["warning/not-inserted only its name"], istio(SERVICE)),
@@ -211,6 +213,7 @@ fn identities() -> Rows {
                 &format!("hosts: [{list}]\ngateways: [public]\n{http}"),
             )
     };
+
     let by_claim = |text: &str| edit(text, "header: a", CLAIM);
     let security = |name, target: &str, spec: &str| {
         resource("SecurityPolicy", name, &format!("{target}\n{spec}"))
@@ -225,6 +228,7 @@ fn identities() -> Rows {
     let verified = by_claim(&envoy_gateway());
     let authentication =
         |selects| by_claim(&istio(SIDECAR)) + &resource("RequestAuthentication", "a", selects);
+
     let ordered = |entry: &str| {
         envoy_gateway()
             + &resource(
@@ -246,6 +250,7 @@ fn identities() -> Rows {
         ordered("{ name: .wasm, after: .rbac }"),
     );
     let rbac = security("s", ON_GATEWAY, "authorization: { defaultAction: Deny }");
+
     vec![
         (with_hosts(&istio(SIDECAR), "pay.example"), &["error/rule-hosts accepts any host"], istio(SIDECAR)),
         (with_hosts(&istio(SERVICE), "pay.example"), &["error/rule-hosts accepts any host"], with_hosts(&istio(SERVICE), "\"*\"")),
@@ -286,6 +291,7 @@ fn policies() -> Rows {
         ON_ROUTE,
         &format!("{ON_ROUTE}\n  mergeType: JSONMerge"),
     );
+
     let wide = edit(&own, ON_ROUTE, ON_GATEWAY);
     let on_cart = other("targetRefs: [{ kind: HTTPRoute, name: cart }]", "wasm")
         + &route("cart", "eg", "/cart", "");
@@ -304,6 +310,7 @@ fn policies() -> Rows {
         );
         edit(&own, "spec:", &status)
     };
+
     vec![
         (made(&own, 2026) + &made(&other(ON_ROUTE, "lua"), 2025), &["error/policy-conflict unprotected"], own.clone() + &on_cart),
         (made(&own, 2025) + &made(&other(ON_ROUTE, "lua"), 2026), &["warning/policy-conflict has no effect"], own.clone()),
@@ -341,6 +348,7 @@ fn stores() -> Rows {
             &format!("provider: {{ kubernetes: {{ envoyDeployment: {{ {settings} }} }} }}"),
         )
     };
+
     let with_token = edit(
         &envoy_gateway(),
         "shared_data: {}",
@@ -361,6 +369,7 @@ fn stores() -> Rows {
         edit(&istio(SIDECAR), "retain", "takeover")
             + &edit(&deployment("d", app, 1), "labels", annotations)
     };
+
     vec![
         (pods(3), &["error/store-per-pod 3 replicas"], pods(1) + &deployment("cart", "app: cart", 3)),
         (scaled("pay"), &["warning/store-per-pod 5 replicas"], scaled("cart")),
@@ -394,6 +403,7 @@ fn copies() -> Rows {
         "priority: 1\n  failStrategy: FAIL_OPEN",
     );
     let matches = "/pay } }],";
+
     vec![
         (retries("5xx"), &["error/route-retries 5xx"], retries("connect-failure")),
         (traffic("numRetries: 2"), &["error/route-retries 503"], traffic("retryOn: { triggers: [connect-failure] }")),

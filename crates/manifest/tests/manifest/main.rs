@@ -57,6 +57,7 @@ fn outline(manifest: &Manifest) -> String {
             .unwrap();
         }
     }
+
     for filter in &manifest.filters {
         let line = filter.plugin.span_at("rules[0].scope").line;
         writeln!(
@@ -94,6 +95,7 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
         ("b.yaml", &retrying_routes("pay")),
         ("c.yaml", "static_resources: {}"),
     ]);
+
     let set = Set::read(&[scratch.path().to_owned()], false).unwrap();
     assert_eq!(
         Vec::from_iter(set.groups.iter().map(|group| &group.files[..])),
@@ -108,6 +110,7 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
             line: 7
         }
     );
+
     let routes = &group.manifest.routes[0];
     let retries = routes.node.find("spec.http[0].retries").unwrap().span();
     assert_eq!(
@@ -117,6 +120,7 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
             line: 7
         }
     );
+
     let path = format!("{}spec.http[0]", group.path_prefix(1));
     let origin = group.origin(&path, retries);
     assert_eq!(
@@ -131,6 +135,7 @@ fn files_that_are_read_separately_have_a_group_each() {
         ("a.yaml", &wasm_plugin()),
         ("b.yaml", &retrying_routes("pay")),
     ]);
+
     let set = Set::read(&[scratch.path().to_owned()], true).unwrap();
     assert_eq!(
         Vec::from_iter(set.groups.iter().map(|group| &group.files[..])),

@@ -73,6 +73,7 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
             );
         }
     }
+
     let mut dice = Dice(1);
     let pairs: Vec<_> = (0..120)
         .map(|_| {
@@ -82,6 +83,7 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
             (config(&old), config(&new))
         })
         .collect();
+
     let mut harmful = 0;
     for ((old, new), report) in pairs.iter().zip(compare_each(&pairs)) {
         let (before, after) = (load(old), load(new));
@@ -94,6 +96,8 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
             "{old}\n{new}\n{report:#}"
         );
         harmful += usize::from(is_harmful);
+
+        // The request that a finding gives as its example must really be harmed.
         for finding in findings(&report) {
             let message = finding["message"].as_str().unwrap();
             let Some((_, example)) = message
@@ -106,6 +110,7 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
                 );
                 continue;
             };
+
             let (method, target) = example.split_once(' ').unwrap();
             let (host, path) = target.split_at(target.find('/').unwrap());
             let sample = Sample::new(
@@ -117,6 +122,7 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
             assert!(sample.is_harmed(&before, &after), "{old}\n{new}\n{message}");
         }
     }
+
     assert!(
         (20..100).contains(&harmful),
         "{harmful} harmful changes are too few or too many to test both sides"

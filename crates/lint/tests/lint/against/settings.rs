@@ -11,6 +11,7 @@ use super::{compare_each, summary};
 /// Old settings, new settings, and the findings.
 type Case = (Value, Value, String);
 
+/// Reads rows of old settings, new settings and findings. `whole` makes a configuration of each.
 fn cases(table: Value, whole: impl Fn(&Value) -> Value) -> Vec<Case> {
     let case = |row: &Value| {
         (
@@ -90,6 +91,7 @@ fn request_cases() -> Vec<Case> {
     let from = |sources: Value| json!({ "key": { "from": sources } });
     let bodiless = json!({ "body": false });
     let any_size = json!({ "fingerprint": bodiless, "max_request_body_bytes": "unlimited" });
+
     let identity = json!([
         [{ "scope": [a, b] }, { "scope": [b, a] }, scope],
         [{}, { "scope": [a, { "constant": "c" }] }, scope],
@@ -107,6 +109,7 @@ fn request_cases() -> Vec<Case> {
         [{}, { "match": { "methods": ["PUT"], "hosts": ["a.test"], "path": { "exact": "/a" } } }, "error changed-coverage"],
         [{ "match": { "path": { "regex": "/pays?" } } }, { "match": { "path": { "prefix": "/pay" } } }, ""],
     ]);
+
     let keys = json!([
         [{}, { "header": "x-b" }, source],
         [{}, from(json!([key])), ""],
@@ -128,6 +131,7 @@ fn request_cases() -> Vec<Case> {
         [{ "fingerprint": bodiless }, any_size, ""],
         [any_size, { "fingerprint": bodiless, "max_request_body_bytes": 4 }, limit],
     ]);
+
     let fingerprints = json!([
         [{}, { "fingerprint": { "authority": false } }, print],
         [{}, { "fingerprint": { "body": false } }, print],
@@ -137,6 +141,7 @@ fn request_cases() -> Vec<Case> {
         [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected] } }, print],
         [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected, recipe] } }, ""],
     ]);
+
     let harmless = json!([[{}, {
         "missing_key": "pass", "grpc": "pass", "upgrade": "pass", "body_timeout": "1s", "body_deadline": "2s",
         "max_response_body_bytes": 1, "lock_ttl": "1s", "record_ttl": "1m", "failed_ttl": "1m", "replay_statuses": ["2xx"],
@@ -151,6 +156,7 @@ fn request_cases() -> Vec<Case> {
         "cors": { "origins": ["https://a.test"], "credentials": true },
         "statuses": each_member("statuses", &json!(418)), "refusals": formats(),
     }, ""]]);
+
     [identity, keys, fingerprints, harmless]
         .into_iter()
         .flat_map(|table| cases(table, with_rule))
@@ -174,6 +180,7 @@ fn record_cases() -> Vec<Case> {
         redis(json!({ "cluster": "a", "gateway": { "dialect": "webdis", "authority": host } }))
     };
     let compact = redis(json!({ "cluster": "a", "format": "compact" }));
+
     let stores = json!([
         [{}, link, lost],
         [{}, table(json!({ "namespace": "new" })), lost],
@@ -227,6 +234,7 @@ fn record_cases() -> Vec<Case> {
         ],
         [sentinel("one"), sentinel("other"), may_lose],
     ]);
+
     let protect = |ids: &[&str], seal: &str, hash: &str| {
         let keys: Vec<Value> = ids
             .iter()
@@ -247,6 +255,7 @@ fn record_cases() -> Vec<Case> {
         .iter()
         .map(|status| (status.name, 499))
         .collect();
+
     let others = json!([
         [{}, sealed, ""],
         [sealed, both, ""],
@@ -268,6 +277,7 @@ fn record_cases() -> Vec<Case> {
         }, ""],
         [{}, { "refusals": formats() }, ""],
     ]);
+
     [stores, others]
         .into_iter()
         .flat_map(|table| cases(table, |top| merged(with_rule(&json!({})), top)))
@@ -280,6 +290,7 @@ fn call_and_stream_cases() -> Vec<Case> {
     let from = |source: Value| protect(json!({ "key": { "from": [source] } }));
     let (calls, field) = (protect(json!({})), json!({ "protobuf": 1 }));
     let streams = json!({ "event_streams": { "last_event": "data: [DONE]" } });
+
     let table = json!([
         [{}, calls, ""],
         [{ "grpc": "pass" }, calls, ""],
@@ -358,12 +369,14 @@ fn a_setting_gives_a_finding_exactly_if_a_retry_loses_its_record() {
     let keys = ["bare", "\"8e03978e-40d5-43e8-bc93-6894a57f9324\""];
     let samples = keys.map(|key| Sample::new("POST", "b.test", "/pay", key));
     let cases = request_cases();
+
     for (old, new, expected) in &cases {
         let is_harmful = samples
             .iter()
             .any(|sample| sample.is_harmed(&load(old), &load(new)));
         assert_eq!(is_harmful, !expected.is_empty(), "{old}\n{new}");
     }
+
     assert_findings(&cases);
 }
 
@@ -422,12 +435,14 @@ fn every_setting_is_changed_by_a_case() {
         release_cases(),
     ]
     .concat();
+
     // `defaults` has the settings of a rule.
     let top = settings()
         .into_iter()
         .filter(|setting| setting.name != "defaults");
     let mut open: Vec<(Vec<&str>, Setting)> =
         top.map(|setting| (vec![setting.name], setting)).collect();
+
     let mut missing = Vec::new();
     while let Some((path, setting)) = open.pop() {
         if cases
@@ -444,6 +459,7 @@ fn every_setting_is_changed_by_a_case() {
                 .map(|inner| ([&path[..], &[inner.name]].concat(), inner.clone())),
         );
     }
+
     assert!(
         missing.is_empty(),
         "decide in src/change what these do to retries, and add a case: {missing:?}"

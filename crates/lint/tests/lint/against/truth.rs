@@ -11,6 +11,7 @@ use serde_json::Value;
 
 const BODY: &[u8] = br#"{"id": "in-body", "type": "t", "time": 1}"#;
 
+/// The head of a request, whose body is [`BODY`].
 pub struct Sample(HeaderBlock);
 
 /// Every attribute has a value.
@@ -57,9 +58,11 @@ impl Sample {
         if rule.mode != Mode::Enforce || BODY.len() as u64 > rule.max_request_body_bytes {
             return None;
         }
+
         let mut hasher = FingerprintHasher::start(rule, &head);
         hasher.update_body(BODY);
         let digests = hasher.finish();
+
         let key = if rule.key_from.is_empty() {
             parse_key(self.0.lines(&rule.header), &rule.key)
         } else {
