@@ -52,6 +52,8 @@ mod longest {
             when_full: WhenFull::EvictCompleted,
         };
         let mut store = TableStore::open("flood", &settings);
+
+        // The first tenth of a full table stays in flight, and all later keys complete.
         let running = u64::from(MAX_RECORDS) / 10;
         let before = resident_bytes();
         for key in 0..KEYS {
@@ -71,6 +73,7 @@ mod longest {
                     && bytes + 320 * records <= settings.max_bytes
             );
         }
+
         let (records, bytes) = store.usage();
         let (resident, held) = (resident_bytes() - before, records * FIELDS + bytes);
         println!(
@@ -80,6 +83,7 @@ mod longest {
         assert!(records * 100 >= u64::from(MAX_RECORDS) * 98, "{records}");
         // The index and the allocator add less than a third to the payload.
         assert!(resident * 10 <= held * 13, "{resident} for {held}");
+
         // No in-flight record was evicted.
         for key in 0..running {
             let again = by_caller(key, claim(key, KEYS)).run(&mut store, at(1));
@@ -88,6 +92,7 @@ mod longest {
                 "{key}: {again:?}"
             );
         }
+
         // Expired records are removed before any eviction.
         for key in KEYS..KEYS + records * 9 / 10 {
             by_caller(key, claim(key, key)).run(&mut store, at(operation::LIFE.as_secs()));

@@ -61,6 +61,7 @@ impl Workers {
         &mut self.workers[self.turn % 2]
     }
 
+    /// Claims the key with this number, for the owner with that number.
     fn take(&mut self, key: u32, owner: u8) -> Result<ClaimReply, StoreError> {
         let ClaimRef {
             key,
@@ -83,6 +84,7 @@ impl Workers {
         })
     }
 
+    /// Completes the claim with a response whose body has `body` bytes.
     fn complete(&mut self, key: u32, owner: u8, body: usize) -> Result<WriteReply, StoreError> {
         let mut encoder =
             ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
@@ -155,8 +157,10 @@ fn a_full_table_refuses_new_keys_until_a_record_expires() {
         assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
         assert_eq!(workers.complete(key, 1, 10), Ok(WriteReply::Applied));
     }
+
     assert_eq!(workers.take(100, 1), Err(StoreError::Full));
     assert_eq!(workers.kept(7), (201, Some(10), 1));
+
     workers.advance(LIFE);
     for key in 100..200 {
         assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
@@ -170,16 +174,19 @@ fn completed_records_make_room_where_they_may_and_running_ones_never_do() {
     for key in 0..50 {
         workers.take(key, 1).unwrap();
     }
+
     for key in 50..5_000 {
         assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
         assert_eq!(workers.complete(key, 1, 10), Ok(WriteReply::Applied));
     }
+
     for key in 0..50 {
         assert!(
             matches!(workers.take(key, 2), Ok(ClaimReply::InFlight { .. })),
             "{key}"
         );
     }
+
     let evictions: u64 = workers
         .workers
         .iter_mut()
@@ -194,6 +201,7 @@ fn a_response_without_room_leaves_a_tombstone() {
     for key in 0..100 {
         workers.take(key, 1).unwrap();
     }
+
     assert_eq!(workers.complete(0, 1, 900), Ok(WriteReply::Applied));
     assert_eq!(
         workers.complete(1, 1, 900),
@@ -203,6 +211,7 @@ fn a_response_without_room_leaves_a_tombstone() {
         (workers.kept(0), workers.kept(1)),
         ((201, Some(900), 1), (201, None, 1))
     );
+
     // If not even a header fits, the status is kept.
     for key in 2..100 {
         assert_eq!(
@@ -220,10 +229,12 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
         workers.take(key, 1).unwrap();
         assert_eq!(workers.complete(key, 1, 1_000), Ok(WriteReply::Applied));
     }
+
     let bodies = (0..100)
         .filter(|key| workers.kept(*key).1.is_some())
         .count();
     assert!((8..=10).contains(&bodies), "{bodies}");
+
     // A response that can never fit evicts nothing.
     workers.advance(LIFE);
     workers.take(100, 1).unwrap();
@@ -267,6 +278,7 @@ fn many_callers_together_get_what_the_limits_say() {
                 };
             }
         }
+
         let room = max_bytes - u64::from(max_records) * MIN_BYTES_PER_RECORD;
         assert!(
             (max_records / 10 * 9..=max_records).contains(&ran),
@@ -285,6 +297,7 @@ fn of_many_threads_one_executes() {
         when_full: WhenFull::Reject,
     };
     let now = Timestamp::from_millis(1);
+
     for round in 0..200 {
         let claimed: usize = std::thread::scope(|scope| {
             let race = |owner: u8| {
@@ -314,6 +327,7 @@ fn of_many_threads_one_executes() {
                     usize::from(matches!(reply, Ok(ClaimReply::Claimed { .. })))
                 })
             };
+
             let threads: Vec<_> = (0..4).map(race).collect();
             threads
                 .into_iter()

@@ -44,6 +44,7 @@ impl Path {
         let mut server = TcpStream::connect(redis).await.unwrap();
         let (mut request, mut reply) = (vec![0; 65_536], vec![0; 65_536]);
         let (mut drops, mut strays) = (is_lost == 1, false);
+
         loop {
             tokio::select! {
                 read = client.read(&mut request) => {
@@ -86,6 +87,7 @@ async fn a_lost_handshake_does_not_hold_up_the_next_one() {
     );
     let envoy = envoy.start().await;
     first_payment(&envoy).await;
+
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
     path.drops.store(true, SeqCst);
     let (key, request, first) = running.finish().await;
@@ -93,6 +95,7 @@ async fn a_lost_handshake_does_not_hold_up_the_next_one() {
         path.lost_handshakes.load(SeqCst) >= 3
     })
     .await;
+
     path.drops.store(false, SeqCst);
     let replayed = async || ask(&envoy, Protocol::Http1, &request).await.replays(&first);
     eventually("the result is stored", replayed).await;
@@ -127,6 +130,7 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     // The module gives a Sentinel one second, which is longer than a request waits.
     let store = json!({"urls": urls, "sentinel": redis::PRIMARY, "timeout": "800ms"});
     let envoy = builder(&origin, store).start().await;
+
     let key = poll_until(PATIENCE, "a request survives a reconnect", async || {
         first_payment(&envoy).await;
         redis.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await;
@@ -147,6 +151,7 @@ async fn claims_that_had_no_connection_are_not_released() {
     let envoy = builder(&origin, json!({"url": format!("redis://{}", redis.addr())}))
         .start()
         .await;
+
     let payments: Vec<_> = (0..100).map(|_| new_payment("/pay")).collect();
     for response in all_at_once(
         payments
@@ -157,9 +162,12 @@ async fn claims_that_had_no_connection_are_not_released() {
     {
         assert_eq!(response.kind(), refusal(503, "store-unavailable"));
     }
+
     redis.restart().await;
     first_payment(&envoy).await;
     envoy.settled().await;
+
+    // A release for each refused claim would be a hundred calls.
     let stats = redis.ask(&["INFO", "commandstats"]).await;
     let calls = |line: &str| {
         line.strip_prefix("cmdstat_eval")?
@@ -172,6 +180,7 @@ async fn claims_that_had_no_connection_are_not_released() {
         (1..payments.len() / 2).contains(&stats.lines().filter_map(calls).sum()),
         "{stats}"
     );
+
     assert!(
         payments
             .iter()
@@ -223,6 +232,7 @@ async fn an_announced_node_may_have_a_certificate_for_the_configured_name_or_for
 async fn broken_root_certificates_are_skipped() {
     let (origin, tls) = (Origin::start().await, Tls::new("IP:127.0.0.1"));
     let _redis = Redis::start_with(&tls.arguments()).await;
+
     let broken = ["AAAA", "not base64!"]
         .map(|text| format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n"));
     let roots = tls.certificate() + ".roots";
@@ -231,6 +241,7 @@ async fn broken_root_certificates_are_skipped() {
         broken.concat() + &std::fs::read_to_string(tls.certificate()).unwrap(),
     )
     .unwrap();
+
     let envoy = builder(
         &origin,
         json!({"url": format!("rediss://{}", tls.addr()), "timeout": "8s"}),
@@ -249,6 +260,7 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
     let redis = Redis::start_with(&ours.arguments()).await;
     let _other = Redis::start_with(&other_name.arguments()).await;
     redis.ask(&["CONFIG", "SET", "requirepass", "s3cret"]).await;
+
     for (server, roots, cause) in [
         (&ours, foreign.certificate(), "TLS failed: invalid peer certificate"),
         (&other_name, other_name.certificate(), "TLS failed: invalid peer certificate: certificate not valid for name"),
@@ -270,6 +282,7 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
                 .env("REDIS_PASSWORD", "wrong")
                 .start()
                 .await;
+
             envoy.wait_log("Redis: ", PATIENCE).await;
             let (key, request) = new_payment("/pay");
             let response = ask(&envoy, Protocol::Http1, &request).await;
@@ -277,6 +290,7 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
                 (response.kind(), origin.executions_of(&key)),
                 (refusal(503, "store-unavailable"), 0)
             );
+
             let log = envoy.log_text();
             assert!(
                 log.lines()

@@ -27,6 +27,7 @@ async fn start(origin: &Origin, rule: serde_json::Value) -> Envoy {
 async fn a_request_runs_once_and_its_retry_is_replayed() {
     let origin = Origin::start().await;
     let envoy = start(&origin, json!({})).await;
+
     for proto in Protocol::BOTH {
         let key = unique_key();
         let request = Request::post("/pay").key(&key).body("amount=1");
@@ -42,6 +43,7 @@ async fn a_request_runs_once_and_its_retry_is_replayed() {
             (&first.body, first.is_replay(), retry.is_replay()),
             (&retry.body, false, true)
         );
+
         let other = ask(
             &envoy,
             proto,
@@ -50,11 +52,13 @@ async fn a_request_runs_once_and_its_retry_is_replayed() {
         .await;
         assert_eq!(other.kind(), refusal(422, "mismatch"));
         assert_eq!(origin.executions_of(&key), 1);
+
         let safe = ask(&envoy, proto, &Request::get("/pay")).await;
         assert_eq!(safe.status, 200);
         let missing = ask(&envoy, proto, &Request::post("/pay")).await;
         assert_eq!(missing.kind(), refusal(400, "missing-key"));
     }
+
     for (metric, count) in [
         ("executed", 2),
         ("replayed", 2),
@@ -77,6 +81,7 @@ async fn a_replay_has_once_what_the_route_adds() {
         .origin_addr(origin.addr())
         .start()
         .await;
+
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
     for number in ["1", "2"] {
         let answer = ask(
@@ -106,8 +111,10 @@ async fn a_duplicate_is_refused_while_the_first_request_runs() {
             .await
             .unwrap();
         origin.wait_executions_of(&key, 1, PATIENCE).await;
+
         let duplicate = ask(&envoy, proto, &request).await;
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"));
+
         barrier.open();
         assert_eq!(first.finish().await.unwrap().status, 200);
         assert!(ask(&envoy, proto, &request).await.is_replay());
@@ -120,6 +127,7 @@ async fn a_key_whose_client_left_is_not_run_again() {
     let (origin, barrier) = (Origin::start().await, Barrier::new());
     origin.on("/slow", Behaviour::first_waits(&barrier));
     let envoy = start(&origin, json!({})).await;
+
     let key = unique_key();
     let request = Request::post("/slow").key(&key).body("amount=1");
     let first = Client::connect(envoy.addr(), Protocol::Http1)
@@ -128,6 +136,7 @@ async fn a_key_whose_client_left_is_not_run_again() {
         .await
         .unwrap();
     origin.wait_executions_of(&key, 1, PATIENCE).await;
+
     first.abort();
     envoy.wait_metric("retained.client_gone", 1, PATIENCE).await;
     let retry = ask(&envoy, Protocol::Http1, &request).await;
@@ -167,11 +176,13 @@ async fn time_passes_for_held_requests_and_for_leases() {
         json!({"body_timeout": "300ms", "lock_ttl": "300ms", "record_ttl": "60s"}),
     )
     .await;
+
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     let head = b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: a\r\nidempotency-key: k\r\ncontent-length: 9\r\n\r\n1234";
     client.write_raw(head).await.unwrap();
     let stalled = client.read_response().await.unwrap();
     assert_eq!(stalled.kind(), refusal(408, "body-timeout"));
+
     // The lease is renewed while the request runs.
     let request = Request::post("/slow").key(unique_key()).body("amount=1");
     let first = Client::connect(envoy.addr(), Protocol::Http1)
@@ -180,10 +191,12 @@ async fn time_passes_for_held_requests_and_for_leases() {
         .await
         .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
+
     // Over three leases, counted from the claim.
     tokio::time::sleep(Duration::from_secs(1)).await;
     let duplicate = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(duplicate.kind(), refusal(409, "in-flight"));
+
     barrier.open();
     assert_eq!(first.finish().await.unwrap().status, 200);
 }
@@ -194,12 +207,15 @@ async fn records_outlive_their_configuration() {
     let mut envoy = start(&origin, json!({})).await;
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
     assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 200);
+
     envoy
         .reload_listener(plugin_with(json!({"lock_ttl": "30s"})))
         .await
         .unwrap();
     envoy.wait_drained(PATIENCE).await;
     assert!(ask(&envoy, Protocol::Http1, &request).await.is_replay());
+
+    // A configuration with a mistake is refused.
     let refused = envoy
         .reload_listener(plugin_with(
             json!({"execution": "detached", "execute_timeout": "1s"}),
@@ -218,6 +234,7 @@ async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
             .await
             .ran()
     );
+
     let mut filter = None;
     envoy
         .reload(|main| filter = main.filter.take())
@@ -229,6 +246,7 @@ async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
             .await
             .ran()
     );
+
     envoy.reload(|main| main.filter = filter).await.unwrap();
     assert!(
         ask(&envoy, Protocol::Http1, &Request::payment(&key))
@@ -237,6 +255,7 @@ async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
     );
     assert_eq!(origin.executions_of(&key), 1);
     assert_eq!(envoy.log_text().matches("a table begins empty").count(), 1);
+
     // Without this flag, glibc may still keep a library by chance: for the destructors of its thread-local values.
     let mut readelf = std::process::Command::new("readelf");
     assert!(
@@ -258,6 +277,7 @@ async fn a_detached_response_is_replayed_with_its_trailers() {
     );
     let mut plugin = plugin_with(json!({"execution": "detached", "execute_timeout": "30s"}));
     plugin["execute_cluster"] = json!("idempotency-execute");
+
     for is_native in [true, false] {
         let builder = Envoy::builder()
             .native(is_native)
@@ -266,6 +286,7 @@ async fn a_detached_response_is_replayed_with_its_trailers() {
         let envoy = with_execution(builder.origin_http2(true), &default_routes())
             .start()
             .await;
+
         let key = unique_key();
         let first = ask(&envoy, Protocol::Http2, &Request::payment(&key)).await;
         let retry = ask(&envoy, Protocol::Http2, &Request::payment(&key)).await;
@@ -299,6 +320,8 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
         linked(wasm, redis.addr(), Pace::PATIENT).start(),
         builder(on_server(&redis, "8s")).native(true).start()
     );
+
+    // A request runs in one Envoy, and is retried in the other.
     for (one, other) in [(&wasm, &native), (&native, &wasm), (&native, &native)] {
         let key = unique_key();
         let request = Request::post("/pay").key(&key).body("amount=1");
@@ -314,6 +337,7 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
             (&first.body, first.is_replay(), retry.is_replay()),
             (&retry.body, false, true)
         );
+
         let changed = ask(
             other,
             Protocol::Http1,
@@ -323,6 +347,8 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
         assert_eq!(changed.kind(), refusal(422, "mismatch"));
         assert_eq!(origin.executions_of(&key), 1);
     }
+
+    // Duplicates race through both.
     for _ in 0..5 {
         let key = unique_key();
         let requests = vec![Request::post("/pay").key(&key).body("amount=1"); 25];
@@ -341,6 +367,7 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
         );
         assert_eq!(origin.executions_of(&key), 1);
     }
+
     assert_eq!(
         native.metric("unexpected_events").await + native.metric("panics").await,
         0
@@ -368,11 +395,13 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
         "providers": {"issuer": {"payload_in_metadata": "payload", "local_jwks": {"inline_string": keys}}},
         "rules": [{"match": {"prefix": "/"}, "requires": {"allow_missing": {}}}],
     }});
+
     let rules = taken.iter().chain(&refused).map(|claim| {
         json!({"name": claim, "match": {"path": {"prefix": format!("/{claim}")}},
             "scope": [{"jwt_claim": claim, "metadata_key": "payload"}]})
     });
     let plugin = on_redis(json!({"rules": rules.collect::<Vec<_>>()}), Pace::PATIENT);
+
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let start = |is_native| {
         let builder = Envoy::builder()
@@ -387,11 +416,13 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
         .start()
     };
     let (wasm, native) = tokio::join!(start(false), start(true));
+
     assert!(
         native.log_contains(
             "rule sub refuses requests without the filter state idempotency.jwt_authn"
         )
     );
+
     for claim in taken.iter().chain(&refused) {
         let key = unique_key();
         let anonymous = Request::post(&format!("/{claim}"))
@@ -400,6 +431,7 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
         let request = anonymous.clone().header("authorization", TOKEN);
         let first = ask(&wasm, Protocol::Http1, &request).await;
         let retry = ask(&native, Protocol::Http1, &request).await;
+
         assert_eq!(
             ask(&native, Protocol::Http1, &anonymous).await.status,
             400,
@@ -426,6 +458,7 @@ async fn redis_may_hang_and_go_and_come_back() {
         .plugin(on_server(&redis, "500ms"))
         .origin_addr(origin.addr());
     let envoy = builder.start().await;
+
     let pay = async |key: &str| {
         ask(
             &envoy,
@@ -440,6 +473,7 @@ async fn redis_may_hang_and_go_and_come_back() {
         })
         .await;
     };
+
     runs_again().await;
     for is_killed in [false, true] {
         if is_killed {
@@ -447,9 +481,11 @@ async fn redis_may_hang_and_go_and_come_back() {
         } else {
             redis.pause()
         }
+
         let key = unique_key();
         assert_eq!(pay(&key).await.kind(), refusal(503, "store-unavailable"));
         assert_eq!(origin.executions_of(&key), 0);
+
         if is_killed {
             redis.restart().await
         } else {
@@ -470,6 +506,7 @@ async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
         plugin["store"] = store;
         plugin
     };
+
     for (plugin, message) in [
         (plugin_with(json!({"key": {"from": unreadable}})), "key.from: the native module can't read metadata."),
         (plugin_with(json!({"scope": unreadable})), "scope: the native module can't read metadata."),
@@ -498,6 +535,7 @@ async fn redis_may_want_tls_and_a_password() {
             .await
             .starts_with("+OK")
     );
+
     let mut plugin = on_server(&redis, "8s");
     let server = &mut plugin["store"]["redis"];
     server["url"] = json!(format!("rediss://{}", tls.addr()));
@@ -511,6 +549,7 @@ async fn redis_may_want_tls_and_a_password() {
         .env("SSL_CERT_FILE", &tls.certificate())
         .start()
         .await;
+
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
     assert_eq!(
         ask(&envoy, Protocol::Http1, &request).await.status,
@@ -531,6 +570,7 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
             .await
             .starts_with("+OK")
     );
+
     let mut plugin = on_server(&redis, "2s");
     plugin["store"]["redis"]["url"] = json!(format!("redis://filter@{}", redis.addr()));
     plugin["store"]["redis"]["password_env"] = json!("REDIS_PASSWORD");
@@ -539,6 +579,7 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
         .plugin(plugin)
         .origin_addr(origin.addr());
     let envoy = builder.env("REDIS_PASSWORD", "s3cret").start().await;
+
     let key = unique_key();
     let pay = async || ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
     assert_eq!(
@@ -546,6 +587,7 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
         (refusal(503, "store-unavailable"), 0)
     );
     envoy.wait_log("authentication failed", PATIENCE).await;
+
     redis.ask(&["ACL", "SETUSER", "filter", ">s3cret"]).await;
     poll_until(PATIENCE, "a replay", async || {
         pay().await.is_replay().then_some(())
@@ -568,6 +610,7 @@ async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
             .await
             .starts_with("+OK")
     );
+
     let urls = [sentinel.addr(), dead.addr()].map(|addr| format!("redis://filter@{addr}/1"));
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
     plugin["store"] = json!({"redis":
@@ -577,6 +620,7 @@ async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
         .plugin(plugin)
         .origin_addr(origin.addr());
     let envoy = builder.env("REDIS_PASSWORD", "s3cret").start().await;
+
     let key = unique_key();
     assert!(
         ask(&envoy, Protocol::Http1, &Request::payment(&key))
@@ -604,6 +648,7 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
         .origin_addr(origin.addr())
         .start()
         .await;
+
     for _ in 0..30 {
         let key = unique_key();
         let request = Request::post("/pay").key(&key).body("amount=1");
@@ -616,6 +661,7 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
         assert!(ask(&envoy, Protocol::Http1, &request).await.is_replay());
         assert_eq!(origin.executions_of(&key), 1);
     }
+
     let keys = cluster.keys().await;
     assert!(
         keys.iter().filter(|keys| **keys > 0).count() >= 3,
@@ -631,6 +677,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
     let (runs, is_held, has_run) = ((200, None), refusal(409, "in-flight"), (200, None));
     let reply = Reply::echo(200).no_content_length().trailer("x-sum", "1");
     origin.on("/pay", Behaviour::Respond(reply));
+
     let envoy = Envoy::builder()
         .native(true)
         .env(
@@ -643,6 +690,8 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
         .plugin(plugin_with(json!({"lock_ttl": "30s"})))
         .origin_addr(origin.addr());
     let envoy = envoy.start().await;
+
+    // Each row has the hook, the status, the executions, and what the retry gets.
     let hooks = [
         ("request_headers", 503, 0, &runs),
         ("request_body", 503, 0, &runs),
@@ -653,6 +702,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
         ("stream_complete", 200, 1, &has_run),
         ("scheduled", 200, 1, &has_run),
     ];
+
     // The clock calls a worker only while it has a stream.
     let bystander = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/slow").await;
     for (count, (hook, status, executions, retried)) in hooks.into_iter().enumerate() {
@@ -663,6 +713,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
             .no_content_length()
             .trailer("x-sum", "1");
         let hit = request.clone().header("x-test-panic", hook);
+
         assert_eq!(
             ask(&envoy, Protocol::Http2, &hit).await.status,
             status,
@@ -673,6 +724,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
         envoy
             .wait_metric("panics", count as u64 + 1, PATIENCE)
             .await;
+
         assert_eq!(
             ask(&envoy, Protocol::Http2, &request).await.kind(),
             *retried,
@@ -682,6 +734,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
         let next = Request::post("/pay").key(unique_key()).body("amount=1");
         assert!(ask(&envoy, Protocol::Http1, &next).await.ran(), "{hook}");
     }
+
     let (key, request, _) = bystander.finish().await;
     assert_eq!(
         (
@@ -706,6 +759,7 @@ async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
     let call = request
         .header("content-type", "application/grpc")
         .header("x-test-panic", "request_headers");
+
     let response = ask(&envoy, Protocol::Http2, &call).await;
     assert_eq!(
         (response.header("grpc-status"), origin.executions_of(&key)),
@@ -729,6 +783,7 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
         .origin_addr(origin.addr())
         .start()
         .await;
+
     let keys: Vec<String> = (0..aborts / 4).map(|_| unique_key()).collect();
     all_at_once((0..CLIENTS).map(async |client| {
         for number in (client..aborts).step_by(CLIENTS) {
@@ -752,6 +807,7 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
         }
     }))
     .await;
+
     let mut executions = std::collections::BTreeMap::<Vec<u8>, usize>::new();
     for seen in origin.requests() {
         *executions.entry(seen.key().unwrap().to_vec()).or_default() += 1;
@@ -759,6 +815,7 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
     println!("{aborts} aborts, {} keys ran", executions.len());
     assert!(!executions.is_empty());
     assert_eq!(executions.values().max(), Some(&1));
+
     let next = Request::post("/pay").key(unique_key()).body("amount=1");
     assert!(ask(&envoy, Protocol::Http1, &next).await.ran());
     envoy.settled().await;
@@ -782,12 +839,14 @@ async fn a_cluster_that_is_down_is_logged_without_each_failed_attempt() {
         .origin_addr(origin.addr())
         .start()
         .await;
+
     let key = unique_key();
     let answer = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
     assert_eq!(
         (answer.kind(), origin.executions_of(&key)),
         (refusal(503, "store-unavailable"), 0)
     );
+
     envoy.wait_log("Redis: no connection", PATIENCE).await;
     let log = envoy.log_text();
     let mut refusals = log

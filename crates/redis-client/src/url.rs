@@ -200,12 +200,14 @@ mod tests {
                 url.host_and_port()
             );
         }
+
         assert_eq!(
             RedisUrl::parse("unix:///redis.sock")
                 .unwrap()
                 .host_and_port(),
             None
         );
+
         for text in [
             "",
             "cache",

@@ -69,6 +69,7 @@ fn call(redis: &RedisServer, commands: &[u8]) -> Vec<u8> {
             .or_insert_with(|| open(&[redis.url()], None))
             .clone()
     });
+
     let (mut rest, mut replies) = (commands, Vec::new());
     while !rest.is_empty() {
         let (command, after) = decode(rest).unwrap();
@@ -84,6 +85,7 @@ fn call(redis: &RedisServer, commands: &[u8]) -> Vec<u8> {
         });
         replies.push(send(&client, &words.collect::<Vec<_>>(), PATIENCE));
     }
+
     replies
         .into_iter()
         .flat_map(|reply| bytes_of(reply.blocking_recv().unwrap()).expect("a reply"))
@@ -134,6 +136,7 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
     let relay = Relay::to(server.addr()).await;
     let client = open(&[format!("redis://{}", relay.addr())], None);
     until_done(&client, &["SET", "a", "1"]).await;
+
     for fault in ["killed", "paused", "cut off", "mute"] {
         match fault {
             "killed" => server.kill(),
@@ -141,6 +144,7 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
             "cut off" => relay.cut(),
             _ => relay.mute(server.addr()),
         }
+
         for _ in 0..3 {
             let commands =
                 all_at_once((0..50).map(async |_| reply(&client, &["GET", "a"], TRY).await));
@@ -157,6 +161,7 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
             };
             assert!(replies.iter().all(Option::is_none), "{fault}: {replies:?}");
         }
+
         match fault {
             "killed" => server.restart().await,
             "paused" => server.resume(),
@@ -175,11 +180,13 @@ async fn a_command_is_unsent_only_if_it_never_runs() {
     let relay = Relay::to(server.addr()).await;
     let client = open(&[format!("redis://{}", relay.addr())], None);
     until_done(&client, &["SET", "runs", "0"]).await;
+
     relay.mute(server.addr());
     assert_eq!(
         outcome(&client, &["INCR", "runs"], IN_TIME).await,
         Outcome::Missing
     );
+
     // The next connection gets no reply to its handshake.
     poll_until(PATIENCE, "the client has no connection", async || {
         (outcome(&client, &["GET", "runs"], TRY).await == Outcome::Unsent).then_some(())
@@ -190,6 +197,7 @@ async fn a_command_is_unsent_only_if_it_never_runs() {
         outcomes.iter().all(|outcome| *outcome == Outcome::Unsent),
         "{outcomes:?}"
     );
+
     relay.lead_to(server.addr());
     until_done(&client, &["GET", "runs"]).await;
     assert_eq!(server.ask(&["GET", "runs"]).await, "1");
@@ -202,11 +210,13 @@ async fn commands_that_time_out_while_redis_stands_still_are_not_written_later()
     until_done(&client, &["SET", "runs", "0"]).await;
     let (script, value) = ("return redis.call('INCR', KEYS[1])", "v".repeat(256 << 10));
     let count = ["EVAL", script, "1", "runs", &value];
+
     server.pause();
     for _ in 0..3 {
         let replies = all_at_once((0..50).map(|_| reply(&client, &count, TRY))).await;
         assert!(replies.iter().all(Option::is_none), "{replies:?}");
     }
+
     server.resume();
     until_done(&client, &["GET", "runs"]).await;
     poll_until(
@@ -215,6 +225,7 @@ async fn commands_that_time_out_while_redis_stands_still_are_not_written_later()
         async || (!server.ask(&["CLIENT", "LIST"]).await.contains("cmd=eval")).then_some(()),
     )
     .await;
+
     // Only what the receive buffer of Redis had taken can run: less than 1 MiB.
     let runs: usize = server.ask(&["GET", "runs"]).await.parse().unwrap();
     assert!(runs < 4, "{runs} commands ran");
@@ -227,6 +238,7 @@ async fn a_cluster_that_stands_still_is_given_a_bounded_number_of_commands() {
     let value = "v".repeat(256 << 10);
     let set = ["SET", "a", &value];
     until_done(&client, &set).await;
+
     cluster.nodes.iter().for_each(testkit::Redis::pause);
     let mut taken = 0;
     loop {
@@ -240,6 +252,7 @@ async fn a_cluster_that_stands_still_is_given_a_bounded_number_of_commands() {
             break;
         }
     }
+
     cluster.nodes.iter().for_each(testkit::Redis::resume);
     until_done(&client, &set).await;
 }
@@ -272,6 +285,7 @@ async fn a_server_that_became_a_replica_is_left_for_the_one_that_its_address_lea
     let leads_to = Arc::clone(&target);
     let road = forward(listener, move || *leads_to.lock().unwrap());
     until_done(&client, &["SET", "a", "1"]).await;
+
     *target.lock().unwrap() = new.addr();
     assert!(
         old.command(&format!("REPLICAOF 127.0.0.1 {}", new.addr().port()))
@@ -280,6 +294,7 @@ async fn a_server_that_became_a_replica_is_left_for_the_one_that_its_address_lea
     );
     let refused = reply(&client, &["SET", "a", "2"], PATIENCE).await.unwrap();
     assert!(refused.starts_with("-READONLY "), "{refused}");
+
     until_done(&client, &["SET", "a", "2"]).await;
     assert_eq!(new.ask(&["GET", "a"]).await, "2");
     road.abort();
@@ -297,11 +312,13 @@ async fn sentinels_lead_to_the_new_primary() {
             .then_some(())
     })
     .await;
+
     let sentinel = Sentinel::of(&old).await;
     let dead_sentinel = testkit::Port::new();
     let urls = [dead_sentinel.addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
+
     old.kill();
     println!(
         "the new primary is used after {:?}",
@@ -336,6 +353,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
     ])
     .await;
     new.ask(&["ACL", "SETUSER", "default", "-publish"]).await;
+
     poll_until(testkit::PATIENCE, "the replica is in sync", async || {
         new.command("INFO replication")
             .await
@@ -343,6 +361,8 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
             .then_some(())
     })
     .await;
+
+    // With a quorum of 9, no Sentinel begins a failover by itself.
     let (stale, leader) = tokio::join!(Sentinel::of(&old), Sentinel::of(&old));
     assert!(
         stale
@@ -356,9 +376,11 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
             .await
             .starts_with("+OK")
     );
+
     let urls = [&stale, &leader, &stale].map(|sentinel| format!("redis://{}", sentinel.addr()));
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
+
     poll_until(testkit::PATIENCE, "the replica is promoted", async || {
         // The promotion closes the replica's connections, so only the Sentinel can be asked.
         let primary = leader
@@ -375,6 +397,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
         .await;
     until_written_to(&client, &new).await;
     assert_eq!(old.ask(&["SET", "a", "2"]).await, "OK");
+
     // Without a connection, the client would rather wait for the hung Sentinel than follow the stale one.
     leader.pause();
     new.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await;
@@ -386,6 +409,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
         outcome(&client, &["SET", "c", "1"], Duration::from_millis(2_200)).await,
         Outcome::Unsent
     );
+
     leader.resume();
     until_done(&client, &["SET", "c", "1"]).await;
     assert_eq!(
@@ -395,6 +419,8 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
         ),
         ("0".into(), "1".into())
     );
+
+    // The leader is gone, and the client stays with the new primary.
     drop(leader);
     let asked = async || stale.command(&["INFO", "stats"]).await;
     let commands = |info: String| -> u64 {
@@ -407,6 +433,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
             })
             .unwrap()
     };
+
     // The client sends four commands a second, and each poll adds one.
     let mut enough = commands(asked().await) + 12;
     poll_until(
@@ -418,6 +445,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
         },
     )
     .await;
+
     until_done(&client, &["SET", "b", "1"]).await;
     assert_eq!(
         (
@@ -473,6 +501,7 @@ async fn a_name_that_moves_is_followed_while_the_old_primary_takes_writes() {
         move || target,
     );
     let client = open(&[format!("redis://redis.test:{port}")], None);
+
     until_written_to(&client, &old).await;
     *ADDRESS.lock().unwrap() = c"127.0.0.2";
     until_written_to(&client, &new).await;
@@ -489,6 +518,7 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
             until_done(&client, &["SET", &key.to_string(), "1"]).await;
         }
     }
+
     let clients = [open(&urls[..1], None), open(&urls, None)];
     // Use a script, because its key selects the connection.
     let write = |key| ["EVAL", "return redis.call('SET', KEYS[1], '2')", "1", key];
@@ -501,17 +531,20 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     };
     let [own, other] = slots.map(|slot| key_in(slot).unwrap());
     let (set, set_other) = (write(&own), write(&other));
+
     // The connections for the other shards open meanwhile.
     for client in clients.iter().cycle().take(400) {
         until_done(client, &set).await;
         until_done(client, &set_other).await;
     }
+
     let shards = |client: &Redis| {
         [0, slots[1], slots[0]].map(|slot| client.shard_of(slot.try_into().unwrap()))
     };
     assert_eq!(clients.each_ref().map(shards), [[0, 1, 2]; 2]);
     let lost = cluster.owner_of(slots[0]).await;
     assert_ne!(lost, cluster.owner_of(slots[1]).await);
+
     // A paused node keeps its connections open.
     cluster.nodes[lost].pause();
     let began = Instant::now();
@@ -533,6 +566,7 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
                 "nobody takes the lost slots"
             );
         }
+
         println!(
             "the slots are served after {:?}; {late} commands to other nodes failed",
             began.elapsed()
@@ -540,6 +574,7 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
         assert_eq!(late, 0);
     }))
     .await;
+
     assert_eq!(
         clients.each_ref().map(shards),
         [[0, 1, 2]; 2],
@@ -553,6 +588,7 @@ async fn a_client_that_starts_while_a_shard_hangs_reaches_the_others() {
     let cluster = testkit::RedisCluster::start(&[]).await;
     let hung = cluster.owner_of(slot_of(b"a")).await;
     assert_ne!(hung, cluster.owner_of(slot_of(b"b")).await);
+
     // The client must also work for a user who may not ping.
     for node in &cluster.nodes {
         assert_eq!(
@@ -560,6 +596,7 @@ async fn a_client_that_starts_while_a_shard_hangs_reaches_the_others() {
             "OK"
         );
     }
+
     // Without its replica, the shard has no failover.
     cluster.nodes[hung].pause();
     cluster.nodes[hung + SHARDS].pause();
@@ -575,6 +612,7 @@ async fn follows_a_failover(seed: usize, timeout: Duration) {
     for key in ["a", "b"].repeat(10) {
         until_done(&client, &["SET", key, "1"]).await;
     }
+
     assert_eq!(cluster.owner_of(slot_of(b"b")).await, 0);
     cluster.nodes[0].pause();
     poll_until(testkit::PATIENCE, "the new primary is found", async || {
@@ -609,6 +647,7 @@ async fn slow_name_lookups_only_delay_the_connection() {
             None,
         ),
     ];
+
     all_at_once(
         clients
             .iter()
@@ -625,12 +664,15 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
         cluster.owner_of(slot_of(b"a")).await,
         cluster.owner_of(slot_of(b"b")).await,
     );
+
     // Commands other than scripts all use the first connection.
     let client = open(&urls, None);
     assert_eq!(
         reply(&client, &["SET", "b", "1"], PATIENCE).await.unwrap(),
         "+OK\r\n"
     );
+
+    // This finds the client's connection to the node that stays.
     let list = cluster.nodes[kept].ask(&["CLIENT", "LIST"]).await;
     let line = list.lines().find(|line| line.contains("cmd=set")).unwrap();
     let id = line.trim_start_matches("id=").split(' ').next().unwrap();
@@ -639,12 +681,14 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
             .await
             .contains("id=")
     };
+
     for node in &cluster.nodes {
         assert_eq!(
             node.ask(&["ACL", "SETUSER", "default", "-cluster"]).await,
             "OK"
         );
     }
+
     // A time-out starts reconnects, which fail because no node tells the slots.
     assert_eq!(reply(&client, &["BLPOP", "a", "0.5"], TRY).await, None);
     poll_until(PATIENCE, "several reconnects have failed", async || {
@@ -653,6 +697,7 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
     })
     .await;
     assert!(is_open(&cluster.nodes[kept]).await);
+
     // Now the old connection needs the slots too. It would keep every command until it has them.
     cluster.nodes[lost].kill();
     poll_until(PATIENCE, "the connection is closed", async || {
@@ -670,6 +715,7 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
     for key in 0..100 {
         until_done(&client, &["EVAL", "return 1", "1", &key.to_string()]).await;
     }
+
     cluster.nodes.iter_mut().for_each(testkit::Redis::kill);
     // Nobody can count refused connections, so one address accepts and closes them.
     let (closer, closed) = (
@@ -680,11 +726,13 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
         () = async { loop { drop(closer.accept().await); closed.update(|count| count + 1) } } => {}
         () = assert_pauses(&client, async || closed.get()) => {}
     }
+
     drop(closer);
     for node in &mut cluster.nodes {
         node.restart().await;
     }
     until_done(&client, &["GET", "a"]).await;
+
     // Nodes that have lost their configuration accept connections, but have no slots.
     all_at_once(
         cluster
@@ -706,6 +754,7 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
         count("total_connections_received:").unwrap()
             + count("cmdstat_cluster|slots:calls=").unwrap_or(0)
     };
+
     let all = async || {
         all_at_once(cluster.nodes.iter().map(attempts))
             .await
@@ -719,6 +768,7 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
 async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
     // Each shard has an old and a new client. Both pause for 20 ms after a failure, and the new one connects once for two questions.
     const MAX_PER_SECOND: usize = SHARDS * (50 + 50 + 25) + 25;
+
     let (began, before) = (Instant::now(), attempts().await);
     let mut pace = tokio::time::interval(TRY);
     for key in 0..16 {
@@ -737,6 +787,7 @@ async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
             "{replies:?}"
         );
     }
+
     let rate = f64::from(attempts().await - before) / began.elapsed().as_secs_f64();
     println!("{rate:.0} attempts per second");
     assert!(
@@ -760,6 +811,7 @@ async fn each_wording_of_a_former_primary_gets_a_new_connection() {
             reply(&client, &["CLIENT", "ID"], PATIENCE).await
         })
         .await;
+
         poll_until(PATIENCE, error, async || {
             reply(
                 &client,

@@ -45,6 +45,7 @@ async fn call(
         arguments,
     ]
     .concat();
+
     let (sender, outcome) = tokio::sync::oneshot::channel();
     client.send(
         &words,
@@ -55,6 +56,7 @@ async fn call(
     let Outcome::Reply(reply) = outcome else {
         return format!("{outcome:?}");
     };
+
     let reply = String::from_utf8(reply).unwrap();
     let word = reply
         .strip_prefix('-')
@@ -102,6 +104,7 @@ async fn hasty_claim(client: &Redis, primary: &testkit::Redis) -> (String, bool)
     (word, primary.ask(&["EXISTS", &key]).await == "1")
 }
 
+/// How often the server has run `command`.
 async fn calls(server: &testkit::Redis, command: &str) -> usize {
     let info = server.ask(&["INFO", "commandstats"]).await;
     let count = info
@@ -136,6 +139,7 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     let [client, for_claim, for_result, hasty] = [(); 4].map(|()| open(redis.url(), None, 1));
     until_claimed(&client, "running").await;
     assert_eq!(redis.replica.ask(&["HGET", "running", "owner"]).await, "a");
+
     // The replica stays connected, and has confirmed all that the other connections have written.
     redis.replica.pause();
     let first = tokio::join!(
@@ -143,6 +147,7 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
         complete(&client, "running", "a")
     );
     assert_eq!(first, (REFUSED.into(), REFUSED.into()));
+
     // From Redis 7.2 on, `WAIT` covers a retry only if its connection writes. The count shows that on any version.
     let writes = calls(&redis.primary, "hset").await;
     let retries = tokio::join!(
@@ -151,8 +156,12 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     );
     assert_eq!(retries, (REFUSED.into(), REFUSED.into()));
     assert!(calls(&redis.primary, "hset").await >= writes + 2);
+
+    // Another owner still learns what the primary has.
     assert_eq!(claim(&client, "new", "b").await, "in_flight");
     assert_eq!(claim(&client, "running", "b").await, "completed");
+
+    // During the shortage, a new claim is not even written.
     assert_eq!(claim(&client, "unwritten", "a").await, REFUSED);
     assert_eq!(redis.primary.ask(&["EXISTS", "unwritten"]).await, "0");
     // With `on_store_error: allow` that request has run, and its result must stop the retries.
@@ -197,10 +206,14 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
         };
         Redis::start(access, min_replicas).unwrap()
     };
+
     assert_eq!(claim(&open_as_filter(0), "idem:off", "a").await, "claimed");
+
+    // The client waits for one replica, but its user lacks the right to `WAIT`.
     let client = open_as_filter(1);
     assert!(client.is_reachable(PATIENCE).await);
     assert_eq!(claim(&client, "idem:on", "a").await, REFUSED);
+
     redis
         .primary
         .ask(&["ACL", "SETUSER", "filter", "+wait"])
@@ -219,6 +232,7 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     let waits = calls(&redis.primary, "wait").await - before;
     assert!((1..=50).contains(&waits), "{waits} waits for 200 claims");
 
+    // A release works on a full Redis.
     redis
         .primary
         .ask(&["CONFIG", "SET", "maxmemory", "1"])
@@ -255,8 +269,10 @@ async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
         )
         .await
     };
+
     eventually("the claim is granted", async || claim().await == "claimed").await;
     assert_eq!(redis.replica.ask(&["TYPE", "compact"]).await, "string");
+
     redis
         .primary
         .ask(&["CONFIG", "SET", "maxmemory", "1"])
@@ -264,6 +280,7 @@ async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
     let writes = calls(&redis.primary, "setrange").await;
     assert_eq!(claim().await, "claimed");
     assert!(calls(&redis.primary, "setrange").await > writes);
+
     redis.replica.pause();
     assert_eq!(claim().await, REFUSED);
 }
@@ -282,12 +299,15 @@ async fn a_slow_replica_counts_as_missing_until_a_timeout_covers_it() {
         claim().await == (REFUSED.into(), false)
     })
     .await;
+
     let before = calls(&redis.primary, "wait").await;
     eventually("the watcher has asked several times", async || {
         assert!(!claim().await.1, "a claim has blocked the connection again");
         calls(&redis.primary, "wait").await >= before + 5
     })
     .await;
+
+    // A claim with a long timeout is granted.
     until_claimed(&client, "second").await;
 }
 
@@ -305,6 +325,7 @@ async fn a_shortage_ends_when_its_address_leads_to_a_primary_with_replicas() {
                 .contains("blocked_clients:1")
     })
     .await;
+
     name.lead_new_connections_to(new.primary.addr());
     client.send(&["QUIT"], PATIENCE, Box::new(drop));
     until_claimed(&client, "after").await;
@@ -318,6 +339,7 @@ async fn behind_a_sentinel_a_new_primary_grants_claims_once_it_has_a_replica() {
     let new = testkit::Redis::replica_of(old.addr()).await;
     new.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])
         .await;
+
     let sentinel = Sentinel::of(&old).await;
     let client = open(format!("redis://{}", sentinel.addr()), Some(PRIMARY), 1);
     until_claimed(&client, "kept").await;
@@ -328,12 +350,14 @@ async fn behind_a_sentinel_a_new_primary_grants_claims_once_it_has_a_replica() {
             .contains("master-link-status\r\n$2\r\nok")
     })
     .await;
+
     old.kill();
     eventually("the new primary has the claim", async || {
         claim(&client, "kept", "b").await == "in_flight"
     })
     .await;
     assert_eq!(claim(&client, "new", "a").await, REFUSED);
+
     let replica = testkit::Redis::replica_of(new.addr()).await;
     until_claimed(&client, "new").await;
     assert_eq!(replica.ask(&["EXISTS", "new"]).await, "1");
@@ -344,6 +368,7 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
     let cluster = RedisCluster::start(&[]).await;
     let client = open(format!("redis://{}", cluster.nodes[0].addr()), None, 1);
     let keys: Vec<String> = (0..30).map(|key| format!("idem:{key}")).collect();
+
     all_at_once(keys.iter().map(|key| until_claimed(&client, key))).await;
     let counts = cluster.keys().await;
     assert!(
@@ -364,6 +389,7 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
     );
     cluster.end_move(slot, from, to).await;
 
+    // The replica of the first shard stands still, and only that shard's results are refused.
     let mut shards = Vec::new();
     for key in &keys {
         shards.push(cluster.owner_of(slot_of(key.as_bytes())).await);
@@ -373,6 +399,7 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
     for (word, shard) in words.iter().zip(shards) {
         assert_eq!(word == "applied", shard != 0, "{word} on shard {shard}");
     }
+
     cluster.nodes[SHARDS].resume();
     for key in &keys {
         eventually("the result is stored", async || {

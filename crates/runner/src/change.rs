@@ -254,6 +254,8 @@ mod tests {
         let taken = "rule pay would get another namespace from rule";
         let open = "rule pay: it is no longer enforced";
         let exempt = with(&card, "mode", json!("off"));
+
+        // Each row has the old rules, the new rules, and what is said of the change.
         #[rustfmt::skip]
         let cases: [(&[&Value], &[&Value], &str); 18] = [
             (&[&exempt, &pay], &[&card, &pay], taken),
@@ -275,6 +277,7 @@ mod tests {
             (&[&card, &payouts, &all], &[&payouts, &card, &all], ""),
             (&[&with(&pay, "mode", json!("shadow"))], &[&apart(&pay)], ""),
         ];
+
         for (old, new, expected) in cases {
             assert_judged(&config(old, None), &config(new, None), expected);
         }
@@ -305,6 +308,7 @@ mod tests {
         let apart = with(&pay, "namespace", json!("apart"));
         let mut history = History::default();
         history.add(config(&[&pay, &other], None), Duration::ZERO);
+
         let off = |rule: &Value| with(rule, "mode", json!("off"));
         for pause in [
             off(&apart),
@@ -324,6 +328,8 @@ mod tests {
                 assert_judged_after(&history, &current, &config(&[next, &other], None), expected);
             }
         }
+
+        // The old records have expired.
         history.0[0].life = Duration::ZERO;
         assert_judged_after(
             &history,
@@ -367,6 +373,7 @@ mod tests {
                 Some(json!({ "keys": keys, "seal_with": "b", "hash_key_env": hash })),
             )
         };
+
         let old = sealed(&[("a", "A"), ("b", "B")], "HASH");
         assert_judged(&old, &config(&[&pay], None), "without protect");
         assert_judged(

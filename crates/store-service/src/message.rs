@@ -139,6 +139,7 @@ mod tests {
             ..Limits::default()
         };
         let (budget, mut commands) = (Budget::new(limits.message_bytes), Vec::new());
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
@@ -154,6 +155,7 @@ mod tests {
             }
             Ok(())
         });
+
         assert!(
             budget.try_take(limits.message_bytes).is_some(),
             "the budget is whole again"

@@ -220,6 +220,7 @@ mod tests {
     #[test]
     fn a_tally_keeps_the_newest_and_counts_the_rest() {
         let mut tally = Tally::default();
+        // The records come in a mixed order, and each has a long rule name of its own.
         for number in (0..5_000_u64).map(|number| number * 7 % 5_000) {
             let nothing = Found::unreadable(&format!("idem:{number:064x}"), Obstacle::Denied, None);
             tally.count_and_list(&Found {
@@ -231,6 +232,7 @@ mod tests {
                 ..nothing
             });
         }
+
         let newest: Vec<u64> = tally.listed.rows().map(|row| row.created_ms).collect();
         assert_eq!(newest, (4_900..5_000).rev().collect::<Vec<_>>());
         assert_eq!(
@@ -264,6 +266,7 @@ mod tests {
             digits: Some("aaaa".into()),
             ..Query::default()
         };
+
         let [overview, search] = [None, Some(&query)].map(|query| {
             let mut tally = Tally::default();
             tally.add(&resolved, query);
@@ -272,6 +275,7 @@ mod tests {
             tally.replace(&released.name, None, query);
             tally
         });
+
         assert_eq!((overview.records, overview.listed.count()), (1, 0));
         assert_eq!(
             overview.groups,

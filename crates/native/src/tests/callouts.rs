@@ -8,6 +8,7 @@ const DETACHED: &str = r#", "execution": "detached""#;
 #[test]
 fn a_response_counts_only_once_it_is_complete() {
     let envoy = Envoy::start("parts", DETACHED);
+    // Each row has a key, the parts that arrive, the first answer, and that of the retry.
     for (key, response, first, retried) in [
         (
             "a",
@@ -39,6 +40,7 @@ fn a_response_counts_only_once_it_is_complete() {
         assert!(envoy.ask(key, &["1"]).starts_with(first), "{key}");
         assert!(envoy.ask(key, &["1"]).starts_with(retried), "{key}");
     }
+
     assert_eq!((envoy.runs.get(), envoy.resets.get()), (4, 0));
 }
 
@@ -78,12 +80,15 @@ fn bodies_that_arrive_together_share_the_limit_and_the_one_that_is_dropped_has_s
     let body = Body(vec![vec![0; 30 << 20].leak()]);
     envoy.response.replace(vec![Head]);
     let [first, second, dropped] = ["a", "b", "c"].map(|key| envoy.post(key, ""));
+
     assert!(
         [&first, &second, &dropped]
             .iter()
             .all(|http| !http.send(&["1"]))
     );
     dropped.run_until(|| envoy.runs.get() == 3);
+
+    // The callouts have the numbers 1 to 3, and the third body finds no room.
     for (id, part) in [
         (1, &body),
         (2, &body),
@@ -95,6 +100,7 @@ fn bodies_that_arrive_together_share_the_limit_and_the_one_that_is_dropped_has_s
         envoy.send_part(id, part);
     }
     dropped.run_until(|| first.is_over.get() && second.is_over.get());
+
     // There would be room for it now.
     envoy.send_part(3, &Complete);
     assert!(dropped.answer().starts_with("409 "));

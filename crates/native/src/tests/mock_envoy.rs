@@ -175,6 +175,7 @@ pub fn plant(place: &str) {
     panics::PLANTED.set(Some(place.into()));
 }
 
+/// Whether the panic that was planted has happened.
 pub fn has_panicked() -> bool {
     panics::PLANTED.take().is_none()
 }
@@ -283,6 +284,7 @@ impl Drop for Http {
 }
 
 impl Envoy {
+    /// Loads one rule on the embedded table `table`. `rule` is more of its JSON, after a comma.
     pub fn start(table: &str, rule: &str) -> &'static Self {
         envoy_dynamic_module_on_program_init();
         // The module's own hook would hide why a test fails.
@@ -291,6 +293,7 @@ impl Envoy {
             r#"{{"store": {{"shared_data": {{"namespace": "{table}"}}}}, "execute_cluster": "execution", "rules": [
                 {{"name": "all", "match": {{"path": {{"prefix": "/"}}}}, "scope": "shared", "execute_timeout": "9s"{rule}}}]}}"#
         );
+
         let (plugin, runs, callouts, resets) = Default::default();
         let response = vec![Part::Head, Part::Body(vec![b"pa", b"id"]), Part::Complete].into();
         let envoy: &Self = Box::leak(Box::new(Self {
@@ -301,6 +304,7 @@ impl Envoy {
             response,
             resets,
         }));
+
         let config = unsafe { transmute::<&Self, abi::Config>(envoy) };
         let (name, json) = (Buffer::of(b"filter"), Buffer::of(json.as_bytes()));
         let plugin = unsafe { envoy_dynamic_module_on_http_filter_config_new(config, name, json) };
@@ -323,10 +327,12 @@ impl Envoy {
             reply,
             is_over,
         });
+
         let [method, path, host] = [[":method", "POST"], [":path", "/"], [":authority", "a"]];
         let lines = vec![method, path, host, ["idempotency-key", key]];
         plant(panics_in);
         http.lines[abi::REQUEST_HEADERS as usize].replace(lines);
+
         let (filter, plugin) =
             unsafe { (transmute::<&Http, abi::Filter>(&*http), &*self.plugin.get()) };
         let stream = unsafe { envoy_dynamic_module_on_http_filter_new(plugin, filter) };

@@ -30,6 +30,8 @@ fn a_request_in_pieces_runs_once_and_its_retry_is_replayed() {
 #[test]
 fn a_request_whose_client_leaves_runs_once_at_most() {
     let envoy = Envoy::start("aborts", "");
+    // Each row has a key, the pieces of the body that arrive, whether Envoy tells the module of the
+    // end, and the retry's answer.
     for (key, pieces, is_told, retried) in [
         ("a", 0, true, "ran"),
         ("b", 1, true, "424 "),
@@ -81,6 +83,7 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
             .collect();
         let streams: Vec<_> = keys.iter().map(|key| envoy.post(key, "")).collect();
         assert!(streams.iter().all(|http| !http.send(&["1"])));
+
         let open = || streams.iter().filter(|http| !http.is_over.get());
         while open().count() > 0 {
             let (runs, waiting) = (envoy.runs.get(), open().count());
@@ -91,6 +94,7 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
                 }
                 Call::Config(event) => envoy.execute(event),
             }
+
             assert!(
                 envoy.runs.get() - runs <= 64 && waiting - open().count() <= 64,
                 "{table}"
@@ -99,17 +103,20 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
                 open().for_each(|http| http.end("left"));
             }
         }
+
         while let Ok(call) = envoy.calls.1.try_recv() {
             if let Call::Config(event) = call {
                 envoy.execute(event);
             }
         }
+
         assert!(
             do_clients_leave
                 || streams
                     .iter()
                     .all(|http| *http.reply.borrow() == "201 paid")
         );
+
         // The last answers were the last to be delivered.
         assert!(
             keys.iter()
@@ -136,10 +143,12 @@ fn the_answers_of_one_callback_share_its_bound_on_bytes() {
         Part::Body(vec![vec![b'a'; 1 << 20].leak()]),
         Part::Complete,
     ]);
+
     let streams: Vec<_> = (0..20)
         .map(|number| envoy.post(number.to_string().leak(), ""))
         .collect();
     assert!(streams.iter().all(|http| !http.send(&["1"])));
+
     let open = || streams.iter().filter(|http| !http.is_over.get());
     while let Some(last) = open().next_back() {
         let (waiting, (filter, module)) = (open().count(), last.sides());
@@ -155,6 +164,7 @@ fn the_answers_of_one_callback_share_its_bound_on_bytes() {
             waiting - open().count()
         );
     }
+
     assert!(
         streams
             .iter()
@@ -168,9 +178,11 @@ fn streams_may_outlive_their_configuration() {
     let [old, new] = [(); 2].map(|()| Envoy::start("ends", ""));
     let [sent, unsent] = ["a", "b"].map(|key| old.post(key, ""));
     assert!(sent.send(&["1"]));
+
     old.end();
     sent.respond();
     assert!(!unsent.send(&["1"]) && unsent.answer().starts_with("503 "));
+
     assert!(new.ask("a", &["1"]).starts_with("409 "));
     assert_eq!(
         (&*new.ask("b", &["1"]), old.runs.get(), new.runs.get()),
@@ -181,6 +193,7 @@ fn streams_may_outlive_their_configuration() {
 #[test]
 fn a_panic_in_a_hook_costs_one_request() {
     let envoy = Envoy::start("panics", "");
+    // Each row has the hook, the answer, that of the retry, and the executions so far.
     for (hook, reply, retried, runs) in [
         ("request_headers", "503 ", "ran", 1),
         ("request_body", "503 ", "ran", 2),
@@ -204,11 +217,13 @@ fn a_panic_in_a_hook_costs_one_request() {
 fn a_stream_may_be_destroyed_by_the_head_of_its_replay() {
     let envoy = Envoy::start("resets", "");
     assert_eq!(envoy.ask("a", &["1"]), "ran");
+
     let retry = envoy.post("a", "");
     retry.lines[abi::REQUEST_HEADERS as usize]
         .borrow_mut()
         .push(["x-reset", "at the head"]);
     retry.send(&["1"]);
+
     assert_eq!(
         (&*retry.answer(), &*envoy.ask("a", &["1"]), envoy.runs.get()),
         ("reset", "201 paid", 1)
@@ -225,6 +240,7 @@ fn a_panic_about_one_callout_leaves_the_others_their_answers() {
         let envoy = Envoy::start(place, r#", "execution": "detached""#);
         let [hit, other] = ["a", "b"].map(|key| envoy.post(key, ""));
         assert!(!hit.send(&["1"]) && !other.send(&["1"]));
+
         plant(place);
         assert_eq!(other.answer(), "201 paid", "{place}");
         assert!(
@@ -232,6 +248,7 @@ fn a_panic_about_one_callout_leaves_the_others_their_answers() {
             "{place}: {}",
             hit.answer()
         );
+
         assert!(envoy.ask("a", &["1"]).starts_with("424 "), "{place}");
         assert_eq!(
             (&*envoy.ask("b", &["1"]), envoy.runs.get()),
@@ -245,11 +262,14 @@ fn a_panic_about_one_callout_leaves_the_others_their_answers() {
 fn a_panic_while_a_configuration_begins_or_ends_costs_no_record() {
     let old = Envoy::start("configurations", "");
     assert_eq!(old.ask("a", &["1"]), "ran");
+
     plant("config_new");
     assert!(Envoy::start("configurations", "").plugin.get().is_null() && has_panicked());
+
     plant("config_destroy");
     old.end();
     assert!(has_panicked());
+
     let new = Envoy::start("configurations", "");
     assert_eq!(
         (&*new.ask("a", &["1"]), old.runs.get(), new.runs.get()),

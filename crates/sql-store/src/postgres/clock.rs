@@ -52,6 +52,7 @@ mod tests {
     #[test]
     fn a_jump_is_undone_once_and_a_slow_answer_is_none() {
         let start = Instant::now();
+        // The server's clock and the correction are in milliseconds, the other two in seconds.
         let reading = |server, correction, asked, answered| {
             let [asked, answered] =
                 [asked, answered].map(|seconds| start + Duration::from_secs(seconds));
@@ -63,6 +64,8 @@ mod tests {
             }
         };
         let before = reading(1_000_000, 5, 0, 0);
+
+        // One second is within the tolerance, and a slow answer explains more.
         assert_eq!(
             reading(1_011_000, 5, 10, 10).correction_since(&before),
             None
@@ -71,6 +74,8 @@ mod tests {
             reading(1_050_000, 5, 10, 60).correction_since(&before),
             None
         );
+
+        // The clock jumps ahead by 8,000 s, or back by 1,000 s.
         assert_eq!(
             reading(9_010_000, 5, 10, 10).correction_since(&before),
             Some(5 - 8_000_000)
@@ -79,6 +84,8 @@ mod tests {
             reading(10_000, 5, 10, 10).correction_since(&before),
             Some(5 + 1_000_000)
         );
+
+        // Another instance has written the correction.
         assert_eq!(
             reading(9_010_000, -8_000_000, 10, 10).correction_since(&before),
             None

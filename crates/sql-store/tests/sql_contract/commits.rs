@@ -38,9 +38,11 @@ fn first_words(replies: &[String]) -> Vec<&str> {
 fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
     let (own, rival) = (|key| claim_ref(key, 1), |key| claim(&claim_ref(key, 2)));
     let mut sound = database.connect();
+    // Key 1 is abandoned, 2 is completed, 3 and 4 are in flight, and 5 is new.
     say(&mut sound, &[claim(&own(1)), complete(&own(2), b"kept")]);
     database.advance(LEASE);
     say(&mut sound, &[claim(&own(3)), claim(&own(4))]);
+
     for kind in [ErrorKind::Unavailable, ErrorKind::Full, ErrorKind::Conflict] {
         let error = &*format!("{kind:?}");
         // After an error for a key that has a record, `on_store_error: allow` would run its request again.
@@ -65,6 +67,7 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
             expected
         );
     }
+
     assert_eq!(
         first_words(&say(&mut sound, &[rival(3), rival(4)])),
         ["in_flight"; 2]
@@ -91,6 +94,7 @@ fn no_reply_precedes_its_commit(database: &Database) {
         won
     });
     let engine = engine_on(held, None);
+
     // While its probe is held, the calls gather for one batch.
     arrived.recv_timeout(PATIENCE).unwrap();
     let (own, rival) = (claim_ref(1, 1), claim(&claim_ref(1, 2)));
@@ -102,9 +106,11 @@ fn no_reply_precedes_its_commit(database: &Database) {
         release(2, 1),
     ];
     let outcomes = operations.map(|operation| submit(&engine, &command(&operation)));
+
     open.send(()).unwrap();
     arrived.recv_timeout(PATIENCE).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome.try_recv().is_err()));
+
     open.send(()).unwrap();
     let replies = outcomes.map(|outcome| said(&reply(&outcome)));
     assert_eq!(
@@ -117,6 +123,8 @@ fn a_lost_swap_is_decided_again(database: &Database) {
     let own = |key| claim_ref(key, 1);
     say(&mut database.connect(), &[claim(&own(2)), claim(&own(3))]);
     database.advance(LEASE);
+
+    // Before the first commit, a rival claims key 1, takes over key 2, and key 3 is completed.
     let mut other = Some(database.connect());
     let mut overtaken = database.connect_with(move |commit| {
         if let Some(mut other) = other.take() {
@@ -132,6 +140,7 @@ fn a_lost_swap_is_decided_again(database: &Database) {
         }
         commit()
     });
+
     let operations = [
         claim(&own(1)),
         release(2, 1),

@@ -38,6 +38,7 @@ const REPLIES: [(&str, &str); 7] = [
 ];
 const STEPS: usize = 60;
 
+/// A database and a real Redis that get the same commands.
 struct Twins<'a> {
     database: &'a Database,
     connection: Connection,
@@ -85,9 +86,11 @@ impl<'a> Twins<'a> {
             .iter()
             .for_each(|words| encode_command(&mut message, &self.for_redis(words)));
         let expected = arrays(self.redis.call(&message).strip_prefix(b"+OK\r\n").unwrap());
+
         let replies = batch(&mut self.batches, &mut self.connection, commands);
         let replies: Vec<_> = replies.into_iter().map(Result::unwrap).collect();
         assert_eq!(expected.len(), replies.len());
+
         self.log += "batch\n";
         for ((words, expected), found) in
             commands.iter().zip(expected).zip(arrays(&replies.concat()))
@@ -157,6 +160,7 @@ fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) ->
         ..claim_ref(key, rng.u8(..owners))
     };
     let (lock_ttl, record_ttl) = (LEASE / rng.u32(1..3), LIFE / rng.u32(1..3));
+
     let write = match rng.u8(..20) {
         0..9 => {
             let on_abandoned = if rng.u8(..3) == 0 {
@@ -215,6 +219,7 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
     let mut filters = [0, 1, 0, 1].map(|form| Filter::new(FORMS[form]));
     let mut delayed: Vec<Words> = Vec::new();
     twins.log = format!("seed {seed}\n");
+
     for _ in 0..STEPS {
         let (mut commands, mut senders) = (Vec::new(), Vec::new());
         for filter in &mut filters {
@@ -225,6 +230,8 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
                     rng.u8(..4) == 0,
                 );
             }
+
+            // The filter may send nothing, and what it sends may be delayed.
             let sent = if rng.u8(..4) == 0 {
                 Vec::new()
             } else {
@@ -238,7 +245,9 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
                 commands.extend(sent);
             }
         }
+
         commands.extend(delayed.extract_if(.., |_| rng.u8(..3) == 0));
+
         // A later version may compute fingerprints in another way.
         for words in commands
             .iter_mut()
@@ -246,14 +255,17 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
         {
             words[8] = b"2".into();
         }
+
         let replies = twins.exchange(&commands);
         for (filter, own) in senders {
+            // A filter may crash, or lose its replies.
             match rng.u8(..30) {
                 0 => *filter = Filter::new(rng.choice(FORMS).unwrap()),
                 1 => drop(filter.lose()),
                 _ => drop(filter.receive(&replies[own])),
             }
         }
+
         if rng.u8(..4) == 0 {
             let [instant, deadline, wait] = [1, 125, 5_000].map(Duration::from_millis);
             let pauses = [
@@ -279,10 +291,12 @@ fn random_commands_get_the_replies_of_redis(database: &Database) {
     let sequences =
         std::env::var("IDEMPOTENCY_SEQUENCES").map_or(50, |number| number.parse().unwrap());
     let (mut twins, responses) = (Twins::new(database), responses());
+
     for seed in 0..sequences {
         play(&mut twins, seed, &responses);
         twins.redis.command(&["FLUSHALL"]);
     }
+
     for (operation, replies) in REPLIES {
         for reply in replies.split(' ') {
             assert!(

@@ -46,6 +46,8 @@ fn store_each_state(database: &Database) {
         words.extend(["1000", "0", "0", "-", LABELS].map(Vec::from));
         batch(&mut Batches::default(), &mut connection, &[words]);
     }
+
+    // Key 1 stays in flight, 2 is completed, 3 and 5 fail, and 6 is released.
     let fail = |key| {
         Operation::Write(
             own(key),
@@ -61,10 +63,14 @@ fn store_each_state(database: &Database) {
         &mut connection,
         &[complete(&own(2), b"kept"), fail(3), fail(5), release],
     );
+
+    // The response of key 4 is announced, and none of its parts arrives.
     let mut outcome = command(&complete(&own(4), b"100000"));
     outcome[1] = SCRIPTS.upload.sha1.into();
     outcome.extend(["outcome", "5000", "tombstone"].map(Vec::from));
     batch(&mut Batches::default(), &mut connection, &[outcome]);
+
+    // A person resolves key 5.
     let resolve = Request::Resolve {
         shown: Shown {
             state: "failed",
@@ -114,6 +120,7 @@ fn assert_each_state(database: &Database) {
             ("payments", "4bf92f35", "r-1", START)
         );
     }
+
     let labels: Vec<_> = heads
         .iter()
         .map(|head| (&*head.provenance.labels, &*head.error))
@@ -122,12 +129,14 @@ fn assert_each_state(database: &Database) {
         labels,
         [(LABELS, ""), ("", ""), (LABELS, ERROR), ("", ""), ("", "")]
     );
+
     let Resolution { at, from, by, note } = heads[4].resolution.as_ref().unwrap();
     assert_eq!(
         (*at, &**from, &**by, &**note),
         (START, "failed", "ada", "paid")
     );
 
+    // "F" stands for the fingerprint.
     let retry = |keys: &[u64]| {
         let claims: Vec<_> = keys.iter().map(|key| claim(&claim_ref(*key, 2))).collect();
         say(&mut database.connect(), &claims)
@@ -138,6 +147,7 @@ fn assert_each_state(database: &Database) {
         retry(&[1, 2, 3, 4, 5, 6]),
         "in_flight F 0 60000, completed F kept, failed F status 502, in_flight F 0 60000 0, completed F resolved, claimed 1"
     );
+
     database.advance(LEASE);
     assert_eq!(retry(&[1, 4]), "claimed 2, completed F tombstone");
     database.advance(LIFE - LEASE);
@@ -167,6 +177,7 @@ fn dump_file(database: &Database) -> String {
             .collect::<Result<Vec<String>, _>>()
             .unwrap()
     };
+
     let mut dump = format!("PRAGMA journal_mode = WAL;\n{SQLITE_SCHEMA}\n");
     for table in texts("SELECT name FROM sqlite_schema WHERE type = 'table'") {
         let columns = texts(&format!(
@@ -211,6 +222,7 @@ fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
         .iter()
         .collect()
     };
+
     store_each_state(today);
     if std::env::var_os("RECORD_DATABASES").is_some() {
         let pin = testkit::files::project(format!("crates/cli/tests/released/{NEWEST}"));
@@ -220,6 +232,7 @@ fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
         );
         std::fs::write(path(NEWEST), dump(today)).unwrap();
     }
+
     let rows = |database: &Database| {
         database
             .rows()
@@ -237,6 +250,7 @@ fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
                 "the format has changed: see \"Versions\" in docs/dev/store-protocol.md"
             );
         }
+
         assert_each_state(&released);
         let opened = released.location.serve(Purpose::Run, None).unwrap();
         assert!(!opened.is_new);

@@ -86,11 +86,13 @@ fn any_command() -> impl Strategy<Value = Words> {
     let mut long_key = vec![0; 4_000];
     fastrand::Rng::with_seed(1).fill(&mut long_key);
     long_key.extend(name(&claim_ref(1, 1)).bytes());
+
     let word = prop_oneof![
         4 => select(numbers.to_vec()).prop_map(|number| Some(number.to_string().into_bytes())),
         2 => prop::collection::vec(any::<u8>(), 0..70).prop_map(Some),
         1 => select(vec![None, Some(b"-1".to_vec()), Some(vec![b'a'; 70_000]), Some(long_key)]),
     ];
+
     (
         select(commands()),
         prop::collection::vec((any::<Index>(), word), 0..3),
@@ -106,6 +108,7 @@ fn any_command() -> impl Strategy<Value = Words> {
 
 fn a_damaged_command_is_refused_or_answered(database: &Database) {
     assert!(commands().iter().all(|words| call(words).is_some()));
+
     let state = RefCell::new((Batches::default(), database.connect()));
     let outcome = runner(300).run(
         &prop::collection::vec(any_command(), 1..30),
@@ -134,6 +137,7 @@ fn a_row_that_cannot_be_read_is_never_absent_and_stays(database: &Database) {
     assert!(
         (0..row.head.len()).all(|length| Head::decode(&row.head[..length], row.expires).is_none())
     );
+
     let with = |at: usize, byte| {
         [
             &row.head[..at],
@@ -142,6 +146,7 @@ fn a_row_that_cannot_be_read_is_never_absent_and_stays(database: &Database) {
         ]
         .concat()
     };
+
     // Nothing, another format, another state, and a byte too many.
     for head in [
         Vec::new(),
@@ -170,6 +175,7 @@ fn a_row_that_cannot_be_read_is_never_absent_and_stays(database: &Database) {
             response: None,
         };
         assert_eq!(connection.swap(&[swap], PATIENCE), Ok(vec![true]));
+
         assert_eq!(say(&mut connection, &operations()), ["unreadable"; 6]);
         assert_eq!(
             connection.read(&wanted).unwrap().0[0]
