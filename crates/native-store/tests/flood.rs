@@ -9,7 +9,7 @@
     reason = "a test ends by panicking"
 )]
 
-use idempotency::config::{SharedDataConfig, WhenFull};
+use idempotency::config::{MIN_BYTES_PER_RECORD, SharedDataConfig, WhenFull};
 use idempotency::record::codec::EMPTY;
 use idempotency::request::caller::Caller;
 use idempotency::store::{ClaimReply, Store as _, Write, WriteReply};
@@ -44,7 +44,7 @@ mod longest {
         else {
             panic!()
         };
-        let bytes = u64::from(MAX_RECORDS) * (320 + kept.len() as u64);
+        let bytes = u64::from(MAX_RECORDS) * (MIN_BYTES_PER_RECORD + kept.len() as u64);
         let settings = SharedDataConfig {
             namespace: None,
             max_records: MAX_RECORDS,
@@ -70,7 +70,7 @@ mod longest {
             let (records, bytes) = store.usage();
             assert!(
                 records <= settings.max_records.into()
-                    && bytes + 320 * records <= settings.max_bytes
+                    && bytes + MIN_BYTES_PER_RECORD * records <= settings.max_bytes
             );
         }
 

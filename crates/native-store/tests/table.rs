@@ -197,7 +197,7 @@ fn completed_records_make_room_where_they_may_and_running_ones_never_do() {
 
 #[test]
 fn a_response_without_room_leaves_a_tombstone() {
-    let mut workers = Workers::open(100, 320 * 100 + 1_000, WhenFull::Reject);
+    let mut workers = Workers::open(100, MIN_BYTES_PER_RECORD * 100 + 1_000, WhenFull::Reject);
     for key in 0..100 {
         workers.take(key, 1).unwrap();
     }
@@ -224,7 +224,11 @@ fn a_response_without_room_leaves_a_tombstone() {
 
 #[test]
 fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
-    let mut workers = Workers::open(100, 320 * 100 + 10_000, WhenFull::EvictCompleted);
+    let mut workers = Workers::open(
+        100,
+        MIN_BYTES_PER_RECORD * 100 + 10_000,
+        WhenFull::EvictCompleted,
+    );
     for key in 0..100 {
         workers.take(key, 1).unwrap();
         assert_eq!(workers.complete(key, 1, 1_000), Ok(WriteReply::Applied));

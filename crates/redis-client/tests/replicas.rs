@@ -221,10 +221,8 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     until_claimed(&client, "idem:on").await;
 
     // The first wait holds the connection until all claims are queued behind it.
-    let (before, keys) = (
-        calls(&redis.primary, "wait").await,
-        (0..200).map(|key| format!("idem:{key}")),
-    );
+    let before = calls(&redis.primary, "wait").await;
+    let keys = (0..200).map(|key| format!("idem:{key}"));
     redis.replication.delay(Duration::from_millis(100));
     let words = all_at_once(keys.map(async |key| claim(&client, &key, "a").await)).await;
     assert!(words.iter().all(|word| word == "claimed"), "{words:?}");

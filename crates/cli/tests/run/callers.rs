@@ -79,7 +79,8 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     .concat();
     let running = Running::init(scratch.path(), &url(&origin), &options).await;
 
-    let ((key, payment), token) = (new_payment("/pay/x"), issuer.bearer(&json!({})));
+    let (key, payment) = new_payment("/pay/x");
+    let token = issuer.bearer(&json!({}));
     let first = running.ask(&with(&payment, &token)).await;
     assert_eq!(origin.requests()[0].header("authorization"), Some(&*token));
     let renewed = issuer
@@ -124,7 +125,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
         format!("Bearer {}.{payload}.", BASE64.encode(r#"{"alg":"none"}"#)),
         "Basic YWxpY2U6".to_owned(),
     ];
-    let in_query = format!("/pay/x?access_token={}", &token[7..]);
+    let in_query = format!("/pay/x?access_token={}", &token["Bearer ".len()..]);
 
     // No spelling of the path, with a key or without, lets a request pass without a valid token.
     for path in [
@@ -233,13 +234,14 @@ async fn keys_that_a_server_gives_later_are_used() {
 async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
     scratch.put("keys.json", &issuer.key_set());
+    let quoted_client = "https://\"shop\".test";
     let clients = [
         "--jwks",
         "keys.json",
         "--jwt-client",
         "web",
         "--jwt-client",
-        "https://\"shop\".test",
+        quoted_client,
     ];
     let running = Running::init(
         scratch.path(),
@@ -267,7 +269,7 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
 
     let first = ask(json!({"client_id": "web"})).await;
     assert!(
-        first.ran() && ask(json!({"azp": clients[5]})).await.replays(&first),
+        first.ran() && ask(json!({"azp": quoted_client})).await.replays(&first),
         "{first:?}"
     );
 

@@ -7,6 +7,8 @@ use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{Origin, Redis, RedisServer, Reply, Request, Tls, new_payment, refusal};
 
+/// The ID of a user who doesn't run the tests.
+const NOBODY: u32 = 65534;
 const USING: &str = "using idempotency.yaml in this folder";
 const RULES: &str = "rules: [{ name: pay, scope: [{ header: x-user }] }]\n";
 
@@ -80,10 +82,8 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
 #[test]
 fn the_file_is_looked_for_only_where_an_argument_is_missing() {
     let (scratch, redis) = (Scratch::new(), RedisServer::start());
-    let (run, redis) = (
-        |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()),
-        redis.url(),
-    );
+    let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
+    let redis = redis.url();
     let incomplete = [
         "run",
         "run --upstream 127.0.0.1:1",
@@ -136,7 +136,7 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
     run("run --inline").expect(2, "--scope is missing");
 
     // Only root can give a file away, but every user finds one of root's.
-    if std::os::unix::fs::chown(&file, Some(65534), None).is_err() {
+    if std::os::unix::fs::chown(&file, Some(NOBODY), None).is_err() {
         std::fs::remove_file(&file).unwrap();
         std::os::unix::fs::symlink("/etc/passwd", &file).unwrap();
     }
@@ -148,10 +148,8 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
 #[test]
 fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credentials() {
     let (scratch, redis) = (Scratch::new(), RedisServer::start());
-    let (run, redis) = (
-        |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()),
-        redis.url(),
-    );
+    let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
+    let redis = redis.url();
 
     scratch.put("password", "sesame");
     // The file names no store, the default one, and a Redis with a password.

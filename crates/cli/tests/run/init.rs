@@ -4,6 +4,9 @@ use testkit::cli::{run, run_in};
 use testkit::files::read;
 use testkit::scratch::Scratch;
 
+/// The part of a limit that a caller may use if it is alone.
+const SHARE_OF_ONE_CALLER: f64 = 0.75;
+
 #[test]
 fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
     for options in [
@@ -54,7 +57,8 @@ fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
             .expect(0, "")
             .json();
         let filter = &checked["files"][0]["filters"][0];
-        let of_one_caller = filter["sustained_keys_per_second"].as_f64().unwrap() * 0.75;
+        let of_one_caller =
+            filter["sustained_keys_per_second"].as_f64().unwrap() * SHARE_OF_ONE_CALLER;
         assert!((of_one_caller - f64::from(rate)).abs() < 0.01, "{filter}");
         assert!(
             filter["sustained_response_bytes"].as_u64().unwrap() >= 1024,

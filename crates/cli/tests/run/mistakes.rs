@@ -35,11 +35,9 @@ fn each_mistake_gets_one_line_without_a_secret() {
         RedisServer::start_with(&["--requirepass", "other"]),
     );
     let (listener, free) = (TcpListener::bind("127.0.0.1:0").unwrap(), Port::new());
-    let (busy, free, redis) = (
-        listener.local_addr().unwrap().to_string(),
-        free.addr().to_string(),
-        redis.url(),
-    );
+    let busy = listener.local_addr().unwrap().to_string();
+    let free = free.addr().to_string();
+    let redis = redis.url();
     let with_password = redis.replace("://", "://idem:sesame@");
     let repeated = scratch.put(
         "repeated.json",

@@ -10,6 +10,9 @@ use testkit::files::files;
 use testkit::scratch::Scratch;
 use testkit::{Origin, Request};
 
+/// The part of a limit that a caller may use if it is alone.
+const SHARE_OF_ONE_CALLER: f64 = 0.75;
+
 /// The arguments of `init -` with these options.
 fn init(options: &str) -> Vec<&str> {
     ["init", "-"]
@@ -80,7 +83,8 @@ fn the_store_has_room_for_the_recipes_own_time() {
                 .contains(&format!(" {keys_per_day} new keys a day")),
             "{written}"
         );
-        let of_one_caller = written["sustained_keys_per_second"].as_f64().unwrap() * 0.75;
+        let of_one_caller =
+            written["sustained_keys_per_second"].as_f64().unwrap() * SHARE_OF_ONE_CALLER;
         assert!(
             (of_one_caller - f64::from(keys_per_day) / 86_400.0).abs() < 0.01,
             "{written}"

@@ -176,10 +176,8 @@ async fn one_node_of_a_cluster_is_enough() {
         .await;
 
     for number in 0..20 {
-        let (key, request) = (
-            format!("order-{number}"),
-            Request::payment(format!("order-{number}")),
-        );
+        let key = format!("order-{number}");
+        let request = Request::payment(&key);
         let first = running.ask(&request).await;
         assert!(
             first.ran() && running.ask(&request).await.replays(&first),

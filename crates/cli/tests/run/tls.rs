@@ -45,11 +45,10 @@ fn presenting_under(
 impl Service {
     fn start(tls: &Tls) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (port, config) = (
-            listener.local_addr().unwrap().port(),
-            Arc::new(Mutex::new(presenting(tls))),
-        );
-        let (current, (sender, requests)) = (Arc::clone(&config), mpsc::channel());
+        let port = listener.local_addr().unwrap().port();
+        let config = Arc::new(Mutex::new(presenting(tls)));
+        let current = Arc::clone(&config);
+        let (sender, requests) = mpsc::channel();
 
         std::thread::spawn(move || {
             for socket in listener.incoming() {

@@ -254,13 +254,12 @@ async fn a_pass_leaves_redis_most_of_its_time() {
         "0",
     ]);
 
-    let (began, settling) = (
-        Instant::now(),
-        Settling::start(&redis.url(), &config, &service).await,
-    );
+    let began = Instant::now();
+    let settling = Settling::start(&redis.url(), &config, &service).await;
     settling.wait_metric("open_records", 0).await;
 
-    let (took, stats) = (began.elapsed(), redis.command(&["INFO", "commandstats"]));
+    let took = began.elapsed();
+    let stats = redis.command(&["INFO", "commandstats"]);
     let scans = stats
         .lines()
         .find_map(|line| line.strip_prefix("cmdstat_scan:calls="))

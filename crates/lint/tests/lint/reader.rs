@@ -212,10 +212,8 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         cases.add(envoy(&[&other, &reader]), &[UNSEEN]);
     }
 
-    let (transcoder, refuses) = (
-        entry("other", "grpc_json_transcoder.v3.GrpcJsonTranscoder", ""),
-        "warning/grpc-transcoder refuses",
-    );
+    let transcoder = entry("other", "grpc_json_transcoder.v3.GrpcJsonTranscoder", "");
+    let refuses = "warning/grpc-transcoder refuses";
     let misses = "warning/grpc-transcoder protects nothing";
     cases.add(
         envoy(&[&reader, &transcoder]),

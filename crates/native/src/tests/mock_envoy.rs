@@ -392,10 +392,8 @@ impl Envoy {
                 hook(config, plugin, id, first, chunks.len(), false);
             },
             Part::Trailers(lines) => unsafe {
-                let (lines, hook) = (
-                    lend(lines),
-                    envoy_dynamic_module_on_http_filter_config_http_stream_trailers,
-                );
+                let lines = lend(lines);
+                let hook = envoy_dynamic_module_on_http_filter_config_http_stream_trailers;
                 hook(config, plugin, id, lines.as_ptr(), lines.len());
             },
             Part::Complete => {

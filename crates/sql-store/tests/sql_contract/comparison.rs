@@ -58,20 +58,15 @@ impl<'a> Twins<'a> {
         let digests = scripts()
             .map(|(_, script)| (script.sha1.as_bytes(), load(script.source)))
             .collect();
-        let (connection, batches, seen, log) = (
-            database.connect(),
-            Batches::default(),
-            BTreeSet::new(),
-            String::new(),
-        );
+
         Self {
             database,
-            connection,
-            batches,
+            connection: database.connect(),
+            batches: Batches::default(),
             redis,
             digests,
-            seen,
-            log,
+            seen: BTreeSet::new(),
+            log: String::new(),
         }
     }
 
@@ -143,6 +138,10 @@ fn responses() -> Vec<Rc<[u8]>> {
         .into()
 }
 
+fn one_in(rng: &mut Rng, times: u8) -> bool {
+    rng.u8(..times) == 0
+}
+
 fn any_text(rng: &mut Rng, word: &str) -> String {
     if rng.bool() {
         format!("{word}-{}", rng.u8(..))
@@ -152,7 +151,7 @@ fn any_text(rng: &mut Rng, word: &str) -> String {
 }
 
 fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) -> Operation {
-    let fingerprint = Fingerprint::from_bytes([if rng.u8(..8) == 0 { 2 } else { 1 }; 32]);
+    let fingerprint = Fingerprint::from_bytes([if one_in(rng, 8) { 2 } else { 1 }; 32]);
     let attempt = rng.choice([1, 1, 2, u32::MAX]).unwrap();
     let holder = ClaimRef {
         fingerprint,
@@ -163,7 +162,7 @@ fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) ->
 
     let write = match rng.u8(..20) {
         0..9 => {
-            let on_abandoned = if rng.u8(..3) == 0 {
+            let on_abandoned = if one_in(rng, 3) {
                 OnAbandoned::Retain
             } else {
                 OnAbandoned::Takeover
@@ -223,21 +222,21 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
     for _ in 0..STEPS {
         let (mut commands, mut senders) = (Vec::new(), Vec::new());
         for filter in &mut filters {
-            if rng.u8(..4) == 0 {
+            if one_in(&mut rng, 4) {
                 let key = 2 * seed + rng.u64(..keys);
                 filter.submit(
                     any_operation(&mut rng, key, owners, responses),
-                    rng.u8(..4) == 0,
+                    one_in(&mut rng, 4),
                 );
             }
 
             // The filter may send nothing, and what it sends may be delayed.
-            let sent = if rng.u8(..4) == 0 {
+            let sent = if one_in(&mut rng, 4) {
                 Vec::new()
             } else {
                 filter.send()
             };
-            if rng.u8(..12) == 0 {
+            if one_in(&mut rng, 12) {
                 delayed.extend(sent);
                 filter.lose();
             } else {
@@ -246,12 +245,12 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
             }
         }
 
-        commands.extend(delayed.extract_if(.., |_| rng.u8(..3) == 0));
+        commands.extend(delayed.extract_if(.., |_| one_in(&mut rng, 3)));
 
         // A later version may compute fingerprints in another way.
         for words in commands
             .iter_mut()
-            .filter(|words| operation_of(words) == "claim" && rng.u8(..50) == 0)
+            .filter(|words| operation_of(words) == "claim" && one_in(&mut rng, 50))
         {
             words[8] = b"2".into();
         }
@@ -266,7 +265,7 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
             }
         }
 
-        if rng.u8(..4) == 0 {
+        if one_in(&mut rng, 4) {
             let [instant, deadline, wait] = [1, 125, 5_000].map(Duration::from_millis);
             let pauses = [
                 instant,
@@ -280,7 +279,7 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
             ];
             twins.database.advance(rng.choice(pauses).unwrap());
         }
-        if rng.u8(..30) == 0 {
+        if one_in(&mut rng, 30) {
             twins.connection.sweep(twins.database.now(), 100).unwrap();
         }
     }

@@ -128,10 +128,8 @@ fn a_damaged_command_is_refused_or_answered(database: &Database) {
 }
 
 fn a_row_that_cannot_be_read_is_never_absent_and_stays(database: &Database) {
-    let (mut connection, key) = (
-        database.connect(),
-        Key::parse(name(&claim_ref(1, 1)).as_bytes()).unwrap(),
-    );
+    let mut connection = database.connect();
+    let key = Key::parse(name(&claim_ref(1, 1)).as_bytes()).unwrap();
     say(&mut connection, &[claim(&claim_ref(1, 1))]);
     let row = database.rows().remove(0);
     assert!(

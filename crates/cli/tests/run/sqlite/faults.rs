@@ -282,10 +282,8 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
 
 /// The beginning comes last, so that the file is not taken up half written.
 fn overwrite(file: &std::path::Path, bytes: &[u8]) {
-    let (file, (first, rest)) = (
-        fs::File::options().write(true).open(file).unwrap(),
-        bytes.split_at(PAGE_BYTES),
-    );
+    let file = fs::File::options().write(true).open(file).unwrap();
+    let (first, rest) = bytes.split_at(PAGE_BYTES);
     file.write_all_at(rest, PAGE_BYTES as u64).unwrap();
     file.write_all_at(first, 0).unwrap();
 }

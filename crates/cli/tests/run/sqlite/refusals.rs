@@ -37,10 +37,8 @@ pub fn refused(folder: &Path, subcommand: &[&str], store: &str, says: &str) -> S
 /// A command that wrongly starts would never end, so there is a deadline.
 #[track_caller]
 fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
-    let (log, what) = (
-        tempfile::NamedTempFile::new().unwrap(),
-        format!("{command:?} ends"),
-    );
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let what = format!("{command:?} ends");
     command
         .current_dir(folder)
         .env("ENVOY_PATH", testkit::envoy::binary());
@@ -53,10 +51,8 @@ fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
     };
 
     let mut process = Process::start(command, log.path());
-    let (code, output) = (
-        wait_until(PATIENCE, &what, || process.exited()).code(),
-        read(log.path()),
-    );
+    let code = wait_until(PATIENCE, &what, || process.exited()).code();
+    let output = read(log.path());
     assert!(
         code == Some(2) && output.contains(says),
         "{what} with {code:?}: {output}"

@@ -172,9 +172,8 @@ fn record_cases() -> Vec<Case> {
     ];
     let table = |settings: Value| json!({ "store": { "shared_data": settings } });
     let redis = |settings: Value| json!({ "store": { "redis": settings } });
-    let (link, url) = (redis(json!({ "cluster": "a" })), |url: &str| {
-        redis(json!({ "url": url }))
-    });
+    let link = redis(json!({ "cluster": "a" }));
+    let url = |url: &str| redis(json!({ "url": url }));
     let sentinel = |name: &str| redis(json!({ "urls": ["redis://a:26379"], "sentinel": name }));
     let gateway = |host: &str| {
         redis(json!({ "cluster": "a", "gateway": { "dialect": "webdis", "authority": host } }))
