@@ -29,6 +29,7 @@ fn open(
 fn another_geometry_under_a_known_namespace_is_refused_with_the_ways_out() {
     let cas = FakeCas::default();
     open(&cas, "orders", 1_000).unwrap();
+
     let error = open(&cas, "orders", 4_000);
     let message = error.unwrap_err().to_string();
     let (held, wanted) = (Geometry::for_records(1_000), Geometry::for_records(4_000));
@@ -43,6 +44,8 @@ fn another_geometry_under_a_known_namespace_is_refused_with_the_ways_out() {
     ] {
         assert!(message.contains(part), "{part:?} is not in: {message}");
     }
+
+    // Another namespace is one of the ways out.
     open(&cas, "orders-2", 4_000).unwrap();
 }
 
@@ -62,6 +65,7 @@ fn namespaces_do_not_touch() {
     let cas = FakeCas::default();
     let long = "n".repeat(300);
     let namespaces = ["", "a", "a:b", "a%3Ab", "a:", "é", &long, &long[1..]];
+
     for (owner, namespace) in (0..).zip(namespaces) {
         let mut store = open(&cas, namespace, 10).unwrap();
         let reply = claim(1, owner).run(&mut store, at(0));
@@ -71,6 +75,7 @@ fn namespaces_do_not_touch() {
             "{namespace}"
         );
     }
+
     assert_eq!(cas.keys(), 2 * namespaces.len());
 }
 
@@ -79,6 +84,7 @@ fn a_geometry_that_cannot_be_read_is_never_started_over() {
     for foreign in [&b""[..], b"x", b"IDMG", &[0; 24], &[0xff; 24]] {
         let cas = FakeCas::default();
         cas.overwrite("idem:n:geometry", foreign);
+
         let error = open(&cas, "n", 10);
         assert_eq!(
             error.unwrap_err(),
@@ -105,6 +111,7 @@ fn an_index_beyond_max_bytes_is_refused_with_both_numbers() {
         )
         .map(|_| ())
     };
+
     let message = open(index).unwrap_err().to_string();
     assert!(message.contains(&format!("max_bytes {index}")), "{message}");
     assert!(message.contains("max_records 1000"), "{message}");
@@ -122,12 +129,15 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
         SEED,
     )
     .unwrap();
+
     claim(1, 1).run(&mut store, at(0));
     let name = cas
         .names()
         .into_iter()
         .find(|name| name.contains(":b"))
         .unwrap();
+
+    // The bucket is replaced, changed in one of its first bytes, or cut off at each length.
     let sound = cas.get(&name).unwrap();
     let mut damaged = vec![
         Vec::new(),
@@ -146,6 +156,7 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
     }
     let mut random = Rng::new(7);
     damaged.extend((0..300).map(|length| random.bytes(length)));
+
     for value in damaged {
         cas.overwrite(&name, &value);
         for key in [1, 2] {
@@ -162,6 +173,8 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
         }
         assert_eq!(cas.get(&name), Some(value));
     }
+
+    // With its bytes restored, the bucket still has the first claim.
     cas.overwrite(&name, &sound);
     let reply = claim(1, 2).run(&mut store, at(1));
     assert!(
@@ -174,6 +187,7 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
 fn a_fingerprint_of_another_version_refuses_its_key_only() {
     let cas = FakeCas::default();
     let mut store = open(&cas, "n", 4).unwrap();
+
     claim(1, 1).run(&mut store, at(0));
     let name = cas
         .names()
@@ -183,6 +197,7 @@ fn a_fingerprint_of_another_version_refuses_its_key_only() {
     let mut value = cas.get(&name).unwrap();
     value[20 + 3] ^= 0x80;
     cas.overwrite(&name, &value);
+
     assert_eq!(
         claim(1, 2).run(&mut store, at(1)),
         Reply::Claim(Err(StoreError::Unreadable))

@@ -34,6 +34,7 @@ fn scenes() -> Vec<Scene> {
         now: at(now),
     };
     let first = || (claim(1, 1), at(0));
+
     vec![
         scene(vec![], 0),
         scene(vec![first()], 1),
@@ -73,6 +74,7 @@ fn renew() -> Write {
     }
 }
 
+/// Returns a claim and each kind of write, for each key and owner.
 fn operations(keys: &[u64], owners: &[u64]) -> Vec<Operation> {
     let mut operations = Vec::new();
     for &key in keys {
@@ -111,6 +113,7 @@ fn serial_outcomes(scene: &Scene, first: &Operation, let_in: &[&Operation]) -> V
             for (operation, now) in &scene.before {
                 operation.run(&mut store, *now);
             }
+
             let mut order = let_in.to_vec();
             order.insert(place, first);
             let mut replies: Vec<_> = order
@@ -119,6 +122,7 @@ fn serial_outcomes(scene: &Scene, first: &Operation, let_in: &[&Operation]) -> V
                 .collect();
             // The reply to `first` comes first.
             replies[..=place].rotate_right(1);
+
             Outcome {
                 replies,
                 after: answers(&mut store, scene.now),
@@ -127,6 +131,7 @@ fn serial_outcomes(scene: &Scene, first: &Operation, let_in: &[&Operation]) -> V
         .collect()
 }
 
+/// A worker, the handle that interrupts its steps, and the store as other workers use it.
 struct Race {
     worker: SharedDataStore<FakeCas>,
     handle: FakeCas,
@@ -143,6 +148,7 @@ fn set_up(scene: &Scene) -> Race {
     for (operation, now) in &scene.before {
         operation.run(&mut others, *now);
     }
+
     let handle = cas.another_worker();
     let worker = worker_on(&handle, &table());
     handle.reset();
@@ -160,6 +166,7 @@ fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Opt
         handle,
         others,
     } = set_up(scene);
+
     let replies = Rc::new(RefCell::new(Vec::new()));
     let (now, mut step) = (scene.now, 0);
     let mut waiting: Vec<(usize, Operation)> = let_in
@@ -178,12 +185,14 @@ fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Opt
             step += 1;
         }
     });
+
     let reply = first.run(&mut worker, now);
     handle.reset();
     let mut replies = replies.borrow().clone();
     if replies.len() < let_in.len() {
         return None;
     }
+
     replies.insert(0, reply);
     let after = answers(&mut *others.borrow_mut(), now);
     Some(Outcome { replies, after })
@@ -193,6 +202,7 @@ fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Opt
 fn two_operations_come_out_as_if_one_had_followed_the_other() {
     let operations = operations(&[1, 2], &[1, 2]);
     let mut races = 0;
+
     for (number, scene) in scenes().iter().enumerate() {
         for first in &operations {
             for second in &operations {
@@ -210,6 +220,7 @@ fn two_operations_come_out_as_if_one_had_followed_the_other() {
             }
         }
     }
+
     println!("{races} races of two");
     assert!(races > 10_000);
 }
@@ -218,6 +229,7 @@ fn two_operations_come_out_as_if_one_had_followed_the_other() {
 fn three_operations_come_out_as_if_one_had_followed_the_other() {
     let operations = operations(&[1], &[1, 2]);
     let mut races = 0;
+
     for (number, scene) in scenes().iter().enumerate() {
         // The longest operation, between two others.
         for first in [complete(1, 1, &response(1, 37)), claim(1, 3)] {
@@ -229,6 +241,8 @@ fn three_operations_come_out_as_if_one_had_followed_the_other() {
                             let Some(found) =
                                 race(scene, &first, &[(step, second), (later, third)])
                             else {
+                                // The first operation has no such step. If it lacks `step` too, all
+                                // schedules are done.
                                 if later == step {
                                     break 'second;
                                 }
@@ -246,6 +260,7 @@ fn three_operations_come_out_as_if_one_had_followed_the_other() {
             }
         }
     }
+
     println!("{races} races of three");
     assert!(races > 10_000);
 }
@@ -268,6 +283,7 @@ fn a_lost_swap_changes_no_reply() {
                 } = set_up(scene);
                 handle.lose_at(first);
                 handle.lose_at(second);
+
                 let reply = operation.run(&mut worker, scene.now);
                 handle.reset();
                 let after = answers(&mut *others.borrow_mut(), scene.now);
@@ -275,6 +291,7 @@ fn a_lost_swap_changes_no_reply() {
                     replies: vec![reply],
                     after,
                 };
+
                 assert!(
                     expected.contains(&found),
                     "{scene:?}\n{operation:?}\n{found:?}\nis not {expected:?}"

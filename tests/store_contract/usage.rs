@@ -17,6 +17,8 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
     let worker = || Usage::new(Box::new(shared.another_worker()), "redis", LIMIT);
     let mut workers = [(); 4].map(|()| worker());
     let (heavy, mut held, mut now) = (Caller::from_number(1), 0, Timestamp::default());
+
+    // One heavy caller competes with thousands of light ones, none of which is refused.
     for number in 2..20_000 {
         now = Timestamp::from_millis(number);
         let worker = &mut workers[number as usize % 4];
@@ -30,12 +32,14 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
             "{number}"
         );
     }
+
     assert!((LIMIT * 2 / 3..LIMIT * 3 / 4).contains(&held), "{held}");
     assert!(shared.peak_bytes() < 8 << 10);
     assert!(
         !worker().take(heavy, 100, ttl, now),
         "a new configuration knows the count"
     );
+
     // The responses have expired, and each worker has a large one at the same time.
     let later = now.after(ttl * 9 / 8);
     assert_eq!(
@@ -54,6 +58,7 @@ fn the_bytes_that_version_0_2_counted_still_count() {
             .map(u64::to_le_bytes)
             .as_flattened(),
     );
+
     let take = |bytes| {
         let mut usage = Usage::new(Box::new(shared.another_worker()), "redis", 1_000);
         usage.take(Caller::UNKNOWN, bytes, Duration::from_secs(60), now)
@@ -72,8 +77,10 @@ fn a_loss_that_one_worker_finds_makes_room_for_all() {
         };
         Charge::of_ended(&claim, 1, LIFE, now)
     };
+
     assert!((0..4).all(|number| one.admit(charge(number), now).is_ok()));
     assert_eq!(other.admit(charge(4), now), Err(QuotaError::Full));
+
     let oldest = other.due_witnesses(now)[0];
     assert!(
         other.due_witnesses(now).is_empty(),
@@ -86,6 +93,7 @@ fn a_loss_that_one_worker_finds_makes_room_for_all() {
         3,
         "after a loss, all others are doubted"
     );
+
     assert_eq!(
         [5, 6].map(|number| one.admit(charge(number), now)),
         [Ok(()), Err(QuotaError::Full)]
