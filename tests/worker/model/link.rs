@@ -40,6 +40,7 @@ impl World {
                 self.call(worker, None, |proxy| proxy.answer(ticket, answer))?;
                 continue;
             }
+
             let id = *self
                 .owners
                 .entry(owner)
@@ -60,6 +61,7 @@ impl World {
                     is_awaited: true,
                 },
             );
+
             let thread = self.seats[&worker].thread;
             if self.is_away() {
                 self.count("the store was away");
@@ -90,6 +92,7 @@ impl World {
         let Some(op) = self.ops.get_mut(&id).filter(is_in_time) else {
             return Ok(());
         };
+
         let operation = op.operation.clone();
         let is_late = !op.is_awaited;
         let answer = carry_out_with(
@@ -99,6 +102,7 @@ impl World {
             Timestamp::from_millis(at),
         );
         op.answer = Some(answer.clone());
+
         if is_late {
             self.ops.remove(&id);
             self.count("an operation was carried out late");
@@ -107,6 +111,7 @@ impl World {
             // This is a redirect lookup.
             return Ok(());
         }
+
         if let Answer::Write(Ok(WriteReply::Stale)) = answer {
             self.count("a stale write");
         }
@@ -114,6 +119,7 @@ impl World {
             .carried_out(id.0, self.key_and_body(id.0), &operation, &answer, at)
     }
 
+    /// Delivers the store's answer to an operation, if there is one, once or `twice`.
     pub fn answer(&mut self, id: OpId, twice: bool) -> Verdict {
         let Some((op, answer)) = self
             .ops
@@ -122,6 +128,7 @@ impl World {
         else {
             return Ok(());
         };
+
         let (worker, ticket) = (op.worker, op.ticket);
         self.tell(id, answer.clone())?;
         if !twice {
@@ -147,10 +154,12 @@ impl World {
             .try_for_each(|id| self.give_up(id))
     }
 
+    /// Tells the worker that an operation, or its reply, is lost.
     pub fn give_up(&mut self, id: OpId) -> Verdict {
         let Some(op) = self.ops.get(&id).filter(|op| op.is_awaited) else {
             return Ok(());
         };
+
         let answer = match op.answer {
             Some(_) => unavailable(&op.operation),
             None => Answer::NotSent,
@@ -175,6 +184,7 @@ impl World {
             operation,
             ..
         } = self.ops.remove(&id).expect("an operation that is out");
+
         let is_end = matches!(&operation, Operation::Write(_, write) if !matches!(write, Write::Renew { .. }));
         self.stream(id.0).waits_for_record &= !is_end;
         let is_answered = matches!(answer, Answer::Claim(Ok(_)) | Answer::Write(Ok(_)));

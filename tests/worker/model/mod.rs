@@ -62,6 +62,7 @@ fn run(seed: u64, steps: u64, mistake: Option<Mistake>) -> Result<(Tally, usize)
     let settings = Settings::random(&mut rng, mistake);
     let (mut taken, mut next_id) = (Vec::new(), 0);
     let mut world = World::new(&settings);
+
     let verdict = judge(|| {
         for _ in 0..steps {
             let step = world.choose(&mut rng, next_id);
@@ -72,6 +73,7 @@ fn run(seed: u64, steps: u64, mistake: Option<Mistake>) -> Result<(Tally, usize)
         world.settle()?;
         world.probe()
     });
+
     let Err(violation) = verdict else {
         return Ok((std::mem::take(&mut world.tally), world.most_executions()));
     };
@@ -96,6 +98,7 @@ fn judge(act: impl FnOnce() -> Verdict) -> Verdict {
             }
         }));
     });
+
     IS_QUIET.set(true);
     let verdict = catch_unwind(AssertUnwindSafe(act));
     IS_QUIET.set(false);
@@ -150,6 +153,7 @@ fn from_environment(name: &str, default: u64) -> u64 {
     })
 }
 
+/// The events that a full set of runs must have seen.
 const HAPPENS: [&str; 17] = [
     "a claim was handed over",
     "a client left",
@@ -191,6 +195,7 @@ mod large {
         );
         let steps = from_environment("MODEL_STEPS", STEPS);
         println!("MODEL_SEED={seed} MODEL_RUNS={runs} MODEL_STEPS={steps}");
+
         let (mut tally, mut most) = (Tally::new(), 0);
         for seed in seed..seed.saturating_add(runs) {
             match run(seed, steps, None) {
@@ -203,6 +208,7 @@ mod large {
                 Err(failure) => panic!("{failure}"),
             }
         }
+
         println!("{tally:#?}\nat most {most} executions of one key");
         // A model in which nothing happens proves nothing.
         if runs >= RUNS && steps >= STEPS {

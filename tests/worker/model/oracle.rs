@@ -177,6 +177,7 @@ impl Oracle {
             record_ttl,
             ..
         } = self.rules;
+
         for (other, run) in self
             .runs
             .iter_mut()
@@ -199,6 +200,7 @@ impl Oracle {
             }
             run.is_superseded = true;
         }
+
         self.shown.remove(&key);
         let run = self.runs.entry(id).or_insert_with(|| Run {
             key,
@@ -211,6 +213,7 @@ impl Oracle {
                 format!("a late claim of {id} holds {key} for nobody"),
             );
         }
+
         if at >= run.expires {
             (run.lease, run.expires) = (at + lock_ttl, at + record_ttl);
             self.last_lease = self.last_lease.max(run.lease);
@@ -233,6 +236,7 @@ impl Oracle {
                 broken(Broken::NoClaim, format!("{id} has none"))
             };
         }
+
         match self.runs.get_mut(&id) {
             None => broken(
                 Broken::NoClaim,
@@ -266,6 +270,7 @@ impl Oracle {
             (Operation::Write(_, write), Answer::Write(Ok(reply))) => (write, *reply),
             _ => return Ok(()),
         };
+
         let (key, body) = key_and_body;
         if reply != WriteReply::Stale && *write != Write::Release {
             // The write replaces an expired record, even if the clock is later set back.
@@ -275,6 +280,7 @@ impl Oracle {
                 .filter(|(other, run)| **other != id && run.key == key);
             others.for_each(|(_, run)| run.is_superseded |= at >= run.expires);
         }
+
         let run = self.runs.entry(id).or_insert_with(|| Run {
             key,
             body,
@@ -327,10 +333,12 @@ impl Oracle {
         else {
             return;
         };
+
         if at >= run.lease.max(run.guarded) {
             // Another request may have taken over.
             return;
         }
+
         // Allow for a third of the lease and one late tick.
         run.guarded = at + lock_ttl * 7 / 12;
         match run.due {
@@ -398,12 +406,14 @@ impl Oracle {
             .filter(|run| run.answer.as_ref() == Some(&answer))
             .collect();
         let before = self.shown.get(&key).filter(|shown| at < shown.until);
+
         if sources.is_empty() || before.is_some_and(|shown| shown.answer != answer) {
             return broken(
                 Broken::ReplayDiffers,
                 format!("{answer:?} for {key}, after {before:?}"),
             );
         }
+
         let Some(source) = sources.iter().find(|run| run.body == body) else {
             return broken(
                 Broken::MismatchReplayed,

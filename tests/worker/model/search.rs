@@ -209,12 +209,14 @@ impl Search {
         memory.pass(Duration::from_millis(log[0].0 - memory.now().as_millis()));
         memory.know_store();
         let mut proxy = Proxy::open(&memory, &self.config(), true);
+
         let (mut tickets, mut operations, mut ticks) = (Vec::new(), Vec::new(), 0);
         let (mut forwarded, mut response, mut outbox) = (None, None, 0);
         for (at, told) in &log {
             memory.pass(Duration::from_millis(
                 (at + ticks * PAUSE).saturating_sub(memory.now().as_millis()),
             ));
+
             match told {
                 Told::Request => {
                     assert_eq!(proxy.post("k", [self.bodies[usize::from(client)]]), STREAM)
@@ -244,6 +246,7 @@ impl Search {
                     proxy = proxy.another();
                 }
             }
+
             while let Some(request) = proxy.next_request() {
                 if let Operation::Probe(..) = request.operation {
                     proxy.answer(request.ticket, Answer::Write(Ok(WriteReply::Applied)));
@@ -252,6 +255,7 @@ impl Search {
                 tickets.push(request.ticket);
                 operations.push(request.operation);
             }
+
             let request = proxy.forwarded.get(&STREAM);
             forwarded = forwarded
                 .or(request.map(|request| request.line("idempotency-protection").is_none()));
@@ -261,6 +265,7 @@ impl Search {
                 .filter(|response| response.is_whole)
                 .cloned();
         }
+
         outbox += proxy.gauge(Gauge::Outbox);
         let is_at_rest = proxy.worker.exchanges() == 0 && outbox == 0 && !has_spill(&mut proxy);
         Known {
@@ -279,6 +284,7 @@ impl Search {
         let log = self.told(id, client.log, state.now, told);
         client.log = Some(log);
         let (phase, known) = (client.phase, known(log));
+
         for nth in before..known.operations.len() {
             state.ops.insert(
                 (id, u8::try_from(nth).unwrap()),
@@ -288,6 +294,7 @@ impl Search {
                 },
             );
         }
+
         let key_and_body = (0, self.bodies[usize::from(id)]);
         let oracle = Arc::make_mut(&mut state.oracle);
         match (phase, &known.response) {
@@ -348,12 +355,14 @@ impl Search {
         let op = state.ops.get_mut(&id).expect("an operation that is out");
         let client = u32::from(id.0);
         let store = Arc::make_mut(&mut state.store);
+
         let answer = carry_out_with(
             self.mistake,
             store,
             operation,
             Timestamp::from_millis(state.now),
         );
+
         let key_and_body = (0, self.bodies[usize::from(id.0)]);
         let told = if operation.store_key() == known(log).operations[0].store_key() {
             Arc::make_mut(&mut state.oracle).carried_out(
@@ -367,6 +376,7 @@ impl Search {
             // This is a redirect lookup.
             Ok(())
         };
+
         if op.is_awaited {
             op.answer = Some(answer);
         } else {
@@ -523,9 +533,11 @@ impl Search {
         Ok(())
     }
 
+    /// Adds the actions that are possible in `state` and within its budget.
     fn offer(&self, state: &State, actions: &mut Vec<Action>) {
         let budget = &state.budget;
         let mut may = |left: u8, action| actions.extend((left > 0).then_some(action));
+
         for (id, client) in (0..).zip(&state.clients) {
             let is_open = !matches!(client.phase, Phase::NotStarted | Phase::Over);
             match client.phase {
@@ -546,6 +558,7 @@ impl Search {
                 Phase::Responding => may(1, Action::Body(id)),
                 Phase::Held | Phase::Ended | Phase::Over => {}
             }
+
             let Some(log) = client.log.filter(|_| !client.is_crashed) else {
                 continue;
             };
@@ -557,6 +570,7 @@ impl Search {
                 may(budget.pushes, Action::Push(id));
             }
         }
+
         let is_out = state
             .ops
             .values()
@@ -569,6 +583,7 @@ impl Search {
                 may(budget.late_replies, Action::GiveUp(*id));
             }
         }
+
         may(if is_out { budget.outages } else { 0 }, Action::Outage);
         if !is_out && !state.store.0.is_empty() {
             may(budget.renewals, Action::TimeToRenew);
@@ -633,6 +648,7 @@ impl Model for Search {
         if let Err(violation) = self.step(&mut state, action) {
             state.broken = Some(violation.broken);
         }
+
         // Drop irrelevant data to reduce the number of states.
         for (id, client) in (0..).zip(&mut state.clients) {
             let is_out = state.ops.keys().any(|(of, _)| *of == id);
@@ -674,6 +690,7 @@ impl Model for Search {
     }
 }
 
+/// A search with one client for each of `bodies`. Equal numbers stand for the same request.
 fn search(name: &'static str, on_abandoned: &str, bodies: &[u8], budget: Budget) -> Search {
     let takeover = on_abandoned == "takeover";
     let rules = Rules {
@@ -704,6 +721,7 @@ fn visit(search: Search, least: usize, witnesses: &[&str]) {
         checker.max_depth(),
         seen.lock().unwrap()
     );
+
     checker.assert_properties();
     assert!(checker.is_done());
     assert!(states >= least, "only {states} states");
@@ -841,6 +859,7 @@ fn is_found(search: Search, mistake: Mistake, expected: Option<Broken>) {
         mistake: Some(mistake),
         ..search
     };
+
     let checker = search
         .checker()
         .finish_when(HasDiscoveries::AnyFailures)
@@ -851,6 +870,7 @@ fn is_found(search: Search, mistake: Mistake, expected: Option<Broken>) {
         .into_iter()
         .next()
         .expect("something breaks");
+
     let found = path.last_state().broken;
     println!(
         "{mistake:?} breaks {property:?} ({found:?}): {:?}",

@@ -146,6 +146,7 @@ impl World {
         self.offer_streams(rng, next_id, &mut choices);
         self.offer_operations(rng, &mut choices);
         self.offer_workers(rng, &mut choices);
+
         let thread = rng.below(self.threads());
         let pass = |millis| Action::Pass { millis, busy: None };
         choices.add(
@@ -190,6 +191,7 @@ impl World {
                 },
             );
         }
+
         for (&id, stream) in &self.streams {
             let is_held = stream.is_sent && (!stream.is_executed || stream.callout.is_some());
             if stream.is_open {
@@ -204,6 +206,7 @@ impl World {
                     Action::IdleTimeout(id),
                 );
             }
+
             // Where the store often fails, the upstream is slow: its leases have to be renewed meanwhile.
             if !stream.is_executed
                 || stream.has_ended
@@ -211,6 +214,7 @@ impl World {
             {
                 continue;
             }
+
             let mut offer = |weight, to| choices.add(weight, Action::Upstream(id, to));
             if stream.head.is_some() {
                 offer(5, Move::Chunk { end: rng.one_in(2) });
@@ -218,6 +222,7 @@ impl World {
                 offer(1, Move::CutOff);
                 continue;
             }
+
             if stream.has_reached {
                 let status = rng.pick(&STATUSES);
                 offer(
@@ -239,6 +244,7 @@ impl World {
                 offer(6, Move::Reach);
                 offer(1, Move::Local(rng.pick(&DETAILS_NOT_SENT)));
             }
+
             choices.add(
                 usize::from(rng.one_in(2)),
                 Action::Redirect {
@@ -263,6 +269,7 @@ impl World {
             }
             choices.add(usize::from(op.is_awaited), Action::GiveUp(id));
         }
+
         if self.settings.remote {
             let often = if self.settings.is_unsteady { 6 } else { 1 };
             let fail = Action::FailNext {
@@ -285,6 +292,7 @@ impl World {
         for seat in self.seats.values().filter(|seat| seat.is_replaced) {
             choices.add(3, Action::End(seat.thread));
         }
+
         let owes =
             |id: u32| self.settings.remote && self.oracle.is_response_owed(id, self.store_now());
         for (_, stream) in self.streams.iter().filter(|(id, _)| owes(**id)) {
@@ -297,6 +305,7 @@ impl World {
                 Action::Replace(stream.thread),
             );
         }
+
         if !self.settings.is_unsteady {
             choices.add(usize::from(rng.one_in(6)), Action::Trap(thread));
             choices.add(

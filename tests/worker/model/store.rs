@@ -40,6 +40,7 @@ pub fn carry_out_with(
         .0
         .get(operation.store_key())
         .map(|found| (found.owner, found.fingerprint));
+
     let mut operation = operation.clone();
     match (mistake, &mut operation) {
         (Some(Mistake::NoFencing), Operation::Write(claim_ref, _)) => {
@@ -81,6 +82,7 @@ pub fn carry_out_with(
         }
         _ => {}
     }
+
     carry_out(store, &operation, now)
 }
 

@@ -83,12 +83,14 @@ impl World {
             self.envoys
                 .iter()
                 .for_each(|memory| memory.pass(Duration::from_millis(time)));
+
             // The last operations may stay pending for later steps.
             self.is_prompt = left > 0;
             if let Some(thread) = busy {
                 self.disturb(self.envoy_of(thread));
             }
             self.give_up_late(busy)?;
+
             let ticking = self
                 .seats
                 .iter()
@@ -100,6 +102,7 @@ impl World {
                 self.care(busy);
             }
         }
+
         self.is_prompt = false;
         Ok(())
     }
@@ -200,6 +203,7 @@ impl World {
         let Some((&worker, _)) = replaced.next() else {
             return Ok(());
         };
+
         let of_worker = self
             .streams
             .iter()
@@ -208,12 +212,14 @@ impl World {
         if ids.iter().any(|id| self.streams[id].is_open) {
             return Ok(());
         }
+
         for &id in &ids {
             if self.streams[&id].callout.is_some() {
                 self.end(id, Ending::Unknown);
             }
             self.stream(id).is_handed_over = false;
         }
+
         let at = self.store_now();
         if self.settings.remote && ids.iter().any(|id| self.oracle.is_owed(*id, at)) {
             self.count("a worker left an end behind");
@@ -222,9 +228,11 @@ impl World {
         {
             self.fill_spill(worker);
         }
+
         self.call(worker, None, Proxy::end)?;
         self.disturb(self.envoy_of(thread));
         self.is_at_rest(worker)?;
+
         let (envoy, left) = (
             self.envoy_of(thread),
             self.proxy(worker).gauge(Gauge::Outbox),

@@ -62,6 +62,7 @@ impl Settings {
             record_ttl: RECORD_TTL,
             failed_ttl: FAILED_TTL,
         };
+
         Self {
             rules,
             waits: rng.one_in(3),
@@ -98,6 +99,7 @@ impl Settings {
             rule["execution"] = json!("detached");
             rule["execute_timeout"] = json!("120s");
         }
+
         let whole = json!({
             "store": {"shared_data": {"max_records": 64}}, "limits": {"waiters": 2}, "rules": [rule],
             "on_store_error": if self.rules.allow { "allow" } else { "deny" }, "execute_cluster": "executions",
@@ -179,6 +181,7 @@ impl World {
             left_in_outbox: vec![Some(0); settings.envoys],
             ..Self::default()
         };
+
         let config = settings.config();
         for envoy in 0..settings.envoys {
             world.envoys.push(Memory::of_process(envoy as u64));
@@ -245,6 +248,7 @@ impl World {
             Action::Crash(envoy) => self.crash(envoy),
             Action::Push(envoy) => self.push(envoy),
         }
+
         Ok(())
     }
 
@@ -260,7 +264,9 @@ impl World {
             self.seats.insert(worker, seat);
             return Ok(result);
         };
+
         self.count("two threads met in shared data");
+        // The world moves into the hook, which takes the other step before access number `at`.
         let rest = Rc::new(RefCell::new((std::mem::take(self), None)));
         let (inside, mut left) = (Rc::clone(&rest), at);
         seat.proxy.shared_data().before_each_step(move |_, _| {
@@ -270,6 +276,7 @@ impl World {
             }
             left = left.wrapping_sub(1);
         });
+
         let result = handle(&mut seat.proxy);
         seat.proxy.shared_data().reset();
         let (world, met) = Rc::into_inner(rest).expect("the hook is gone").into_inner();
@@ -360,6 +367,7 @@ impl World {
         {
             return Ok(());
         }
+
         // Half of a body, unique to the stream.
         let chunk = format!("run {id:03}, {} bytes", stream.sent.len() % 7).into_bytes();
         match (to, stream.head) {
@@ -401,6 +409,7 @@ impl World {
                 if left == Some(0) && !end {
                     return Ok(());
                 }
+
                 let chunk = if left == Some(0) { Vec::new() } else { chunk };
                 // The body ends exactly at the declared length.
                 let end = end && left.is_none_or(|left| left == chunk.len());
@@ -447,6 +456,7 @@ impl World {
         let Some(callout) = callout else {
             return self.on_stream(id, |proxy, at| proxy.respond_as(at, made, status));
         };
+
         let (status, attempts) = (
             status.to_string(),
             made.1.map_or("-".to_owned(), |made| made.to_string()),
@@ -473,11 +483,13 @@ impl World {
         };
         (stream.ran_before, stream.has_reached) = (true, false);
         self.count("a claim was handed over");
+
         if !arrives {
             self.end(id, Ending::Unknown);
             self.stream(id).is_handed_over = true;
             return self.on_stream(id, |proxy, at| drop(proxy.redirect(at)));
         }
+
         let Stream { worker, at, .. } = self.streams[&id];
         self.stream(id).at = self.run(worker, |proxy| {
             let next = proxy.redirect(at);
@@ -493,6 +505,7 @@ impl World {
             .iter()
             .filter(|(_, stream)| stream.worker == worker && !stream.is_over);
         let ids: Vec<u32> = of_worker.map(|(id, _)| *id).collect();
+
         for &id in &ids {
             let Stream {
                 callout, has_ended, ..
@@ -505,6 +518,7 @@ impl World {
                 self.end(id, Ending::Unknown);
             }
         }
+
         self.take_operations(worker, acting)?;
         ids.into_iter().try_for_each(|id| self.look_at(id))
     }
@@ -519,6 +533,7 @@ impl World {
             body,
             ..
         } = self.streams[&id];
+
         if !self.streams[&id].is_executed {
             let proxy = self.proxy(worker);
             let is_its = |lines: &idempotency::http::headers::HeaderBlock| {
@@ -534,6 +549,7 @@ impl World {
                 .forwarded
                 .get(&stream_id)
                 .map(|request| request.lines.clone());
+
             if let Some(lines) = callout
                 .as_ref()
                 .map(|callout| callout.lines.clone())
@@ -545,18 +561,21 @@ impl World {
                     .first("x-idempotency-attempt")
                     .map_or(1, |line| u32::from(line[0] - b'0'));
                 let is_protected = lines.first("idempotency-protection").is_none();
+
                 self.count(if is_protected {
                     "executed"
                 } else {
                     "executed unprotected"
                 });
                 *self.tally.entry("a takeover ran").or_default() += u64::from(attempt > 1);
+
                 if !self.settings.remote {
                     self.oracle.claimed(id, (key, body), attempt, at)?;
                 }
                 self.oracle.forwarded(id, (key, body), is_protected)?;
             }
         }
+
         let Stream {
             is_open,
             has_ended,
@@ -570,6 +589,7 @@ impl World {
                 format!("{id} was executed detached, and went on by itself"),
             );
         }
+
         if !self.settings.remote && has_ended && !is_handed_over {
             // Written in the same callback.
             self.oracle.cared_for(id, at, true);
@@ -579,6 +599,7 @@ impl World {
             stream.is_over = (stream.has_ended || !stream.is_executed) && !is_handed_over;
             return Ok(());
         }
+
         let proxy = self.proxy(worker);
         let received = proxy
             .received
@@ -598,6 +619,7 @@ impl World {
             waits_for_record,
             ..
         } = self.streams[&id];
+
         if response.line("idempotent-replayed").is_some() {
             self.count("a replay");
             return self.oracle.replayed(
@@ -607,6 +629,7 @@ impl World {
                 self.store_now(),
             );
         }
+
         let refusal = response.line("x-idempotency-refusal");
         if refusal.is_none()
             && waits_for_record
@@ -618,6 +641,7 @@ impl World {
                 format!("{id} ended before its record was stored"),
             );
         }
+
         match refusal {
             Some("in-flight") if self.is_probing => {
                 return broken(
@@ -649,12 +673,14 @@ impl World {
                 break;
             }
         }
+
         if let Some((id, _)) = self.streams.iter().find(|(_, stream)| stream.is_open) {
             return broken(
                 Broken::LeftWaiting,
                 format!("the client of {id} still waits"),
             );
         }
+
         let workers: Vec<usize> = self.seats.keys().copied().collect();
         workers
             .into_iter()
@@ -676,10 +702,12 @@ impl World {
                 self.upstream(id, to)?;
             }
         }
+
         for id in self.ops.keys().copied().collect::<Vec<_>>() {
             self.carry(id)?;
             self.answer(id, false)?;
         }
+
         (0..self.threads()).try_for_each(|thread| self.end_worker(thread))?;
         self.pass(1_000, None)
     }
@@ -688,6 +716,7 @@ impl World {
     pub fn probe(&mut self) -> Verdict {
         let alive = self.oracle.last_lease.saturating_sub(self.store_now());
         self.pass(alive.max(LOCK_TTL) + TICK, None)?;
+
         // The worker may have to find out first that the store answers.
         for is_probing in [false, true] {
             self.is_probing = is_probing;
@@ -697,6 +726,7 @@ impl World {
             self.settle()?;
             self.pass(TICK, None)?;
         }
+
         let is_owed = |(id, stream): &(&u32, &Stream)| {
             !stream.is_lost && self.oracle.is_owed(**id, self.store_now())
         };
