@@ -59,6 +59,7 @@ impl Target {
             rule["execution"] = json!("detached");
             rule["execute_timeout"] = json!("60s");
         }
+
         let memory = Memory::default();
         let (proxy, redis) = if setting.is_redis {
             top["store"] = json!({"redis": {"cluster": "redis"}});
@@ -72,6 +73,7 @@ impl Target {
         } else {
             (Proxy::new(&memory, &configuration(&top, &rule)), None)
         };
+
         Self {
             proxy,
             redis,
@@ -108,6 +110,7 @@ impl Target {
         let sent = self.proxy.host().callouts_sent;
         let id = self.proxy.send(request);
         self.settle();
+
         let is_executed = if self.proxy.host().callouts_sent > sent {
             self.running.insert(
                 id,
@@ -120,6 +123,7 @@ impl Target {
         } else {
             false
         };
+
         (
             id,
             if is_executed {
@@ -161,6 +165,7 @@ impl Target {
         }
     }
 
+    /// Request `number` of the victim.
     fn victims(number: usize) -> Request {
         Request::post(&format!("v{number}"), "amount=1").with("x-account-id", "victim")
     }
@@ -172,6 +177,7 @@ impl Target {
             self.respond(first, 201, "paid");
             assert_eq!(self.proxy.outcome(first), "201 paid", "{number}");
         }
+
         for number in 0..REQUESTS {
             assert_eq!(
                 self.send(&Self::victims(number)).1,
@@ -187,11 +193,14 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
     for setting in SETTINGS {
         let rule = json!({"in_flight": "wait", "wait_timeout": "60s", "lock_ttl": "60s"});
         let mut target = Target::new(setting, json!({"waiters": 64}), rule);
+
+        // The attacker's duplicates wait until its share of the places is used up.
         target.attack("a");
         let refused = (0..100)
             .filter(|_| target.attack("a").1 == "409 in-flight")
             .count();
         assert_eq!(refused, 51, "{setting:?}");
+
         // Larger batches would exceed the victim's own share.
         for begin in (0..REQUESTS).step_by(10) {
             let pairs: Vec<_> = (begin..begin + 10)
@@ -204,6 +213,7 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
                     duplicate
                 })
                 .collect();
+
             target.pass_a_second();
             for duplicate in pairs {
                 assert_eq!(
@@ -238,6 +248,7 @@ fn a_caller_whose_bodies_never_end_leaves_room_for_others() {
             target.proxy.request_body(id, vec![b'x'; 100_000], false);
             target.proxy.outcome(id)
         };
+
         let begun: Vec<_> = (0..40).map(|_| begin(&mut target, "alice")).collect();
         assert!(
             begun[..16].iter().all(|outcome| outcome == "held"),
@@ -249,7 +260,9 @@ fn a_caller_whose_bodies_never_end_leaves_room_for_others() {
                 .all(|outcome| outcome == "429 over-share"),
             "{setting:?}"
         );
+
         target.assert_that_the_victim_is_served();
+
         // Many callers together can fill it.
         let outcomes: Vec<_> = (0..10)
             .map(|number| begin(&mut target, &number.to_string()))
@@ -272,6 +285,7 @@ fn a_path_in_the_scope_gives_a_caller_no_further_share() {
         target.respond(id, 404, "");
         outcome
     };
+
     let outcomes: Vec<_> = (0..2_000)
         .map(|path| send(Request::post("a", "b"), path))
         .collect();
@@ -279,6 +293,7 @@ fn a_path_in_the_scope_gives_a_caller_no_further_share() {
         (outcomes[1].as_str(), outcomes[1_999].as_str()),
         ("forwarded", "429 over-share")
     );
+
     assert_eq!(send(Target::victims(0), 0), "forwarded");
 }
 
@@ -287,10 +302,12 @@ fn the_redirects_of_a_caller_count_towards_its_share() {
     for setting in SETTINGS {
         let store = json!({"shared_data": {"max_records": 256}});
         let mut target = Target::with_store(setting, store, json!({}), json!({}));
+
         for number in 0..1_000 {
             let (id, _) = target.send(&Request::post(&format!("a{number}"), "b"));
             target.respond(id, 307, "");
         }
+
         target.pass_a_second();
         assert_eq!(target.proxy.gauge(Gauge::Outbox), 0, "{setting:?}");
         assert!(
@@ -316,6 +333,7 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
     {
         let rule = json!({"fingerprint": {"body": false}, "in_flight": "wait"});
         let mut target = Target::new(SETTINGS[2], json!({"held_bytes": 2 * MEBIBYTE}), rule);
+
         let mut outcomes = Vec::new();
         for number in 0..40 {
             let key = if is_duplicate {
@@ -330,11 +348,13 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
             }
             outcomes.push(target.proxy.outcome(id));
         }
+
         assert_eq!(
             (outcomes[0].as_str(), outcomes[39].as_str()),
             ("held", "429 over-share"),
             "{early}"
         );
+
         target.pass_a_second();
         assert_eq!(target.proxy.executions.len(), 0);
         assert_eq!(
@@ -356,6 +376,7 @@ fn a_spelling_does_not_lead_to_an_equally_strict_rule() {
         &Memory::default(),
         &configuration(&json!({"rules": rules}), &json!({})),
     );
+
     for (key, path) in [
         ("a", "/hook"),
         ("b", "/hook"),
@@ -368,12 +389,14 @@ fn a_spelling_does_not_lead_to_an_equally_strict_rule() {
                 .with(":path", path),
         );
     }
+
     // A service that doesn't resolve `..` runs the handler of the other rule.
     let between = proxy.send(
         &Request::post("f", "b")
             .with("webhook-id", "evt_2")
             .with(":path", "/x/../hook"),
     );
+
     assert_eq!(
         (proxy.outcome(between).as_str(), proxy.executions.len()),
         ("400 invalid-request", 1)
@@ -389,12 +412,14 @@ fn spellings_of_one_token_have_one_share() {
         json!({}),
         json!({"scope": [{"authorization": true}]}),
     );
+
     for number in 0..3_000 {
         let token = format!("Bearer{}alice", " ".repeat(1 + number % 100));
         let (id, _) =
             target.send(&Request::post(&format!("a{number}"), "b").with("authorization", token));
         target.respond(id, 500, "");
     }
+
     assert_eq!(
         target
             .send(&Target::victims(0).with("authorization", "Bearer victim"))
@@ -425,6 +450,7 @@ mod large {
         for (setting, when_full) in [(inline, "evict_completed"), (on_redis, "")] {
             let store = json!({"shared_data": {"max_records": RECORDS, "when_full": when_full}});
             let mut target = Target::with_store(setting, store, json!({}), json!({}));
+
             let mut refused = 0;
             for number in 0..RECORDS * 7 / 4 {
                 if number % 16 == 0 {
@@ -437,6 +463,7 @@ mod large {
                 // The record of a failure stays, however full the table is.
                 target.respond(id, 500, "");
             }
+
             assert!(refused > RECORDS / 8, "{setting:?}: {refused}");
             target.assert_that_the_victim_is_served();
             let counters =
@@ -451,11 +478,14 @@ mod large {
             for when_full in ["reject", "evict_completed"] {
                 let store = json!({"shared_data": {"max_records": 8192, "max_bytes": 8 * MEBIBYTE, "when_full": when_full}});
                 let mut target = Target::with_store(setting, store, json!({}), json!({}));
+
                 for number in 0..100 {
                     let (id, _) = target.attack(&format!("a{number}"));
                     target.respond(id, 200, vec![b'x'; 200_000]);
                 }
+
                 target.assert_that_the_victim_is_served();
+
                 let retries: Vec<_> = (0..100)
                     .map(|number| target.attack(&format!("a{number}")).1)
                     .collect();

@@ -36,6 +36,7 @@ fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
         for has_trailers in [true, false] {
             let mut proxy = with_reader(json!({}));
             proxy.host().chain.hides_held_body = hides_held_body;
+
             let id = upload(&mut proxy, &Request::post("k", ""), &["a", "", "bc"]);
             assert_eq!(proxy.outcome(id), "held");
             if has_trailers {
@@ -45,6 +46,7 @@ fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
             }
             assert_eq!(proxy.forwarded[&id].body, b"abc");
             proxy.respond(id, 201, "paid");
+
             let mut ordinary = Proxy::new(&proxy.memory, &configuration(&json!({}), &json!({})));
             for proxy in [&mut proxy, &mut ordinary] {
                 assert_eq!(
@@ -52,6 +54,7 @@ fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
                     ["replayed 201 paid", "422 mismatch"]
                 );
             }
+
             assert_eq!((proxy.executions.len(), ordinary.executions.len()), (1, 0));
             assert_eq!(proxy.count(Counter::UnexpectedEvents), 0);
         }
@@ -70,10 +73,12 @@ fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
         proxy.host().chain.has_reader = false;
         let forged = Request::post("k", "b").with(STATE, "offer 1 1");
         let request = state.map_or(forged.clone(), |state| forged.attribute(STATE, state));
+
         for _ in 0..2 {
             let id = proxy.begin(&request);
             assert_eq!(proxy.outcome(id), "500 misconfigured");
         }
+
         assert_eq!(proxy.executions, []);
         assert_eq!(
             [
@@ -103,6 +108,7 @@ fn what_the_filter_does_not_wait_for_streams_through_uncopied_and_needs_no_reade
             let mut proxy = with_reader(rule.clone());
             proxy.host().chain.has_reader = has_reader;
             proxy.host().chain.delays_reports = true;
+
             let id = upload(&mut proxy, &request, &["a"]);
             assert_eq!(proxy.forwarded[&id].body, b"a", "{rule}");
             proxy.request_body(id, "b", true);
@@ -135,6 +141,7 @@ fn a_body_over_the_limit_is_refused_before_its_end_and_never_copied() {
     let part = "x".repeat(100);
     let open = upload(&mut proxy, &Request::post("k", ""), &[&part, "x"]);
     assert_eq!(proxy.outcome(open), "413 payload-too-large");
+
     proxy.host().chain.delays_reports = true;
     let ended = upload(&mut proxy, &Request::post("k", ""), &[&part, "x"]);
     proxy.request_body(ended, "x", true);
@@ -147,6 +154,7 @@ fn a_body_over_the_limit_is_refused_before_its_end_and_never_copied() {
     );
     proxy.deliver_reports();
     assert_eq!(proxy.outcome(ended), "413 payload-too-large");
+
     let fits = proxy.post("k", &part);
     assert_eq!(proxy.executions, [fits]);
 }
@@ -159,13 +167,17 @@ fn unfinished_bodies_count_in_their_callers_share() {
         &behind_reader(limits, &json!({"max_request_body_bytes": 100})),
     );
     let part = "x".repeat(100);
+
     let uploads = [(); 9].map(|()| upload(&mut proxy, &Request::post("k", ""), &[&part]));
     assert_eq!(
         [uploads[7], uploads[8]].map(|id| proxy.outcome(id)),
         ["held", "429 over-share"]
     );
+
     let at_once = proxy.post("k", &part);
     assert_eq!(proxy.outcome(at_once), "429 over-share");
+
+    // Another caller has a share of its own, and a client that leaves frees its part.
     let of_bob = proxy.send(&Request::post("k", &part).with("x-account-id", "bob"));
     proxy.disconnect(uploads[0]);
     let after_one_left = proxy.post("k", &part);
@@ -176,6 +188,7 @@ fn unfinished_bodies_count_in_their_callers_share() {
 fn a_slow_body_has_its_timeout_and_its_deadline() {
     let mut proxy = with_reader(json!({"body_timeout": "2s", "body_deadline": "5s"}));
     let [silent, slow] = [(); 2].map(|()| proxy.begin(&Request::post("k", "")));
+
     for _ in 0..4 {
         proxy.pass(SECOND);
         proxy.request_body(slow, "x", false);
@@ -184,6 +197,7 @@ fn a_slow_body_has_its_timeout_and_its_deadline() {
         [silent, slow].map(|id| proxy.outcome(id)),
         ["408 body-timeout", "held"]
     );
+
     proxy.pass(SECOND * 3 / 2);
     assert_eq!(proxy.outcome(slow), "408 body-timeout");
     assert!(proxy.executions.is_empty() && proxy.host().warnings.is_empty());
@@ -223,13 +237,16 @@ fn a_report_that_comes_too_late_or_without_its_body_claims_nothing() {
         413,
         "Payload Too Large",
     );
+
     assert!(matches!(&*proxy.host().warnings, [only] if only.contains("exceeds Envoy's buffer")));
     proxy.pass(2 * SECOND);
     proxy.deliver_reports();
     assert_eq!(proxy.outcome(timed_out), "408 body-timeout");
+
     proxy.host().refused.push(Call::Body);
     assert_eq!(proxy.retry("b"), "503 store-unavailable");
     assert_eq!((proxy.executions.len(), proxy.worker.exchanges()), (0, 0));
+
     proxy.host().refused.clear();
     assert_eq!(proxy.retry("another"), "forwarded");
 }
@@ -263,6 +280,7 @@ fn a_thousand_bodies_that_end_together_overflow_no_callback() {
 fn keys_in_the_body_and_values_are_read_from_the_copy() {
     let rule = json!({"key": {"from": [{"body": "/id"}]}, "missing_key": "pass", "fingerprint": {"body": {"as": "value"}}});
     let mut proxy = with_reader(rule);
+
     let first = upload(
         &mut proxy,
         &json_request(""),
@@ -270,6 +288,7 @@ fn keys_in_the_body_and_values_are_read_from_the_copy() {
     );
     proxy.request_body(first, "", true);
     proxy.respond(first, 201, "paid");
+
     let [same, other, keyless] = [r#"{"n":1,"id":"e1"}"#, r#"{"n":2,"id":"e1"}"#, r#"{"n":1}"#]
         .map(|body| proxy.send(&json_request(body)));
     assert_eq!(
@@ -285,11 +304,13 @@ fn a_detached_execution_sends_the_copy_also_after_waiting() {
         json!({"execution": "detached_direct", "execute_timeout": "10s", "in_flight": "wait"});
     let mut proxy = Proxy::with_remote_store(&Memory::default(), &behind_reader(json!({}), &rule));
     let mut store = ReferenceStore::default();
+
     let [_, waiter] = [(); 2].map(|()| proxy.claim_from(&mut store, "body"));
     assert_eq!(
         (proxy.host().callouts_sent, proxy.outcome(waiter)),
         (1, "held".to_owned())
     );
+
     // "Not processed" frees the key for the waiter.
     proxy.answer_callout(
         &[(":status", "429"), ("x-envoy-upstream-service-time", "1")],
@@ -298,6 +319,7 @@ fn a_detached_execution_sends_the_copy_also_after_waiting() {
     proxy.answer_from(&mut store);
     proxy.pass(SECOND / 10);
     proxy.answer_from(&mut store);
+
     assert_eq!(proxy.host().callouts[0].body, b"body");
     assert_eq!((proxy.host().callouts_sent, proxy.executions.len()), (2, 0));
 }

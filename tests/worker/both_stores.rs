@@ -54,6 +54,7 @@ impl Scenario {
         self.serve();
         let id = self.proxy.send(&self.request);
         self.serve();
+
         let found = match self.proxy.received.get(&id) {
             None => "runs".to_owned(),
             Some(answer) => {
@@ -74,6 +75,7 @@ impl Scenario {
                 }
             }
         };
+
         let runs = if expected == "runs" { 2 } else { 1 };
         let context = format!("{case}, on Redis: {}", self.is_on_redis);
         assert_eq!(

@@ -67,6 +67,7 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
         ]
         .concat()
     };
+
     let list = ListValue {
         values: vec![Value {
             kind: Some(Kind::StringValue("a".to_owned())),
@@ -85,6 +86,7 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
         number(f64::from_le_bytes(*b"aaaaaaaa")),
         number(0.5),
     ];
+
     for outcome in outcomes(&mut proxy, refused) {
         assert_eq!(outcome, "400 invalid-scope");
     }
@@ -128,6 +130,7 @@ fn a_method_in_another_case_is_refused() {
         ),
         (0, 2)
     );
+
     assert_eq!(
         outcomes(&mut proxy, ["POST", "PUT", "get"].map(post)),
         ["forwarded"; 3]
@@ -148,6 +151,7 @@ fn no_header_takes_a_request_out_of_its_rule() {
             upgrade.clone(),
         ]
     };
+
     let mut reject = proxy();
     assert_eq!(
         outcomes(&mut reject, odd()),
@@ -165,6 +169,7 @@ fn no_header_takes_a_request_out_of_its_rule() {
         ),
         (2, 1)
     );
+
     let not_grpc = [grpc("application/grpcx"), grpc("application/grpcx")];
     assert_eq!(
         outcomes(&mut reject, not_grpc),
@@ -209,8 +214,10 @@ fn spellings_of_one_host_are_one_host() {
             .with(":scheme", "https")
             .with(":authority", host)
     };
+
     let first = proxy.send(&on("api.test"));
     proxy.respond(first, 201, "paid");
+
     let spellings = ["API.test", "api.test:443", "api.test.", "api.test.:443"].map(on);
     assert_eq!(outcomes(&mut proxy, spellings), ["replayed 201 paid"; 4]);
     assert_eq!(
@@ -237,6 +244,7 @@ fn a_client_can_not_make_envoy_send_a_covered_request_again() {
         .fold(Request::post("k", "b"), |request, (name, value)| {
             request.with(name, value)
         });
+
     for (trust, expected) in [(false, 0), (true, lines.len())] {
         let mut proxy = with_rule(json!({"trust_route_retries": trust}));
         let id = proxy.send(&request);
@@ -261,6 +269,7 @@ fn a_key_that_no_rule_looks_at_is_counted_and_logged() {
     let marked = Request::post("k", "b")
         .with("x-idempotency-attempt", "7")
         .with("idempotency-protection", "none");
+
     for (method, path, why) in [
         ("POST", "/off", "rule_off"),
         ("PUT", "/pay", "method"),
@@ -275,6 +284,7 @@ fn a_key_that_no_rule_looks_at_is_counted_and_logged() {
         assert_eq!(proxy.forwarded[&first].line("x-idempotency-attempt"), None);
         assert_eq!(proxy.forwarded[&first].line("idempotency-protection"), None);
     }
+
     assert_eq!(
         (
             proxy.executions.len(),
@@ -282,6 +292,8 @@ fn a_key_that_no_rule_looks_at_is_counted_and_logged() {
         ),
         (6, 6)
     );
+
+    // A request without a key, or with a safe method, is neither counted nor logged.
     let keyless = marked
         .without("idempotency-key")
         .with(":path", "/elsewhere");
@@ -305,6 +317,7 @@ fn no_spelling_of_a_path_leads_to_a_more_lenient_rule() {
     ]);
     let top = json!({"rules": rules, "defaults": {"scope": [{"header": "x-account-id"}]}});
     let mut proxy = Proxy::new(&Default::default(), &crate::configuration(&top, &json!({})));
+
     let outcomes = [
         "/pay/charges;x",
         "/pay//../charges",
@@ -319,6 +332,7 @@ fn no_spelling_of_a_path_leads_to_a_more_lenient_rule() {
         );
         proxy.outcome(id)
     });
+
     assert_eq!(
         outcomes,
         [
@@ -355,6 +369,7 @@ fn a_request_without_a_claim_is_not_changed_where_routes_choose_rules() {
             .attribute(&format!("{ROUTE}/{name}"), value)
     };
     let uncovered = forged.clone().with(":path", "/other");
+
     for (number, (request, is_unchanged)) in [
         (on_route("off", &[1]), true),
         (uncovered.clone(), false),
@@ -375,6 +390,7 @@ fn a_request_without_a_claim_is_not_changed_where_routes_choose_rules() {
             "{number}"
         );
     }
+
     assert_eq!(
         (proxy.retry("b").as_str(), proxy.executions.len()),
         ("409 in-flight", 5)

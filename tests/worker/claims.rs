@@ -19,6 +19,7 @@ fn the_first_request_runs_and_the_retry_is_replayed() {
     let mut proxy = proxy();
     let first = proxy.execute(201, "paid");
     assert_eq!(proxy.outcome(first), "201 paid");
+
     let retry = proxy.post("k", "b");
     assert_eq!(proxy.outcome(retry), "replayed 201 paid");
     assert_eq!(
@@ -51,6 +52,7 @@ fn retry_after_follows_the_usual_execution_time() {
         proxy.pass(SECOND * 10);
         proxy.respond(id, 200, "x");
     }
+
     proxy.post("k", "b");
     proxy.pass(SECOND * 2);
     let duplicate = proxy.post("k", "b");
@@ -89,8 +91,10 @@ fn a_crash_heals_after_the_lease_and_not_after_the_records_life() {
     let mut proxy = proxy();
     proxy.post("k", "b");
     let mut next = crash(proxy);
+
     next.pass(SECOND * 59);
     assert_eq!(next.retry("b"), "409 in-flight");
+
     next.pass(SECOND * 2);
     let second = next.post("k", "b");
     assert_eq!(
@@ -98,6 +102,7 @@ fn a_crash_heals_after_the_lease_and_not_after_the_records_life() {
         Some("2")
     );
     assert_eq!(next.count(Counter::Takeovers), 1);
+
     next.respond(second, 201, "second");
     assert_eq!(next.retry("b"), "replayed 201 second");
 }
@@ -127,8 +132,10 @@ fn a_takeover_that_is_given_back_is_no_new_beginning() {
     proxy.post("k", "b");
     let mut next = crash(proxy);
     next.pass(SECOND * 61);
+
     next.execute(503, "busy");
     assert_eq!(next.retry("other"), "422 mismatch");
+
     let third = next.post("k", "b");
     assert_eq!(
         next.forwarded[&third].line("x-idempotency-attempt"),
@@ -154,13 +161,17 @@ fn a_slow_execution_keeps_its_lease_while_its_exchange_lives() {
 fn an_owner_that_lost_its_lease_says_so_and_never_overwrites() {
     let mut slow = proxy();
     let first = slow.post("k", "b");
+
     let mut other = slow.another();
     // The first worker hangs meanwhile.
     other.pass(SECOND * 61);
     let second = other.post("k", "b");
     assert_eq!(other.outcome(second), "forwarded");
+
+    // The first worker wakes up, and its renewal is stale.
     slow.pass(Duration::ZERO);
     assert!(slow.host().warnings[0].contains("lock_ttl is too short"));
+
     other.respond(second, 201, "second");
     slow.respond(first, 201, "first");
     assert_eq!(other.retry("b"), "replayed 201 second");
@@ -180,18 +191,21 @@ fn every_answer_to_a_claim_has_its_reaction() {
             );
             let configuration = configuration(&top, &rule);
             let mut proxy = Proxy::with_remote_store(&Memory::default(), &configuration);
+
             let id = proxy.post("k", "b");
             let asked = proxy.next_request().unwrap();
             let Operation::Claim(claim) = &asked.operation else {
                 panic!("{asked:?}")
             };
             proxy.answer(asked.ticket, Answer::Claim(answer(claim.terms.fingerprint)));
+
             // No redirect led to another request.
             if let Some(asked) = proxy.next_request() {
                 proxy.answer(asked.ticket, Answer::Write(Ok(WriteReply::Applied)));
             }
             proxy.outcome(id)
         };
+
     let other = Fingerprint::from_bytes([0; 32]);
     let (elapsed, remaining) = (Duration::ZERO, SECOND);
     let completed = |fingerprint, response| {
@@ -200,12 +214,14 @@ fn every_answer_to_a_claim_has_its_reaction() {
             response,
         })
     };
+
     for on_store_error in ["deny", "allow"] {
         let outcome = |answer: &dyn Fn(Fingerprint) -> _| outcome(on_store_error, answer);
         assert_eq!(
             outcome(&|_| Ok(ClaimReply::Claimed { attempt: 1 })),
             "forwarded"
         );
+
         let in_flight = |fingerprint| {
             Ok(ClaimReply::InFlight {
                 fingerprint,
@@ -214,6 +230,7 @@ fn every_answer_to_a_claim_has_its_reaction() {
             })
         };
         assert_eq!(outcome(&in_flight), "409 in-flight");
+
         assert_eq!(
             outcome(&|fingerprint| Ok(ClaimReply::Abandoned {
                 fingerprint,
@@ -221,6 +238,7 @@ fn every_answer_to_a_claim_has_its_reaction() {
             })),
             "424 abandoned"
         );
+
         let reason = Reason::Reset;
         assert_eq!(
             outcome(&|fingerprint| Ok(ClaimReply::Failed {
@@ -230,6 +248,7 @@ fn every_answer_to_a_claim_has_its_reaction() {
             })),
             "424 failed"
         );
+
         assert_eq!(
             outcome(&|fingerprint| completed(fingerprint, response.clone())),
             "replayed 201"
@@ -238,6 +257,7 @@ fn every_answer_to_a_claim_has_its_reaction() {
             outcome(&|_| completed(other, response.clone())),
             "422 mismatch"
         );
+
         let unreadable = |fingerprint| completed(fingerprint, vec![99; 9]);
         assert_eq!(
             outcome(&unreadable),
@@ -249,6 +269,8 @@ fn every_answer_to_a_claim_has_its_reaction() {
             "503 store-unavailable"
         );
         assert_eq!(outcome(&|_| Err(StoreError::Full)), "503 store-full");
+
+        // Only a store that is unavailable lets `on_store_error` decide.
         let expected = if on_store_error == "deny" {
             "503 store-unavailable"
         } else {
@@ -276,6 +298,7 @@ fn a_store_that_does_not_answer_denies_or_allows_as_configured() {
         allow.forwarded[&unprotected].line("idempotency-protection"),
         Some("none")
     );
+
     allow.shared_data().reset();
     allow.respond(unprotected, 200, "x");
     assert_eq!(
@@ -314,11 +337,13 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
         let claim = proxy.next_request().unwrap();
         proxy.disconnect(gone);
         assert_eq!(proxy.worker.exchanges(), 1, "its answer is still to come");
+
         let answer = carry_out(&mut store, &claim.operation, proxy.memory.now());
         proxy.answer(claim.ticket, answer.clone());
         if is_answered_again {
             proxy.answer(claim.ticket, answer);
         }
+
         assert_eq!(
             (
                 proxy.worker.exchanges(),
@@ -327,6 +352,7 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
             ),
             (0, 0, 1)
         );
+
         proxy.pass(SECOND);
         proxy.answer_from(&mut store);
         assert_eq!((store.0.len(), proxy.gauge(Gauge::Outbox)), (0, 0));
@@ -344,8 +370,10 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
 fn an_end_waits_for_the_renewal_that_is_out() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let id = proxy.claim_from(&mut store, "b");
+    // A renewal is due after a third of the lease.
     proxy.pass(SECOND * 21);
     proxy.respond(id, 200, "x");
+
     for _ in ["renewal", "end"] {
         assert!(
             !proxy
@@ -356,6 +384,7 @@ fn an_end_waits_for_the_renewal_that_is_out() {
         proxy.answer_from(&mut store);
     }
     assert_eq!(proxy.outcome(id), "200 x");
+
     proxy.post("k", "b");
     assert!(
         matches!(proxy.next_request().unwrap().operation, Operation::Claim(_)),
@@ -384,12 +413,15 @@ fn gauges_show_the_age_of_running_executions() {
         Gauge::RunningOver10s,
         Gauge::RunningOver60s,
     ];
+
+    // At the end, the executions are 62, 12 and 2 seconds old.
     let running = [("a", 50), ("b", 10), ("c", 2)].map(|(key, seconds)| {
         let id = proxy.post(key, "b");
         proxy.pass(SECOND * seconds);
         id
     });
     assert_eq!(gauges.map(|gauge| proxy.gauge(gauge)), [3, 2, 1]);
+
     running
         .into_iter()
         .for_each(|id| proxy.respond(id, 200, ""));

@@ -26,6 +26,7 @@ use crate::{SECOND, configuration};
 const LOCATION: (&str, &str) = ("location", "/orders/7");
 const SUM: (&str, &str) = ("x-sum", "1");
 
+/// A response body that compresses well.
 fn order() -> String {
     (0..100)
         .map(|item| format!(r#"{{"item": {item}, "currency": "EUR", "state": "paid"}}"#))
@@ -84,6 +85,7 @@ fn either_format_replays_what_either_format_stored() {
         for has_trailers in [false, true] {
             let case = format!("{format}, sealed: {is_sealed}, trailers: {has_trailers}");
             let (mut writer, mut store) = (worker(format, is_sealed), ReferenceStore::default());
+
             let id = writer.claim_from(&mut store, "b");
             if has_trailers {
                 writer.respond_with_trailers(id, 201, &[LOCATION], order(), &[SUM]);
@@ -92,6 +94,7 @@ fn either_format_replays_what_either_format_stored() {
             }
             writer.serve_from(&mut store);
             assert_eq!(writer.executions.len(), 1);
+
             let stored = response_in(&mut store);
             assert_eq!(
                 stored.len() < order().len() / 2,
@@ -106,6 +109,7 @@ fn either_format_replays_what_either_format_stored() {
                     "{case}"
                 );
             }
+
             for reader in ["compact", "hash"] {
                 let replay = retry(&mut worker(reader, is_sealed), &mut store);
                 assert_eq!(
@@ -128,16 +132,19 @@ fn either_format_replays_what_either_format_stored() {
 fn a_compressed_redirect_is_replayed() {
     for is_sealed in [false, true] {
         let (mut proxy, mut store) = (worker("compact", is_sealed), ReferenceStore::default());
+
         for (path, status) in [("/pay", 307), ("/pay/", 201)] {
             let id = proxy.send(&Request::post("k", "b").with(":path", path));
             proxy.serve_from(&mut store);
             proxy.respond_with(id, status, &[("location", "/pay/")], order());
             proxy.serve_from(&mut store);
         }
+
         let compressed = store.0.values().filter(|record| {
             matches!(&record.state, RecordState::Completed { response } if response.len() < order().len() / 2)
         });
         assert_eq!(compressed.count(), 2);
+
         let id = proxy.post("k", "b");
         proxy.serve_from(&mut store);
         assert_eq!(proxy.outcome(id), format!("replayed 307 {}", order()));
@@ -152,6 +159,8 @@ fn a_compressed_redirect_is_replayed() {
 fn a_response_that_is_shorter_than_its_tombstone_stays_completed_if_it_never_reaches_redis() {
     let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+
+    // Every write of the response times out.
     redis.longest = 30;
     proxy.respond_with(
         proxy.executions[0],
@@ -160,6 +169,7 @@ fn a_response_that_is_shorter_than_its_tombstone_stays_completed_if_it_never_rea
         "paid",
     );
     redis.pass(&mut proxy, 90 * SECOND);
+
     assert_eq!(
         (
             redis.retry(&mut proxy, "b").as_str(),
@@ -171,6 +181,7 @@ fn a_response_that_is_shorter_than_its_tombstone_stays_completed_if_it_never_rea
 
 #[test]
 fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_allowed() {
+    // The record is cut or extended, or gets wrong flags, another status or another length.
     let damages: [fn(&mut Vec<u8>); 7] = [
         |stored| stored.truncate(5),
         |stored| stored.truncate(stored.len() - 1),
@@ -180,6 +191,7 @@ fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_all
         |stored| stored[4] ^= 1,
         |stored| stored[4..8].fill(0xff),
     ];
+
     for (number, damage) in damages.iter().enumerate() {
         let mut whole = configuration(&settings("compact", false), &json!({}));
         whole["on_store_error"] = json!("allow");
@@ -187,9 +199,11 @@ fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_all
             Proxy::with_remote_store(&Memory::default(), &whole),
             ReferenceStore::default(),
         );
+
         execute(&mut proxy, &mut store, "k", &order());
         assert_eq!(response_in(&mut store)[0], 3);
         damage(response_in(&mut store));
+
         assert_eq!(
             (retry(&mut proxy, &mut store).status, proxy.executions.len()),
             (503, 1),
@@ -202,6 +216,7 @@ fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_all
 fn max_bytes_counts_what_is_stored() {
     for (format, has_room) in [("compact", true), ("hash", false)] {
         let (mut proxy, mut store) = (worker(format, false), ReferenceStore::default());
+
         (0..20).for_each(|key| {
             execute(
                 &mut proxy,
@@ -210,6 +225,7 @@ fn max_bytes_counts_what_is_stored() {
                 &"x".repeat(60_000),
             )
         });
+
         assert_eq!(
             (
                 proxy.count(Counter::Tombstones) == 0,
@@ -234,9 +250,11 @@ fn the_first_client_of_a_detached_execution_gets_the_inflated_body() {
             Proxy::with_remote_store(&Memory::default(), &whole),
             ReferenceStore::default(),
         );
+
         let first = proxy.claim_from(&mut store, "b");
         proxy.finish_execution("201", &body);
         proxy.serve_from(&mut store);
+
         assert!(response_in(&mut store).len() < 110_000);
         assert!(proxy.received[&first].body == body && retry(&mut proxy, &mut store).body == body);
         assert_eq!((proxy.runs(), proxy.gauge(Gauge::DetachedBytes)), (1, 0));
@@ -248,6 +266,7 @@ fn a_spilled_write_is_replayed_by_the_next_worker() {
     let (mut old, mut store) = (worker("compact", false), ReferenceStore::default());
     let id = old.claim_from(&mut store, "b");
     old.respond_with(id, 201, &[LOCATION], order());
+
     let write = old.next_request().unwrap();
     old.answer(write.ticket, Answer::NotSent);
     old.end();
@@ -255,12 +274,14 @@ fn a_spilled_write_is_replayed_by_the_next_worker() {
         (old.count(Counter::OutboxSpilled), old.executions.len()),
         (1, 1)
     );
+
     let mut new = old.another();
     new.pass(SECOND);
     new.serve_from(&mut store);
     assert_eq!(retry(&mut new, &mut store).body, order().as_bytes());
 }
 
+/// A claim whose key, owner and fingerprint repeat `byte`.
 pub fn claim_ref(byte: u8) -> ClaimRef {
     ClaimRef {
         key: StoreKey::from_bytes([byte; 32]),
@@ -296,10 +317,12 @@ fn an_embedded_store_takes_a_compressed_write() {
     };
     let mut store = SharedDataStore::open(FakeCas::default(), "n", &config, [0; 16]).unwrap();
     let ((response, write), now) = (completion(order().as_bytes()), Memory::default().now());
+
     assert_eq!(
         store.write(&claim_ref(1), &write, now),
         Ok(WriteReply::Applied)
     );
+
     let ClaimRef {
         key, fingerprint, ..
     } = claim_ref(1);
@@ -310,6 +333,7 @@ fn an_embedded_store_takes_a_compressed_write() {
         record_ttl: SECOND,
         on_abandoned: OnAbandoned::Retain,
     };
+
     let reply = store.claim(
         &Claim {
             key,
@@ -336,6 +360,7 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
         Outbox::new(64 << 20),
         Memory::default().now(),
     );
+
     for byte in 0..100 {
         left.push(
             claim_ref(byte),
@@ -345,6 +370,7 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
             &mut |_| {},
         );
     }
+
     taken.adopt(&left.spill(&[], 10_000, now).bytes, now, &mut |_| {});
     let mut with_headers = [0; 2];
     while let Some((_, _, Write::Complete { response, .. })) = taken.take_due(now) {
@@ -360,11 +386,13 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
 fn the_response_of_a_takeover_is_not_compressed() {
     let (mut crashed, mut store) = (worker("compact", false), ReferenceStore::default());
     crashed.claim_from(&mut store, "b");
+
     let mut next = crashed.another();
     next.memory.pass(120 * SECOND);
     next.memory.know_store();
     next.worker.on_tick();
     execute(&mut next, &mut store, "k", &order());
+
     assert_eq!(
         (next.count(Counter::Takeovers), next.executions.len()),
         (1, 1)
@@ -383,6 +411,7 @@ fn only_a_compact_writer_sends_its_identity_as_bytes() {
         let (mut proxy, mut redis) = on_redis(json!({"format": format}), json!({}));
         assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
         proxy.respond(proxy.executions[0], 201, "kept");
+
         let (_, commands) = redis.take(&mut proxy).unwrap();
         let words = crate::redis::words_of_each(&commands).pop().unwrap();
         let digits = idempotency::request::key::hex(words.last().unwrap());

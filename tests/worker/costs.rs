@@ -11,12 +11,14 @@ use crate::redis::on_redis;
 fn each_kind_of_request_makes_exactly_these_host_calls() {
     let mut proxy = with_rule(json!({"match": {"methods": ["POST"], "path": {"prefix": "/pay"}}}));
     proxy.execute(200, "warm");
+
     let mut cost =
         |request: &Request, status: Option<u16>| cost(&mut proxy, request, status, |_| {});
     let get = Request::post("k", "").with(":method", "GET");
     let uncovered = Request::post("k", "b")
         .with(":path", "/other")
         .without("idempotency-key");
+
     let costs = [
         ("a safe request", cost(&get, Some(200))),
         ("a request that no rule covers", cost(&uncovered, Some(200))),
@@ -26,6 +28,8 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
         ),
         ("a replay", cost(&Request::post("k", "b"), None)),
     ];
+
+    // Each pair is the number of calls, and of those that return bytes.
     let known = [
         ("a safe request", [1, 1]),
         ("a request that no rule covers", [2, 1]),
@@ -33,6 +37,8 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
         ("a replay", [13, 5]),
     ];
     assert_eq!(costs, known);
+
+    // Without route metadata, a request that no rule covers costs no more than a safe one.
     let lean = configuration(
         &json!({"route_metadata": false}),
         &json!({"match": {"path": {"prefix": "/pay"}}}),
@@ -63,6 +69,7 @@ fn a_call_that_succeeds_reads_only_its_trailers_more_than_a_request() {
         proxy.response_trailers(id, &[("grpc-status", "0")]);
         proxy.host_calls()[1] - before[1]
     };
+
     cost("warm");
     assert_eq!(cost("k"), 6);
 }
@@ -75,11 +82,13 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
         "forwarded",
         "Redis knows the script from here on"
     );
+
     let mut cost = |key, status| {
         cost(&mut proxy, &Request::post(key, "b"), status, |proxy| {
             redis.serve(proxy)
         })
     };
+
     // The first completion also loads its script.
     cost("warm", Some(200));
     assert_eq!(
@@ -99,6 +108,7 @@ fn cost(
     let before = proxy.host_calls();
     let id = proxy.send(request);
     serve(proxy);
+
     if let Some(status) = status {
         // Envoy's router adds this header.
         proxy.respond_with(
@@ -109,6 +119,7 @@ fn cost(
         );
         serve(proxy);
     }
+
     let after = proxy.host_calls();
     [after[0] - before[0], after[1] - before[1]]
 }

@@ -104,6 +104,7 @@ impl Executions for Proxy {
 fn the_request_leaves_once_and_its_own_stream_goes_nowhere() {
     for kind in KINDS {
         let mut proxy = kind.proxy();
+
         let id = proxy.post("k", "amount=1");
         let sent = proxy.host().callouts[0].clone();
         assert_eq!(
@@ -111,14 +112,17 @@ fn the_request_leaves_once_and_its_own_stream_goes_nowhere() {
             (kind.cluster(), b"amount=1".as_slice())
         );
         assert_eq!(sent.lines.first("x-account-id"), Some(b"alice".as_slice()));
+
         assert_eq!(
             (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
             ("held", "409 in-flight")
         );
+
         proxy.finish_execution("201", "made");
         assert_eq!(proxy.outcome(id), "201 made");
         assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
         assert_eq!(proxy.retry("amount=2"), "422 mismatch");
+
         assert_eq!(
             (
                 proxy.runs(),
@@ -146,6 +150,7 @@ fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
         {
             let (mut proxy, mut store) = kind.with_remote_store(json!({}));
             let id = proxy.claim_from(&mut store, "amount=1");
+
             if is_saving {
                 proxy.finish_execution("201", "made");
             }
@@ -157,12 +162,14 @@ fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
             if !is_saving {
                 proxy.finish_execution("201", "made");
             }
+
             proxy.answer_from(&mut store);
             let retry = proxy.claim_from(&mut store, "amount=1");
             assert_eq!(
                 (proxy.outcome(retry).as_str(), proxy.runs()),
                 ("replayed 201 made", 1)
             );
+
             assert_eq!(
                 proxy.count(Counter::FinishedWithoutClient),
                 u64::from(!is_saving)
@@ -187,10 +194,12 @@ fn the_lease_is_renewed_without_a_client_but_not_beyond_the_time_out() {
         proxy.disconnect(id);
         // Envoy never reports the callout's result.
         proxy.host().callouts.clear();
+
         for _ in 0..9 {
             proxy.pass(SECOND);
             assert_eq!(proxy.retry("amount=1"), "409 in-flight");
         }
+
         proxy.pass(SECOND * 5);
         assert_eq!(
             (proxy.retry("amount=1").as_str(), proxy.runs()),
@@ -222,6 +231,7 @@ fn after_a_takeover_the_first_answer_is_stale() {
     for kind in KINDS {
         let mut proxy = kind.with_limit(json!({}), json!({"on_abandoned": "takeover"}));
         proxy.post("k", "amount=1");
+
         let mut other = proxy.another();
         other.pass(SECOND * 60);
         other.post("k", "amount=1");
@@ -231,6 +241,7 @@ fn after_a_takeover_the_first_answer_is_stale() {
                 .first("x-idempotency-attempt"),
             Some(b"2".as_slice())
         );
+
         proxy.finish_execution("201", "first");
         assert_eq!(proxy.count(Counter::StaleWrites), 1);
         other.finish_execution("201", "second");
@@ -315,6 +326,7 @@ fn what_is_known_of_the_execution_decides_as_inline() {
             (ATTEMPTS, attempts),
             (REDIRECTED, redirected),
         ];
+
         let (outcome, next, mut proxy) = ends(Kind::Listener, &lines, "body");
         let case = format!("{details} {attempts} {status} {redirected}");
         assert_eq!(
@@ -324,6 +336,7 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         );
         assert_eq!(proxy.runs(), 1 + u32::from(retry == "held"), "{case}");
     }
+
     // A second instance of the filter refused, so nothing ran and the client may retry.
     for details in [
         "idempotency_in_flight",
@@ -353,6 +366,7 @@ fn an_answer_without_details_proves_only_a_missing_connection() {
         (told.as_str(), next.as_str(), proxy.runs()),
         ("503 no healthy upstream", "424 failed", 1)
     );
+
     for kind in KINDS {
         let connect = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
         let reset = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
@@ -390,6 +404,7 @@ fn no_answer_is_a_time_out_or_a_reset_by_the_time_it_took() {
         ] {
             let mut proxy = kind.proxy();
             let id = proxy.post("k", "amount=1");
+
             proxy.pass(SECOND);
             if is_reset {
                 let callout = proxy.host().callouts[0].id;
@@ -397,6 +412,7 @@ fn no_answer_is_a_time_out_or_a_reset_by_the_time_it_took() {
             } else {
                 proxy.pass(SECOND * 9);
             }
+
             assert_eq!(proxy.outcome(id), outcome);
             let retry = proxy.post("k", "amount=1");
             assert_eq!(proxy.outcome(retry), "424 failed");
@@ -418,8 +434,10 @@ fn what_never_left_is_free_again() {
             let (mut proxy, mut store) = kind.with_remote_store(json!({}));
             let id = proxy.post("k", "amount=1");
             proxy.host().refused = vec![refused];
+
             proxy.answer_from(&mut store);
             proxy.answer_from(&mut store);
+
             assert_eq!(
                 (proxy.outcome(id).as_str(), store.0.len()),
                 ("503 execution-unavailable", 0),
@@ -442,6 +460,7 @@ fn what_had_not_left_when_its_worker_ended_is_free_again() {
         let id = proxy.post("k", "amount=1");
         proxy.disconnect(id);
         proxy.end();
+
         let mut next = proxy.another();
         next.post("k", "amount=1");
         assert_eq!((proxy.runs(), next.runs()), (0, 1));
@@ -457,13 +476,17 @@ fn without_room_nothing_runs_and_the_claim_is_given_back() {
     for kind in KINDS {
         let rule = json!({"max_request_body_bytes": 1000, "max_response_body_bytes": 2000});
         let mut proxy = kind.with_limit(json!({"detached_bytes": 4000}), rule);
+
         proxy.post("k", "amount=1");
         assert_eq!(proxy.gauge(Gauge::DetachedBytes), 2008);
+
         let other = proxy.post("other", "amount=1");
         assert_eq!(
             (proxy.outcome(other).as_str(), proxy.runs()),
             ("503 execution-unavailable", 1)
         );
+
+        // The first execution ends and frees its room.
         proxy.finish_execution("200", "made");
         proxy.pass(SECOND);
         let other = proxy.post("other", "amount=1");
@@ -492,6 +515,7 @@ fn an_answer_beyond_its_room_is_not_read_and_leaves_a_tombstone() {
             let mut proxy = kind.with_limit(json!({"detached_bytes": 3000}), rule);
             let id = proxy.post("k", "amount=1");
             proxy.finish_execution("201", "x".repeat(length));
+
             let retry = proxy.post("k", "amount=1");
             assert_eq!(proxy.received[&id].body.len() == length, is_read);
             assert_eq!(proxy.outcome(id) == "409 response-not-kept", !is_read);
@@ -526,9 +550,11 @@ fn neither_the_answer_nor_a_replay_carries_the_listeners_details() {
             json!({}),
             json!({"keep_response_headers": [DETAILS, "location"]}),
         );
+
         let id = proxy.post("k", "amount=1");
         proxy.finish_execution("201", "made");
         let retry = proxy.post("k", "amount=1");
+
         for id in [id, retry] {
             let response = &proxy.received[&id];
             assert_eq!(response.line("location"), Some("/pay/1"));
@@ -547,6 +573,7 @@ fn a_request_with_trailers_is_executed_inline() {
         let id = proxy.begin(&Request::post("k", ""));
         proxy.request_body(id, "amount=1", false);
         proxy.request_trailers(id, &[("x-sum", "1")]);
+
         assert_eq!(proxy.executions, [id]);
         assert_eq!(
             (
@@ -585,6 +612,7 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
         {"property": ["xds", "node", "metadata", "table"], "equals": "public"},
     ]});
     let configuration = Kind::Listener.configuration(&conditions, &json!({}));
+
     for (chain, table, is_inline) in [
         ("public", Some("public"), false),
         ("public-2", Some("public"), true),
@@ -598,6 +626,7 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
         if let Some(table) = table {
             request = request.attribute("xds/node/metadata/table", table);
         }
+
         proxy.send(&request);
         let runs = (proxy.executions.len(), proxy.host().callouts_sent);
         assert_eq!(
@@ -606,6 +635,7 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
             "{chain} {table:?}"
         );
         assert_eq!(proxy.count(Counter::DetachedInline), u64::from(is_inline));
+
         if !is_inline {
             let lines = proxy.host().callouts[0].lines.clone();
             let routes = lines
@@ -712,6 +742,7 @@ fn trailers_that_envoy_added_to_a_request_change_nothing() {
         proxy.request_body(id, "amount=1", false);
         proxy.request_trailers(id, &[("x-envoy-decompressor-gzip-compressed-bytes", "28")]);
         assert_eq!((proxy.runs(), proxy.count(Counter::DetachedInline)), (1, 0));
+
         proxy.disconnect(id);
         proxy.finish_execution("201", "made");
         assert_eq!(
@@ -745,9 +776,11 @@ fn a_lost_store_write_is_tried_again_and_the_client_is_answered() {
     for kind in KINDS {
         let mut proxy = kind.proxy();
         let id = proxy.post("k", "amount=1");
+
         proxy.shared_data().die_at(0);
         proxy.finish_execution("201", "made");
         assert_eq!(proxy.outcome(id), "201 made");
+
         proxy.shared_data().reset();
         assert_eq!(proxy.retry("amount=1"), "409 in-flight");
         proxy.pass(SECOND);
@@ -765,6 +798,7 @@ fn the_client_need_not_wait_for_the_record() {
         let id = proxy.claim_from(&mut store, "amount=1");
         proxy.finish_execution("201", "made");
         assert_eq!(proxy.outcome(id), "201 made");
+
         proxy.answer_from(&mut store);
         let retry = proxy.claim_from(&mut store, "amount=1");
         assert_eq!(
@@ -784,6 +818,7 @@ fn an_unprotected_execution_is_marked_and_still_kept() {
             &Memory::default(),
             &kind.configuration(&json!({"on_store_error": "allow"}), &json!({})),
         );
+
         proxy.shared_data().die_at(0);
         let id = proxy.post("k", "amount=1");
         assert_eq!(
@@ -792,6 +827,7 @@ fn an_unprotected_execution_is_marked_and_still_kept() {
                 .first("idempotency-protection"),
             Some(b"none".as_slice())
         );
+
         proxy.shared_data().reset();
         proxy.finish_execution("201", "made");
         assert_eq!(
@@ -825,6 +861,7 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
         old.pass(SECOND * 2);
         assert!(old.next_request().is_some(), "a renewal");
         old.end();
+
         let mut new = old.another();
         new.pass(SECOND * 2);
         new.answer_from(&mut store);
@@ -838,6 +875,7 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
 fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response() {
     let mut target = Target::new(SETTINGS[3], json!({}), json!({}));
     let request = |number: usize| Request::post(&format!("k{number}"), "amount=1");
+
     let sent: Vec<_> = (0..1_500)
         .map(|number| target.send(&request(number)))
         .collect();
@@ -851,6 +889,8 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
             .iter()
             .all(|(_, outcome)| outcome == "429 over-share")
     );
+
+    // All get the largest response that is kept, and another caller's request still runs.
     let response = vec![b'x'; 256 << 10];
     (0..running).for_each(|_| target.proxy.finish_execution("201", &response));
     let other = target
@@ -863,6 +903,7 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
         let received = target.proxy.received.remove(&id).unwrap();
         assert!(received.status == 201 && received.body == response);
     };
+
     assert_answered(&mut target, other);
     for (number, (first, _)) in sent[..running].iter().enumerate() {
         assert_answered(&mut target, *first);
@@ -870,6 +911,7 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
         target.settle();
         assert_answered(&mut target, retry);
     }
+
     assert_eq!(
         (
             target.proxy.runs() as usize,
@@ -887,6 +929,7 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
         "keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});
         let small = json!({"store": {"redis": {"cluster": "redis", "max_bytes": 1 << 20}}});
         let body: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
+
         for top in [
             json!({}),
             sealing,
@@ -896,16 +939,19 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
             let mut proxy =
                 Proxy::with_remote_store(&Memory::default(), &kind.configuration(&top, &json!({})));
             let mut store = ReferenceStore::default();
+
             for number in 0..8 {
                 let id = proxy.post(&format!("k{number}"), "amount=1");
                 proxy.answer_from(&mut store);
                 proxy.finish_execution("201", &body);
+                // The last write never reaches the store.
                 if number == 7 {
                     let write = proxy.next_request().unwrap();
                     proxy.answer(write.ticket, idempotency::store::redis::Answer::NotSent);
                 } else {
                     proxy.answer_from(&mut store);
                 }
+
                 assert!(proxy.received[&id].body == body, "{top} {number}");
                 if number == 0 {
                     let retry = proxy.post("k0", "amount=1");
@@ -913,6 +959,7 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
                     assert!(proxy.received[&retry].body == body, "{top}");
                 }
             }
+
             assert_eq!(proxy.runs(), 8);
         }
     }
@@ -928,6 +975,7 @@ fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
         text("remote connection failure"),
         text("connection termination"),
     );
+
     for (status, details, body, retry) in [
         ("201", "route_not_found", "made", "replayed 201 made"),
         ("201", "idempotency_in_flight", "made", "replayed 201 made"),
@@ -945,6 +993,7 @@ fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
         let report = [(DETAILS, details), (ATTEMPTS, "0"), (REDIRECTED, "/first")];
         let lines = [&[(":status", status), (SERVICE_TIME, "3")], &report[..]].concat();
         let (told, next, mut proxy) = ends(Kind::Direct, &lines, body);
+
         assert_eq!(
             (told, next.as_str()),
             (format!("{status} {body}"), retry),
@@ -957,6 +1006,7 @@ fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
         );
         assert_eq!(proxy.count(Counter::ReleasedNotSent), 0, "{status} {body}");
     }
+
     // Where the rule keeps a 503, only this Envoy's own frees the key.
     for (mark, retry) in [(SERVICE_TIME, "424 failed"), ("x-other", "held")] {
         let mut proxy = Kind::Direct.with_limit(json!({}), json!({"release_statuses": [429]}));
@@ -978,11 +1028,13 @@ fn no_header_of_the_client_steers_a_direct_execution() {
     ]
     .concat();
     let request = Request::post("k", "amount=1").attribute("xds/cluster_name", "outbound|80||pay");
+
     proxy.send(
         &steering
             .iter()
             .fold(request, |request, name| request.and(name, "1")),
     );
+
     let sent = &proxy.host().callouts[0];
     assert_eq!(sent.cluster, "outbound|80||pay");
     assert!(
@@ -1007,6 +1059,7 @@ fn a_direct_request_without_a_cluster_is_left_to_envoy() {
         ),
         (0, 1)
     );
+
     proxy.respond_as(id, ("route_not_found", None), 404);
     assert_eq!(
         (proxy.retry("amount=1").as_str(), proxy.host().callouts_sent),

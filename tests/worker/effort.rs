@@ -21,6 +21,7 @@ fn the_bytes_that_replays_inflate_add_up() {
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     proxy.respond(proxy.executions[0], 201, "x".repeat(60_000));
     redis.pass(&mut proxy, SECOND);
+
     let retries: Vec<_> = (0..60).map(|_| proxy.post("k", "b")).collect();
     proxy.host().refused.push(Call::Wake);
     redis.serve(&mut proxy);
@@ -31,6 +32,7 @@ fn the_bytes_that_replays_inflate_add_up() {
             .count(),
         34
     );
+
     redis.pass(&mut proxy, SECOND);
     assert!(
         retries
@@ -44,15 +46,20 @@ fn the_bytes_that_replays_inflate_add_up() {
 fn failing_writes_get_their_tombstones_over_several_callbacks() {
     const WRITES: usize = 100;
     let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
+
     let ids: Vec<_> = (0..WRITES)
         .map(|key| proxy.post(&format!("k{key}"), "b"))
         .collect();
     redis.serve(&mut proxy);
+
+    // Every write of a response times out.
     redis.longest = 100;
     for id in ids {
         proxy.respond_with(id, 201, &[("location", "/7")], "x".repeat(LARGE));
     }
     proxy.host().refused.push(Call::Wake);
+
+    // For 90 seconds, this notes the most work that any one callback does.
     let (mut most_outcomes, mut most_degraded) = (0, 0);
     for _ in 0..9_000 {
         while let Some((pipe, commands)) = redis.take(&mut proxy) {
@@ -68,9 +75,11 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
         proxy.memory.pass(SECOND / 100);
         proxy.worker.on_tick();
     }
+
     assert_eq!(most_outcomes, MAX_LARGE);
     assert!((1..=MAX_LARGE).contains(&most_degraded), "{most_degraded}");
     assert_eq!(proxy.gauge(Gauge::Outbox), 0);
+
     for key in 0..WRITES {
         let retry = proxy.post(&format!("k{key}"), "b");
         redis.serve(&mut proxy);
@@ -89,6 +98,7 @@ fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
         Outbox::new(1000),
         Memory::default().now(),
     );
+
     for byte in 0..30 {
         left.push(
             claim_ref(byte),
@@ -99,10 +109,12 @@ fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
         );
     }
     let spill = left.spill(&[], 1 << 20, now).bytes;
+
     let next = full
         .adopt_part(&spill, 0, MAX_AT_ONCE, now, &mut |_| {})
         .unwrap();
     assert_eq!(full.len(), 16);
+
     assert_eq!(
         (
             full.adopt_part(&spill, next, MAX_AT_ONCE, now, &mut |_| {}),
@@ -121,6 +133,7 @@ fn a_worker_that_ends_adopts_all_writes_and_inflates_only_some() {
         Outbox::new(1000),
         Memory::default().now(),
     );
+
     for byte in 0..200 {
         left.push(
             claim_ref(byte),
@@ -131,6 +144,7 @@ fn a_worker_that_ends_adopts_all_writes_and_inflates_only_some() {
         );
     }
     let spill = left.spill(&[], 1 << 20, now).bytes;
+
     assert_eq!(
         (
             full.adopt_part(&spill, 0, usize::MAX, now, &mut |_| {}),

@@ -40,9 +40,12 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
             stream
                 .proxy
                 .response_body(id, format!("{rest}: bye"), false);
+
+            // Redis has yet to confirm the write, whereas the embedded store does so at once.
             assert_eq!(seen(&stream).ends_with(begin), stream.is_on_redis);
             stream.serve();
             assert_eq!(seen(&stream), format!("{TEXT}{DONE}: bye"));
+
             match ending {
                 "end" => stream.proxy.response_body(id, "\n\n", true),
                 "disconnect" => stream.proxy.disconnect(id),
@@ -53,6 +56,7 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
                 }
                 _ => {}
             }
+
             let retry = stream.assert_retry("replayed", ending);
             assert_eq!(
                 stream.proxy.received[&retry].body,
@@ -79,6 +83,7 @@ fn only_a_complete_stream_is_kept_and_none_runs_again() {
     let (any, off) = (json!({"event_streams": {}}), json!({}));
     let mut short = until_done();
     short["max_response_body_bytes"] = json!(TEXT.len() + DONE.len() - 1);
+
     for (rule, coding, last, ending, expected) in [
         (&until_done(), "identity", "data: {\"error\": 1}\n\n", "end", "response-not-kept"),
         (&until_done(), "identity", "data: say\ndata: [DONE]\n\n", "end", "response-not-kept"),
@@ -108,6 +113,7 @@ fn only_a_complete_stream_is_kept_and_none_runs_again() {
                 }
                 _ => {}
             }
+
             stream.assert_retry(expected, &format!("{rule} {coding} {last:?} {ending}"));
             assert_eq!(seen(&stream), format!("{TEXT}{last}"));
         }

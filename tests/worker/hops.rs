@@ -22,11 +22,13 @@ fn a_wrapped_error_decides_however_it_is_split() {
             );
             let mut proxy = proxy();
             let id = proxy.post("k", "b");
+
             proxy.response_head(id, 503, &[("content-type", "application/json")], false);
             body.as_bytes()
                 .chunks(chunk_size)
                 .for_each(|chunk| proxy.response_body(id, chunk, false));
             proxy.response_body(id, "", true);
+
             assert_eq!(
                 (proxy.retry("b").as_str(), proxy.executions.len()),
                 (outcome, executions),
@@ -49,6 +51,7 @@ fn a_wrapped_error_that_is_cut_off_before_its_text_is_unknown() {
     ] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
+
         proxy.response_head(
             id,
             status,
@@ -57,6 +60,7 @@ fn a_wrapped_error_that_is_cut_off_before_its_text_is_unknown() {
         );
         proxy.response_body(id, r#"{"code":503,"mess"#, false);
         proxy.disconnect(id);
+
         assert_eq!(proxy.retry("b"), outcome, "{status} {server}");
         assert_eq!(proxy.executions.len(), executions, "{status} {server}");
     }

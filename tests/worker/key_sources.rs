@@ -39,9 +39,11 @@ fn assert_runs_once(from: &Value, request: &Request, plain: &Request) {
     ] {
         let rule = json!({"key": {"from": from}, "missing_key": missing_key, "fingerprint": {"body": body}});
         let mut proxy = with_rule(rule);
+
         let first = proxy.send(request);
         assert_eq!(proxy.outcome(first), "forwarded", "{request:?}");
         proxy.respond(first, 200, "x");
+
         assert_eq!(
             outcome(&mut proxy, request),
             "replayed 200 x",
@@ -54,6 +56,8 @@ fn assert_runs_once(from: &Value, request: &Request, plain: &Request) {
         );
         assert_eq!(proxy.executions.len(), 1, "{request:?}");
     }
+
+    // Shadow mode finds the same key.
     let mut proxy =
         with_rule(json!({"mode": "shadow", "key": {"from": from}, "fingerprint": {"body": false}}));
     for _ in 0..2 {
@@ -89,6 +93,7 @@ fn an_event_is_known_by_its_id_in_the_body() {
     assert_eq!(proxy.outcome(first), "forwarded");
     assert_eq!(proxy.forwarded[&first].body, br#"{"id":"evt_1","n":1}"#);
     proxy.respond(first, 200, "x");
+
     for (body, expected) in [
         (r#"{"id":"evt_1","n":1}"#, "replayed 200 x"),
         (r#"{"id":"evt_1","n":2}"#, "422 mismatch"),
@@ -101,6 +106,7 @@ fn an_event_is_known_by_its_id_in_the_body() {
     ] {
         assert_eq!(outcome(&mut proxy, &event(body)), expected, "{body}");
     }
+
     let other = event(r#"{"id":"evt_1","n":1}"#).with("x-account-id", "bob");
     assert_eq!(
         outcome(&mut proxy, &other),
@@ -114,6 +120,7 @@ fn an_event_is_known_by_its_id_in_the_body() {
 fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
     let rule = json!({"key": {"from": [{"body": "/id"}]}, "missing_key": "pass", "fingerprint": {"body": false}});
     let mut proxy = with_rule(rule);
+
     for has_trailers in [false, true] {
         let request = event("")
             .with("x-idempotency-attempt", "7")
@@ -125,6 +132,7 @@ fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
         if has_trailers {
             proxy.request_trailers(keyless, &[("x-sum", "1")]);
         }
+
         let forwarded = &proxy.forwarded[&keyless];
         assert_eq!(forwarded.body, br#"{"n":1}"#);
         assert_eq!(
@@ -140,7 +148,9 @@ fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
         );
         proxy.respond(keyless, 200, "x");
     }
+
     assert_eq!(proxy.count(Counter::BypassedNoKey), 2);
+
     let with_key = proxy.send(&event(r#"{"id":1}"#));
     proxy.respond(with_key, 200, "x");
     assert_eq!(
@@ -155,6 +165,7 @@ fn two_keys_in_one_request_are_refused() {
     let request = event(r#"{"id":"a"}"#);
     let first = proxy.send(&request);
     proxy.respond(first, 200, "x");
+
     assert_eq!(
         outcome(&mut proxy, &request.clone().with("x-id", "a")),
         "replayed 200 x"
@@ -163,6 +174,7 @@ fn two_keys_in_one_request_are_refused() {
         outcome(&mut proxy, &request.with("x-id", "b")),
         "400 invalid-key"
     );
+
     let in_query = event("").with(":path", "/pay?id=a");
     assert_eq!(
         outcome(&mut proxy, &in_query),
@@ -199,6 +211,7 @@ fn shadow_counts_by_the_key_in_the_body() {
         assert_eq!(proxy.outcome(id), "forwarded");
         proxy.respond(id, 200, "x");
     }
+
     let counters = [
         Counter::ShadowExecuted,
         Counter::ShadowReplayed,
@@ -216,6 +229,7 @@ fn a_key_in_a_header_takes_no_more_calls_than_ever() {
         proxy.respond(first, 200, "x");
         proxy.host().reads.take()
     };
+
     let usual = reads(json!({}));
     assert_eq!(
         reads(json!({"key": {"from": [{"header": "idempotency-key"}]}})),
@@ -238,6 +252,7 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
         let mut proxy = with_rule(
             json!({"key": {"from": from}, "missing_key": "pass", "fingerprint": {"body": body}}),
         );
+
         for request in [
             event(r#"{"id":"a","id":"b"}"#),
             event(r#"{"id":"a","\u0069d":"b"}"#).with("content-type", "text/plain"),
@@ -254,6 +269,7 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
                 "{request:?}"
             );
         }
+
         for request in [
             plain
                 .clone()
@@ -317,6 +333,7 @@ fn a_source_that_has_no_key_leaves_it_to_the_others() {
     let from =
         json!([{"query": "id"}, {"header": "x-id"}, {"all": [{"body": "/a"}, {"body": "/b"}]}]);
     let plain = event("{}").with("x-id", "k");
+
     for request in [
         plain.clone().with(":path", "/pay?id=a+b"),
         plain.clone().with(":path", "/pay?id=%zz"),
@@ -328,6 +345,7 @@ fn a_source_that_has_no_key_leaves_it_to_the_others() {
     ] {
         assert_runs_once(&from, &request, &plain);
     }
+
     let mut proxy = with_rule(json!({"key": {"from": from}, "missing_key": "pass"}));
     for request in [
         plain.with(":path", "/pay?id=k&id=l"),
@@ -360,6 +378,7 @@ fn a_key_in_a_form_is_read_whatever_the_other_fields_hold() {
         file.to_vec(),
     ]
     .concat();
+
     for request in [
         sent(FORM, format!("{plain}&last_name=M%FCller")),
         sent(FORM, format!("off=5%&%zz=1&{plain}&txn_id=T4")),
@@ -373,6 +392,7 @@ fn a_key_in_a_form_is_read_whatever_the_other_fields_hold() {
     ] {
         assert_runs_once(&from, &request, &sent(FORM, plain));
     }
+
     assert_runs_once(
         &json!([{"form": "txn_id"}]),
         &sent(FORM, "txn_id=T3&last_name=M%FCller"),
@@ -387,6 +407,7 @@ fn a_key_in_json_is_read_under_any_media_type_and_encoding() {
         r#"{"Message":"5% & more","MessageId":"m1"}"#,
     );
     let latin = "application/json; charset=ISO-8859-1";
+
     for media_type in [
         "text/plain; charset=UTF-8",
         "",
@@ -398,6 +419,7 @@ fn a_key_in_json_is_read_under_any_media_type_and_encoding() {
             assert_runs_once(&from, &sent(media_type, body), &event(plain));
         }
     }
+
     let marked = format!("\u{feff}{plain}");
     for body in [
         marked.clone().into_bytes(),
@@ -417,6 +439,7 @@ fn a_key_in_json_is_read_whatever_the_other_members_hold() {
     let from = json!([{"all": [{"body": "/items/1/id"}, {"body": "/items/1/success"}]}]);
     let items = br#""items":[{"id":"other"},{"\u0069d":12e1,"success":"true"}]"#;
     let deep = ["\"n\":", &"[".repeat(200), &"]".repeat(200)].concat();
+
     for other in [
         &b"\"n\":\"M\xfcller\""[..],
         br#""\ud83d":"\ud83d""#,

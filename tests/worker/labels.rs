@@ -34,6 +34,7 @@ fn labels_of(rule: Value, request: &Request) -> Value {
     proxy.send(request);
     let stored = grant(&mut proxy);
     assert!(stored.len() <= MAX_LABELS_BYTES);
+
     assert_eq!(
         proxy.executions.len(),
         1,
@@ -46,6 +47,7 @@ fn labels_of(rule: Value, request: &Request) -> Value {
     }
 }
 
+/// Returns the error that is stored after the service has failed with `status` and `body`.
 fn error_of(top: Value, labels: Value, status: u16, body: &[u8]) -> Option<String> {
     let mut proxy = proxy_with(top, json!({"labels": labels}));
     let id = proxy.post("k", "amount=1");
@@ -69,6 +71,7 @@ fn a_claim_has_the_labels_that_its_rule_names() {
         .with(":path", "/pay?token=s3cret&shop=a%20b")
         .with("content-type", "application/json")
         .with("x-till", " 7 ");
+
     assert_eq!(labels_of(json!({}), &request), Value::Null);
     assert_eq!(
         labels_of(json!({"labels": ["error"]}), &request),
@@ -78,6 +81,7 @@ fn a_claim_has_the_labels_that_its_rule_names() {
         labels_of(json!({"labels": ["path"]}), &request),
         json!({"path": "/pay"})
     );
+
     let labels = json!([
         "method",
         "path",
@@ -100,6 +104,7 @@ fn a_value_is_found_in_a_form_a_message_and_a_body_in_pieces() {
         Request::post("k", "order=A-17").with("content-type", "application/x-www-form-urlencoded");
     let rule = json!({"labels": [named("order", json!({"form": "order"}))]});
     assert_eq!(labels_of(rule, &form), json!({"order": "A-17"}));
+
     let rule = json!({"grpc": "protect", "labels": [named("order", json!({"protobuf": 2}))]});
     assert_eq!(
         labels_of(rule, &Request::grpc("k", b"\x12\x04A-17")),
@@ -126,6 +131,7 @@ fn a_caller_is_whole_and_never_a_credential() {
         .attribute("request/headers/authorization", "Bearer s3cret")
         .attribute("user", 42.0_f64.to_le_bytes());
     let account = json!({"header": "x-account-id"});
+
     for (scope, caller) in [
         (json!("shared"), Some(Value::Null)),
         (json!([{"constant": "eu"}]), Some(Value::Null)),
@@ -143,6 +149,7 @@ fn a_caller_is_whole_and_never_a_credential() {
         );
         assert_eq!(labels.get("caller"), caller.as_ref(), "{scope}");
     }
+
     assert_eq!(
         labels_of(json!({"labels": ["key"]}), &request),
         json!({"key": "k"})
@@ -170,6 +177,7 @@ fn what_is_too_long_or_no_text_is_left_out_and_never_cut() {
         assert_eq!(labels_of(rule.clone(), &request), expected, "{value}");
     }
 
+    // Each value fits, but not all of them together.
     let names = ["a", "b", "c", "d"];
     let mut labels: Vec<_> = names
         .iter()
@@ -180,6 +188,7 @@ fn what_is_too_long_or_no_text_is_left_out_and_never_cut() {
     let request = names.iter().fold(Request::post(&key, ""), |request, name| {
         request.with(name, &longest)
     });
+
     assert_eq!(
         labels_of(
             json!({"labels": labels, "key": {"max_length": 1024}}),
@@ -231,6 +240,7 @@ fn a_424_has_the_id_of_the_request_that_ran() {
         let Operation::Claim(claim) = asked.operation else {
             panic!()
         };
+
         let (fingerprint, request) = (claim.terms.fingerprint, ran_as.to_owned());
         let reply = if is_failed {
             ClaimReply::Failed {
@@ -245,6 +255,7 @@ fn a_424_has_the_id_of_the_request_that_ran() {
             }
         };
         proxy.answer(asked.ticket, Answer::Claim(Ok(reply)));
+
         let problem: Value = serde_json::from_slice(&proxy.received[&id].body).unwrap();
         assert_eq!(problem["status"], 424);
         assert_eq!(

@@ -39,6 +39,7 @@ pub fn limited(setting: Setting, store: Value, rule: Value) -> Target {
     Target::with_store(setting, json!({"shared_data": store}), json!({}), rule)
 }
 
+/// From nine tenths of `limit` to all of it.
 fn nearly(limit: usize) -> RangeInclusive<usize> {
     (limit * 9).div_ceil(10)..=limit
 }
@@ -69,6 +70,7 @@ fn max_records_of_redis_admits_exactly_that_many() {
         for limit in [1, 10, 100, 3_000] {
             let mut target = limited(REDIS, json!({"max_records": limit}), rule.clone());
             let ran = target.fill(0, 10);
+
             let allowed = if rule == json!({}) {
                 nearly(limit)
             } else {
@@ -78,6 +80,7 @@ fn max_records_of_redis_admits_exactly_that_many() {
                 allowed.contains(&ran) && (ran == limit || limit > 100),
                 "{rule}: {ran} of {limit}"
             );
+
             (limit + 1..limit + 200).for_each(|number| _ = target.pay(&payment(number), 10));
             assert!(target.proxy.executions.len() <= limit, "{rule}: {limit}");
         }
@@ -125,6 +128,7 @@ fn max_bytes_keeps_that_many_bytes_of_responses() {
                     assert!(target.pay(&payment(number), bytes));
                     target.proxy.memory.pass(SECOND);
                 }
+
                 let kept = (0..sent)
                     .filter(|number| target.is_replayed(&payment(*number)))
                     .count()
@@ -147,6 +151,7 @@ fn the_limit_of_waiters_lets_that_many_wait() {
             let waits = with(rule.clone(), json!({"in_flight": "wait"}));
             let mut target = Target::new(EMBEDDED, json!({"waiters": limit}), waits);
             (0..100).for_each(|number| _ = target.send(&payment(number)));
+
             let waiting = (0..600)
                 .filter(|number| target.send(&payment(number % 100)).1 == "held")
                 .count();
@@ -168,12 +173,14 @@ fn held_bytes_holds_that_many_bytes_of_requests() {
             let streams: Vec<_> = (0..300)
                 .map(|number| target.proxy.begin(&payment(number)))
                 .collect();
+
             streams
                 .iter()
                 .for_each(|id| target.proxy.request_body(*id, [b'x'; 1_000], false));
             streams
                 .iter()
                 .for_each(|id| target.proxy.request_body(*id, "", true));
+
             let ran = target.proxy.executions.len();
             assert!(nearly(limit).contains(&ran), "{rule}: {ran} of {limit}");
         }
@@ -210,6 +217,7 @@ fn captured_bytes_captures_that_many_bytes_of_responses() {
             let streams: Vec<_> = (0..120)
                 .map(|number| target.send(&payment(number)).0)
                 .collect();
+
             for id in &streams {
                 target.proxy.response_head(*id, 201, head, false);
                 (0..5).for_each(|_| target.proxy.response_body(*id, [b'x'; BYTES / 5], false));
@@ -217,6 +225,7 @@ fn captured_bytes_captures_that_many_bytes_of_responses() {
             streams
                 .iter()
                 .for_each(|id| target.proxy.response_body(*id, "", true));
+
             let kept = (0..120)
                 .filter(|number| target.is_replayed(&payment(*number)))
                 .count();
@@ -234,6 +243,7 @@ fn the_shared_scope_gets_nine_tenths_and_leaves_room_for_other_rules() {
     ]);
     let top = json!({"rules": rules, "store": {"shared_data": {"max_records": 64}}});
     let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({})));
+
     (0..100).for_each(|number| _ = proxy.send(&payment(number).with(":path", "/hook")));
     assert!(
         nearly(64).contains(&proxy.executions.len()),
@@ -253,6 +263,7 @@ fn a_record_in_redis_counts_for_as_long_as_it_stays() {
             let (id, _) = target.send(&payment(number));
             target.respond(id, status, "");
         }
+
         assert_eq!(target.fill(100, 1), at_once, "{status}");
         target.proxy.memory.pass(SECOND * 1_100);
         assert_eq!(
@@ -276,12 +287,14 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
         "while responses average at most 574 bytes with their headers, and 1.22 at 2048 bytes (max_bytes); \
          one of several callers gets three quarters of that"
     );
+
     for (keys, bytes) in [(4_090, 574), (1_220, 2_048)] {
         for accounts in [1, 100] {
             let keys = if accounts == 1 { keys * 3 / 4 } else { keys };
             let request =
                 |number| payment(number).with("x-account-id", format!("{}", number % accounts));
             let mut target = limited(EMBEDDED, store.clone(), rule.clone());
+
             for number in 0..keys {
                 assert!(
                     target.pay(&request(number), bytes),
@@ -289,6 +302,7 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
                 );
                 target.proxy.memory.pass(SECOND * 999 / keys as u32);
             }
+
             assert_eq!(
                 (
                     target.proxy.executions.len(),
@@ -318,7 +332,10 @@ fn the_limits_follow_a_redis_that_lost_its_records() {
                 };
                 numbers.filter(is_kept).count()
             };
+
             assert_eq!(keep(&mut target, 0..before), before, "{store}");
+
+            // Redis loses its records, and the whole limit becomes available again.
             target.redis.as_mut().unwrap().0.clear();
             let mut kept = keep(&mut target, 10_000..10_000 + limit - before);
             (0..3).for_each(|_| target.pass_a_second());
@@ -327,6 +344,7 @@ fn the_limits_follow_a_redis_that_lost_its_records() {
                 nearly(limit).contains(&kept),
                 "{store} after {before}: {kept}"
             );
+
             // What Redis still has keeps counting.
             (0..20).for_each(|_| target.pass_a_second());
             assert_eq!(

@@ -68,6 +68,7 @@ fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
             &[JSON, ("etag", "e"), ("mcp-session-id", "old")],
             RESULT,
         );
+
         for id in [
             "1",
             "2",
@@ -87,6 +88,7 @@ fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
                 (id == "1", None)
             );
         }
+
         assert_eq!(first.proxy.executions.len(), 1);
     }
 }
@@ -107,8 +109,10 @@ fn a_stream_is_complete_at_its_result_with_every_line_end_and_split() {
                 first.proxy.response_body(first.first, piece, false);
                 first.serve();
             }
+
             assert_eq!(first.proxy.received[&first.first].body, stream.as_bytes());
             first.proxy.disconnect(first.first);
+
             let retry = send(&mut first, &call("2", ""));
             assert_eq!(
                 first.proxy.received[&retry].body,
@@ -130,6 +134,7 @@ fn the_round_after_a_question_runs_and_its_result_is_the_answer_to_every_round()
             r#","requestState":"s","inputResponses":{"sure":{"action":"accept"}}"#,
         )
     };
+
     for (media_type, body) in [
         (JSON, QUESTION.to_owned()),
         (STREAM, format!("{PRELUDE}data: {QUESTION}\n\n")),
@@ -141,11 +146,13 @@ fn the_round_after_a_question_runs_and_its_result_is_the_answer_to_every_round()
             first
                 .proxy
                 .response_body(first.first, &body, media_type == JSON);
+
             let last = send(&mut first, &answered("2"));
             assert_eq!(
                 ask(&mut first, &answered("3")),
                 ("409 in-flight".to_owned(), 2)
             );
+
             first
                 .proxy
                 .respond_with(last, 200, &[JSON], result_for("2"));
@@ -164,6 +171,7 @@ fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
     let error = |code: i32| json!({"jsonrpc": "2.0", "id": 1, "error": {"code": code}}).to_string();
     let quoted =
         json!({"id": 1, "result": {"structuredContent": {"resultType": "input_required"}}});
+
     for (status, body, expected) in [
         (404, error(-32600), "runs"),
         (403, String::new(), "runs"),
@@ -251,6 +259,7 @@ fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
             );
             assert!(!body.to_string().contains("new key"), "{body}");
         }
+
         assert_eq!(first.proxy.executions.len(), 1);
     }
 }
@@ -267,6 +276,7 @@ fn a_record_of_the_earlier_recipe_is_replayed() {
         );
         let first = earlier.send(&call("1", ""));
         earlier.respond_with(first, 200, &[JSON], RESULT);
+
         let mut proxy = Proxy::new(&memory, &configuration(&json!({}), &recipe()));
         let retry = proxy.send(&call("1", ""));
         assert_eq!(
@@ -284,11 +294,13 @@ fn a_detached_rule_delivers_a_question_and_replays_under_the_new_id() {
         &Memory::default(),
         &Kind::Listener.configuration(&json!({}), &rule),
     );
+
     for answer in [QUESTION, RESULT] {
         let round = proxy.send(&call("1", ""));
         proxy.finish_execution("200", answer);
         assert_eq!(proxy.outcome(round), format!("200 {answer}"));
     }
+
     let retry = proxy.send(&call("2", ""));
     assert_eq!(
         (proxy.outcome(retry), proxy.runs()),

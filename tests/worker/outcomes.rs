@@ -142,6 +142,7 @@ fn a_client_that_leaves_after_forwarding_leaves_an_unknown_outcome() {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
         assert_eq!(proxy.gauge(Gauge::InFlight), 1);
+
         proxy.cut(id, code_details, flags);
         assert_eq!(
             (proxy.retry("b").as_str(), proxy.executions.len()),
@@ -204,6 +205,7 @@ fn a_503_that_a_sidecar_made_for_a_lost_request_is_unknown() {
         ),
         ("424 failed", 1)
     );
+
     // A truncated body may be a proxy's error.
     for (server, length) in [("envoy", 0), ("envoy", 22), ("istio-envoy", 0)] {
         let mut proxy = proxy();
@@ -213,11 +215,13 @@ fn a_503_that_a_sidecar_made_for_a_lost_request_is_unknown() {
             ("content-type", "text/plain"),
             ("content-length", "95"),
         ];
+
         proxy.response_head(id, 503, &head, false);
         if length > 0 {
             proxy.response_body(id, &TEXT[..length], false);
         }
         proxy.cut(id, RESET.0, RESET.1);
+
         assert_eq!(
             (proxy.retry("b").as_str(), proxy.executions.len()),
             ("424 failed", 1),
@@ -264,6 +268,7 @@ fn a_307_or_308_leaves_the_key_to_the_redirected_request() {
             let mut proxy = proxy();
             let first = proxy.post("k", "b");
             proxy.respond_as(first, made, status);
+
             let redirected = Request::post("k", "b").with(":path", "/pay/");
             let second = proxy.send(&redirected);
             proxy.respond(second, 201, "paid");
@@ -272,6 +277,7 @@ fn a_307_or_308_leaves_the_key_to_the_redirected_request() {
                 (status, 2),
                 "{made:?}"
             );
+
             let retry = proxy.send(&redirected);
             assert_eq!(
                 (proxy.outcome(retry).as_str(), proxy.executions.len()),
@@ -286,6 +292,7 @@ fn a_307_is_an_answer_where_the_rule_lists_it_or_an_earlier_pass_has_run() {
     let mut listed = with_rule(json!({"replay_statuses": ["2xx", 307]}));
     listed.execute(307, "there");
     assert_eq!(listed.retry("b"), "replayed 307 there");
+
     let mut proxy = proxy();
     let first = proxy.post("k", "b");
     let next = proxy.redirect(first);
@@ -299,6 +306,7 @@ fn a_status_that_the_service_gave_outlives_a_client_that_left() {
     for length in [0, 4] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
+
         proxy.response_head(
             id,
             201,
@@ -309,6 +317,7 @@ fn a_status_that_the_service_gave_outlives_a_client_that_left() {
             proxy.response_body(id, "half", false);
         }
         proxy.disconnect(id);
+
         let retry = proxy.post("k", "b");
         assert_eq!(
             (proxy.outcome(retry).as_str(), proxy.executions.len()),
@@ -328,6 +337,7 @@ fn the_refusal_after_a_failing_status_names_that_status() {
         assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
         proxy.respond(proxy.executions[0], 502, "");
         redis.serve(&mut proxy);
+
         let retry = proxy.post("k", "b");
         redis.serve(&mut proxy);
         let problem: serde_json::Value =

@@ -16,6 +16,7 @@ use crate::path::Path;
 use crate::redis::{Redis, on_redis};
 use crate::{SECOND, configuration, crash, with_rule};
 
+/// The bandwidth of each path in Mbit/s, and its delay in milliseconds.
 const PATHS: [(u32, u32); 4] = [(10, 20), (10, 0), (100, 5), (1000, 20)];
 
 /// A worker that has used its path before.
@@ -26,6 +27,7 @@ fn on_path(megabits: u32, delay_millis: u32) -> (Proxy, Path) {
         proxy.post(key, "b");
         path.pass(&mut proxy, SECOND);
     }
+
     for id in proxy.executions.clone() {
         proxy.respond(id, 201, "paid");
     }
@@ -70,11 +72,13 @@ fn assert_light_caller_is_served(proxy: &mut Proxy, path: &mut Path, key: &str) 
     let id = proxy.send(&of("light", key));
     decide(proxy, path, &[id], SECOND);
     assert_eq!(proxy.outcome(id), "forwarded", "{key}");
+
     proxy.respond(id, 201, body(3_000));
     assert!(
         path.pass_until(proxy, SECOND, |proxy, _| !proxy.is_open(id)),
         "{key}"
     );
+
     let retry = proxy.send(&of("light", key));
     decide(proxy, path, &[retry], SECOND);
     assert!(
@@ -98,6 +102,7 @@ fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
     let [payment] = start(&mut proxy, &mut path, 1)[..] else {
         panic!()
     };
+
     path.stall(&proxy, SECOND / 2);
     let ids: Vec<_> = (0..700)
         .map(|caller| proxy.send(&of(&format!("c{caller}"), "k")))
@@ -107,6 +112,7 @@ fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
         ids.iter()
             .all(|id| proxy.outcome(*id) == "503 store-unavailable")
     );
+
     proxy.respond(payment, 201, "paid");
     assert!(path.pass_until(&mut proxy, 3 * SECOND, is_drained));
     let retry = proxy.send(&of("heavy", "k0"));
@@ -119,6 +125,7 @@ fn a_stall_shorter_than_the_timeout_refuses_no_request() {
     for stall in [130, 160, 190] {
         let (mut proxy, mut path) = on_path(1000, 1);
         path.stall(&proxy, Duration::from_millis(stall));
+
         let ids: Vec<_> = (0..200)
             .map(|caller| proxy.send(&of(&format!("c{caller}"), "k")))
             .collect();
@@ -139,8 +146,10 @@ fn hundreds_of_waiters_and_late_bodies_end_in_one_tick() {
     let late: Vec<_> = (0..400)
         .map(|key| proxy.begin(&Request::post(&format!("k{key}"), "b")))
         .collect();
+
     proxy.respond(first, 201, "paid");
     proxy.pass(60 * SECOND);
+
     assert!(
         waiters
             .iter()
@@ -157,6 +166,8 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
         let (mut proxy, mut path) = on_path(megabits, delay);
         let ids = start(&mut proxy, &mut path, 40);
         let began = proxy.memory.now();
+
+        // The outcomes reach Redis within half a second, ahead of the responses.
         ids.iter().for_each(|id| proxy.respond(*id, 201, &response));
         let has_outcomes =
             path.pass_until(&mut proxy, SECOND / 2, |_, redis| redis.unfinished().0 == 0);
@@ -165,6 +176,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             "{megabits} Mbit/s: {:?}",
             path.redis.unfinished()
         );
+
         let retry = proxy.send(&of("heavy", "k39"));
         decide(&mut proxy, &mut path, &[retry], SECOND);
         assert!(
@@ -173,6 +185,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             proxy.outcome(retry)
         );
         assert_light_caller_is_served(&mut proxy, &mut path, "during-the-upload");
+
         assert!(
             path.pass_until(&mut proxy, 60 * SECOND, is_drained),
             "{megabits} Mbit/s"
@@ -184,11 +197,13 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             proxy.memory.now().since(began)
         );
 
+        // All are retried at once. Only the slowest paths may refuse some of the replays.
         let retries: Vec<_> = (0..40)
             .map(|key| proxy.send(&of("heavy", &format!("k{key}"))))
             .collect();
         assert_light_caller_is_served(&mut proxy, &mut path, "during-the-download");
         decide(&mut proxy, &mut path, &retries, needed + 5 * SECOND);
+
         let replay = format!("replayed 201 {}", response.trim_end());
         let replays = retries
             .iter()
@@ -202,6 +217,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             replays + refusals == 40 && replays >= if megabits > 10 { 40 } else { 5 },
             "{replays}, {refusals}"
         );
+
         let queue = path.time_for(path.largest_backlog);
         assert!(
             queue < SECOND / 10,
@@ -218,12 +234,14 @@ fn a_crash_during_an_upload_loses_the_response_and_not_the_outcome() {
     };
     proxy.respond_with(id, 201, &[("location", "/payments/1")], body(250_000));
     path.pass(&mut proxy, SECOND / 20);
+
     let (mut proxy, mut redis) = (crash(proxy), path.redis);
     let mut retry = |proxy: &mut Proxy| {
         let id = proxy.send(&of("heavy", "k0"));
         redis.pass(proxy, 10 * SECOND);
         id
     };
+
     let early = retry(&mut proxy);
     assert_eq!(proxy.outcome(early), "409 in-flight");
     let late = retry(&mut proxy);
@@ -241,6 +259,7 @@ fn a_crash_during_an_upload_loses_the_response_and_not_the_outcome() {
 fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
     let (mut proxy, mut path) = on_path(100, 0);
     let ids = start(&mut proxy, &mut path, 50);
+
     path.stall(&proxy, 5 * SECOND);
     ids.iter()
         .for_each(|id| proxy.respond(*id, 201, body(250_000)));
@@ -250,6 +269,7 @@ fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
         "{}",
         path.largest_backlog
     );
+
     assert!(path.pass_until(&mut proxy, 5 * SECOND, is_drained));
     assert_eq!(proxy.count(Counter::Tombstones), 0);
 }
@@ -258,12 +278,15 @@ fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
 fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_stream() {
     let (mut proxy, mut path) = on_path(1000, 0);
     let ids = start(&mut proxy, &mut path, 800);
+
+    // One shard, with about three quarters of the slots, hangs while most of the executions end.
     path.hung_slots = 0..12_000;
     ids[20..]
         .iter()
         .for_each(|id| proxy.respond(*id, 201, "paid"));
     let is_healthy = |key: &StoreKey| slot_of(format!("idem:{}", key.hex()).as_bytes()) >= 12_100;
     path.pass(&mut proxy, 25 * SECOND);
+
     let now = proxy.memory.now();
     for (_, record) in path.redis.store.0.iter().filter(|(key, _)| is_healthy(key)) {
         if let RecordState::InFlight { lease_until } = record.state {
@@ -274,6 +297,7 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
             );
         }
     }
+
     let new: Vec<_> = (0..200)
         .map(|key| proxy.send(&of("heavy", &format!("new{key}"))))
         .collect();
@@ -286,6 +310,7 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
         forwarded >= 40,
         "a quarter of the keys is on the healthy shard, and {forwarded} ran"
     );
+
     path.hung_slots = 0..0;
     assert!(path.pass_until(
         &mut proxy,
@@ -298,10 +323,12 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
 fn a_worker_that_was_busy_for_longer_than_the_timeout_still_serves_its_queue() {
     let (mut proxy, mut path) = on_path(1000, 0);
     let mut ids = vec![proxy.send(&of("heavy", "first"))];
+
     proxy.pass(SECOND / 30);
     ids.extend((0..500).map(|key| proxy.send(&of("heavy", &format!("k{key}")))));
     proxy.memory.pass(SECOND / 2);
     proxy.pass(SECOND / 20);
+
     decide(&mut proxy, &mut path, &ids, SECOND);
     let forwarded = ids
         .iter()
@@ -319,9 +346,12 @@ fn a_completion_whose_reply_was_lost_before_an_outage_is_no_lost_claim() {
     let [id] = start(&mut proxy, &mut path, 1)[..] else {
         panic!()
     };
+
+    // Redis carries the completion out, but its reply never reaches the worker.
     proxy.respond(id, 201, "paid");
     let (_, completion) = path.redis.take(&mut proxy).unwrap();
     path.redis.answer(&completion, proxy.memory.now());
+
     path.stall(&proxy, 8 * SECOND);
     assert!(
         path.pass_until(&mut proxy, 12 * SECOND, |proxy, redis| !proxy.is_open(id)
@@ -352,6 +382,7 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
         let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({})));
         let mut redis = Redis::default();
         redis.is_down = true;
+
         for round in 0..30 {
             let ids: Vec<_> = (0..100)
                 .map(|key| proxy.post(&format!("k{round}-{key}"), "b"))
@@ -361,8 +392,10 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
                 proxy.respond(id, 201, "paid");
             }
         }
+
         redis.pass(&mut proxy, 5 * SECOND);
         assert_eq!(proxy.gauge(Gauge::Outbox), 3_000);
+
         let before = redis.commands;
         redis.pass(&mut proxy, 4 * SECOND);
         // Each retry has two attempts.
@@ -376,6 +409,7 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
             "{on_store_error}: {}",
             redis.commands - before
         );
+
         redis.is_down = false;
         redis.pass(&mut proxy, 2 * SECOND);
         assert_eq!(
@@ -394,6 +428,7 @@ fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
     );
     let mut redis = Redis::default();
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+
     let waiter = proxy.post("k", "b");
     redis.serve(&mut proxy);
     proxy.pass(SECOND);
@@ -406,6 +441,7 @@ fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
     redis.pass(&mut proxy, 2 * SECOND);
     proxy.respond(proxy.executions[0], 201, body(200_000));
     redis.pass(&mut proxy, 2 * SECOND);
+
     let retry = proxy.post("k", "b");
     let (pipe, claim) = redis.take(&mut proxy).unwrap();
     let reply = redis.answer(&claim, proxy.memory.now());
@@ -438,9 +474,11 @@ fn a_failure_waits_in_the_outbox_for_as_long_as_it_would_live() {
     let rule = json!({"lock_ttl": "3s", "record_ttl": "10s", "failed_ttl": "168h"});
     let (mut proxy, mut redis) = on_redis(json!({}), rule);
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+
     redis.is_down = true;
     proxy.respond(proxy.executions[0], 500, "half paid");
     redis.pass(&mut proxy, 30 * SECOND);
+
     redis.is_down = false;
     redis.pass(&mut proxy, 2 * SECOND);
     assert_eq!(
@@ -452,6 +490,7 @@ fn a_failure_waits_in_the_outbox_for_as_long_as_it_would_live() {
     );
 }
 
+/// Sends random bursts of requests over a path that stalls, and checks that no key runs twice.
 fn storm(rng: &mut Rng) {
     let (mut proxy, mut path) = on_path(rng.pick(&[10, 100, 1000]), rng.below(21) as u32);
     let (keys, callers) = (20 + rng.below(200), rng.pick(&[1, 3, 200]));
@@ -461,6 +500,7 @@ fn storm(rng: &mut Rng) {
         .collect();
     let (mut key_of, mut runs, mut answered) =
         (BTreeMap::new(), BTreeMap::new(), proxy.executions.len());
+
     let mut respond = |proxy: &mut Proxy, key_of: &BTreeMap<StreamId, usize>| {
         while let Some(id) = proxy.executions.get(answered).copied() {
             answered += 1;
@@ -472,6 +512,7 @@ fn storm(rng: &mut Rng) {
             proxy.respond(id, 201, body(sizes[key_of[&id]]));
         }
     };
+
     for _ in 0..4 {
         for _ in 0..rng.below(200) {
             let key = rng.below(keys);
@@ -485,12 +526,15 @@ fn storm(rng: &mut Rng) {
             respond(&mut proxy, &key_of);
         }
     }
+
+    // The stalls end, and every request gets an answer in the time that the backlog needs.
     path.stall(&proxy, Duration::ZERO);
     let time = 2 * path.time_for(sizes.iter().sum()) + 5 * SECOND;
     let is_calm = path.pass_until(&mut proxy, time, |proxy, redis| {
         respond(proxy, &key_of);
         proxy.worker.exchanges() == 0 && is_drained(proxy, redis)
     });
+
     assert!(
         is_calm,
         "{} exchanges, {:?}",

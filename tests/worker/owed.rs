@@ -12,6 +12,7 @@ use crate::{SECOND, configuration, proxy};
 fn a_write_the_store_did_not_take_waits_in_the_outbox_and_frees_nothing() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
+
     proxy.shared_data().die_at(0);
     proxy.respond(id, 201, "paid");
     assert_eq!(
@@ -21,6 +22,7 @@ fn a_write_the_store_did_not_take_waits_in_the_outbox_and_frees_nothing() {
     );
     proxy.pass(SECOND);
     assert_eq!(proxy.gauge(Gauge::Outbox), 1);
+
     proxy.shared_data().reset();
     assert_eq!(proxy.retry("b"), "409 in-flight");
     proxy.pass(SECOND);
@@ -36,12 +38,14 @@ fn a_write_in_the_outbox_keeps_its_lease() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({"lock_ttl": "3s"}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let id = proxy.executions[0];
+
     redis.is_full = true;
     proxy.respond(id, 201, "paid");
     for _ in 0..20 {
         redis.pass(&mut proxy, SECOND);
         assert_eq!(redis.retry(&mut proxy, "b"), "409 in-flight");
     }
+
     redis.is_full = false;
     redis.pass(&mut proxy, SECOND * 2);
     assert_eq!(
@@ -59,10 +63,12 @@ fn a_response_that_never_reaches_redis_is_given_up_and_its_outcome_is_not() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let id = proxy.executions[0];
+
     redis.longest = 1000;
     proxy.respond(id, 201, "x".repeat(2000));
     redis.pass(&mut proxy, SECOND * 30);
     assert_eq!(redis.retry(&mut proxy, "b"), "409 in-flight");
+
     redis.pass(&mut proxy, SECOND * 60);
     assert_eq!(
         (proxy.gauge(Gauge::Outbox), proxy.count(Counter::Tombstones)),
@@ -89,6 +95,7 @@ fn a_response_is_kept_while_redis_comes_and_goes() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let (id, body) = (proxy.executions[0], "paid".repeat(100));
+
     // Between the outages there is time for a renewal, but not for the response.
     (redis.is_down, redis.longest) = (true, 200);
     proxy.respond(id, 201, body.as_str());
@@ -98,6 +105,7 @@ fn a_response_is_kept_while_redis_comes_and_goes() {
             redis.pass(&mut proxy, SECOND * seconds);
         }
     }
+
     redis.longest = usize::MAX;
     redis.pass(&mut proxy, SECOND * 2);
     assert_eq!(
@@ -111,10 +119,12 @@ fn a_response_that_a_full_redis_refuses_is_kept_until_there_is_room() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let (id, response) = (proxy.executions[0], "x".repeat(2000));
+
     redis.is_nearly_full = true;
     proxy.respond(id, 201, &response);
     redis.pass(&mut proxy, SECOND * 180);
     assert_eq!(redis.retry(&mut proxy, "b"), "409 in-flight");
+
     redis.is_nearly_full = false;
     redis.pass(&mut proxy, SECOND * 2);
     assert_eq!(
@@ -130,14 +140,17 @@ fn what_can_be_written_when_the_worker_ends_is_written() {
     proxy.shared_data().die_at(0);
     proxy.respond(id, 201, "paid");
     proxy.shared_data().reset();
+
     let redirected = proxy.post("redirected", "b");
     proxy.redirect(redirected);
+
     proxy.end();
     assert_eq!(proxy.worker.exchanges(), 0);
     assert_eq!(
         (proxy.gauge(Gauge::Outbox), proxy.gauge(Gauge::InFlight)),
         (0, 0)
     );
+
     let mut next = proxy.another();
     assert_eq!(next.retry("b"), "replayed 201 paid");
     let retry = next.post("redirected", "b");
@@ -156,18 +169,21 @@ fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
         let mut new = old.another();
         assert_eq!(redis.retry(&mut old, "b"), "forwarded");
         let id = old.executions[0];
+
         redis.is_full = is_refused;
         old.respond(id, 201, "paid");
         if is_refused {
             redis.pass(&mut old, SECOND);
             redis.is_full = false;
         }
+
         old.end();
         assert_eq!(
             (old.worker.exchanges(), old.count(Counter::OutboxSpilled)),
             (0, 1)
         );
         assert_eq!(old.gauge(Gauge::Outbox), 1, "a drain must wait for it");
+
         redis.pass(&mut new, SECOND * 2);
         assert_eq!(old.gauge(Gauge::Outbox) + new.gauge(Gauge::Outbox), 0);
         assert_eq!(
@@ -183,10 +199,12 @@ fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
     let (mut old, mut redis) = on_redis(json!({}), json!({}));
     let (mut main, mut new) = (old.another(), old.another());
     main.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
+
     assert_eq!(redis.retry(&mut old, "b"), "forwarded");
     let id = old.executions[0];
     old.disconnect(id);
     old.end();
+
     redis.pass(&mut main, SECOND * 5);
     assert_eq!(main.gauge(Gauge::Outbox), 0);
     redis.pass(&mut new, SECOND * 2);
@@ -205,21 +223,27 @@ fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
         )
     });
     let mut other_redis = Redis::default();
+
     assert_eq!(
         other_redis.retry(&mut stranger, "b"),
         "forwarded",
         "the same key, with another owner"
     );
+
     assert_eq!(redis.retry(&mut old, "b"), "forwarded");
     let id = old.executions[0];
     old.respond(id, 201, "paid");
     old.end();
+
+    // The worker of the other Redis leaves the write alone.
     other_redis.pass(&mut stranger, SECOND * 5);
     assert_eq!(stranger.count(Counter::OutboxQueued), 0);
+
     // The first probes fail.
     redis.is_read_only = true;
     redis.pass(&mut renamed, SECOND * 3);
     redis.is_read_only = false;
+
     for _ in 0..50 {
         assert_ne!(redis.retry(&mut renamed, "b"), "forwarded");
         redis.pass(&mut renamed, SECOND / 10);

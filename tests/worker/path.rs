@@ -102,6 +102,7 @@ impl Path {
 
     fn step(&mut self, proxy: &mut Proxy) {
         let now = proxy.memory.now().as_millis() as f64;
+        // What the worker has sent enters the path, one command at a time.
         while let Some((pipe, commands)) = self.redis.take(proxy) {
             let mut rest = commands.as_slice();
             while let Ok((_, after)) = decode(rest) {
@@ -112,8 +113,11 @@ impl Path {
             }
         }
         self.largest_backlog = self.largest_backlog.max(self.up.bytes).max(self.down.bytes);
+
         proxy.pass(STEP);
         let now = proxy.memory.now().as_millis() as f64;
+
+        // Redis answers the commands that have arrived, unless it stands still.
         while now >= self.stalled_until
             && let Some((pipe, command)) = self.up.arrived(now)
         {
@@ -125,6 +129,7 @@ impl Path {
             self.down
                 .send(pipe, reply, now, self.bytes_per_milli, delay);
         }
+
         while let Some((pipe, reply)) = self.down.arrived(now) {
             if proxy.host().pipes.contains_key(&pipe) {
                 proxy.receive_from(pipe, &reply);

@@ -55,6 +55,7 @@ impl Payments for Proxy {
     }
 }
 
+/// Whether `bytes` contain the response's body or its location.
 fn shows(bytes: &[u8]) -> bool {
     [SECRET, LOCATION.as_bytes()]
         .iter()
@@ -89,6 +90,7 @@ fn shared_data_has_no_byte_of_a_response_and_a_retry_gets_all_of_it() {
 fn neither_the_outbox_nor_what_it_leaves_has_a_byte_of_a_response() {
     let mut old = Proxy::with_remote_store(&Memory::default(), &sealing());
     let mut store = ReferenceStore::default();
+
     let id = old.post("k", "amount=1");
     old.answer_from(&mut store);
     old.respond_with(id, 201, &[("location", LOCATION)], SECRET);
@@ -97,6 +99,7 @@ fn neither_the_outbox_nor_what_it_leaves_has_a_byte_of_a_response() {
         panic!("{request:?}")
     };
     assert!(!shows(format!("{write:?}").as_bytes()));
+
     old.answer(request.ticket, idempotency::store::redis::Answer::NotSent);
     old.end();
     assert_eq!(old.count(Counter::OutboxSpilled), 1);
@@ -121,14 +124,17 @@ fn a_record_that_was_moved_to_another_key_is_not_replayed_and_nothing_runs_again
         proxy.answer_from(store);
         id
     };
+
     for account in ["alice", "mallory"] {
         let id = send(&mut proxy, &mut store, account);
         proxy.respond(id, 201, account);
         proxy.answer_from(&mut store);
     }
+
     let [one, other] = store.0.values_mut().collect::<Vec<_>>().try_into().unwrap();
     std::mem::swap(&mut one.state, &mut other.state);
     assert!(matches!(one.state, RecordState::Completed { .. }));
+
     for account in ["alice", "mallory"] {
         let retry = send(&mut proxy, &mut store, account);
         assert_eq!(proxy.outcome(retry), "409 response-not-kept");
@@ -154,6 +160,7 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
     ];
     let workers = steps.map(|step| configuration(&step, &json!({})));
     let mut workers = workers.map(|configuration| Proxy::new(&memory, &configuration));
+
     let mut keys: Vec<String> = Vec::new();
     for at in 1..workers.len() {
         for (number, worker) in [at - 1, at, at - 1, at].into_iter().enumerate() {
@@ -167,6 +174,7 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
             workers[at - 1].assert_replayed(keys.last().unwrap());
         }
     }
+
     // The old key is dropped too early.
     let mut last = Proxy::new(
         &memory,
@@ -190,6 +198,7 @@ fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
         worker.post(&key, "amount=1");
         drop(worker);
         memory.pass(SECOND * 61);
+
         let mut worker = Proxy::new(&memory, after);
         let retry = worker.post(&key, "amount=1");
         let expected = if after == &plain {
@@ -210,11 +219,13 @@ fn no_changed_bit_of_a_sealed_response_is_replayed() {
     let id = proxy.claim_from(&mut store, "amount=1");
     proxy.respond_with(id, 201, &[("location", LOCATION)], SECRET);
     proxy.answer_from(&mut store);
+
     let RecordState::Completed { response: sealed } =
         store.0.values().next().unwrap().state.clone()
     else {
         panic!("the response is stored")
     };
+
     for (at, bit) in (0..sealed.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut changed = sealed.to_vec();
         changed[at] ^= 1 << bit;
@@ -228,5 +239,6 @@ fn no_changed_bit_of_a_sealed_response_is_replayed() {
         };
         assert_eq!(proxy.outcome(retry), expected, "bit {bit} of byte {at}");
     }
+
     assert_eq!(proxy.executions.len(), 1);
 }

@@ -19,8 +19,10 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
         } else {
             (proxy(), crate::redis::Redis::default())
         };
+
         let first = Request::post("k", "b");
         let second = first.clone().with(":path", "/pay/");
+        // This returns the outcome, the location, and the number of executions so far.
         let mut send = |request: &Request, answer: Option<(u16, &str)>| {
             let id = proxy.send(request);
             redis.serve(&mut proxy);
@@ -32,6 +34,7 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
             (proxy.outcome(id), location, proxy.executions.len())
         };
         let there = Some("/pay/".to_owned());
+
         assert_eq!(
             send(&first, Some((307, ""))),
             ("307".to_owned(), there.clone(), 1)
@@ -40,6 +43,7 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
             send(&second, Some((201, "paid"))),
             ("201 paid".to_owned(), there.clone(), 2)
         );
+
         for _ in 0..2 {
             assert_eq!(
                 send(&first, None),
@@ -54,6 +58,7 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
                 ("422 mismatch".to_owned(), None, 2)
             );
         }
+
         assert_eq!(
             (
                 proxy.gauge(Gauge::Outbox),
@@ -74,6 +79,7 @@ fn a_redirect_is_replayed_right_after_it_was_followed() {
             assert_eq!(outcome, "forwarded", "{setting:?} {path}");
             target.respond(id, status, "");
         }
+
         assert_eq!(
             target.send(&Request::post("k", "b")).1,
             "replayed 307",
@@ -93,9 +99,11 @@ fn the_next_pass_adopts_the_claim() {
         "409 in-flight",
         "a duplicate is no further pass"
     );
+
     let second = proxy.send(&next);
     assert_eq!(proxy.executions, [first, second]);
     assert_eq!(proxy.gauge(Gauge::InFlight), 1);
+
     proxy.respond(second, 200, "redirected");
     assert_eq!(proxy.retry("b"), "replayed 200 redirected");
     assert_eq!(
@@ -131,6 +139,7 @@ fn a_claim_that_no_further_pass_adopts_ends_as_failed() {
     let mut proxy = proxy();
     let first = proxy.post("k", "b");
     let next = proxy.redirect(first);
+
     proxy.pass(SECOND);
     assert_eq!(proxy.retry("b"), "409 in-flight");
     proxy.pass(SECOND * 2);
@@ -138,6 +147,7 @@ fn a_claim_that_no_further_pass_adopts_ends_as_failed() {
         (proxy.retry("b").as_str(), proxy.gauge(Gauge::InFlight)),
         ("424 failed", 0)
     );
+
     let late = proxy.send(&next);
     assert_eq!(
         (proxy.outcome(late).as_str(), proxy.executions.len()),
@@ -162,13 +172,16 @@ fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let first = proxy.claim_from(&mut store, "b");
     proxy.pass(SECOND * 21);
+
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
     proxy.answer_from(&mut store);
+
     proxy.respond(second, 200, "redirected");
     assert!(proxy.is_open(second), "its end waits for the record");
     proxy.answer_from(&mut store);
     assert!(!proxy.is_open(second));
+
     let retry = proxy.claim_from(&mut store, "b");
     assert_eq!(
         (proxy.outcome(retry).as_str(), proxy.worker.exchanges()),

@@ -153,6 +153,7 @@ impl Redis {
                 replies.extend(TIMED_OUT.bytes());
                 continue;
             }
+
             let [call, script, b"1", key, nonce, not_after, arguments @ ..] = words.as_slice()
             else {
                 panic!("{words:?}")
@@ -160,6 +161,7 @@ impl Redis {
             let is_note = *script == ring::SCRIPT.as_bytes();
             self.commands += usize::from(!is_note);
             let not_after: u64 = std::str::from_utf8(not_after).unwrap().parse().unwrap();
+
             let answer = if self.is_down {
                 Err(TIMED_OUT)
             } else if is_note {
@@ -178,6 +180,7 @@ impl Redis {
                     now,
                 )
             };
+
             match answer {
                 Err(error) => replies.extend(error.bytes()),
                 Ok(words) => {
@@ -193,6 +196,7 @@ impl Redis {
         replies
     }
 
+    /// Runs a script, and returns the words of its reply or an error.
     fn call(
         &mut self,
         (call, script): (&[u8], &[u8]),
@@ -206,9 +210,11 @@ impl Redis {
             return Err("-NOSCRIPT No matching script.\r\n");
         }
         self.known.insert(script.sha1);
+
         if now.as_millis() > not_after && !self.ignores_time {
             return Ok(vec![text("late")]);
         }
+
         let key = StoreKey::from_bytes(unhex(key));
         if *script == SCRIPTS.download {
             let [offset, bytes] = [2, 3].map(|at| parse(arguments[at]));
@@ -220,6 +226,7 @@ impl Redis {
         if *script == SCRIPTS.upload {
             return self.upload(key, arguments, now);
         }
+
         let operation = operation(script, key, arguments);
         if self.is_read_only {
             let mut changed = self.store.clone();
@@ -228,6 +235,7 @@ impl Redis {
                 return Err(READ_ONLY);
             }
         }
+
         Ok(match operation {
             Operation::Write(_, Write::Complete { .. }) if self.is_full || self.is_nearly_full => {
                 return Err(FULL);
@@ -299,6 +307,7 @@ impl Redis {
         })
     }
 
+    /// Runs one step of an upload: the `outcome`, or a `part` of the response.
     fn upload(
         &mut self,
         key: StoreKey,
@@ -308,6 +317,7 @@ impl Redis {
         let [claim @ .., total, step, wait_or_offset, bytes] = arguments else {
             panic!("{arguments:?}")
         };
+
         if self.is_read_only {
             return Err(READ_ONLY);
         }
@@ -317,6 +327,7 @@ impl Redis {
         if *step == b"part" && parse(total) > self.longest {
             return Err(TIMED_OUT);
         }
+
         let was_completed = self.is_completed(&key);
         if *step == b"outcome" {
             let Operation::Write(claim, tombstone) =
@@ -337,6 +348,7 @@ impl Redis {
                 );
             }
         }
+
         let Some(upload) = self.uploads.get_mut(&key) else {
             return Ok(vec![text(if was_completed {
                 "applied"
@@ -351,6 +363,7 @@ impl Redis {
         } else if parse(wait_or_offset) == upload.received.len() {
             upload.received.extend_from_slice(bytes);
         }
+
         if upload.received.len() < parse(total) {
             return Ok(vec![text("received"), number(upload.received.len())]);
         }
@@ -453,6 +466,7 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
     let text = |at: usize| std::str::from_utf8(arguments[at]).unwrap();
     let millis = |at: usize| Duration::from_millis(text(at).parse().unwrap());
     let owner = Owner::from_bytes(unhex(arguments[0]));
+
     if *script == SCRIPTS.claim {
         let may_take_over = text(5) == "takeover" && text(11) == "0";
         let on_abandoned = if may_take_over {
@@ -474,9 +488,11 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
             provenance: Default::default(),
         });
     }
+
     if let [_, b"probe"] = arguments {
         return Operation::Probe(key, owner);
     }
+
     if *script == SCRIPTS.release {
         let fingerprint = Fingerprint::from_bytes([0; 32]);
         return Operation::Write(
@@ -489,6 +505,7 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
             Write::Release,
         );
     }
+
     let write = if *script == SCRIPTS.renew {
         Write::Renew {
             lock_ttl: millis(4),
@@ -511,6 +528,7 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
             error: None,
         }
     };
+
     let fingerprint = Fingerprint::from_bytes(unhex(arguments[1]));
     Operation::Write(
         ClaimRef {

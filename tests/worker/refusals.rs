@@ -93,6 +93,7 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
     let stalled = proxy.begin(&Request::post("another", ""));
     proxy.pass(SECOND * 16);
     let late = proxy.received[&stalled].clone();
+
     for (message, code, class, is_retried) in [
         (running, "in-flight", "api_error", true),
         (late, "body-timeout", "invalid_request_error", true),
@@ -107,6 +108,7 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
             problem["error"],
             json!({"type": class, "code": code, "message": text})
         );
+
         assert_eq!(should_retry(&message), is_retried, "{code}");
         assert_eq!(message.line("retry-after").is_some(), code == "in-flight");
         let link = format!(
@@ -119,6 +121,7 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
         );
         assert_eq!(message.line("access-control-allow-origin"), None);
     }
+
     assert_eq!(proxy.executions.len(), 1);
 }
 
@@ -132,6 +135,7 @@ fn an_execution_without_an_answer_asks_for_a_retry_only_if_that_runs() {
             json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": on_unknown});
         let whole = configuration(&json!({"execute_cluster": "execute"}), &rule);
         let mut proxy = Proxy::new(&Memory::default(), &whole);
+
         let id = proxy.post("k", "b");
         proxy.pass(SECOND * 11);
         let message = proxy.received[&id].clone();
@@ -142,6 +146,7 @@ fn an_execution_without_an_answer_asks_for_a_retry_only_if_that_runs() {
                 .unwrap()
                 .contains(&format!("{words} executed again"))
         );
+
         proxy.post("k", "b");
         assert_eq!(proxy.host().callouts_sent, 1 + u32::from(runs_again));
     }
@@ -155,6 +160,7 @@ fn a_rule_refuses_in_its_own_form_with_each_store_and_execution() {
             json!({}),
             own_form(json!({"max_response_body_bytes": 4})),
         );
+
         let (first, _) = target.send(&from_shop("b"));
         let (running, _) = target.send(&from_shop("b"));
         target.respond(first, 201, "too long to keep");
@@ -164,11 +170,13 @@ fn a_rule_refuses_in_its_own_form_with_each_store_and_execution() {
             from_shop("b").without("idempotency-key"),
         ]
         .map(|request| target.send(&request).0);
+
         let received = &target.proxy.received;
         assert_own_form(&received[&running], 425, "in-flight");
         assert_own_form(&received[&not_kept], 202, "response-not-kept");
         assert_own_form(&received[&other], 400, "mismatch");
         assert_own_form(&received[&keyless], 400, "missing-key");
+
         assert_eq!(
             (
                 received[&running].line("retry-after"),
@@ -235,11 +243,13 @@ fn behind_a_reader_a_rule_refuses_in_its_own_form() {
         &own_form(json!({"max_request_body_bytes": 1})),
     );
     let mut proxy = Proxy::new(&Memory::default(), &whole);
+
     assert_own_form(
         &answer(&mut proxy, &from_shop("bb")),
         413,
         "payload-too-large",
     );
+
     proxy.host().chain.has_reader = false;
     assert_own_form(&answer(&mut proxy, &from_shop("b")), 500, "misconfigured");
     assert!(proxy.executions.is_empty());
@@ -282,6 +292,7 @@ fn a_response_that_was_not_kept_is_a_success_only_if_the_original_was_one() {
 #[test]
 fn only_allowed_origins_can_read_a_refusal() {
     let long = format!("https://{}.example", "a".repeat(2000));
+
     for (origins, credentials, origin, is_allowed) in [
         (SHOP, true, SHOP, true),
         (SHOP, true, "https://shop.example.other.example", false),
@@ -297,6 +308,7 @@ fn only_allowed_origins_can_read_a_refusal() {
                 .with("origin", origin)
                 .without("idempotency-key"),
         );
+
         let line = |name| message.line(&format!("access-control-{name}"));
         assert_eq!(line("allow-origin"), is_allowed.then_some(origin));
         assert_eq!(
@@ -323,6 +335,7 @@ fn a_replay_without_cors_headers_of_its_own_gets_the_rules() {
         let id = proxy.send(&from_shop("b").with("origin", if own.is_some() { SHOP } else { "" }));
         let lines = own.map(|own| ("access-control-allow-origin", own));
         proxy.respond_with(id, 201, lines.as_slice(), "paid");
+
         let replay = answer(&mut proxy, &from_shop("b").with("origin", origin));
         assert_eq!(
             (replay.status, replay.line("access-control-allow-origin")),
@@ -359,6 +372,7 @@ fn an_outer_hop_recognises_refusals_in_any_form() {
     let mut rule = own_form(json!({"max_response_body_bytes": 1}));
     // By their statuses alone, the outer hop would replay the first and retry the second.
     rule["statuses"] = json!({"in_flight": 400, "failed": 429, "response_not_kept": 202});
+
     for (status, expected) in [
         (201, ["202 response-not-kept"; 2]),
         (500, ["429 failed", "424 failed"]),
@@ -366,6 +380,7 @@ fn an_outer_hop_recognises_refusals_in_any_form() {
         let (mut outer, mut inner) = (proxy(), with_rule(rule.clone()));
         let first = inner.post("k", "b");
         assert_eq!(through(&mut outer, &mut inner), "400 in-flight");
+
         inner.respond(first, status, "too long");
         assert_eq!(
             [

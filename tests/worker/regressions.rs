@@ -19,6 +19,7 @@ fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
     let rule = json!({"lock_ttl": "3s", "max_response_body_bytes": 16 << 20});
     let (mut old, mut redis) = on_redis(json!({}), rule);
     let mut new = old.another();
+
     redis.is_full = true;
     for key in keys {
         let id = old.post(key, "b");
@@ -26,9 +27,11 @@ fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
         old.respond(id, 201, "x".repeat(15_000_000));
         redis.pass(&mut old, SECOND);
     }
+
     old.end();
     redis.is_full = false;
     redis.pass(&mut new, SECOND * 5);
+
     for key in keys {
         new.post(key, "b");
         redis.serve(&mut new);
@@ -50,6 +53,8 @@ fn a_lease_survives_two_renewals_that_fail() {
     // Redis always answers this worker, so no outage keeps it from taking over.
     let mut other = owner.another();
     assert_eq!(redis.retry(&mut owner, "b"), "forwarded");
+
+    // From the first renewal on, Redis refuses the owner's writes until two have failed.
     for second in 1..=70 {
         redis.pass(&mut other, SECOND);
         redis.retry(&mut other, "b");
@@ -58,6 +63,7 @@ fn a_lease_survives_two_renewals_that_fail() {
         redis.serve(&mut owner);
         redis.is_read_only = false;
     }
+
     assert_eq!(
         (owner.executions.len(), other.executions.len()),
         (1, 0),
@@ -73,6 +79,8 @@ fn under_retain_a_retry_right_after_an_outage_gets_409_and_then_the_replay() {
     let mut other = owner.another();
     let id = owner.post("k", "b");
     redis.serve(&mut owner);
+
+    // The outage outlasts the lease, and the owner can't write its response.
     redis.is_down = true;
     owner.respond(id, 201, "paid");
     for _ in 0..65 {
@@ -81,6 +89,8 @@ fn under_retain_a_retry_right_after_an_outage_gets_409_and_then_the_replay() {
         owner.pass(Duration::ZERO);
         redis.serve(&mut owner);
     }
+
+    // The retries reach Redis before the owner does.
     redis.is_down = false;
     let mut answers = Vec::new();
     for _ in 0..30 {
@@ -89,6 +99,7 @@ fn under_retain_a_retry_right_after_an_outage_gets_409_and_then_the_replay() {
     }
     redis.pass(&mut owner, SECOND * 2);
     answers.push(redis.retry(&mut other, "b"));
+
     answers.retain(|answer| !answer.starts_with("503"));
     answers.dedup();
     assert_eq!(answers, ["409 in-flight", "replayed 201 paid"]);
@@ -102,6 +113,8 @@ fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
     slow.post("k", "b");
     let claim = slow.next_request().unwrap();
     let answer = carry_out(&mut store, &claim.operation, slow.memory.now());
+
+    // The answer is on its way while the lease ends and the other worker takes over.
     slow.memory.pass(SECOND * 61);
     for key in ["another", "k"] {
         other.post(key, "b");
@@ -109,6 +122,7 @@ fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
         other.pass(SECOND * 3);
     }
     assert_eq!(other.executions.len(), 2);
+
     slow.answer(claim.ticket, answer);
     assert!(slow.executions.is_empty(), "it ran twice");
 }
@@ -119,6 +133,7 @@ fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
     let (mut slow, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let mut other = slow.another();
     let first = slow.claim_from(&mut store, "b");
+
     for second in 0..59 {
         slow.pass(SECOND);
         while let Some(request) = slow.next_request() {
@@ -129,10 +144,12 @@ fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
             other.answer_from(&mut store);
         }
     }
+
     let next = slow.redirect(first);
     slow.memory.pass(SECOND * 19 / 10);
     other.claim_from(&mut store, "b");
     assert_eq!(other.executions.len(), 7, "it was taken over");
+
     slow.send(&next);
     assert_eq!(slow.executions, [first], "it ran beside the takeover");
 }
@@ -145,6 +162,7 @@ fn a_detached_request_whose_lease_ended_does_not_leave() {
     let configuration = configuration(&json!({"execute_cluster": "executions"}), &detached);
     let mut slow = Proxy::new(&Memory::default(), &configuration);
     let mut other = slow.another();
+
     slow.host().refused = vec![Call::Wake];
     slow.post("k", "b");
     slow.memory.pass(SECOND * 61);
@@ -154,6 +172,7 @@ fn a_detached_request_whose_lease_ended_does_not_leave() {
         (0, 1),
         "it was taken over"
     );
+
     slow.pass(SECOND);
     assert_eq!(slow.host().callouts_sent, 0, "it ran beside the takeover");
 }
@@ -165,10 +184,13 @@ fn a_response_that_redis_never_answers_for_keeps_its_lease() {
     let mut other = owner.another();
     other.post("another", "b");
     redis.serve(&mut other);
+
     assert_eq!(redis.retry(&mut owner, "b"), "forwarded");
     let id = owner.executions[0];
     redis.pass(&mut owner, SECOND * 5);
     owner.respond(id, 201, "x".repeat(2000));
+
+    // For a minute, Redis answers everything but the writes of the response.
     for _ in 0..1200 {
         while let Some((pipe, commands)) = redis.take(&mut owner) {
             if !redis
@@ -198,9 +220,11 @@ fn an_end_waits_for_the_renewal_of_the_pass_before() {
     let first = proxy.claim_from(&mut store, "b");
     proxy.pass(SECOND * 21);
     let renewal = proxy.next_request().unwrap();
+
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
     proxy.respond(second, 500, "x");
+
     // The renewal arrives after all other pending operations.
     let mut late = Some(renewal);
     while let Some(request) = proxy.next_request().or_else(|| late.take()) {
@@ -209,6 +233,7 @@ fn an_end_waits_for_the_renewal_of_the_pass_before() {
             carry_out(&mut store, &request.operation, proxy.memory.now()),
         );
     }
+
     let retry = proxy.post("k", "b");
     proxy.answer_from(&mut store);
     assert_eq!(proxy.executions, [first, second, retry]);
@@ -241,6 +266,7 @@ fn a_new_worker_takes_nothing_over_right_after_an_outage() {
     let (mut owner, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let mut new = owner.another();
     owner.claim_from(&mut store, "b");
+
     for _ in 0..70 {
         owner.pass(SECOND);
         new.pass(Duration::ZERO);
@@ -250,6 +276,7 @@ fn a_new_worker_takes_nothing_over_right_after_an_outage() {
             }
         }
     }
+
     new.claim_from(&mut store, "b");
     assert!(new.executions.is_empty(), "it ran twice");
 }
@@ -262,6 +289,7 @@ fn a_new_worker_knows_from_others_that_the_store_answers() {
     gone.post("k", "b");
     redis.serve(&mut gone);
     drop(gone);
+
     other.post("another", "b");
     redis.pass(&mut other, SECOND * 7);
     let mut new = other.another();
@@ -277,8 +305,10 @@ fn a_process_that_slept_takes_nothing_over_from_itself() {
     redis.serve(&mut owner);
     other.post("another", "b");
     redis.pass(&mut other, SECOND * 4);
+
     owner.memory.pass(SECOND * 60);
     assert_eq!(redis.retry(&mut other, "b"), "409 in-flight");
+
     redis.pass(&mut owner, SECOND);
     redis.pass(&mut other, SECOND * 4);
     assert_eq!(
@@ -297,6 +327,7 @@ fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
     for (late, before) in delays.flat_map(|late| times(50).map(move |before| (late, before))) {
         let (mut old, mut redis) = on_redis(json!({}), json!({}));
         let mut new = old.another();
+
         for worker in [&mut old, &mut new] {
             worker.post("another", "b");
             redis.serve(worker);
@@ -305,10 +336,13 @@ fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
         old.respond(other, 201, "paid");
         redis.serve(&mut old);
         redis.pass(&mut new, SECOND + before);
+
+        // The claim is held back on its way to Redis.
         let gone = old.post("k", "b");
         let (_, claim) = redis.take(&mut old).expect("a claim");
         old.disconnect(gone);
         old.end();
+
         redis.pass(&mut new, late);
         redis.answer(&claim, new.memory.now());
         redis.pass(&mut new, SECOND * 2);
@@ -339,6 +373,8 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
             (owner.outcome(id).as_str(), other.executions.len()),
             ("forwarded", 1)
         );
+
+        // Redis serves nobody for 20 seconds, which is longer than the lease.
         for step in 0..400 {
             owner.pass(SECOND / 20);
             other.pass(Duration::ZERO);
@@ -346,6 +382,7 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
                 owner.respond(id, 201, "paid");
             }
         }
+
         assert_eq!(redis.retry(&mut other, "b"), "409 in-flight");
         redis.pass(&mut owner, SECOND * 2);
         if is_running {
@@ -353,6 +390,7 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
             owner.respond(id, 201, "paid");
             redis.pass(&mut owner, SECOND * 2);
         }
+
         assert_eq!(redis.retry(&mut other, "b"), "replayed 201 paid");
         assert_eq!(
             (owner.executions.len(), other.executions.len()),
@@ -367,9 +405,11 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
 fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+
     for number in 0..300 {
         proxy.post(&format!("refused {number}"), "b");
     }
+
     let mut messages = Vec::new();
     for _ in 0..200 {
         proxy.pass(SECOND / 20);
@@ -379,6 +419,7 @@ fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
                 .map(|(_, commands)| redis.scripts(&commands)),
         );
     }
+
     let has = |message: &[Script], script| message.contains(&script);
     let both = messages
         .iter()
@@ -398,6 +439,7 @@ fn a_takeover_after_an_outage_is_only_delayed() {
     drop(owner);
     other.post("another", "b");
     redis.serve(&mut other);
+
     other.pass(SECOND * 20);
     assert_eq!(redis.retry(&mut other, "b"), "409 in-flight");
     redis.pass(&mut other, SECOND * 4);
@@ -421,6 +463,7 @@ fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
             other.post("another", "b");
             redis.serve(&mut other);
             redis.retry(&mut owner, "b");
+
             for second in 0..120 {
                 if second == before {
                     redis.ahead = jumped;
@@ -430,6 +473,8 @@ fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
                 redis.retry(&mut other, "b");
                 redis.pass(&mut owner, SECOND);
             }
+
+            // One execution of the other worker is that of the key `another`.
             most = most.max(owner.executions.len() + other.executions.len() - 1);
         }
         assert_eq!(most, runs, "after a jump to {jumped:?}");
@@ -446,6 +491,7 @@ fn no_request_is_taken_over_after_redis_has_refused_only_writes() {
     redis.serve(&mut other);
     other.respond(finished, 201, "paid");
     redis.serve(&mut other);
+
     redis.is_read_only = true;
     for _ in 0..100 {
         redis.pass(&mut owner, SECOND / 10);
@@ -454,6 +500,7 @@ fn no_request_is_taken_over_after_redis_has_refused_only_writes() {
         redis.serve(&mut other);
         assert_eq!(other.outcome(replay), "replayed 201 paid");
     }
+
     redis.is_read_only = false;
     assert_eq!(redis.retry(&mut other, "b"), "409 in-flight");
     owner.respond(owner.executions[0], 201, "paid");

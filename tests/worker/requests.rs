@@ -20,6 +20,7 @@ fn two_callers_with_the_same_key_each_run() {
         assert_eq!(proxy.outcome(retry), format!("replayed 200 {caller}"));
     }
     assert_eq!(proxy.executions.len(), 2);
+
     let nobody = proxy.send(&Request::post("k", "b").without("x-account-id"));
     assert_eq!(proxy.outcome(nobody), "400 invalid-scope");
 }
@@ -31,10 +32,12 @@ fn a_request_without_a_key_is_refused_or_passes_as_the_rule_says() {
     let mut reject = proxy();
     let refused = reject.send(&keyless);
     assert_eq!(reject.outcome(refused), "400 missing-key");
+
     let mut pass = with_rule(json!({"missing_key": "pass"}));
     let both = [pass.send(&keyless), pass.send(&keyless)];
     assert_eq!(pass.executions, both);
     assert_eq!(pass.count(Counter::BypassedNoKey), 2);
+
     // An optional key still protects the request.
     pass.execute(200, "x");
     assert_eq!(pass.retry("b"), "replayed 200 x");
@@ -73,17 +76,20 @@ fn log_fields_are_apart_and_a_replay_names_the_first_trace() {
     for is_on in [false, true] {
         let configuration = configuration(&json!({"log_fields": is_on}), &json!({}));
         let mut proxy = Proxy::new(&Memory::default(), &configuration);
+
         let first = proxy.send(&Request::post("k", "b").with("traceparent", &parent));
         proxy.respond(first, 200, "paid");
         proxy.pass(SECOND * 15 / 2);
         let retry = proxy.post("k", "b");
         assert_eq!(proxy.outcome(retry), "replayed 200 paid");
+
         let fields = &proxy.host().log_fields;
         let field = |name: &str| {
             fields
                 .get(&(retry, format!("idempotency.{name}")))
                 .map(String::as_str)
         };
+
         let found = [
             field("outcome"),
             field("rule"),
@@ -112,11 +118,13 @@ fn a_body_over_the_limit_is_refused_before_any_claim() {
     let mut proxy = with_rule(json!({"max_request_body_bytes": 8}));
     let announced = proxy.begin(&Request::post("k", "").with("content-length", "9"));
     assert_eq!(proxy.outcome(announced), "413 payload-too-large");
+
     let streamed = proxy.begin(&Request::post("k", ""));
     proxy.request_body(streamed, "12345678", false);
     assert_eq!(proxy.outcome(streamed), "held");
     proxy.request_body(streamed, "9", false);
     assert_eq!(proxy.outcome(streamed), "413 payload-too-large");
+
     assert_eq!(proxy.retry("small"), "forwarded");
 }
 
@@ -126,6 +134,7 @@ fn a_body_that_does_not_come_is_refused_and_claims_nothing() {
     let late = proxy.begin(&Request::post("k", ""));
     proxy.pass(SECOND * 14);
     assert_eq!(proxy.outcome(late), "held");
+
     proxy.pass(SECOND * 2);
     assert_eq!(
         (
@@ -157,6 +166,7 @@ fn a_body_that_keeps_coming_is_not_late() {
         proxy.request_body(slow, "x", false);
     }
     assert_eq!(proxy.outcome(slow), "held");
+
     proxy.request_trailers(slow, &[("x-sum", "1")]);
     assert_eq!(
         (
@@ -176,6 +186,7 @@ fn a_body_that_trickles_is_late_in_the_end() {
         proxy.request_body(slow, "x", false);
     }
     assert_eq!(proxy.outcome(slow), "held");
+
     proxy.pass(SECOND * 10);
     assert_eq!(
         (proxy.outcome(slow).as_str(), proxy.executions.len()),
@@ -210,16 +221,19 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
         let id = proxy.begin(&Request::post("k", ""));
         proxy.request_body(id, "a", false);
         redis.serve(&mut proxy);
+
         if has_outage {
             proxy.pass(SECOND * 7);
         } else {
             redis.pass(&mut proxy, SECOND * 21);
         }
+
         proxy.request_body(id, "b", true);
         assert_eq!(
             (proxy.outcome(id).as_str(), proxy.executions.len()),
             (outcome, 0)
         );
+
         redis.pass(&mut proxy, SECOND * 5);
         assert_eq!(redis.retry(&mut proxy, ""), "forwarded", "{outcome}");
     }
@@ -240,18 +254,21 @@ fn a_body_that_was_held_goes_on_only_whole() {
         proxy.answer_from(&mut store);
         (proxy, store, id)
     };
+
     let (proxy, _, id) = begun("");
     assert_eq!(
         proxy.outcome(id),
         "forwarded",
         "nothing of the body had come"
     );
+
     for has_trailers in [false, true] {
         let (mut proxy, mut store, id) = begun("a");
         proxy.request_body(id, "b", false);
         assert_eq!(proxy.outcome(id), "held", "a part had come");
         let duplicate = proxy.claim_from(&mut store, "");
         assert_eq!(proxy.outcome(duplicate), "409 in-flight");
+
         if has_trailers {
             proxy.request_trailers(id, &[]);
         } else {
@@ -266,6 +283,7 @@ fn a_body_that_was_held_goes_on_only_whole() {
             }
         );
     }
+
     for is_refused in [false, true] {
         let (mut proxy, mut store, id) = begun("a");
         if is_refused {
@@ -306,8 +324,10 @@ fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
             .log(first)
             .starts_with("executed rule=payments attempt=1 key=")
     );
+
     let other = proxy.send(&request("other"));
     assert_eq!(proxy.outcome(other), "422 mismatch");
+
     let mut shown = format!("{:?}", proxy.host().logs).into_bytes();
     shown.extend(proxy.host().warnings.concat().into_bytes());
     shown.extend_from_slice(&proxy.received[&other].body);
@@ -343,6 +363,7 @@ fn a_callback_about_a_stream_that_closed_does_nothing() {
     let gone = proxy.post("k", "b");
     let exchange = proxy.exchange(gone).expect("it is covered");
     proxy.respond(gone, 200, "x");
+
     let worker = &mut proxy.worker;
     worker.on_request_body(exchange, 3, true);
     worker.on_request_trailers(exchange);
@@ -351,6 +372,7 @@ fn a_callback_about_a_stream_that_closed_does_nothing() {
     worker.on_response_trailers(exchange);
     worker.on_close(exchange);
     worker.forget_stream(exchange);
+
     assert_eq!(proxy.retry("b"), "replayed 200 x");
 }
 

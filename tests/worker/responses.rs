@@ -23,6 +23,7 @@ fn a_replay_has_the_lines_that_were_kept_and_no_others() {
     ] {
         let id = proxy.post(key, "b");
         proxy.respond_with(id, 200, lines, body);
+
         let retry = proxy.post(key, "b");
         let replayed = &proxy.received[&retry].lines;
         for name in ["content-type", "x-made"] {
@@ -46,6 +47,7 @@ fn cors_headers_are_replayed_only_to_the_same_origin() {
         ("vary", "origin"),
     ];
     proxy.respond_with(first, 200, &cors, "x");
+
     for (request, allowed) in [
         (from("https://a.example"), Some("https://a.example")),
         (from("https://b.example"), None),
@@ -80,6 +82,7 @@ fn what_was_not_kept_is_a_tombstone_with_status_and_location() {
         let id = proxy.post("k", "b");
         proxy.respond_with(id, 201, &[&[("location", "/pay/1")], lines].concat(), body);
         assert_eq!(proxy.received[&id].body, body.as_bytes());
+
         let retry = proxy.post("k", "b");
         assert_eq!(proxy.outcome(retry), "409 response-not-kept", "{lines:?}");
         let refusal = &proxy.received[&retry];
@@ -103,6 +106,7 @@ fn a_tombstone_obeys_the_drop_list() {
         &[("location", "/secret"), ("content-length", "20")],
         "01234567890123456789",
     );
+
     let retry = proxy.post("k", "b");
     assert_eq!(proxy.outcome(retry), "409 response-not-kept");
     assert_eq!(proxy.received[&retry].line("location"), None);
@@ -140,6 +144,7 @@ fn the_frame_that_completes_the_length_waits_for_the_end() {
     proxy.response_body(id, "wh", false);
     proxy.response_body(id, "ol", false);
     assert_eq!(proxy.received[&id].body, b"wh");
+
     proxy.response_body(id, "", true);
     assert_eq!(
         (proxy.outcome(id).as_str(), proxy.retry("b").as_str()),
@@ -160,6 +165,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     let (mut proxy, mut store) =
                         (with_remote_store(rule), ReferenceStore::default());
                     let id = proxy.claim_from(&mut store, "b");
+
                     let announced = length.to_string();
                     let lines = [("content-length", announced.as_str())];
                     proxy.response_head(id, 201, if has_length { &lines } else { &[] }, false);
@@ -167,6 +173,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     if length > 16 * 1024 {
                         assert!(proxy.received[&id].body == body.as_bytes(), "{case}");
                     }
+
                     if !ends_with_it {
                         proxy.response_body(id, "", true);
                     }
@@ -176,6 +183,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                         response.is_whole && response.body == body.as_bytes(),
                         "{case}"
                     );
+
                     let retry = proxy.claim_from(&mut store, "b");
                     let is_kept = length <= 100_000;
                     let outcome = if is_kept {
@@ -202,6 +210,7 @@ fn a_large_reply_in_the_upstreams_place_is_not_held_either() {
     let id = proxy.claim_from(&mut store, "b");
     proxy.respond_locally(id, ("ext_authz_denied", None), 403, "x".repeat(66_000));
     assert_eq!(proxy.received[&id].body.len(), 66_000);
+
     proxy.answer_from(&mut store);
     assert_eq!(
         (
@@ -219,6 +228,7 @@ fn a_last_frame_whose_end_does_not_come_is_let_go_and_kept() {
     let id = proxy.post("k", "b");
     proxy.response_head(id, 200, &[("content-length", "4")], false);
     proxy.response_body(id, "whol", false);
+
     proxy.pass(SECOND * 2);
     assert_eq!(proxy.received[&id].body, b"whol");
     proxy.disconnect(id);
@@ -239,6 +249,7 @@ fn trailers_after_the_announced_length_are_kept_unless_they_are_envoys_remarks()
         proxy.response_body(id, "whol", false);
         proxy.pass(SECOND * wait);
         proxy.response_trailers(id, &[(name, "1")]);
+
         let retry = proxy.post("k", "b");
         assert_eq!(
             [id, retry].map(|id| proxy.outcome(id)),
@@ -313,9 +324,11 @@ fn a_replay_has_no_line_that_belongs_to_the_first_exchange() {
         ("connection", "x-hop"),
         ("x-hop", "first"),
     ];
+
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
     proxy.respond_with(id, 201, &[&[("x-made", "1")], &own[..]].concat(), "x");
+
     let retry = proxy.post("k", "b");
     assert_eq!(
         (proxy.outcome(retry).as_str(), proxy.executions.len()),
@@ -343,6 +356,7 @@ fn a_rule_keeps_and_drops_lines_and_names_the_mark_of_a_replay() {
         ("idempotent-replayed", "maybe"),
     ];
     proxy.respond_with(id, 201, &lines, "x");
+
     let retry = proxy.post("k", "b");
     let replayed = &proxy.received[&retry];
     assert_eq!(
@@ -368,6 +382,7 @@ fn a_service_that_marks_its_response_as_a_replay_is_not_believed() {
         proxy.received[&id].line("idempotent-replayed"),
         Some("maybe")
     );
+
     let retry = proxy.post("k", "b");
     let marks: Vec<_> = proxy.received[&retry]
         .lines
@@ -386,6 +401,7 @@ fn responses_count_towards_the_budget_until_the_store_has_them() {
             json!({"captured_bytes": 10 * BYTES + 10_000}),
             json!({}),
         );
+
         let streams: Vec<_> = (0..50)
             .map(|number| target.send(&payment(number)).0)
             .collect();
@@ -393,6 +409,7 @@ fn responses_count_towards_the_budget_until_the_store_has_them() {
             target.proxy.respond_with(id, 201, head, vec![b'x'; BYTES]);
         }
         target.settle();
+
         let kept = (0..50)
             .filter(|number| target.is_replayed(&payment(*number)))
             .count();
@@ -408,6 +425,7 @@ fn responses_count_towards_the_budget_until_the_store_has_them() {
 fn a_capture_counts_with_its_announced_length_from_the_start() {
     let mut target = Target::new(EMBEDDED, json!({"captured_bytes": 150_000}), json!({}));
     let streams = [0, 1].map(|number| target.send(&payment(number)).0);
+
     for id in streams {
         target
             .proxy
@@ -416,6 +434,7 @@ fn a_capture_counts_with_its_announced_length_from_the_start() {
     for id in streams {
         target.proxy.response_body(id, vec![b'x'; 100_000], true);
     }
+
     assert_eq!(
         [0, 1].map(|number| target.is_replayed(&payment(number))),
         [true, false]

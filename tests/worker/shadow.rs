@@ -16,16 +16,19 @@ use crate::{configuration, with_remote_store, with_rule};
 #[test]
 fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
     let mut proxy = with_rule(json!({"mode": "shadow"}));
+
     let first = proxy.begin(&Request::post("k", ""));
     assert_eq!(proxy.outcome(first), "forwarded", "nothing is held");
     proxy.request_body(first, "b", true);
     assert_eq!(proxy.retry("b"), "forwarded", "a conflict");
     proxy.respond_with(first, 201, &[("content-length", "4")], "paid");
+
     for body in ["b", "other"] {
         assert_eq!(proxy.retry(body), "forwarded");
     }
     let keyless = proxy.send(&Request::post("", "").without("idempotency-key"));
     assert_eq!(proxy.outcome(keyless), "forwarded");
+
     for (counter, expected) in [
         (Counter::ShadowExecuted, 1),
         (Counter::ShadowConflicts, 1),
@@ -39,6 +42,7 @@ fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
     ] {
         assert_eq!(proxy.count(counter), expected, "{}", counter.name());
     }
+
     let lines = &proxy.host().logs;
     assert_eq!(lines.len(), 5);
     assert!(lines.values().all(|line| line.starts_with("shadow.")));
@@ -54,6 +58,7 @@ fn a_shadow_whose_answer_comes_after_its_response_still_ends() {
     let first = proxy.post("k", "b");
     proxy.respond(first, 200, "x");
     assert_eq!(proxy.outcome(first), "200 x");
+
     proxy.answer_from(&mut store);
     proxy.answer_from(&mut store);
     proxy.claim_from(&mut store, "b");
@@ -111,6 +116,7 @@ fn enforce_never_obeys_a_record_of_shadow() {
     let worker =
         |mode: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"mode": mode})));
     let [mut shadow, mut enforce] = ["shadow", "enforce"].map(worker);
+
     shadow.execute(200, "unprotected");
     enforce.execute(200, "protected");
     assert_eq!(
@@ -146,10 +152,12 @@ fn shadow_requests_whose_bodies_never_end_leave_the_budget_to_enforced_rules() {
         &Memory::default(),
         &beside_enforced(json!({"limits": {"held_bytes": 10_000}})),
     );
+
     for number in 0..20 {
         let id = proxy.begin(&trial(number));
         proxy.request_body(id, [b'x'; 1_000], false);
     }
+
     assert_eq!(
         (proxy.retry("b").as_str(), proxy.executions.len()),
         ("forwarded", 21)
@@ -165,12 +173,14 @@ fn shadow_records_in_redis_have_a_limit_of_their_own() {
         Proxy::new(&Memory::default(), &configuration),
         Redis::default(),
     );
+
     for request in (0..100).map(trial).chain((0..10).map(payment)) {
         let id = proxy.send(&request);
         redis.serve(&mut proxy);
         proxy.respond(id, 201, "made");
         redis.serve(&mut proxy);
     }
+
     assert_eq!((proxy.executions.len(), redis.store.0.len()), (110, 20));
     let counters = [
         Counter::ShadowExecuted,
@@ -210,6 +220,7 @@ fn shadow_counts_what_enforce_answers_for_each_response() {
         ("424", |proxy, id| proxy.respond(id, 500, "x")),
         ("forwarded", |proxy, id| proxy.respond(id, 503, "busy")),
     ];
+
     for (number, (expected, respond)) in responses.into_iter().enumerate() {
         let [mut shadow, mut enforce] =
             ["shadow", "enforce"].map(|mode| with_rule(json!({"mode": mode})));
@@ -217,11 +228,13 @@ fn shadow_counts_what_enforce_answers_for_each_response() {
             let id = proxy.post("k", "b");
             respond(proxy, id);
         }
+
         assert!(enforce.retry("b").starts_with(expected), "{number}");
         assert_eq!(
             (shadow.retry("b").as_str(), shadow.executions.len()),
             ("forwarded", 2)
         );
+
         for (in_shadow, enforced) in [
             (Counter::ShadowExecuted, Counter::Executed),
             (Counter::ShadowReplayed, Counter::Replayed),
@@ -246,6 +259,7 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
             &Memory::default(),
             &beside_enforced(json!({"store": store})),
         );
+
         for request in (0..50)
             .map(payment)
             .chain((0..2_000).map(trial))
@@ -255,10 +269,12 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
             assert_eq!(proxy.outcome(id), "forwarded", "{when_full}");
             proxy.respond(id, 201, "made");
         }
+
         for number in 0..100 {
             let retry = proxy.send(&payment(number));
             assert_eq!(proxy.outcome(retry), "replayed 201 made", "{when_full}");
         }
+
         assert_eq!(
             (proxy.executions.len(), proxy.count(Counter::StoreErrors)),
             (2_100, 0)

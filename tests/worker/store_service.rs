@@ -51,15 +51,19 @@ fn after_a_farewell_the_worker_takes_its_replies_and_moves_without_a_failure() {
     let (mut proxy, mut redis, old) = connected();
     let sent = proxy.post("sent", "b");
     let (_, commands) = redis.take(&mut proxy).unwrap();
+
     proxy.receive_from(old, FAREWELL);
     let waiting = proxy.post("waiting", "b");
     assert!(
         redis.take(&mut proxy).is_none(),
         "the old stream takes no more"
     );
+
+    // The old stream still brings its reply, and the claim that waits takes a new one.
     let replies = redis.answer(&commands, proxy.memory.now());
     proxy.receive_from(old, &replies);
     assert_eq!(proxy.outcome(sent), "forwarded");
+
     assert_ne!(greet(&mut proxy), old);
     redis.serve(&mut proxy);
     assert_eq!(
@@ -74,11 +78,13 @@ fn a_move_past_instances_that_are_gone_fits_into_the_default_timeout() {
     let (mut proxy, mut redis, old) = connected();
     proxy.receive_from(old, FAREWELL);
     let id = proxy.post("next", "b");
+
     for _ in 0..4 {
         proxy.pass(SECOND / 50);
         let refused = only_pipe(&mut proxy);
         proxy.worker.on_pipe_end(refused, status::UNAVAILABLE);
     }
+
     proxy.pass(SECOND / 20);
     greet(&mut proxy);
     redis.serve(&mut proxy);
@@ -91,6 +97,7 @@ fn a_move_past_instances_that_are_gone_fits_into_the_default_timeout() {
 #[test]
 fn moves_between_instances_without_redis_do_not_hide_the_outage() {
     let (mut proxy, redis, mut pipe) = connected();
+
     for round in 0..5 {
         proxy.receive_from(pipe, FAREWELL);
         let id = proxy.post(&format!("k{round}"), "b");
@@ -102,6 +109,7 @@ fn moves_between_instances_without_redis_do_not_hide_the_outage() {
         proxy.pass(SECOND);
         assert_eq!(only_pipe(&mut proxy), pipe, "only a farewell makes it move");
     }
+
     proxy.receive_from(pipe, FAREWELL);
     proxy.post("after", "b");
     greet(&mut proxy);
@@ -117,12 +125,14 @@ fn moves_between_instances_without_redis_do_not_hide_the_outage() {
 fn an_idle_stream_that_is_dismissed_or_cut_costs_nothing() {
     for is_cut in [false, true] {
         let (mut proxy, mut redis, pipe) = connected();
+
         if is_cut {
             proxy.end_pipe(pipe)
         } else {
             proxy.receive_from(pipe, FAREWELL)
         }
         assert!(proxy.host().pipes.is_empty());
+
         let id = proxy.post("next", "b");
         greet(&mut proxy);
         redis.serve(&mut proxy);
@@ -137,11 +147,13 @@ fn an_idle_stream_that_is_dismissed_or_cut_costs_nothing() {
 fn instances_that_are_gone_or_hang_cost_a_claim_no_attempt() {
     let (mut proxy, mut redis) = on_service();
     let id = proxy.post("k", "b");
+
     for _ in 0..5 {
         let pipe = only_pipe(&mut proxy);
         proxy.end_pipe(pipe);
     }
     assert_eq!(proxy.host().warnings, [""; 0]);
+
     let hanging = only_pipe(&mut proxy);
     redis.pass(&mut proxy, SECOND / 5);
     assert_ne!(greet(&mut proxy), hanging);
@@ -164,6 +176,7 @@ fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
     ] {
         let (mut proxy, mut redis) = on_service();
         let id = proxy.post("k", "b");
+
         let mut streams = 0;
         while let Some(pipe) = proxy.host().pipes.keys().next().copied() {
             match end {
@@ -173,11 +186,13 @@ fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
             streams += 1;
             assert!(streams < 10, "no pause between streams");
         }
+
         assert!(
             has_warned(&mut proxy, advice),
             "{:?}",
             proxy.host().warnings
         );
+
         redis.pass(&mut proxy, SECOND);
         assert_eq!(proxy.outcome(id), "503 store-unavailable");
         assert_eq!((redis.commands, proxy.executions.len()), (0, 0));
@@ -202,18 +217,22 @@ fn only_an_error_that_proves_it_makes_a_claim_count_as_not_sent() {
     ] {
         let (mut proxy, mut redis, pipe) = connected();
         let id = proxy.post("k", "b");
+
         while proxy.outcome(id) == "held" {
             match redis.take(&mut proxy) {
                 Some(_) => proxy.receive_from(pipe, error.as_bytes()),
                 None => proxy.pass(SECOND / 20),
             }
         }
+
         assert_eq!(proxy.outcome(id), "503 store-unavailable");
         assert!(
             has_warned(&mut proxy, advice),
             "{:?}",
             proxy.host().warnings
         );
+
+        // Only a claim that may have run is followed by a release.
         let before = redis.commands;
         redis.serve(&mut proxy);
         redis.pass(&mut proxy, SECOND * 2);

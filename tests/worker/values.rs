@@ -33,6 +33,7 @@ fn execute(proxy: &mut Proxy, content_type: &str, body: &str) {
 fn a_retry_that_is_serialised_anew_is_replayed() {
     let mut proxy = with_rule(value());
     execute(&mut proxy, JSON, r#"{"amount": 100, "to": ["a", "b"]}"#);
+
     for (body, expected) in [
         (r#"{"to":["a","\u0062"],"amount":1e2}"#, "replayed 200 x"),
         (r#"{"to":["b","a"],"amount":100}"#, "422 mismatch"),
@@ -46,6 +47,7 @@ fn a_retry_that_is_serialised_anew_is_replayed() {
     ] {
         assert_eq!(outcome(&mut proxy, JSON, body), expected, "{body}");
     }
+
     assert_eq!(
         outcome(
             &mut proxy,
@@ -54,6 +56,7 @@ fn a_retry_that_is_serialised_anew_is_replayed() {
         ),
         "422 mismatch"
     );
+
     assert_eq!(
         (
             proxy.executions.len(),
@@ -95,11 +98,13 @@ fn a_form_is_the_same_whatever_its_boundary_is() {
             "--{boundary}\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n{value}\r\n--{boundary}--"
         )
     };
+
     execute(
         &mut proxy,
         "multipart/form-data; boundary=one",
         &part("one", "1"),
     );
+
     let other = "multipart/form-data; boundary=other";
     assert_eq!(
         outcome(&mut proxy, other, &part("other", "1")),
@@ -109,6 +114,7 @@ fn a_form_is_the_same_whatever_its_boundary_is() {
         outcome(&mut proxy, other, &part("other", "2")),
         "422 mismatch"
     );
+
     let form = "application/x-www-form-urlencoded";
     assert_eq!(outcome(&mut proxy, form, "a=1"), "422 mismatch");
     assert_eq!(
@@ -122,6 +128,7 @@ fn a_form_is_the_same_whatever_its_boundary_is() {
 fn a_body_in_pieces_and_one_with_trailers_are_read_at_their_end() {
     let mut proxy = with_rule(value());
     execute(&mut proxy, JSON, r#"{"a":1,"b":2}"#);
+
     for has_trailers in [false, true] {
         let retry = proxy.begin(&Request::post("k", "").with("content-type", JSON));
         proxy.request_body(retry, r#"{"b": 2,"#, false);
@@ -133,6 +140,7 @@ fn a_body_in_pieces_and_one_with_trailers_are_read_at_their_end() {
         }
         assert_eq!(proxy.outcome(retry), "replayed 200 x");
     }
+
     let other = proxy.begin(&Request::post("other", "").with("content-type", JSON));
     proxy.request_body(other, r#"{"a""#, false);
     proxy.request_body(other, ":1}", true);
@@ -163,6 +171,7 @@ fn values_that_do_not_count_may_change() {
         outcome(&mut proxy, JSON, r#"{"amount":2,"sent_at":7}"#),
         "422 mismatch"
     );
+
     let mut proxy =
         with_rule(json!({"fingerprint": {"body": {"as": "value", "include": ["/amount"]}}}));
     execute(&mut proxy, JSON, r#"{"amount":1,"sent_at":7}"#);
@@ -198,6 +207,7 @@ fn no_two_bodies_are_the_same_for_what_they_lack() {
         recipe["as"] = json!("value");
         let mut proxy = with_rule(json!({"fingerprint": {"body": recipe}}));
         execute(&mut proxy, content_type, first);
+
         assert_eq!(
             outcome(&mut proxy, content_type, other),
             "422 mismatch",
@@ -224,8 +234,10 @@ fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
                 .with(":authority", host)
                 .with(":scheme", "https")
         };
+
         let first = proxy.send(&to("api.test"));
         proxy.respond(first, 200, "x");
+
         for (host, expected) in [
             ("API.test:443", "replayed 200 x"),
             ("api.test.:8443", expected),
@@ -251,6 +263,7 @@ fn on(memory: &Memory, fingerprint: Value) -> Proxy {
 fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
     let memory = Memory::default();
     execute(&mut on(&memory, json!({})), JSON, r#"{"a":1}"#);
+
     let value = json!({"as": "value"});
     let mut proxy = on(&memory, json!({"body": value, "previous": [{}]}));
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":1}"#), "replayed 200 x");
@@ -262,6 +275,8 @@ fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
         ),
         (1, 0)
     );
+
+    // Without `previous`, even the same request is a mismatch.
     let mut without = on(&memory, json!({"body": value}));
     assert_eq!(outcome(&mut without, JSON, r#"{"a":1}"#), "422 mismatch");
     assert_eq!(
@@ -280,8 +295,10 @@ fn an_abandoned_record_of_an_earlier_recipe_is_taken_over_by_the_same_request_on
     sent(&mut old, JSON, r#"{"a":1}"#);
     drop(old);
     memory.pass(SECOND * 60);
+
     let mut proxy = on(&memory, json!({"body": {"as": "value"}, "previous": [{}]}));
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":2}"#), "422 mismatch");
+
     let takeover = sent(&mut proxy, JSON, r#"{"a":1}"#);
     assert_eq!(
         proxy.forwarded[&takeover].line("x-idempotency-attempt"),
@@ -302,6 +319,7 @@ fn a_rolling_change_of_the_recipe_gives_no_422() {
         on(&memory, json!({"body": value, "previous": [{}]})),
         on(&memory, json!({"body": value})),
     ];
+
     let mut key = 0;
     for neighbours in [[0, 1], [1, 2]] {
         for [first, second] in [neighbours, [neighbours[1], neighbours[0]]] {
@@ -318,6 +336,7 @@ fn a_rolling_change_of_the_recipe_gives_no_422() {
             );
         }
     }
+
     // The last step waits until the records of the old recipe are forgotten.
     memory.pass(SECOND * 86_400);
     for (at, body) in [r#"{"a": 1, "sent_at": 7}"#, r#"{"sent_at": 8, "a": 1}"#]
@@ -340,6 +359,7 @@ fn a_detached_request_is_compared_by_its_value() {
     let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &rule));
     let first = sent(&mut proxy, JSON, r#"{"a": 1, "b": 2}"#);
     assert_eq!(proxy.outcome(first), "held");
+
     assert_eq!(
         outcome(&mut proxy, JSON, r#"{"b":2,"a":1}"#),
         "409 in-flight"
@@ -366,6 +386,7 @@ fn shadow_counts_the_retries_that_only_bytes_would_refuse() {
         proxy.request_body(id, end, true);
         proxy.respond(id, 200, "x");
     }
+
     let counters = [
         Counter::ShadowExecuted,
         Counter::ShadowReplayed,

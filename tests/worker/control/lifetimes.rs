@@ -24,9 +24,12 @@ fn a_record_lives_as_long_as_asked_within_the_limits_of_its_rule() {
         if let Some(max_ttl) = max_ttl {
             rule["control"]["max_ttl"] = json!(max_ttl);
         }
+
         for mut setup in Setup::each(&rule) {
             let control = format!("ttl={asked}");
             setup.execute(status, &control);
+
+            // The record is there a second before its end, and gone a second after it.
             setup.skip(seconds - 1);
             setup.assert_retry(
                 if status == 201 {
@@ -36,8 +39,10 @@ fn a_record_lives_as_long_as_asked_within_the_limits_of_its_rule() {
                 },
                 &control,
             );
+
             setup.skip(2);
             setup.assert_retry("runs", &control);
+
             let overruled = usize::from(asked != seconds);
             assert_eq!(
                 setup.proxy.count(Counter::ControlOverruled),
@@ -70,6 +75,8 @@ fn a_longer_life_outlasts_the_outbox_and_its_worker() {
     for (status, retry) in [(201, "replayed 201 it"), (500, "424 failed")] {
         let mut old = Setup::inline(&rule);
         let id = old.post();
+
+        // The store fails, so the write waits in the outbox.
         old.proxy.shared_data().die_at(0);
         old.respond(id, status, &[(CONTROL, "ttl=600")], "it");
         old.proxy.pass(SECOND * 5);
@@ -78,12 +85,15 @@ fn a_longer_life_outlasts_the_outbox_and_its_worker() {
             1,
             "the write outlives the rule's record_ttl"
         );
+        // The next worker writes the record, which lives about as long as the service has asked.
         old.proxy.shared_data().reset();
         old.proxy.end();
+
         let mut new = old.proxy.another();
         new.pass(SECOND * 5);
         new.memory.pass(SECOND * 580);
         assert_eq!((new.retry("b").as_str(), new.executions.len()), (retry, 0));
+
         new.memory.pass(SECOND * 30);
         assert_eq!(
             (new.retry("b").as_str(), new.executions.len()),
@@ -105,10 +115,12 @@ fn a_response_takes_its_room_in_redis_for_as_long_as_it_lives() {
             setup.respond(id, 201, &[(CONTROL, control)], &body);
             setup.proxy.count(Counter::Tombstones) == before
         };
+
         assert!(
             (0..20).any(|key| !is_kept(&mut setup, &key.to_string())),
             "the room is used up"
         );
+
         setup.skip(pause);
         assert_eq!(is_kept(&mut setup, "later"), has_room, "{control}");
     }

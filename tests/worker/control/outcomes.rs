@@ -32,6 +32,7 @@ fn the_stated_outcome_wins_over_the_status_lists_and_on_failure() {
         for mut setup in Setup::each(&json!({"on_failure": on_failure})) {
             let first = setup.execute(status, control);
             setup.assert_retry(retry, control);
+
             let is_released = control == "outcome=release";
             assert_eq!(
                 setup.proxy.count(Counter::ReleasedHeader),
@@ -54,6 +55,7 @@ fn a_success_is_released_only_with_consent() {
         {
             setup.execute(200, "outcome=release");
             setup.assert_retry(retry, "");
+
             assert_eq!(
                 setup.proxy.count(Counter::ControlOverruled),
                 u64::from(!consent)
@@ -79,6 +81,7 @@ fn a_malformed_header_is_ignored_as_a_whole_and_logged_without_its_value() {
             &[(CONTROL, "outcome=release"), (CONTROL, "ttl=secret")],
             "it",
         );
+
         setup.assert_retry("424 failed", "");
         assert_eq!(setup.proxy.count(Counter::ControlMalformed), 1);
         let [warning] = &setup.warnings()[..] else {
@@ -113,6 +116,7 @@ fn the_mark_of_not_processed_releases_all_but_a_success_and_reaches_the_client()
     let rule = json!({"not_processed": {"header": "Stripe-Should-Retry", "value": "true"},
                       "control": {"header": CONTROL, "release_success": true}});
     let mark = (SHOULD_RETRY, "true");
+
     for (status, lines, retry) in [
         (409, &[mark][..], "runs"),
         (500, &[mark, (CONTROL, "ttl=600")], "runs"),
@@ -172,6 +176,7 @@ fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
     let mut inner = crate::proxy();
     inner.execute(500, "no");
     let refused = inner.post("k", "b");
+
     let text = |bytes| std::str::from_utf8(bytes).unwrap();
     let lines = inner.received[&refused]
         .lines
@@ -180,6 +185,7 @@ fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
     let marks: Vec<_> = lines
         .filter(|(name, _)| name.starts_with("x-idempotency-"))
         .collect();
+
     for control in ["outcome=release", "outcome=complete", "("] {
         for mut setup in Setup::each(&json!({})) {
             let id = setup.post();
@@ -197,6 +203,7 @@ fn a_release_counts_only_from_the_service_and_at_its_only_attempt() {
         (CONTROL, "outcome=release"),
         ("x-envoy-upstream-service-time", "3"),
     ];
+
     for (details, attempts, status, retry) in [
         ("via_upstream", 1, 200, "runs"),
         ("via_upstream", 2, 200, "424 failed"),
@@ -209,9 +216,11 @@ fn a_release_counts_only_from_the_service_and_at_its_only_attempt() {
         inline
             .proxy
             .begin_response(id, (details, Some(attempts)), status, &lines, true);
+
         let mut detached = Setup::new(json!({}), "detached", &rule);
         detached.post();
         detached.answer_callout((details, &attempts.to_string()), status, &lines, "");
+
         for mut setup in [inline, detached] {
             assert_eq!(setup.proxy.received[&id].line(CONTROL), None);
             setup.assert_retry(retry, &format!("{details} {attempts} {status}"));

@@ -18,11 +18,13 @@ fn only_a_completed_record_is_a_success_and_only_a_released_one_asks_for_a_retry
         let id = setup.post();
         setup.proxy.host().refused.push(Call::AnswerBody);
         setup.answer_callout(("via_upstream", attempts), 200, &[(CONTROL, control)], "it");
+
         assert_eq!(
             setup.proxy.outcome(id),
             format!("{status} response-not-kept"),
             "{control}"
         );
+
         let (refusal, runs) = (&setup.proxy.received[&id], retry == "runs");
         assert_eq!(
             refusal.line("x-should-retry"),
@@ -33,6 +35,7 @@ fn only_a_completed_record_is_a_success_and_only_a_released_one_asks_for_a_retry
             String::from_utf8_lossy(&refusal.body).contains("will not be executed again"),
             !runs
         );
+
         setup.assert_retry(retry, control);
     }
 }

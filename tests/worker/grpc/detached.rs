@@ -131,9 +131,11 @@ fn a_client_whose_deadline_expires_gets_the_one_answer_on_its_retry() {
             (Some(&b"trailers"[..]), None)
         );
         assert_eq!(sent.body, grpc_frame("amount=1"));
+
         site.proxy.cut(id, "http2.remote_reset", 0);
         let early = site.call();
         assert_eq!(site.outcome(early), "14 in-flight");
+
         site.respond(&GRPC, grpc_frame("paid"), &OK);
         let retry = site.call();
         assert_eq!(
@@ -141,6 +143,7 @@ fn a_client_whose_deadline_expires_gets_the_one_answer_on_its_retry() {
             ("0 replayed", 1)
         );
         assert_eq!(site.received(retry).body, grpc_frame("paid"));
+
         assert_eq!(
             (
                 site.proxy.gauge(Gauge::DetachedBytes),
@@ -162,6 +165,7 @@ fn the_first_client_gets_the_messages_and_trailers_that_a_retry_gets() {
                     let first = site.call();
                     site.respond(&GRPC, &body, &OK);
                     let retry = site.call();
+
                     assert_eq!(
                         [first, retry].map(|id| site.outcome(id)),
                         ["0 passed on", "0 replayed"]
@@ -201,6 +205,7 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
             } else {
                 expected
             };
+
             for mut site in sites() {
                 let first = site.call();
                 site.respond(head, &body, trailers);
@@ -271,6 +276,7 @@ fn the_report_of_the_execution_listener_counts_and_not_its_message() {
             trailers_only("14", "no healthy upstream"),
             vec![(DETAILS, &details), (ATTEMPTS, attempts)],
         ];
+
         for mut site in sites()
             .into_iter()
             .filter(|site| site.kind == Kind::Listener)
@@ -316,6 +322,7 @@ fn without_lua_a_call_runs_once_and_the_log_says_why_its_answer_is_lost() {
         site.proxy.host().chain.has_lua = false;
         let first = site.call();
         site.respond(&GRPC, grpc_frame("paid"), &OK);
+
         assert!(
             site.proxy
                 .host()
@@ -349,6 +356,7 @@ fn an_http_response_keeps_its_trailers_except_the_filters_own_and_envoys_remarks
             let first = site.send(&request);
             site.respond(&[(":status", "201")], "made", trailers);
             let retry = site.send(&request);
+
             assert_eq!(
                 [first, retry].map(|id| site.proxy.outcome(id)),
                 ["201 made", "replayed 201 made"]
@@ -370,15 +378,18 @@ fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
         let mut site = sites_with(&top, json!({"commit": commit})).remove(0);
         site.call();
         site.respond(&GRPC, grpc_frame("paid"), &OK);
+
         let large = ["a", "b", "c"]
             .map(|key| site.send(&Request::grpc(key, "1").with("x-account-id", "bob")));
         site.proxy.host().refused.push(Call::Wake);
         for _ in large {
             site.respond(&GRPC, grpc_frame(vec![7; LARGE]), &OK);
         }
+
         let retry = site.call();
         assert_eq!(site.outcome(retry), "held", "{commit}");
         assert!(site.proxy.gauge(Gauge::DetachedBytes) > 0, "{commit}");
+
         site.proxy.host().refused.clear();
         site.proxy.pass(5 * SECOND);
         assert_eq!(large.map(|id| site.outcome(id)), ["0 passed on"; 3]);
@@ -398,6 +409,7 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
     let (time, server) = ((SERVICE_TIME, "3"), ("server", "envoy"));
     let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
     let (free, failed) = ("14 passed on, held, 2", "14 passed on, 9 failed, 1");
+
     for (kind, lines, expected) in [
         // The listener adds `server`, or replaces that of the service.
         (Kind::Listener, &[time, details, attempts, server][..], failed),
@@ -434,6 +446,7 @@ fn the_first_client_gets_a_response_that_has_trailers_and_no_body() {
             let first = site.send(&request);
             site.respond(&[(":status", "201")], "", &[(trailer, "1")]);
             let retry = site.send(&request);
+
             assert_eq!(
                 [first, retry].map(|id| site.proxy.outcome(id)),
                 ["201", retried]

@@ -18,6 +18,7 @@ fn keyless(message: impl AsRef<[u8]>) -> Request {
     Request::grpc("", message).without("idempotency-key")
 }
 
+/// A keyless call whose message is flagged as compressed, and consists of `bytes`.
 fn compressed(encoding: &str, bytes: &[u8]) -> Request {
     let body = [&[1], &grpc_frame(bytes)[1..]].concat();
     let request = Request::post("", body).without("idempotency-key");
@@ -36,10 +37,12 @@ fn gzip(message: &[u8]) -> Vec<u8> {
     .concat()
 }
 
+/// An entry of the map in field `number`.
 fn entry(number: u32, key: &str, value: impl AsRef<[u8]>) -> Vec<u8> {
     field(number, [field(1, key), field(2, value)].concat())
 }
 
+/// A rule that reads its key from `sources`, and passes a request without one.
 fn from(sources: Value) -> Value {
     json!({"key": {"from": sources}, "missing_key": "pass", "max_request_body_bytes": 8192})
 }
@@ -105,6 +108,7 @@ fn a_message_that_may_hide_a_key_never_passes() {
         b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02",
         &too_deep,
     ];
+
     let mut calls: Vec<_> = unreadable
         .map(|bytes| (keyless([&key, bytes].concat()), INVALID))
         .into();
@@ -134,6 +138,7 @@ fn a_message_that_may_hide_a_key_never_passes() {
         (keyless(field(1, "no key")), NEW),
         (keyless(field(1, "no key")), NEW),
     ]);
+
     assert_verdicts(from(json!([{"protobuf": 3}])), &calls);
 }
 
@@ -183,6 +188,7 @@ fn a_field_goes_together_with_other_sources() {
             (keyless(field(3, "j")), OTHER),
         ],
     );
+
     let both = |one: &str, other: &str| keyless([field(2, other), field(1, one)].concat());
     assert_verdicts(
         from(json!([{"all": [{"protobuf": 1}, {"header": "x-account-id"}, {"protobuf": 2}]}])),
@@ -224,6 +230,7 @@ fn a_message_has_a_bounded_number_of_deflate_blocks() {
     };
     let stored_block = [&b"\0\0\x04\xff\xfb"[..], &field(1, [0; 1021])].concat();
     let long = [stored_block.repeat(100), compress_to_vec(&field(3, "d"), 1)].concat();
+
     assert_verdicts(
         json!({"key": {"from": [{"protobuf": 3}]}}),
         &[
@@ -252,6 +259,7 @@ fn a_long_message_inflates_to_at_most_100_times_its_size() {
         .concat();
         compressed("deflate", &compress_to_vec_zlib(&message, 6))
     };
+
     assert_verdicts(
         json!({"key": {"from": [{"protobuf": 3}]}}),
         &[
@@ -272,16 +280,19 @@ fn inflated_bytes_count_towards_the_work_of_a_callback() {
     ]
     .concat();
     let call = compressed("gzip", &gzip(&message));
+
     proxy.host().chain.delays_reports = true;
     for _ in 0..7 {
         proxy.send(&call);
     }
+
     proxy.worker.on_reports();
     assert_eq!(
         proxy.host().reports.len(),
         3,
         "a callback ends after about 4 MiB"
     );
+
     proxy.deliver_reports();
     assert_eq!(
         (proxy.executions.len(), proxy.count(Counter::Conflicts)),
@@ -351,6 +362,7 @@ fn by_value_only_the_order_of_map_entries_is_ignored() {
         field(4, b"\x08\x01\x10\x01"),
         field(4, b"\x08\x81\x00\x10\x02"),
     );
+
     for (first, second, expected) in [
         ([&*a, &b, &c].concat(), [&*c, &a, &b].concat(), SAME),
         (entry(1, "x", [&*a, &b].concat()), entry(1, "x", [&*b, &a].concat()), SAME),
@@ -399,6 +411,7 @@ fn what_is_no_protobuf_is_compared_by_its_bytes_and_counted() {
         (snappy(b"1"), SAME),
         (snappy(b"2"), OTHER),
     ];
+
     for mut proxy in assert_verdicts(by_value(), &calls) {
         assert_eq!(proxy.count(Counter::FingerprintFallback), 8);
     }
@@ -437,6 +450,7 @@ fn a_previous_recipe_recognises_a_call() {
             json!({"fingerprint": old}),
             &[(Request::grpc("k", &message), NEW)],
         );
+
         let rule = json!({"grpc": "protect", "fingerprint": new});
         let mut after = Proxy::new(&before.memory, &crate::configuration(&json!({}), &rule));
         let id = after.send(&Request::grpc("k", &message));

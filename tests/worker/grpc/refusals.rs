@@ -46,6 +46,7 @@ fn details(headers: &HeaderBlock) -> (Status, ErrorInfo) {
         .decode(headers.first("grpc-status-details-bin").unwrap())
         .unwrap();
     let status = Status::decode(encoded.as_slice()).unwrap();
+
     let message = headers.first("grpc-message").unwrap();
     assert!(message.iter().all(|byte| (b' '..=b'~').contains(byte)));
     assert_eq!(
@@ -58,6 +59,7 @@ fn details(headers: &HeaderBlock) -> (Status, ErrorInfo) {
         headers.lines("grpc-status").collect::<Vec<_>>(),
         [status.code.to_string().as_bytes()]
     );
+
     let [detail] = status.details.as_slice() else {
         panic!("{status:?}")
     };
@@ -89,6 +91,7 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
         headers: Vec::new(),
         end,
     };
+
     for (problem, code, pushback) in [
         (Problem::InFlight { retry_after: 3 }, 14, Some(3000)),
         (Problem::StoreUnavailable, 14, Some(1000)),
@@ -116,6 +119,7 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
             (200, &[][..], 0),
             "{problem:?}"
         );
+
         let headers = HeaderBlock::parse(reply.headers).unwrap();
         let (status, info) = details(&headers);
         assert_eq!((status.code, info.reason.as_str()), (code, problem.kind()));
@@ -138,8 +142,10 @@ fn the_statuses_and_formats_of_a_rule_are_for_http_and_its_cors_is_for_both() {
         "refusals": {"default": {"content_type": "application/json", "body": {"code": "${refusal}"}}},
         "cors": {"origins": [SHOP]},
     }));
+
     let call = Request::grpc("the-key", "pay").with("origin", SHOP);
     proxy.send(&call);
+
     for call in [call.clone(), call.through_grpc_web()] {
         let refusal = answer(&mut proxy, &call);
         assert_eq!((refusal.status, refusal.grpc_status()), (200, Some(14)));
@@ -150,11 +156,13 @@ fn the_statuses_and_formats_of_a_rule_are_for_http_and_its_cors_is_for_both() {
             exposed.contains("grpc-status, grpc-message, grpc-status-details-bin"),
             "{exposed}"
         );
+
         let details = details(&refusal.lines);
         assert!(details.1.metadata["instance"].starts_with("urn:envoy-idempotency:records/"));
         assert_eq!(details.1.metadata["record"].len(), 64);
         assert!(!format!("{details:?}").contains("the-key"));
     }
+
     proxy.post("k", "b");
     assert_eq!(
         (proxy.retry("b").as_str(), proxy.executions.len()),
@@ -168,6 +176,7 @@ fn a_response_that_was_not_kept_is_named_by_its_grpc_status() {
     let call = Request::grpc("k", "pay");
     let id = proxy.send(&call);
     proxy.respond_grpc(id, [0; 200]);
+
     let (status, info) = details(&answer(&mut proxy, &call).lines);
     assert_eq!(
         (status.code, info.metadata["original_status"].as_str()),
@@ -197,6 +206,7 @@ fn pass_on(outer: &mut Proxy, id: StreamId, head: &Message) {
     outer.response_head(id, head.status, &lines, true);
 }
 
+/// Sends a call through both hops, and returns its outcome at the outer one.
 fn through(outer: &mut Proxy, inner: &mut Proxy, call: &Request) -> String {
     let id = outer.send(call);
     if outer.outcome(id) == "forwarded" {
@@ -226,6 +236,7 @@ fn a_call_on_a_misconfigured_route_gets_internal_if_a_rule_protects_calls() {
     let route = "xds/route_metadata/filter_metadata/idempotency";
     for (rule, is_in_grpc_form) in [(json!({"grpc": "protect"}), true), (json!({}), false)] {
         let mut proxy = with_rule(rule);
+
         let [call, post] = [Request::grpc("k", "pay"), Request::post("k", "b")].map(|request| {
             proxy.send(
                 &request
@@ -233,6 +244,7 @@ fn a_call_on_a_misconfigured_route_gets_internal_if_a_rule_protects_calls() {
                     .attribute(&format!("{route}/rule"), "unknown"),
             )
         });
+
         let call = &proxy.received[&call];
         assert_eq!(call.line("x-idempotency-refusal"), Some("misconfigured"));
         assert_eq!(call.grpc_status() == Some(13), is_in_grpc_form);

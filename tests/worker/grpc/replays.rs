@@ -64,6 +64,7 @@ fn an_http_response_is_replayed_with_its_trailers_in_order() {
         "paid",
         &[("x-sum", "1"), ("x-b", ""), ("x-sum", "2")],
     );
+
     let replay = retry(&mut proxy, &Request::post("k", "b"));
     assert_eq!((replay.status, replay.body.as_slice()), (201, &b"paid"[..]));
     assert_eq!(
@@ -83,6 +84,7 @@ fn http_trailers_without_a_body_never_become_headers() {
         let mut proxy = protecting();
         let id = proxy.post("k", "b");
         proxy.respond_with_trailers(id, 200, head, "", &[OK, ("x-sum", "1"), ("location", "/x")]);
+
         let answer = retry(&mut proxy, &Request::post("k", "b"));
         assert_eq!(
             answer.line("x-idempotency-refusal"),
@@ -129,6 +131,7 @@ fn drop_response_headers_leaves_what_a_client_needs_to_read_a_call() {
         } else {
             proxy.respond_trailers_only(id, code, &[("x-sum", "1")]);
         }
+
         let replay = retry(&mut proxy, &call());
         assert_eq!(
             (replay.grpc_status(), replay.line("idempotent-replayed")),
@@ -144,6 +147,7 @@ fn a_grpc_response_without_a_message_is_replayed_as_one_head() {
         ("grpc-message", "no%20card"),
         ("grpc-status-details-bin", "CAU"),
     ];
+
     for has_trailers in [false, true] {
         let mut proxy = protecting();
         let id = proxy.send(&call());
@@ -153,6 +157,7 @@ fn a_grpc_response_without_a_message_is_replayed_as_one_head() {
         } else {
             proxy.respond_trailers_only(id, 5, &[("x-shard", "7"), status[0], status[1]]);
         }
+
         let replay = retry(&mut proxy, &call());
         assert_eq!(
             (replay.status, replay.grpc_status(), &replay.trailers),
@@ -186,6 +191,7 @@ fn a_compressed_message_is_replayed_only_to_a_client_that_accepts_its_encoding()
         let id = proxy.send(&call().with("grpc-accept-encoding", "gzip"));
         let body = [grpc_frame("plain"), vec![flag, 0, 0, 0, 1, 9]].concat();
         proxy.respond_with_trailers(id, 200, &[GRPC, ("grpc-encoding", "gzip")], &body, &[OK]);
+
         let answer = retry(&mut proxy, &call().with("grpc-accept-encoding", accepted));
         assert_eq!(
             (answer.grpc_status(), answer.line("grpc-encoding")),
@@ -204,6 +210,7 @@ fn a_compressed_message_is_replayed_only_to_a_client_that_accepts_its_encoding()
 fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() {
     let (mut proxy, mut store) = completed();
     let html = ("content-type", "text/html");
+
     for (status, headers, code, is_replay, has_body) in [
         (404, &[html][..], 12, true, false),
         (403, &[OK], 7, true, false),
@@ -220,9 +227,11 @@ fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() 
         let mut encoder = ResponseEncoder::begin(status, fields, None).unwrap();
         encoder.push(&grpc_frame("paid"));
         *response_in(&mut store) = encoder.finish();
+
         let id = proxy.send(&call());
         proxy.serve_from(&mut store);
         proxy.pass(SECOND);
+
         let answer = &proxy.received[&id];
         assert_eq!(
             (answer.status, answer.grpc_status()),
@@ -240,6 +249,7 @@ fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() 
         );
         assert_eq!(answer.line("grpc-status").is_none(), has_body);
     }
+
     assert_eq!(proxy.executions.len(), 1);
 }
 
@@ -261,6 +271,7 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
         let mut store = ReferenceStore::default();
         let id = old.send(&call());
         old.serve_from(&mut store);
+
         old.respond_with_trailers(
             id,
             200,
@@ -268,6 +279,7 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
             grpc_frame("paid"),
             &[OK, ("x-card", "4111-1111")],
         );
+
         let write = old.next_request().unwrap();
         old.answer(write.ticket, Answer::NotSent);
         old.end();
@@ -282,6 +294,7 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
                 .any(|part| part == b"4111-1111"),
             is_shown
         );
+
         let id = new.send(&call());
         new.serve_from(&mut store);
         new.pass(SECOND);
@@ -311,6 +324,7 @@ fn only_grpc_and_trailers_are_stored_in_a_version_that_the_releases_refuse() {
         proxy.serve_from(&mut store);
         response_in(&mut store)[0]
     };
+
     let post = Request::post("k", "b");
     assert_eq!(
         version(&post, |proxy, id| proxy.respond(id, 201, "paid")),

@@ -18,6 +18,7 @@ const PUSHBACK: &str = "grpc-retry-pushback-ms";
 const ENVOY: (&str, &str) = ("server", "envoy");
 const RESET: &str = "upstream connect error or disconnect/reset before headers. reset reason:";
 
+/// Whether the status is in the only head, or in trailers with or without a message before them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     TrailersOnly,
@@ -38,6 +39,7 @@ fn respond(call: &mut Scenario, form: Form, trailers: &Lines<'_>) {
             .proxy
             .response_head(call.first, 200, &[trailers, &HEAD].concat(), true);
     }
+
     call.proxy.response_head(call.first, 200, &HEAD, false);
     if form == WithMessage {
         call.proxy
@@ -46,6 +48,7 @@ fn respond(call: &mut Scenario, form: Form, trailers: &Lines<'_>) {
     call.proxy.response_trailers(call.first, trailers);
 }
 
+/// Answers a call with `trailers` on each store, and asserts what its retry gets.
 #[track_caller]
 fn check(rule: &Value, form: Form, trailers: &Lines<'_>, expected: &str) {
     for mut call in calls(rule.clone()) {
@@ -65,6 +68,7 @@ fn a_call_that_grpcio_sheds_runs_on_its_retry_with_the_setting_that_the_page_sho
         ("grpc-status", "8"),
         ("grpc-message", "Concurrent RPC limit exceeded!"),
     ];
+
     check(&json!({}), TrailersOnly, &shed, "failed.status");
     let rule = serde_saphyr::from_str(setting).unwrap();
     check(&rule, TrailersOnly, &shed, "runs");
@@ -132,6 +136,7 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
             check(&rule, form, &lines, "failed.truncated");
         }
     }
+
     for mut call in calls(rule) {
         call.proxy.respond_with(
             call.first,
@@ -229,6 +234,7 @@ fn envoys_report_and_the_http_status_come_first() {
                 .into_iter()
                 .chain(mark)
                 .collect();
+
             call.proxy
                 .begin_response(call.first, made, status, &head, false);
             call.proxy
@@ -250,6 +256,7 @@ fn an_inner_hops_refusal_counts_only_for_its_own_key() {
         if has_failed {
             respond(&mut inner, TrailersOnly, &[("grpc-status", "13")]);
         }
+
         let id = inner.proxy.send(&request);
         let text = |bytes| std::str::from_utf8(bytes).unwrap();
         let lines = inner.proxy.received[&id]
@@ -259,6 +266,7 @@ fn an_inner_hops_refusal_counts_only_for_its_own_key() {
         let lines: Vec<_> = lines
             .filter(|(name, _)| ![":status", "content-type"].contains(name))
             .collect();
+
         check(&json!({}), TrailersOnly, &lines, expected);
     }
 }
@@ -273,6 +281,7 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
         "x-idempotency-refused-key",
     ]
     .map(|name| (name, inner.proxy.received[&id].line(name).unwrap()));
+
     let assert_replayed = |mut exchange: Scenario, case: &str| {
         // The replay has the copied mark too.
         let retry = exchange.assert_retry("in-flight", case);
@@ -282,6 +291,7 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
             "{case}"
         );
     };
+
     for (status, end) in [(201, false), (201, true), (200, true)] {
         for mut post in Scenario::each(&json!({}), &Request::post("k", "b")) {
             post.proxy.response_head(post.first, status, &copied, end);
@@ -291,6 +301,7 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
             assert_replayed(post, &format!("{status} {end}"));
         }
     }
+
     for mut call in calls(json!({})) {
         let head = [&HEAD[..], &copied].concat();
         call.proxy.respond_with_trailers(
@@ -319,6 +330,7 @@ fn a_client_that_cancels_before_the_status_leaves_the_outcome_unknown() {
                 call.proxy
                     .response_body(call.first, &message[..sent], false);
             }
+
             call.proxy.cut(call.first, "http2.remote_reset", 0);
             call.assert_retry("failed.client_gone", &format!("{sent:?}"));
         }
@@ -330,12 +342,14 @@ fn the_status_waits_for_the_record_and_no_message_does() {
     for form in [TrailersOnly, WithMessage] {
         let [_, mut call] = calls(json!({}));
         respond(&mut call, form, &[("grpc-status", "0")]);
+
         let seen = call
             .proxy
             .received
             .get(&call.first)
             .map(|seen| (seen.body.len(), seen.is_whole));
         assert_eq!(seen, (form == WithMessage).then_some((9, false)));
+
         call.serve();
         assert_eq!(call.proxy.received[&call.first].grpc_status(), Some(0));
     }
@@ -352,6 +366,7 @@ fn a_server_stream_runs_once_and_is_replayed_if_it_fits() {
             }
             call.proxy
                 .response_trailers(call.first, &[("grpc-status", "0"), ("x-sum", "1")]);
+
             let retry = call.assert_retry(expected, "");
             let [first, retry] = [call.first, retry].map(|id| &call.proxy.received[&id]);
             assert_eq!(first.body.len(), messages * 9);
@@ -388,6 +403,8 @@ fn the_service_speaks_in_trailers_and_no_client_sees_its_control_header() {
             }
         }
     }
+
+    // The header is removed from a call that passes without a key, too.
     let keyless = Request::grpc("k", "pay").without("idempotency-key");
     for mut call in Scenario::each(
         &json!({"grpc": "protect", "control": {}, "missing_key": "pass"}),
@@ -420,6 +437,7 @@ fn a_control_header_in_the_head_waits_for_the_status() {
                     .response_trailers(call.first, &[("grpc-status", code)]),
                 None => call.proxy.disconnect(call.first),
             }
+
             call.assert_retry(expected, &format!("{control} {code:?}"));
         }
     }

@@ -28,6 +28,7 @@ fn each_recipe_has_a_sender_and_says_that_the_handler_may_run_twice() {
             recipes.insert(path.file_stem().unwrap().to_str().unwrap().to_owned());
         }
     }
+
     assert_eq!(
         recipes,
         SENDERS.map(|sender| sender.recipe.to_owned()).into()
@@ -56,6 +57,7 @@ fn each_event_runs_once_for_each_endpoint_and_subscriber() {
                 .iter()
                 .map(|change| sender.changed("e1", 0, *change)),
         );
+
         let mut endpoint = Endpoint::of(sender, store);
         for (before, request) in distinct.iter().enumerate() {
             assert_eq!(
@@ -64,6 +66,8 @@ fn each_event_runs_once_for_each_endpoint_and_subscriber() {
                 "{request:?}"
             );
         }
+
+        // The second delivery of each runs nothing.
         for request in &distinct {
             assert_eq!(
                 (endpoint.send(request), endpoint.runs),
@@ -80,6 +84,7 @@ fn a_duplicate_is_acknowledged_until_the_last_retry_whatever_changed() {
         let mut endpoint = Endpoint::of(sender, store);
         assert!(endpoint.deliver("e1", &[]));
         endpoint.idle(Duration::from_secs(*sender.retries.last().unwrap()));
+
         let again = sender.delivery("e1", 7).with("user-agent", "newer");
         let mut duplicates = vec![again.clone()];
         if sender.body.starts_with('{') {
@@ -88,6 +93,7 @@ fn a_duplicate_is_acknowledged_until_the_last_retry_whatever_changed() {
         } else {
             duplicates.push(sender.changed("e1", 1, ("&verify_sign", "&resend=true&verify_sign")));
         }
+
         for duplicate in duplicates {
             assert_eq!(
                 (endpoint.send(&duplicate), endpoint.runs),
@@ -134,6 +140,7 @@ fn a_duplicate_of_a_running_event_is_retried() {
                 (endpoint.send(&sender.delivery("e1", 1)), endpoint.runs),
                 (Some(503), 1)
             );
+
             endpoint.respond(first, status, "");
             assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, runs));
         }
@@ -144,6 +151,7 @@ fn a_duplicate_of_a_running_event_is_retried() {
 fn an_event_that_meets_a_failed_store_or_stalls_is_retried() {
     for (sender, store) in each_sender_and_store() {
         let mut endpoint = Endpoint::of(sender, store);
+
         let stalled = endpoint.proxy.begin(&sender.delivery("e1", 0));
         endpoint.pass(16 * SECOND);
         if endpoint.proxy.executions.contains(&stalled) {
@@ -153,6 +161,7 @@ fn an_event_that_meets_a_failed_store_or_stalls_is_retried() {
                 endpoint.proxy.received[&stalled].status
             ));
         }
+
         endpoint.set_store_down(true);
         assert_eq!(
             (endpoint.send(&sender.delivery("e1", 1)), endpoint.runs),
@@ -199,6 +208,7 @@ fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body
         } else {
             (true, 1)
         };
+
         let mut endpoint = Endpoint::of(sender, store);
         assert_eq!(
             (
@@ -219,6 +229,7 @@ fn a_recipe_of_any_size_can_be_detached_as_the_page_shows() {
         .unwrap();
     let mut settings: serde_json::Value = serde_saphyr::from_str(block).unwrap();
     settings["max_request_body_bytes"] = json!("1MiB");
+
     for recipe in ["github", "shopify", "standard-webhooks"] {
         let mut endpoint = Endpoint::with(named(recipe), Store::SharedData, &settings);
         assert_eq!(
@@ -309,6 +320,7 @@ fn a_handler_for_slack_or_paypal_may_answer_before_it_verifies() {
     {
         let mut endpoint = Endpoint::of(sender, Store::SharedData);
         assert_eq!(endpoint.send(&sender.forgery("e1")), OK);
+
         let without_a_secret = sender
             .body
             .replace("token", "other")

@@ -51,6 +51,7 @@ fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
         "paypal-ipn",
         &messages.map(|body| paypal.changed("", 0, (paypal.body, body))),
     );
+
     for (recipe, part) in [("slack", r#""first-SECRET""#), ("adyen", r#""ShopEU""#)] {
         let values = [
             ("e1", "null"),
@@ -63,6 +64,7 @@ fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
             &values.map(|(id, value)| named(recipe).changed(id, 0, (part, value))),
         );
     }
+
     let without_headers = |id| {
         let request = named("sns").delivery(id, 0);
         request
@@ -82,6 +84,7 @@ fn a_cloudevent_runs_once_whatever_characters_its_id_has() {
     for sender in &modes {
         assert_each_runs_once("cloudevents", &ids.map(|id| sender.delivery(id, 0)));
     }
+
     let similar = ["a b c", "a%20b%20c", "a%20b c", "a b%20c"];
     assert_each_runs_once("cloudevents", &similar.map(|id| modes[1].delivery(id, 0)));
 }
