@@ -185,6 +185,10 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
 
 #[test]
 fn a_fingerprint_of_another_version_refuses_its_key_only() {
+    const BUCKET_HEADER_BYTES: usize = 20;
+    /// The place of the fingerprint's version in an entry.
+    const VERSION_AT: usize = 3;
+
     let cas = FakeCas::default();
     let mut store = open(&cas, "n", 4).unwrap();
 
@@ -195,7 +199,7 @@ fn a_fingerprint_of_another_version_refuses_its_key_only() {
         .find(|name| name.contains(":b"))
         .unwrap();
     let mut value = cas.get(&name).unwrap();
-    value[20 + 3] ^= 0x80;
+    value[BUCKET_HEADER_BYTES + VERSION_AT] ^= 0x80;
     cas.overwrite(&name, &value);
 
     assert_eq!(

@@ -16,17 +16,17 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
     let (shared, ttl) = (FakeCas::default(), Duration::from_secs(60));
     let worker = || Usage::new(Box::new(shared.another_worker()), "redis", LIMIT);
     let mut workers = [(); 4].map(|()| worker());
-    let (heavy, mut held, mut now) = (Caller::from_number(1), 0, Timestamp::default());
+    let heavy = Caller::from_number(1);
+    let mut held = 0;
+    let mut now = Timestamp::default();
 
     // One heavy caller competes with thousands of light ones, none of which is refused.
     for number in 2..20_000 {
         now = Timestamp::from_millis(number);
         let worker = &mut workers[number as usize % 4];
-        held += if worker.take(heavy, 100, ttl, now) {
-            100
-        } else {
-            0
-        };
+        if worker.take(heavy, 100, ttl, now) {
+            held += 100;
+        }
         assert!(
             worker.take(Caller::from_number(number), 10, ttl, now),
             "{number}"

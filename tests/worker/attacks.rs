@@ -25,13 +25,23 @@ pub struct Setting {
     pub is_detached: bool,
 }
 
-#[rustfmt::skip]
-pub const SETTINGS: [Setting; 4] = [
-    Setting { is_redis: false, is_detached: false },
-    Setting { is_redis: false, is_detached: true },
-    Setting { is_redis: true, is_detached: false },
-    Setting { is_redis: true, is_detached: true },
-];
+pub const EMBEDDED: Setting = Setting {
+    is_redis: false,
+    is_detached: false,
+};
+pub const EMBEDDED_DETACHED: Setting = Setting {
+    is_redis: false,
+    is_detached: true,
+};
+pub const REDIS: Setting = Setting {
+    is_redis: true,
+    is_detached: false,
+};
+pub const REDIS_DETACHED: Setting = Setting {
+    is_redis: true,
+    is_detached: true,
+};
+pub const SETTINGS: [Setting; 4] = [EMBEDDED, EMBEDDED_DETACHED, REDIS, REDIS_DETACHED];
 
 /// A worker under attack.
 pub struct Target {
@@ -278,7 +288,7 @@ fn a_caller_whose_bodies_never_end_leaves_room_for_others() {
 fn a_path_in_the_scope_gives_a_caller_no_further_share() {
     let scope = json!([{"header": "x-account-id"}, {"property": ["request", "url_path"]}]);
     let store = json!({"shared_data": {"max_records": 256}});
-    let mut target = Target::with_store(SETTINGS[0], store, json!({}), json!({"scope": scope}));
+    let mut target = Target::with_store(EMBEDDED, store, json!({}), json!({"scope": scope}));
     let mut send = |request: Request, path: usize| {
         let (id, outcome) =
             target.send(&request.attribute("request/url_path", format!("/sessions/{path}")));
@@ -332,7 +342,7 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
         [(false, 100_000, 1), (false, 1, 100_000), (true, 1, 100_000)]
     {
         let rule = json!({"fingerprint": {"body": false}, "in_flight": "wait"});
-        let mut target = Target::new(SETTINGS[2], json!({"held_bytes": 2 * MEBIBYTE}), rule);
+        let mut target = Target::new(REDIS, json!({"held_bytes": 2 * MEBIBYTE}), rule);
 
         let mut outcomes = Vec::new();
         for number in 0..40 {
@@ -407,7 +417,7 @@ fn a_spelling_does_not_lead_to_an_equally_strict_rule() {
 fn spellings_of_one_token_have_one_share() {
     let store = json!({"shared_data": {"max_records": 256}});
     let mut target = Target::with_store(
-        SETTINGS[0],
+        EMBEDDED,
         store,
         json!({}),
         json!({"scope": [{"authorization": true}]}),
@@ -446,8 +456,7 @@ mod large {
     #[test]
     fn a_caller_that_fills_the_store_with_keys_is_refused_alone() {
         // How a request is executed makes no difference here.
-        let [inline, _, on_redis, _] = SETTINGS;
-        for (setting, when_full) in [(inline, "evict_completed"), (on_redis, "")] {
+        for (setting, when_full) in [(EMBEDDED, "evict_completed"), (REDIS, "")] {
             let store = json!({"shared_data": {"max_records": RECORDS, "when_full": when_full}});
             let mut target = Target::with_store(setting, store, json!({}), json!({}));
 

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use idempotency::config::{OnAbandoned, SharedDataConfig, WhenFull, load};
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
-use idempotency::record::compression::compress;
+use idempotency::record::compression::{COMPRESSED_VERSION, compress};
 use idempotency::record::{ClaimRef, ClaimTerms, Owner, RecordState};
 use idempotency::request::fingerprint::Fingerprint;
 use idempotency::request::key::StoreKey;
@@ -201,7 +201,7 @@ fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_all
         );
 
         execute(&mut proxy, &mut store, "k", &order());
-        assert_eq!(response_in(&mut store)[0], 3);
+        assert_eq!(response_in(&mut store)[0], COMPRESSED_VERSION);
         damage(response_in(&mut store));
 
         assert_eq!(
@@ -316,7 +316,8 @@ fn an_embedded_store_takes_a_compressed_write() {
         when_full: WhenFull::Reject,
     };
     let mut store = SharedDataStore::open(FakeCas::default(), "n", &config, [0; 16]).unwrap();
-    let ((response, write), now) = (completion(order().as_bytes()), Memory::default().now());
+    let (response, write) = completion(order().as_bytes());
+    let now = Memory::default().now();
 
     assert_eq!(
         store.write(&claim_ref(1), &write, now),
@@ -353,13 +354,13 @@ fn an_embedded_store_takes_a_compressed_write() {
 
 #[test]
 fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
+    const MAX_INFLATED_RESPONSES: usize = 64;
+
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
     let (_, write) = completion(&[vec![b'x'; 20_000], Rng::new(1).bytes(20_000)].concat());
-    let (mut left, mut taken, now) = (
-        Outbox::new(64 << 20),
-        Outbox::new(64 << 20),
-        Memory::default().now(),
-    );
+    let mut left = Outbox::new(64 << 20);
+    let mut taken = Outbox::new(64 << 20);
+    let now = Memory::default().now();
 
     for byte in 0..100 {
         left.push(
@@ -372,13 +373,17 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
     }
 
     taken.adopt(&left.spill(&[], 10_000, now).bytes, now, &mut |_| {});
-    let mut with_headers = [0; 2];
+    // Only a response that was inflated leaves its one header in its tombstone.
+    let mut by_header_count = [0; 2];
     while let Some((_, _, Write::Complete { response, .. })) = taken.take_due(now) {
         let tombstone = StoredResponse::decode(&response).unwrap();
         assert_eq!((tombstone.status, tombstone.body), (201, None));
-        with_headers[tombstone.headers.len()] += 1;
+        by_header_count[tombstone.headers.len()] += 1;
     }
-    assert_eq!(with_headers, [36, 64]);
+    assert_eq!(
+        by_header_count,
+        [100 - MAX_INFLATED_RESPONSES, MAX_INFLATED_RESPONSES]
+    );
 }
 
 /// The record may be a hash, which earlier versions must be able to replay.

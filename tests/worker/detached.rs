@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use simulation::proxy::{Call, Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
-use crate::attacks::{SETTINGS, Target};
+use crate::attacks::{REDIS_DETACHED, Target};
 use crate::{SECOND, configuration};
 
 pub const DETAILS: &str = "x-idempotency-execution-details";
@@ -873,7 +873,7 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
 /// All responses arrive before the store has taken the first.
 #[test]
 fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response() {
-    let mut target = Target::new(SETTINGS[3], json!({}), json!({}));
+    let mut target = Target::new(REDIS_DETACHED, json!({}), json!({}));
     let request = |number: usize| Request::post(&format!("k{number}"), "amount=1");
 
     let sent: Vec<_> = (0..1_500)

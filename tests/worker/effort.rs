@@ -93,11 +93,9 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
 fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
     let (_, write) = completion(&vec![b'x'; LARGE]);
-    let (mut left, mut full, now) = (
-        Outbox::new(1 << 20),
-        Outbox::new(1000),
-        Memory::default().now(),
-    );
+    let mut left = Outbox::new(1 << 20);
+    let mut full = Outbox::new(1000);
+    let now = Memory::default().now();
 
     for byte in 0..30 {
         left.push(
@@ -128,11 +126,9 @@ fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
 fn a_worker_that_ends_adopts_all_writes_and_inflates_only_some() {
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
     let (_, write) = completion(&vec![b'x'; LARGE]);
-    let (mut left, mut full, now) = (
-        Outbox::new(1 << 20),
-        Outbox::new(1000),
-        Memory::default().now(),
-    );
+    let mut left = Outbox::new(1 << 20);
+    let mut full = Outbox::new(1000);
+    let now = Memory::default().now();
 
     for byte in 0..200 {
         left.push(

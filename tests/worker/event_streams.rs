@@ -35,7 +35,8 @@ fn seen(stream: &Scenario) -> &str {
 fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
     for ending in ["open", "end", "disconnect", "reset"] {
         for mut stream in streams(&until_done(), "identity") {
-            let (id, (begin, rest)) = (stream.first, DONE.split_at(9));
+            let id = stream.first;
+            let (begin, rest) = DONE.split_at(9);
             stream.proxy.response_body(id, begin, false);
             stream
                 .proxy

@@ -7,11 +7,8 @@ use idempotency::metrics::Counter;
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
 
-use crate::attacks::{MEBIBYTE, SETTINGS, Setting, Target};
+use crate::attacks::{EMBEDDED, EMBEDDED_DETACHED, MEBIBYTE, REDIS, Setting, Target};
 use crate::{SECOND, configuration};
-
-pub const EMBEDDED: Setting = SETTINGS[0];
-pub const REDIS: Setting = SETTINGS[2];
 
 /// Rules under which the requests of [`payment`] come from many callers, or from one that stands for all.
 fn crowds() -> [Value; 3] {
@@ -193,7 +190,7 @@ fn detached_bytes_runs_that_many_bytes_of_executions() {
         for limit in [10, 200] {
             let sizes = json!({"max_request_body_bytes": 1, "max_response_body_bytes": 1_999});
             let mut target = Target::new(
-                SETTINGS[1],
+                EMBEDDED_DETACHED,
                 json!({"detached_bytes": limit * 2_000}),
                 with(rule.clone(), sizes),
             );

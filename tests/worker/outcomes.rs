@@ -135,9 +135,16 @@ fn what_the_proxy_does_not_say_of_a_response_proves_nothing() {
 
 #[test]
 fn a_client_that_leaves_after_forwarding_leaves_an_unknown_outcome() {
+    // Envoy's response flags.
+    const DOWNSTREAM_CONNECTION_TERMINATION: u64 = 1 << 14;
+    const DOWNSTREAM_REMOTE_RESET: u64 = 1 << 28;
+
     for (code_details, flags) in [
-        ("downstream_remote_disconnect", 1 << 14),
-        ("http2.remote_reset", 1 << 28),
+        (
+            "downstream_remote_disconnect",
+            DOWNSTREAM_CONNECTION_TERMINATION,
+        ),
+        ("http2.remote_reset", DOWNSTREAM_REMOTE_RESET),
     ] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");

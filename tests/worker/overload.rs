@@ -213,8 +213,9 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             .iter()
             .filter(|id| proxy.outcome(**id) == "503 store-unavailable")
             .count();
+        let min_replays = if megabits > 10 { 40 } else { 5 };
         assert!(
-            replays + refusals == 40 && replays >= if megabits > 10 { 40 } else { 5 },
+            replays + refusals == 40 && replays >= min_replays,
             "{replays}, {refusals}"
         );
 
@@ -498,8 +499,9 @@ fn storm(rng: &mut Rng) {
     let sizes: Vec<_> = (0..keys)
         .map(|_| rng.pick(&[200, 200, 2_000, 20_000, 200_000]))
         .collect();
-    let (mut key_of, mut runs, mut answered) =
-        (BTreeMap::new(), BTreeMap::new(), proxy.executions.len());
+    let mut key_of = BTreeMap::new();
+    let mut runs = BTreeMap::new();
+    let mut answered = proxy.executions.len();
 
     let mut respond = |proxy: &mut Proxy, key_of: &BTreeMap<StreamId, usize>| {
         while let Some(id) = proxy.executions.get(answered).copied() {

@@ -193,6 +193,7 @@ fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
     let memory = Memory::default();
     let plain = configuration(&json!({}), &json!({}));
     for (before, after) in [(&plain, &sealing()), (&sealing(), &plain)] {
+        // The two configurations differ in length, so each round has a key of its own.
         let key = before.to_string().len().to_string();
         let mut worker = Proxy::new(&memory, before);
         worker.post(&key, "amount=1");

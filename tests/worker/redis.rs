@@ -21,6 +21,8 @@ use simulation::reference::ReferenceStore;
 
 use crate::configuration;
 
+/// The argument of a claim that says how many bytes of a response its reply may hold.
+const ROOM_AT: usize = 9;
 const PREFIX: &str = "idem:";
 const READ_ONLY: &str = "-NOREPLICAS Not enough good replicas to write.\r\n";
 const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
@@ -289,7 +291,7 @@ impl Redis {
                 ClaimReply::Completed {
                     fingerprint,
                     response,
-                } if response.len() > parse(arguments[9]) => {
+                } if response.len() > parse(arguments[ROOM_AT]) => {
                     let owner = hex(self.store.0[&key].owner.bytes());
                     vec![
                         text("large"),
@@ -468,7 +470,8 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
     let owner = Owner::from_bytes(unhex(arguments[0]));
 
     if *script == SCRIPTS.claim {
-        let may_take_over = text(5) == "takeover" && text(11) == "0";
+        let suspects_outage = text(11) != "0";
+        let may_take_over = text(5) == "takeover" && !suspects_outage;
         let on_abandoned = if may_take_over {
             OnAbandoned::Takeover
         } else {

@@ -5,9 +5,12 @@ use serde_json::json;
 use simulation::proxy::{Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
-use crate::attacks::Target;
-use crate::limits::{EMBEDDED, REDIS, payment};
+use crate::attacks::{EMBEDDED, REDIS, Target};
+use crate::limits::payment;
 use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
+
+/// The default of `max_response_body_bytes`.
+const MAX_KEPT_BYTES: usize = 256 << 10;
 
 #[test]
 fn a_replay_has_the_lines_that_were_kept_and_no_others() {
@@ -65,7 +68,7 @@ fn cors_headers_are_replayed_only_to_the_same_origin() {
 /// On a response that is too large to store, see gofiber/fiber#4287.
 #[test]
 fn what_was_not_kept_is_a_tombstone_with_status_and_location() {
-    let too_long = "x".repeat(262_145);
+    let too_long = "x".repeat(MAX_KEPT_BYTES + 1);
     let announced = too_long.len().to_string();
     for (lines, body) in [
         (
@@ -114,7 +117,7 @@ fn a_tombstone_obeys_the_drop_list() {
 
 #[test]
 fn the_largest_body_that_is_kept_is_kept_whole() {
-    let body = "x".repeat(262_144);
+    let body = "x".repeat(MAX_KEPT_BYTES);
     let mut proxy = proxy();
     proxy.execute(200, &body);
     assert_eq!(proxy.retry("b"), format!("replayed 200 {body}"));
@@ -155,8 +158,10 @@ fn the_frame_that_completes_the_length_waits_for_the_end() {
 /// Envoy resets a response that overflows its buffer, after the service has run.
 #[test]
 fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
+    const MAX_HELD_BYTES: usize = 16 * 1024;
+
     for commit in ["before_response_end", "after_response"] {
-        for length in [1, 16 * 1024, 16 * 1024 + 1, 66_000, 1 << 20] {
+        for length in [1, MAX_HELD_BYTES, MAX_HELD_BYTES + 1, 66_000, 1 << 20] {
             for ends_with_it in [false, true] {
                 for has_length in [false, true] {
                     let case = format!("{commit} {length} {ends_with_it} {has_length}");
@@ -170,7 +175,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     let lines = [("content-length", announced.as_str())];
                     proxy.response_head(id, 201, if has_length { &lines } else { &[] }, false);
                     proxy.response_body(id, &body, ends_with_it);
-                    if length > 16 * 1024 {
+                    if length > MAX_HELD_BYTES {
                         assert!(proxy.received[&id].body == body.as_bytes(), "{case}");
                     }
 

@@ -217,16 +217,16 @@ fn noise(size: usize) -> Vec<u8> {
 
 #[test]
 fn a_message_has_a_bounded_number_of_deflate_blocks() {
+    const GZIP_HEADER: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03";
+    const FOUR_EMPTY_BLOCKS: &[u8] = b"\x02\x08\x20\x80\0";
+
     let after_empty_blocks = |fours: usize, key: &str| {
         let blocks = [
-            b"\x02\x08\x20\x80\0".repeat(fours),
+            FOUR_EMPTY_BLOCKS.repeat(fours),
             compress_to_vec(&field(3, key), 1),
         ]
         .concat();
-        compressed(
-            "gzip",
-            &[&b"\x1f\x8b\x08\0\0\0\0\0\0\x03"[..], &blocks, &[0; 8]].concat(),
-        )
+        compressed("gzip", &[GZIP_HEADER, &blocks, &[0; 8]].concat())
     };
     let stored_block = [&b"\0\0\x04\xff\xfb"[..], &field(1, [0; 1021])].concat();
     let long = [stored_block.repeat(100), compress_to_vec(&field(3, "d"), 1)].concat();
@@ -238,10 +238,7 @@ fn a_message_has_a_bounded_number_of_deflate_blocks() {
             (after_empty_blocks(5, "b"), INVALID),
             (after_empty_blocks(209_000, "c"), INVALID),
             (
-                compressed(
-                    "gzip",
-                    &[&b"\x1f\x8b\x08\0\0\0\0\0\0\x03"[..], &long, &[0; 8]].concat(),
-                ),
+                compressed("gzip", &[GZIP_HEADER, &long, &[0; 8]].concat()),
                 NEW,
             ),
         ],

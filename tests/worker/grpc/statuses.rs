@@ -13,6 +13,8 @@ const HEAD: [(&str, &str); 2] = [
     ("content-type", "application/grpc"),
     ("x-envoy-upstream-service-time", "3"),
 ];
+/// The length of `grpc_frame("paid")`.
+const FRAME_BYTES: usize = 9;
 const CONTROL: &str = "x-idempotency-control";
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
 const ENVOY: (&str, &str) = ("server", "envoy");
@@ -348,7 +350,7 @@ fn the_status_waits_for_the_record_and_no_message_does() {
             .received
             .get(&call.first)
             .map(|seen| (seen.body.len(), seen.is_whole));
-        assert_eq!(seen, (form == WithMessage).then_some((9, false)));
+        assert_eq!(seen, (form == WithMessage).then_some((FRAME_BYTES, false)));
 
         call.serve();
         assert_eq!(call.proxy.received[&call.first].grpc_status(), Some(0));
@@ -369,7 +371,7 @@ fn a_server_stream_runs_once_and_is_replayed_if_it_fits() {
 
             let retry = call.assert_retry(expected, "");
             let [first, retry] = [call.first, retry].map(|id| &call.proxy.received[&id]);
-            assert_eq!(first.body.len(), messages * 9);
+            assert_eq!(first.body.len(), messages * FRAME_BYTES);
             assert!(
                 expected != "replayed"
                     || (&first.body, &first.trailers) == (&retry.body, &retry.trailers)

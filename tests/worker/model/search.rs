@@ -31,6 +31,8 @@ const DAY: u64 = 24 * 3_600_000;
 const RENEWED: u64 = 21_000;
 /// Longer than an outbox waits before it tries again.
 const PAUSE: u64 = 1_500;
+/// A search with fewer states has become trivial.
+const MIN_STATES: usize = 1_000;
 
 /// The remaining count of each event.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -210,8 +212,11 @@ impl Search {
         memory.know_store();
         let mut proxy = Proxy::open(&memory, &self.config(), true);
 
-        let (mut tickets, mut operations, mut ticks) = (Vec::new(), Vec::new(), 0);
-        let (mut forwarded, mut response, mut outbox) = (None, None, 0);
+        let (mut tickets, mut operations) = (Vec::new(), Vec::new());
+        let mut ticks = 0;
+        let mut forwarded = None;
+        let mut response = None;
+        let mut outbox = 0;
         for (at, told) in &log {
             memory.pass(Duration::from_millis(
                 (at + ticks * PAUSE).saturating_sub(memory.now().as_millis()),
@@ -758,7 +763,7 @@ fn every_state_under_takeover() {
     let search = search("takeover", "takeover", &[0; 3], ONE_OF_EACH);
     visit(
         search,
-        1_000,
+        MIN_STATES,
         &[
             "a replay",
             "in-flight",
@@ -771,7 +776,7 @@ fn every_state_under_takeover() {
 #[test]
 fn every_state_under_retain() {
     let search = search("retain", "retain", &[0; 3], ONE_OF_EACH);
-    visit(search, 1_000, &["a replay", "in-flight", "abandoned"]);
+    visit(search, MIN_STATES, &["a replay", "in-flight", "abandoned"]);
 }
 
 #[test]
@@ -785,7 +790,7 @@ fn every_state_with_another_request_among_them() {
     let search = search("mismatch", "takeover", &[0, 1, 0], budget);
     visit(
         search,
-        1_000,
+        MIN_STATES,
         &["a replay", "mismatch", "the upstream runs again"],
     );
 }
@@ -802,7 +807,7 @@ fn every_state_with_a_push_and_an_outage() {
     let search = search("push", "takeover", &[0; 2], budget);
     visit(
         search,
-        1_000,
+        MIN_STATES,
         &["a replay", "a worker left something behind", "failed"],
     );
 }
@@ -820,7 +825,7 @@ fn every_state_with_a_renewal_and_a_failing_upstream() {
         statuses: vec![200, 500],
         ..search("renewal", "takeover", &[0; 2], budget)
     };
-    visit(search, 1_000, &["a replay", "failed"]);
+    visit(search, MIN_STATES, &["a replay", "failed"]);
 }
 
 #[test]
@@ -836,7 +841,7 @@ fn every_state_with_a_client_that_leaves() {
         statuses: vec![200, 503],
         ..search("client gone", "retain", &[0; 2], budget)
     };
-    visit(search, 1_000, &["a replay", "failed", "abandoned"]);
+    visit(search, MIN_STATES, &["a replay", "failed", "abandoned"]);
 }
 
 #[test]
@@ -850,7 +855,7 @@ fn every_state_where_an_unknown_outcome_is_released() {
     };
     let mut search = search("release", "takeover", &[0; 2], budget);
     search.rules.release_unknown = true;
-    visit(search, 1_000, &["a replay", "the upstream runs again"]);
+    visit(search, MIN_STATES, &["a replay", "the upstream runs again"]);
 }
 
 /// Searches for the violation that a mistake causes. `None` expects a hung client.

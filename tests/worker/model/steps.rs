@@ -99,6 +99,7 @@ const DETAILS_NOT_SENT: [&str; 2] = [
     "no_healthy_upstream",
     "upstream_reset_before_response_started{remote_connection_failure}",
 ];
+const MAX_OPEN_STREAMS: usize = 6;
 const STATUSES: [u16; 8] = [200, 201, 204, 302, 404, 429, 500, 503];
 
 impl World {
@@ -169,13 +170,8 @@ impl World {
     }
 
     fn offer_streams(&self, rng: &mut Rng, next_id: u32, choices: &mut Choices) {
-        if self
-            .streams
-            .values()
-            .filter(|stream| stream.is_open)
-            .count()
-            < 6
-        {
+        let open = self.streams.values().filter(|stream| stream.is_open);
+        if open.count() < MAX_OPEN_STREAMS {
             let (thread, key) = (
                 rng.below(self.threads()),
                 rng.below(usize::from(self.settings.keys)),

@@ -14,6 +14,7 @@ use self::senders::{SENDERS, at, named, post};
 use crate::SECOND;
 
 const OK: Option<u16> = Some(200);
+const RECIPES_OF_ANY_SIZE: [&str; 3] = ["github", "shopify", "standard-webhooks"];
 
 #[test]
 fn each_recipe_has_a_sender_and_says_that_the_handler_may_run_twice() {
@@ -202,7 +203,7 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
 #[test]
 fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body() {
     for (sender, store) in each_sender_and_store() {
-        let takes_any_size = ["github", "shopify", "standard-webhooks"].contains(&sender.recipe);
+        let takes_any_size = RECIPES_OF_ANY_SIZE.contains(&sender.recipe);
         let expected = if takes_any_size {
             (false, sender.retries.len() + 1)
         } else {
@@ -230,7 +231,7 @@ fn a_recipe_of_any_size_can_be_detached_as_the_page_shows() {
     let mut settings: serde_json::Value = serde_saphyr::from_str(block).unwrap();
     settings["max_request_body_bytes"] = json!("1MiB");
 
-    for recipe in ["github", "shopify", "standard-webhooks"] {
+    for recipe in RECIPES_OF_ANY_SIZE {
         let mut endpoint = Endpoint::with(named(recipe), Store::SharedData, &settings);
         assert_eq!(
             (
