@@ -4,6 +4,13 @@
 //! The outbox retries writes until the store takes them. A spill holds the unsent writes that a
 //! worker left in shared data at shutdown, for another worker to adopt. A handover is a claim that
 //! waits for the next pass: the new stream in which Envoy runs a redirected request.
+//!
+//! Envoy ends the first pass of a redirected request without any response callback, and runs the
+//! filters again on the same headers. Before forwarding, the filter stores the claim's owner in a
+//! filter state that survives the redirect, under a random name. When a pass closes as
+//! `internal_redirect`, the worker keeps its claim. The next pass finds the owner in its filter
+//! state and takes over the claim. If no pass does so within two seconds, the claim ends as failed,
+//! `redirected`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -144,7 +144,8 @@ impl Drop for Envoy {
     }
 }
 
-/// Has the kernel kill the child when this process ends, even by SIGKILL.
+/// Has the kernel kill the child when this process ends, even by SIGKILL. That misses Envoy if
+/// `ENVOY_PATH` is a script without `exec`.
 #[cfg(target_os = "linux")]
 fn end_with_parent(command: &mut Command) {
     let parent = rustix::process::getpid();

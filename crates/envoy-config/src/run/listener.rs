@@ -1,4 +1,16 @@
 //! The listeners of `run`.
+//!
+//! The listener for clients has two filter chains, chosen by the peer's address: one for trusted
+//! peers and one for all others. Envoy itself trusts no peer. Otherwise the scheme and
+//! `x-envoy-external-address` would follow the peer's headers, and with them fingerprints and
+//! scopes. So a trusted peer's `x-forwarded-for` and `x-forwarded-proto` pass Envoy and the filter
+//! under other names, and the service's cluster puts them back.
+//!
+//! Only the filter knows which spellings of a path a rule covers. So `jwt_authn` verifies tokens
+//! and refuses nothing, and the filter answers the 401. For the same reason, `transparent` chooses
+//! the route without a time limit after the filter, by its verdict in the filter state. A request
+//! with a safe method has a route that disables the module. So no filter of `run` may change a
+//! method.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

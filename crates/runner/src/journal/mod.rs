@@ -4,6 +4,13 @@
 //! An SQLite file serves one process, and keeps such a list itself. Redis and PostgreSQL are
 //! shared, so they get one *note* with an *entry* for each configuration of each service. Every
 //! instance changes it by compare-and-swap.
+//!
+//! An entry has no secrets, and stays until its last record has expired. In Redis, the note is
+//! `run-configurations` under the `key_prefix`. An entry is this service's if it has the same
+//! upstream, or the same file on the same machine. So sidecars of different services that differ
+//! only in `namespace` warn of each other until they have run side by side for an hour. An earlier
+//! `key_prefix` is found if the user may read it, and it is the default or a `SCAN` of 2 s reaches
+//! it.
 
 #![allow(
     clippy::disallowed_methods,
