@@ -1,4 +1,5 @@
-//! The modules of `src/` form layers, and so do the crates. No modules import each other in a circle.
+//! The modules of `src/` form layers, and the crates form layers and wings. No modules import each
+//! other in a circle.
 
 #![allow(
     clippy::disallowed_names,
@@ -49,6 +50,51 @@ const CRATES: &[&str] = &[
     "cli",
 ];
 
+/// How many modules `crates/cli/src/commands/` has.
+const SUBCOMMAND_MODULES: usize = 21;
+
+const ARCHITECTURE: &str = "docs/dev/architecture.md";
+
+/// Each wing by its ID in the picture of [`ARCHITECTURE`], with its crates from the top down.
+const WINGS: &[(&str, &[&str])] = &[
+    ("running", &["runner", "admin", "options"]),
+    (
+        "files",
+        &["insert", "lint", "model", "manifest", "envoy-config"],
+    ),
+    ("operating", &["console", "settle", "records"]),
+    ("native", &["native", "native-store"]),
+    (
+        "stores",
+        &["store-service", "sql-store", "redis-client", "transport"],
+    ),
+];
+
+/// The crates that are in no wing. Each is a part of the picture by itself.
+const BESIDE_THE_WINGS: &[&str] = &["cli", "verify", "grpc"];
+
+/// Which part of the picture uses which. `cli` may use all of them.
+const ARROWS: &[(&str, &str)] = &[
+    ("running", "files"),
+    ("running", "operating"),
+    ("running", "stores"),
+    ("operating", "stores"),
+    ("operating", "grpc"),
+    ("native", "stores"),
+    ("verify", "stores"),
+    ("verify", "grpc"),
+];
+
+/// The dependencies of one crate on another for which the picture has no arrow.
+const EXCEPTIONS: &[(&str, &str)] = &[
+    // `RedisUrl`: `--against` must take a URL for the same server as the client does.
+    ("lint", "redis-client"),
+    // `Endpoint`: `options` checks this URL with the other options of `run`.
+    ("settle", "options"),
+    // `File` and `limits`: all that the command reads from a user has the same bounds and errors.
+    ("verify", "manifest"),
+];
+
 /// A path from the crate's root, such as `["store", "redis"]`.
 type ModulePath = Vec<String>;
 
@@ -84,6 +130,7 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
             downward += usize::from(height(import) < height(&module.path));
         }
     }
+
     assert!(
         violations.is_empty(),
         "not from a lower layer:\n{}",
@@ -102,6 +149,7 @@ fn no_modules_of_a_folder_import_each_other_in_a_circle() {
         "only {} files were found",
         modules.len()
     );
+
     let circles = imports_in_circles(&modules);
     assert!(circles.is_empty(), "circles:\n{}", circles.join("\n"));
 }
@@ -121,14 +169,13 @@ fn no_modules_of_a_crate_import_each_other_in_a_circle() {
 fn no_subcommand_is_imported_by_another_or_by_what_they_share() {
     let modules = modules("crates/cli/src");
     let subcommand = |path: &ModulePath| path.get(1).filter(|_| path[0] == "commands").cloned();
-    assert_eq!(
-        modules
-            .iter()
-            .filter_map(|module| subcommand(&module.path))
-            .collect::<BTreeSet<_>>()
-            .len(),
-        21
-    );
+
+    let subcommands: BTreeSet<String> = modules
+        .iter()
+        .filter_map(|module| subcommand(&module.path))
+        .collect();
+    assert_eq!(subcommands.len(), SUBCOMMAND_MODULES);
+
     for module in &modules {
         for imported in module.imports.iter().filter_map(subcommand) {
             assert_eq!(
@@ -143,65 +190,94 @@ fn no_subcommand_is_imported_by_another_or_by_what_they_share() {
 
 #[test]
 fn every_crate_ships_and_depends_only_on_those_below_it() {
-    let arguments = [
-        "metadata",
-        "--format-version",
-        "1",
-        "--no-deps",
-        "--offline",
-    ];
-    let printed = process::run(
-        Command::new(env!("CARGO"))
-            .args(arguments)
-            .current_dir(project("")),
-    );
-    let metadata: Value = serde_json::from_str(&printed).unwrap();
-    let root = Path::new(metadata["workspace_root"].as_str().unwrap());
-    let folder = |path: &Value| {
-        Some(
-            Path::new(path.as_str()?)
-                .strip_prefix(root)
-                .unwrap()
-                .to_owned(),
-        )
-    };
-    let height = |folder: &Path| {
-        CRATES
-            .iter()
-            .position(|name| folder == Path::new("crates").join(name))
-    };
-    let (mut found, mut used) = (0, BTreeSet::from(["cli", "native"]));
-    for package in metadata["packages"].as_array().unwrap() {
-        let own = folder(&package["manifest_path"])
-            .unwrap()
-            .parent()
-            .unwrap()
-            .to_owned();
-        if !own.starts_with("crates") {
-            continue;
-        }
-        let own_height = height(&own).unwrap_or_else(|| panic!("{} is in no layer", own.display()));
-        found += 1;
-        let dependencies = package["dependencies"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .filter(|it| it["kind"] != "dev");
-        for other in dependencies
-            .filter_map(|it| folder(&it["path"]))
-            .filter(|it| it != Path::new(""))
-        {
-            let lower = height(&other).filter(|height| *height < own_height);
-            used.insert(
-                CRATES[lower
-                    .unwrap_or_else(|| panic!("{} needs {}", own.display(), other.display()))],
+    let crates = crate_dependencies();
+    let all: BTreeSet<&str> = CRATES.iter().copied().collect();
+
+    let found: BTreeSet<&str> = crates.keys().map(String::as_str).collect();
+    assert_eq!(found, all);
+
+    // The command and the native module ship, and with them all that they use.
+    let mut shipped = BTreeSet::from(["cli", "native"]);
+    for (name, dependencies) in &crates {
+        for dependency in dependencies {
+            assert!(
+                crate_height(dependency) < crate_height(name),
+                "{name} needs {dependency}"
             );
+            shipped.insert(dependency.as_str());
         }
     }
-    assert_eq!(
-        (found, used),
-        (CRATES.len(), CRATES.iter().copied().collect())
-    );
+
+    assert_eq!(shipped, all);
+}
+
+#[test]
+fn every_crate_is_in_one_wing_or_beside_them() {
+    let mut placed = BESIDE_THE_WINGS.to_vec();
+    for &(wing, crates) in WINGS {
+        let is_top_down =
+            crates.is_sorted_by(|upper, lower| crate_height(upper) > crate_height(lower));
+        assert!(is_top_down, "{wing} has another order than the layers");
+        placed.extend_from_slice(crates);
+    }
+
+    let mut all = CRATES.to_vec();
+    all.sort_unstable();
+    placed.sort_unstable();
+
+    assert_eq!(placed, all);
+}
+
+#[test]
+fn the_wings_use_each_other_only_along_the_arrows() {
+    let crates = crate_dependencies();
+
+    let mut arrows = BTreeSet::new();
+    let mut without_arrow = BTreeSet::new();
+    for (name, dependencies) in &crates {
+        for dependency in dependencies {
+            let (from, to) = (part_of(name), part_of(dependency));
+            if from == to || from == "cli" {
+                continue;
+            }
+
+            if ARROWS.contains(&(from, to)) {
+                arrows.insert((from, to));
+            } else {
+                without_arrow.insert((name.as_str(), dependency.as_str()));
+            }
+        }
+    }
+
+    assert_eq!(without_arrow, EXCEPTIONS.iter().copied().collect());
+    assert_eq!(arrows, ARROWS.iter().copied().collect());
+}
+
+#[test]
+fn the_first_picture_of_the_architecture_shows_these_wings_and_arrows() {
+    let page = read(ARCHITECTURE);
+    let (_, rest) = page.split_once("```mermaid").unwrap();
+    let (picture, _) = rest.split_once("```").unwrap();
+    let node = Regex::new(r#"(?m)^ +(\w+)\["<b>.*</b><br>(.*)"\]$"#).unwrap();
+
+    let mut labels = BTreeMap::new();
+    for found in node.captures_iter(picture) {
+        let (_, [id, label]) = found.extract();
+        labels.insert(id, label);
+    }
+
+    // The thick arrows, from `cli` and to the filter, have another form.
+    let arrows: BTreeSet<(&str, &str)> = picture
+        .lines()
+        .filter_map(|line| line.trim().split_once(" --> "))
+        .collect();
+
+    let parts: BTreeSet<&str> = CRATES.iter().copied().map(part_of).collect();
+    assert_eq!(labels.keys().copied().collect::<BTreeSet<_>>(), parts);
+    for &(wing, crates) in WINGS {
+        assert_eq!(labels[wing], crates.join(", "), "{wing}");
+    }
+    assert_eq!(arrows, ARROWS.iter().copied().collect());
 }
 
 #[test]
@@ -223,6 +299,65 @@ fn the_linter_and_insert_build_without_database_clients() {
     }
 }
 
+/// Each folder of `crates/`, with the packages of this repository that it needs to be built. The
+/// core is left out, and a package outside `crates/` is named by its path.
+fn crate_dependencies() -> BTreeMap<String, Vec<String>> {
+    let printed = process::run(
+        Command::new(env!("CARGO"))
+            .args([
+                "metadata",
+                "--format-version",
+                "1",
+                "--no-deps",
+                "--offline",
+            ])
+            .current_dir(project("")),
+    );
+    let metadata: Value = serde_json::from_str(&printed).unwrap();
+    let root = Path::new(metadata["workspace_root"].as_str().unwrap());
+    let crates_folder = root.join("crates");
+
+    let mut crates = BTreeMap::new();
+    for package in metadata["packages"].as_array().unwrap() {
+        let manifest = Path::new(package["manifest_path"].as_str().unwrap());
+        let Ok(name) = manifest.parent().unwrap().strip_prefix(&crates_folder) else {
+            continue;
+        };
+
+        let dependencies: Vec<String> = package["dependencies"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .filter(|dependency| dependency["kind"] != "dev")
+            .filter_map(|dependency| dependency["path"].as_str().map(Path::new))
+            .filter(|folder| *folder != root)
+            .map(|folder| folder.strip_prefix(&crates_folder).unwrap_or(folder))
+            .map(|folder| folder.display().to_string())
+            .collect();
+        crates.insert(name.display().to_string(), dependencies);
+    }
+
+    crates
+}
+
+fn crate_height(name: &str) -> usize {
+    CRATES
+        .iter()
+        .position(|layer| *layer == name)
+        .unwrap_or_else(|| panic!("{name} is in no layer"))
+}
+
+/// The wing of a crate, or the crate itself if it stands beside the wings.
+fn part_of(name: &str) -> &str {
+    for &(wing, crates) in WINGS {
+        if crates.contains(&name) {
+            return wing;
+        }
+    }
+
+    name
+}
+
 fn imports_in_circles(modules: &[Module]) -> Vec<String> {
     let mut edges = BTreeMap::new();
     for module in modules {
@@ -241,6 +376,7 @@ fn imports_in_circles(modules: &[Module]) -> Vec<String> {
             }
         }
     }
+
     // An edge of a circle continues another edge, and is continued by one.
     loop {
         let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = edges.keys().copied().unzip();
@@ -250,6 +386,7 @@ fn imports_in_circles(modules: &[Module]) -> Vec<String> {
             break;
         }
     }
+
     edges.into_values().collect()
 }
 
@@ -265,8 +402,10 @@ use super::super::e;
 pub(crate) fn f() { crate::g::h(); }
 #[cfg(test)]
 mod tests { use crate::test; }";
+
     let found = imports(code, &["x", "y", "z"].map(str::to_owned));
     let found: Vec<String> = found.iter().map(|path| path.join("::")).collect();
+
     assert_eq!(
         found,
         [
@@ -288,6 +427,7 @@ fn modules(src: &str) -> Vec<Module> {
             .iter()
             .any(|name| file.ends_with(name))
     });
+
     let module = |file: PathBuf| {
         let stem = file.strip_prefix(src).unwrap().with_extension("");
         let names = stem.iter().map(|name| name.to_str().unwrap().to_owned());
@@ -298,6 +438,7 @@ fn modules(src: &str) -> Vec<Module> {
             path,
         }
     };
+
     files.into_iter().map(module).collect()
 }
 
@@ -318,9 +459,11 @@ fn imports(code: &str, module: &[String]) -> Vec<ModulePath> {
     {
         found.extend(imports(body, &[module, &[name.to_owned()]].concat()));
     }
+
     let code = INLINE_MODULE.replace_all(code, "");
     let mut tokens: Vec<&str> = TOKEN.find_iter(&code).map(|token| token.as_str()).collect();
     tokens.retain(|token| !token.starts_with("//") && !token.starts_with("as "));
+
     let mut rest = tokens.as_slice();
     while let [_, after @ ..] = rest {
         rest = match rest {
@@ -328,6 +471,7 @@ fn imports(code: &str, module: &[String]) -> Vec<ModulePath> {
             _ => after,
         };
     }
+
     found
 }
 
@@ -351,9 +495,11 @@ fn read_tree<'a>(
         "self" => {}
         name => path.push(name.to_owned()),
     }
+
     if let Some(rest) = rest.strip_prefix(&["::"]) {
         return read_tree(rest, path, found);
     }
+
     found.push(path);
     rest
 }
