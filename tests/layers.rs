@@ -40,9 +40,9 @@ const CRATES: &[&str] = &[
     "store-service",
     "verify",
     "records",
+    "settle",
     "options",
     "admin",
-    "settle",
     "console",
     "lint",
     "insert",
@@ -89,8 +89,6 @@ const ARROWS: &[(&str, &str)] = &[
 const EXCEPTIONS: &[(&str, &str)] = &[
     // `RedisUrl`: `--against` must take a URL for the same server as the client does.
     ("lint", "redis-client"),
-    // `Endpoint`: `options` checks this URL with the other options of `run`.
-    ("settle", "options"),
     // `File` and `limits`: all that the command reads from a user has the same bounds and errors.
     ("verify", "manifest"),
 ];

@@ -18,7 +18,6 @@
 mod address;
 mod completion;
 mod credentials;
-mod endpoint;
 mod envoy_section;
 mod file;
 mod invalid_option;
@@ -33,7 +32,6 @@ mod write;
 pub use self::address::envoy_address;
 pub use self::completion::{Completed, NOT_FOR_RUN, SERVICE_TOKEN, metadata_key};
 pub use self::credentials::{check_pair, read_key_set};
-pub use self::endpoint::Endpoint;
 pub use self::envoy_section::{EnvoySection, SeenByEnvoy, StoreSettings};
 pub use self::file::{ConfigFile, RunSection};
 pub use self::invalid_option::InvalidOption;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use envoy_config::address::Address;
 use envoy_config::run::{Certificate, Keys, Trust};
 use envoy_config::timeouts::Timeouts;
+use idempotency_settle::Endpoint;
 
-use crate::endpoint::Endpoint;
 use crate::invalid_option::InvalidOption;
 use crate::options::{Handling, LISTEN, Peers, ProxyOptions};
 

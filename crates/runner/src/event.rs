@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use envoy_config::address::Address;
 use idempotency::config::Config;
-use idempotency_options::Endpoint;
 use idempotency_records::audit::WriteAudit;
+use idempotency_settle::Endpoint;
 
 use crate::access_log::{Contact, Request};
 use crate::database::Database;

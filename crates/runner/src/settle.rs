@@ -4,10 +4,9 @@
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
 
-use idempotency_options::Endpoint;
 use idempotency_records::audit::WriteAudit;
 use idempotency_records::store::Store;
-use idempotency_settle::{Client, Metrics, Options, Secret, Settler, StartError};
+use idempotency_settle::{Client, Endpoint, Metrics, Options, Secret, Settler, StartError};
 
 use crate::error::Error;
 use crate::plugin::Plugin;

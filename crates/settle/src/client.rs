@@ -5,12 +5,12 @@ use std::time::Duration;
 use idempotency::config::StatusMeaning;
 use idempotency::http::headers::HeaderBlock;
 use idempotency::response::control::{Directives, Malformed};
-use idempotency_options::Endpoint;
 use idempotency_transport::cause_with_advice;
 use idempotency_transport::tls::{self, Verification, Verifier};
 use reqwest::header::{ACCEPT_ENCODING, CONTENT_TYPE, TRANSFER_ENCODING};
 use reqwest::{Response, Version, redirect, retry};
 
+use crate::endpoint::Endpoint;
 use crate::question::Question;
 use crate::secret::Secret;
 use crate::start_error::StartError;

@@ -16,6 +16,7 @@
 
 mod agenda;
 mod client;
+mod endpoint;
 mod ledger;
 mod metrics;
 mod pass;
@@ -29,6 +30,7 @@ mod warnings;
 mod worker;
 
 pub use self::client::Client;
+pub use self::endpoint::Endpoint;
 pub use self::metrics::{Census, Metrics, PROMETHEUS};
 pub use self::rules::gaps;
 pub use self::secret::{SECRET, Secret};

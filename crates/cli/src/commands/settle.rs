@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use idempotency_manifest::limits;
-use idempotency_options::{ConfigFile, Endpoint, Settings, parse_local};
+use idempotency_options::{ConfigFile, Settings, parse_local};
 use idempotency_records::store::Store;
 use idempotency_runner::Signals;
-use idempotency_settle::{Client, Metrics, Options, Secret, Settler};
+use idempotency_settle::{Client, Endpoint, Metrics, Options, Secret, Settler};
 use idempotency_store_service::serve_probes;
 use serde_json::json;
 use tokio::net::TcpListener;

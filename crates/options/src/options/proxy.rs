@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use envoy_config::address::Address;
 use envoy_config::run::{ForwardedKey, Keys};
+use idempotency_settle::Endpoint;
 use ipnet::IpNet;
 use serde_json::json;
 
 use super::codec::{Codec, checked, duration, list, path, text, texts, value};
 use super::declare::options;
-use crate::endpoint::Endpoint;
 use crate::values::{parse_duration, parse_local};
 
 pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10000);
