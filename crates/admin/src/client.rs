@@ -102,12 +102,13 @@ impl Admin {
 
     /// The statistics whose names match a regular expression.
     pub fn stats(&self, pattern: &str) -> Option<Stats> {
-        self.stats_text(pattern).ok().as_deref().map(Stats::parse)
+        self.try_stats(pattern).ok()
     }
 
-    /// The statistics whose names match a regular expression, as Envoy prints them.
-    pub fn stats_text(&self, pattern: &str) -> Result<String, String> {
-        self.call(Method::GET, &stats_path(pattern))
+    /// The same, or why they can't be read.
+    pub fn try_stats(&self, pattern: &str) -> Result<Stats, String> {
+        let text = self.call(Method::GET, &stats_path(pattern))?;
+        Ok(Stats::parse(&text))
     }
 
     /// All statistics, for Prometheus.

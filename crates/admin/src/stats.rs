@@ -22,6 +22,10 @@ impl Stats {
         Self(values)
     }
 
+    pub fn into_map(self) -> BTreeMap<String, u64> {
+        self.0
+    }
+
     pub fn get(&self, name: &str) -> Option<u64> {
         self.0.get(name).copied()
     }

@@ -27,7 +27,7 @@ pub use self::access::{Access, Token};
 use self::console::Console;
 pub use self::console::{LoadConfig, Options, TRACE_ID};
 pub use self::listener::{Listener, reachable};
-pub use self::traffic::ReadStats;
+pub use self::traffic::{ReadStats, Stats};
 
 /// The most pages that wait for the store at the same time.
 const MAX_PAGES: usize = 16;

@@ -1,12 +1,11 @@
 //! Samples the filter's counters in one Envoy, and draws their rates.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use idempotency_admin::prometheus::{Sample, samples};
 use idempotency_records::clock;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -36,8 +35,11 @@ const LINES: [(&str, &[&str]); 3] = [
     ),
 ];
 
-/// Returns the text of Envoy's `/stats`, or a message for the operator.
-pub type ReadStats = Box<dyn Fn() -> Result<String, String> + Send>;
+/// Returns Envoy's statistics, or a message for the operator.
+pub type ReadStats = Box<dyn Fn() -> Result<Stats, String> + Send>;
+
+/// Each counter and gauge by its name.
+pub type Stats = BTreeMap<String, u64>;
 
 type Counts = [u64; LINES.len()];
 
@@ -90,9 +92,9 @@ impl Traffic {
     }
 
     /// Stores a sample of the counters, or why there is none, and drops those that are too old.
-    fn add(&self, stats: Result<String, String>, now: Instant) {
-        let counts = stats.and_then(|text| {
-            counts(&text).ok_or_else(|| "it has no counters of the filter".to_owned())
+    fn add(&self, stats: Result<Stats, String>, now: Instant) {
+        let counts = stats.and_then(|stats| {
+            counts(&stats).ok_or_else(|| "it has no counters of the filter".to_owned())
         });
 
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -165,12 +167,12 @@ impl Samples {
     }
 }
 
-/// Sums the filter's counters in the text of `/stats`, for each of `LINES`. Returns `None` if it
-/// has none, of either the Wasm or the native module.
-fn counts(stats: &str) -> Option<Counts> {
-    let counters: Vec<(&str, u64)> = samples(stats)
-        .into_iter()
-        .filter_map(as_own_counter)
+/// Sums the filter's counters, for each of `LINES`. Returns `None` if there are
+/// none, of either the Wasm or the native module.
+fn counts(stats: &Stats) -> Option<Counts> {
+    let counters: Vec<(&str, u64)> = stats
+        .iter()
+        .filter_map(|(name, value)| Some((own_name(name)?, *value)))
         .collect();
     if counters.is_empty() {
         return None;
@@ -178,12 +180,12 @@ fn counts(stats: &str) -> Option<Counts> {
     Some(LINES.map(|(_, parts)| sum(&counters, parts)))
 }
 
-/// The name, without its prefixes, and the value of one of the filter's counters.
-fn as_own_counter(Sample { name, value }: Sample<'_>) -> Option<(&str, u64)> {
+/// The name of one of the filter's counters, without its prefixes.
+fn own_name(name: &str) -> Option<&str> {
     let name = ["wasmcustom.", "dynamicmodulescustom."]
         .iter()
         .find_map(|build| name.strip_prefix(build))?;
-    Some((name.strip_prefix("idempotency.")?, value))
+    name.strip_prefix("idempotency.")
 }
 
 /// The sum of the counters that `parts` name, as in [`LINES`].
@@ -204,14 +206,19 @@ fn sum(counters: &[(&str, u64)], parts: &[&str]) -> u64 {
 mod tests {
     use super::*;
 
-    fn stats(executed: u64) -> Result<String, String> {
-        let others = "wasmcustom.idempotency.rule.pay.executed: 9\nwasmcustom.idempotency.mismatches.recipe: 9\n";
-        let refused = format!(
-            "dynamicmodulescustom.idempotency.rejected.missing_key: {}\n",
-            executed / 10
-        );
-        Ok(format!(
-            "wasmcustom.idempotency.executed: {executed}\n{refused}{others}"
+    fn stats(executed: u64) -> Result<Stats, String> {
+        let counters = [
+            ("wasmcustom.idempotency.executed", executed),
+            (
+                "dynamicmodulescustom.idempotency.rejected.missing_key",
+                executed / 10,
+            ),
+            ("wasmcustom.idempotency.rule.pay.executed", 9),
+            ("wasmcustom.idempotency.mismatches.recipe", 9),
+        ];
+
+        Ok(Stats::from(
+            counters.map(|(name, value)| (name.to_owned(), value)),
         ))
     }
 
@@ -226,6 +233,7 @@ mod tests {
         ] {
             traffic.add(stats, start + Duration::from_secs(second));
         }
+
         let Chart {
             lines,
             top,
@@ -247,7 +255,7 @@ mod tests {
             traffic.add(stats(second), start + Duration::from_secs(second));
         }
         traffic.add(
-            Ok("server.live: 1\n".into()),
+            Ok(Stats::from([("server.live".to_owned(), 1)])),
             start + Duration::from_secs(1_000),
         );
         let chart = traffic.chart(start + Duration::from_secs(1_000));

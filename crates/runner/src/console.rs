@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 
 use idempotency::config;
-use idempotency_admin::Admin;
+use idempotency_admin::{Admin, Stats};
 use idempotency_console::{Listener, Options};
 use idempotency_records::audit::WriteAudit;
 use tokio::sync::oneshot;
@@ -59,7 +59,8 @@ impl ReservedConsole {
         };
         let stats = move || {
             admin
-                .stats_text("idempotency")
+                .try_stats("idempotency")
+                .map(Stats::into_map)
                 .map_err(|_| "it doesn't answer".to_owned())
         };
         let options = Options {

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use idempotency::config::Config;
-use idempotency_admin::Admin;
 use idempotency_admin::address::Address;
+use idempotency_admin::{Admin, Stats};
 use idempotency_console::{Listener, LoadConfig, Options, ReadStats, TRACE_ID, Token};
 use idempotency_manifest::limits;
 use idempotency_options::{ConfigFile, Settings, parse_local};
@@ -186,7 +186,9 @@ fn stats_reader(address: &str) -> Result<ReadStats, Failure> {
         .map_err(str::to_owned)
         .and_then(|address| Admin::at(&address));
     let admin = admin.map_err(|why| Failure::usage(format!("--admin: {why}")))?;
-    Ok(Box::new(move || admin.stats_text("idempotency")))
+    Ok(Box::new(move || {
+        admin.try_stats("idempotency").map(Stats::into_map)
+    }))
 }
 
 /// Parses `--trace-url`, and appends the placeholder for the trace id if the URL has none.
