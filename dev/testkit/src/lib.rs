@@ -29,7 +29,7 @@ pub mod wait;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-pub use self::cli::{config_cases, console, findings, manifests, operator, scratch, verify};
+pub use self::cli::{config_cases, console, exit, findings, manifests, operator, scratch, verify};
 pub use self::client::grpc;
 pub use self::envoy::{
     deployment, execution, link, native, retrying_shop, shipped, table, unusual,

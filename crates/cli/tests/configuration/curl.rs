@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use testkit::cli::{Ended, run};
+use testkit::exit;
 use testkit::scratch::Scratch;
 
 fn explain(more: &[&str]) -> Ended {
@@ -116,7 +117,8 @@ fn a_part_that_is_not_read_is_named_without_its_value() {
         ("-d 1 -u sesame", "-u without"),
         ("-d 1 -b sesame", "-b with a file"),
     ] {
-        let ended = explain(&["--curl", &format!("curl http://a.test/p {rest}")]).expect(2, says);
+        let ended =
+            explain(&["--curl", &format!("curl http://a.test/p {rest}")]).expect(exit::USAGE, says);
         assert!(!format!("{ended:?}").contains("sesame"), "{ended:?}");
     }
 
@@ -125,7 +127,7 @@ fn a_part_that_is_not_read_is_named_without_its_value() {
         ("[1-3]", "several URLs"),
         ("é", "outside ASCII"),
     ] {
-        explain(&["--curl", &format!("curl 'http://a.test/{url}' -d 1")]).expect(2, says);
+        explain(&["--curl", &format!("curl 'http://a.test/{url}' -d 1")]).expect(exit::USAGE, says);
     }
 }
 
@@ -141,7 +143,8 @@ fn a_variable_in_a_header_that_no_rule_reads_gets_a_warning() {
     );
 
     assert_eq!(claim(&with), claim(&["--curl", "curl a.test/p -d 1"]));
-    explain(&["--curl", r#"curl a.test/p -d 1 -H "content-type: $TYPE""#]).expect(2, "$TYPE");
+    explain(&["--curl", r#"curl a.test/p -d 1 -H "content-type: $TYPE""#])
+        .expect(exit::USAGE, "$TYPE");
 }
 
 #[test]
@@ -151,7 +154,7 @@ fn a_saved_request_without_the_text_of_its_body_needs_another() {
     let scratch = Scratch::new();
     let har = scratch.put("saved.har", &json!({"request": request}).to_string());
 
-    explain(&["--har", &har]).expect(2, "--body FILE");
+    explain(&["--har", &har]).expect(exit::USAGE, "--body FILE");
     assert_eq!(
         claim(&["--har", &har, "--data=a"]),
         claim(&["--path=/", "--authority=a.test", "--data=a"])

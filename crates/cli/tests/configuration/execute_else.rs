@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use testkit::cli::run;
+use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 
@@ -21,10 +22,10 @@ fn only_the_commands_that_make_the_listener_refuse_further_ones() {
     let bootstrap = &scratch.put("envoy.yaml", &read("envoy/embedded.yaml"));
 
     let refusal = "execute_else: `envoy-snippet` makes the execution listeners itself";
-    run(&["envoy-snippet", file]).expect(2, refusal);
-    run(&["envoy-snippet", file, "--into", bootstrap]).expect(2, refusal);
+    run(&["envoy-snippet", file]).expect(exit::USAGE, refusal);
+    run(&["envoy-snippet", file, "--into", bootstrap]).expect(exit::USAGE, refusal);
     run(&["run", "--config", file, "--upstream", "http://127.0.0.1:1"])
-        .expect(2, "`run` makes its one execution listener itself");
+        .expect(exit::USAGE, "`run` makes its one execution listener itself");
 
     run(&["validate", file]).expect(0, "");
     run(&[

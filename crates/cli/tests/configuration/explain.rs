@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use testkit::cli::run;
+use testkit::exit;
 use testkit::scratch::Scratch;
 
 const PLUGIN: &str = r#"{
@@ -306,8 +307,8 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
         .out;
     assert!(text.lines().count() <= 40, "{text}");
 
-    run(&["explain", &file, "--curl", "curl -F a=b http://a/"]).expect(2, "--body");
-    run(&["explain", &file, "--curl", "curl 'http://a/"]).expect(2, "quote");
+    run(&["explain", &file, "--curl", "curl -F a=b http://a/"]).expect(exit::USAGE, "--body");
+    run(&["explain", &file, "--curl", "curl 'http://a/"]).expect(exit::USAGE, "quote");
 
     let secret = "curl http://api.example.com/x -u alice:sesame -H 'idempotency-key: k' -H 'x-account-id: a' -d 1";
     assert!(
@@ -374,7 +375,7 @@ fn a_rules_own_status_format_and_service_headers_are_told() {
     let file = scratch.put("plugin.json", &plugin.to_string());
 
     let told = run(&["--json", "explain", &file, "--path", "/"])
-        .expect(1, "")
+        .expect(exit::FINDINGS, "")
         .json();
     let reply = &told["verdict"]["reply"];
     assert_eq!(
@@ -420,7 +421,7 @@ fn a_part_of_the_scope_that_envoy_provides_is_named_with_its_flag() {
         let file = scratch.put("plugin.json", &plugin.to_string());
         let request = [&["explain", &file, "--path", "/pay"][..], &KEY].concat();
 
-        run(&request).expect(1, &format!("with {flag} "));
+        run(&request).expect(exit::FINDINGS, &format!("with {flag} "));
         let told = run(&[&request[..], &[flag, value]].concat()).expect(0, "protected");
         assert!(!told.err.contains(flag), "{told:?}");
     }

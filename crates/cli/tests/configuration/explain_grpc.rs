@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use testkit::cli::{Config, Ended, run};
+use testkit::exit;
 use testkit::grpc::{field, frame};
 
 fn explain(flags: &[&str], body: &[u8]) -> Ended {
@@ -74,7 +75,9 @@ fn a_refused_call_is_shown_with_its_grpc_status_and_the_cause() {
         (field(2, "without the prefix"), "INVALID_ARGUMENT", "invalid-request", "gRPC message"),
     ];
     for (body, name, kind, why) in rows {
-        let told = explain(&["--json"], &body).expect(1, "").json();
+        let told = explain(&["--json"], &body)
+            .expect(exit::FINDINGS, "")
+            .json();
         let reply = &told["verdict"]["reply"];
         assert_eq!(
             (&reply["grpc"]["name"], &reply["type"]),
@@ -82,7 +85,7 @@ fn a_refused_call_is_shown_with_its_grpc_status_and_the_cause() {
             "{told:#}"
         );
         explain(&[], &body)
-            .expect(1, &format!("{name} {kind}"))
-            .expect(1, why);
+            .expect(exit::FINDINGS, &format!("{name} {kind}"))
+            .expect(exit::FINDINGS, why);
     }
 }

@@ -5,7 +5,7 @@ use testkit::cli::{Cli, Ended, run};
 use testkit::files::read;
 use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};
 use testkit::scratch::Scratch;
-use testkit::{Envoy, Protocol, Request, ask, unique_key};
+use testkit::{Envoy, Protocol, Request, ask, exit, unique_key};
 
 fn on_file(command: &[&str], name: &str, content: impl AsRef<[u8]>) -> Ended {
     let scratch = Scratch::new();
@@ -71,14 +71,14 @@ fn a_mistake_has_its_line_in_every_form() {
         (&on_one_line, 3),
     ] {
         validate("file.yaml", text)
-            .expect(1, &format!("line {line}, "))
-            .expect(1, "minutes or months");
+            .expect(exit::FINDINGS, &format!("line {line}, "))
+            .expect(exit::FINDINGS, "minutes or months");
         on_file(&["envoy-snippet"], "file.yaml", text)
-            .expect(2, &format!("line {line}: rules[0].lock_ttl"));
+            .expect(exit::USAGE, &format!("line {line}: rules[0].lock_ttl"));
     }
 
     let grouped = YAML.replace("namespace: 010", "max_request_body_bytes: 1.000");
-    validate("file.yaml", grouped).expect(1, "a fraction or thousands");
+    validate("file.yaml", grouped).expect(exit::FINDINGS, "a fraction or thousands");
     let grouped = JSON.replace(
         "\"namespace\": \"010\"",
         "\"max_request_body_bytes\": 1.000",
@@ -162,7 +162,7 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
         );
     }
 
-    check("inline_bytes: aHVudGVyMgo=").expect(1, "the value ends with a newline");
+    check("inline_bytes: aHVudGVyMgo=").expect(exit::FINDINGS, "the value ends with a newline");
     check("filename: in-the-container.txt").expect(0, "");
 
     let validated = Cli::new(&["validate", "-"])

@@ -4,6 +4,7 @@ use envoy_config::lua_source;
 use serde_json::{Value, json};
 use testkit::cli::run;
 use testkit::documents_of;
+use testkit::exit;
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
 use testkit::scratch::Scratch;
 
@@ -225,7 +226,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         r#"\"detached_direct\", \"execute_timeout\": \"5s\""#,
     );
     run(&["validate", &Scratch::new().put("direct.json", &direct)])
-        .expect(1, "payments-grpc speaks HTTP/1.1");
+        .expect(exit::FINDINGS, "payments-grpc speaks HTTP/1.1");
 
     let routes = format!("{MANAGER}/route_config/virtual_hosts/0/routes");
     let one_route = changed(&inline, &routes, |routes| {

@@ -4,6 +4,7 @@ use std::os::unix::process::CommandExt as _;
 
 use serde_json::json;
 use testkit::cli::{Cli, Ended};
+use testkit::exit;
 use testkit::scratch::Scratch;
 
 const PLUGIN: &str = "store: {redis: {cluster: redis}}\nrules: [{name: a, scope: shared}]\n";
@@ -70,7 +71,7 @@ fn an_endless_input_is_refused_wherever_a_file_is_read() {
             .split(' ')
             .map(|word| if word == "PLUGIN" { &plugin } else { word })
             .collect();
-        run(&arguments, "").expect(2, SIZE);
+        run(&arguments, "").expect(exit::USAGE, SIZE);
     }
 
     run(
@@ -82,8 +83,8 @@ fn an_endless_input_is_refused_wherever_a_file_is_read() {
         ],
         "",
     )
-    .expect(2, SIZE);
-    run(&["validate", "-"], &" ".repeat((64 << 20) + 1)).expect(2, SIZE);
+    .expect(exit::USAGE, SIZE);
+    run(&["validate", "-"], &" ".repeat((64 << 20) + 1)).expect(exit::USAGE, SIZE);
 }
 
 #[test]
@@ -93,10 +94,10 @@ fn an_input_of_many_small_parts_is_refused_before_they_fill_the_memory() {
     let forget = ["forget", "-", "--yes", "--redis", "redis://127.0.0.1:1"];
     let values = format!("[{}0]", "0,".repeat(1_000_000));
 
-    run(&forget, &"a\n".repeat(7_000_000)).expect(2, "the limit of 1000000 lines");
-    run(&forget, &"a ".repeat(1_000_001)).expect(2, "the limit of 1000000 names");
-    run(&forget, &values).expect(2, VALUES);
-    run(&["explain", &plugin, "--har", "-"], &values).expect(2, VALUES);
+    run(&forget, &"a\n".repeat(7_000_000)).expect(exit::USAGE, "the limit of 1000000 lines");
+    run(&forget, &"a ".repeat(1_000_001)).expect(exit::USAGE, "the limit of 1000000 names");
+    run(&forget, &values).expect(exit::USAGE, VALUES);
+    run(&["explain", &plugin, "--har", "-"], &values).expect(exit::USAGE, VALUES);
 
     let large = scratch.put("large", &"a".repeat(1 << 20));
     #[rustfmt::skip]
@@ -108,14 +109,14 @@ fn an_input_of_many_small_parts_is_refused_before_they_fill_the_memory() {
     ];
     for (options, input, limit) in rows {
         let curl = format!("curl http://127.0.0.1:1/ {options}");
-        run(&["verify", "--dry-run", "--curl", &curl], &input).expect(2, limit);
+        run(&["verify", "--dry-run", "--curl", &curl], &input).expect(exit::USAGE, limit);
     }
 
     run(
         &["verify", "--dry-run", "--curl", "@-"],
         &"-v ".repeat(1_000_001),
     )
-    .expect(2, "the limit of 1000000 words");
+    .expect(exit::USAGE, "the limit of 1000000 words");
 }
 
 #[test]
@@ -138,7 +139,7 @@ fn a_password_and_a_key_set_have_limits_of_their_own() {
             &format!("{start} {rest}").split(' ').collect::<Vec<_>>(),
             "",
         )
-        .expect(2, limit);
+        .expect(exit::USAGE, limit);
     }
 }
 
@@ -163,27 +164,27 @@ fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
         (laughs(&"a".repeat(10_000), 4), SIZE),
     ] {
         let file = scratch.put("deep.yaml", &text);
-        run(&["validate", &file], "").expect(2, limit);
-        run(&["envoy-snippet", "-"], &text).expect(2, limit);
-        run(&["validate", "-"], &config_map(&[&config_map(&[&text])])).expect(2, limit);
+        run(&["validate", &file], "").expect(exit::USAGE, limit);
+        run(&["envoy-snippet", "-"], &text).expect(exit::USAGE, limit);
+        run(&["validate", "-"], &config_map(&[&config_map(&[&text])])).expect(exit::USAGE, limit);
 
         let bootstrap =
             json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
         run(&["validate", "-"], &bootstrap.to_string())
-            .expect(2, limit)
-            .expect(2, "deep.yaml: line ");
+            .expect(exit::USAGE, limit)
+            .expect(exit::USAGE, "deep.yaml: line ");
     }
 
     let unclosed = format!("[\"{}", "\n".repeat(1_001_000));
-    run(&["validate", "-"], &unclosed).expect(2, "the limit of 1000000 separators");
+    run(&["validate", "-"], &unclosed).expect(exit::USAGE, "the limit of 1000000 separators");
 }
 
 #[test]
 fn the_documents_in_strings_share_the_limits_of_their_file() {
     // The syntax error at its end spares the test the expansion.
     let half = laughs("[a, a, a, a]", 5) + "end: *unknown";
-    run(&["validate", "-"], &config_map(&[&half])).expect(1, "no-filter");
-    run(&["validate", "-"], &config_map(&[&half, &half])).expect(2, VALUES);
+    run(&["validate", "-"], &config_map(&[&half])).expect(exit::FINDINGS, "no-filter");
+    run(&["validate", "-"], &config_map(&[&half, &half])).expect(exit::USAGE, VALUES);
 }
 
 #[test]
@@ -195,8 +196,8 @@ fn a_file_at_the_limit_of_nesting_is_read() {
             "]".repeat(levels - 1)
         )
     };
-    run(&["validate", "-"], &nested(100)).expect(1, "no-filter");
-    run(&["validate", "-"], &nested(101)).expect(2, DEPTH);
+    run(&["validate", "-"], &nested(100)).expect(exit::FINDINGS, "no-filter");
+    run(&["validate", "-"], &nested(101)).expect(exit::USAGE, DEPTH);
 }
 
 #[test]
@@ -208,8 +209,11 @@ fn too_many_routes_are_refused_before_they_are_checked() {
     );
     let into = ["envoy-snippet", &rules, "--into", "-"];
 
-    run(&into, &bootstrap(10_001)).expect(2, "cover 10001 routes, more than the limit of 10000");
-    run(&["validate", "-"], &bootstrap(200_000)).expect(2, VALUES);
+    run(&into, &bootstrap(10_001)).expect(
+        exit::USAGE,
+        "cover 10001 routes, more than the limit of 10000",
+    );
+    run(&["validate", "-"], &bootstrap(200_000)).expect(exit::USAGE, VALUES);
 }
 
 /// A bootstrap whose routes all take requests, since each one takes only some.

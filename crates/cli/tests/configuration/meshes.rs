@@ -1,6 +1,7 @@
 //! `envoy-snippet` prints the way to the store service, and `validate` finds mistakes in it.
 
 use testkit::cli::run;
+use testkit::exit;
 use testkit::files::read;
 use testkit::manifests::{FILTER, edit, with_redis};
 use testkit::scratch::Scratch;
@@ -16,7 +17,7 @@ fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2(
     );
     let snippet = |more: &[&str]| run(&[&["envoy-snippet", &plugin], more].concat());
 
-    snippet(&[]).expect(2, "add --store-service");
+    snippet(&[]).expect(exit::USAGE, "add --store-service");
     let parts = snippet(&["--store-service", "127.0.0.1:9000"])
         .expect(0, "port_value: 9000")
         .out;

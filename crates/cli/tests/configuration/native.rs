@@ -5,7 +5,9 @@ use testkit::cli::run;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 
-use testkit::{Origin, Port, Process, Protocol, Redis, Request, native, send_once, unique_key};
+use testkit::{
+    Origin, Port, Process, Protocol, Redis, Request, exit, native, send_once, unique_key,
+};
 
 fn detached_on(redis: Value) -> String {
     let rule = json!({"name": "p", "scope": [{"header": "x-account-id"}], "execution": "detached", "execute_timeout": "30s"});
@@ -30,8 +32,10 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
     let scratch = Scratch::new();
     let by_url = scratch.put("url.json", &detached_on(json!({"url": "redis://10.0.0.1"})));
     let by_cluster = scratch.put("cluster.json", &detached_on(json!({"cluster": "link"})));
-    run(&["envoy-snippet", &by_url, "--host", "wasm"]).expect(2, "is for the native module");
-    run(&["envoy-snippet", &by_cluster, "--host", "native"]).expect(2, "is for the Wasm module");
+    run(&["envoy-snippet", &by_url, "--host", "wasm"])
+        .expect(exit::USAGE, "is for the native module");
+    run(&["envoy-snippet", &by_cluster, "--host", "native"])
+        .expect(exit::USAGE, "is for the Wasm module");
 
     let whole = run(&["envoy-snippet", &by_url, "--whole"])
         .expect(0, "")

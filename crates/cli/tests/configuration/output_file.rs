@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use testkit::cli::{Ended, run_in};
+use testkit::exit;
 use testkit::scratch::Scratch;
 
 const SHOP: &str = include_str!("into/shop.yaml");
@@ -73,11 +74,12 @@ fn a_new_file_is_no_more_open_than_its_sources() {
 fn an_error_leaves_the_old_file_and_no_other() {
     let scratch = folder();
 
-    snippet(&scratch, "--into rules.yaml --output protected.yaml").expect(4, "");
-    snippet(&scratch, "--whole --output nowhere/protected.yaml").expect(2, "in its folder");
-    snippet(&scratch, "--whole --output .").expect(2, "not a regular file");
+    snippet(&scratch, "--into rules.yaml --output protected.yaml").expect(exit::REFUSED, "");
+    snippet(&scratch, "--whole --output nowhere/protected.yaml")
+        .expect(exit::USAGE, "in its folder");
+    snippet(&scratch, "--whole --output .").expect(exit::USAGE, "not a regular file");
     scratch.put("rules.yaml", &RULES.replace("scope", "scoep"));
-    snippet(&scratch, "--into envoy.yaml --output protected.yaml").expect(2, "scoep");
+    snippet(&scratch, "--into envoy.yaml --output protected.yaml").expect(exit::USAGE, "scoep");
 
     assert_eq!(content(&scratch, "protected.yaml"), "old");
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 3);
@@ -105,7 +107,7 @@ fn an_input_is_never_replaced() {
 
     for name in ["envoy.yaml", "link.yaml", "./rules.yaml"] {
         snippet(&scratch, &format!("--into envoy.yaml --output {name}"))
-            .expect(2, "is also the output");
+            .expect(exit::USAGE, "is also the output");
     }
 
     assert_eq!(content(&scratch, "envoy.yaml"), SHOP);
@@ -122,7 +124,8 @@ fn a_file_that_envoy_needs_is_never_replaced() {
         ("ca.pem", "--redis 127.0.0.1:1 --tls --ca ca.pem"),
     ] {
         scratch.put(name, "needed");
-        snippet(&scratch, &format!("{flags} --output {name}")).expect(2, "is also the output");
+        snippet(&scratch, &format!("{flags} --output {name}"))
+            .expect(exit::USAGE, "is also the output");
         assert_eq!(content(&scratch, name), "needed");
     }
 }

@@ -1,6 +1,7 @@
 //! The subcommands tell the body reader from the filter.
 
 use testkit::cli::run;
+use testkit::exit;
 use testkit::manifests::{FILTER, READER, edit, plugin, policy};
 use testkit::scratch::Scratch;
 
@@ -31,7 +32,7 @@ fn a_readers_configuration_is_valid_and_never_taken_for_the_filter() {
     ] {
         let file = scratch.put(name, text);
         run(&["validate", "--strict", &file]).expect(0, "1 body reader");
-        explain(&file, &[]).expect(2, "this is a body reader");
+        explain(&file, &[]).expect(exit::USAGE, "this is a body reader");
     }
 
     // Beside a reader, the filter is explained as it is without one.
@@ -54,5 +55,5 @@ fn a_readers_configuration_is_valid_and_never_taken_for_the_filter() {
         ordinary.json()
     );
 
-    explain(&pair, &["--filter", "r"]).expect(2, "this is a body reader");
+    explain(&pair, &["--filter", "r"]).expect(exit::USAGE, "this is a body reader");
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use testkit::cli::{Ended, run_in};
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-use testkit::{Wasm, process};
+use testkit::{Wasm, exit, process};
 
 const SHOP: &str = include_str!("into/shop.yaml");
 const RULES: &str = "store: { shared_data: {} }
@@ -112,17 +112,21 @@ fn with_against_an_error_writes_nothing_until_it_is_allowed() {
     let running = folder.read("protected.yaml");
     folder.change_scope();
 
-    folder.snippet(GUARDED).expect(1, "[changed-scope]");
+    folder
+        .snippet(GUARDED)
+        .expect(exit::FINDINGS, "[changed-scope]");
     let misspelled = folder.snippet(&format!("{GUARDED} --allow changed-scop"));
-    misspelled.expect(1, "no such code");
+    misspelled.expect(exit::FINDINGS, "no such code");
     let report = folder.snippet(&format!("{GUARDED} --json"));
-    let report = report.expect(1, "").json();
+    let report = report.expect(exit::FINDINGS, "").json();
     assert_eq!(report["findings"][0]["severity"], "error");
     assert_eq!(report.get("yaml"), None);
     let printed = folder.snippet(&format!("{INTO} --against protected.yaml"));
-    assert_eq!(printed.expect(1, "[changed-scope]").out, "");
+    assert_eq!(printed.expect(exit::FINDINGS, "[changed-scope]").out, "");
     let misnamed = format!("{INTO} --against envoy.yaml --output protected.yaml");
-    folder.snippet(&misnamed).expect(1, "[changed-scope]");
+    folder
+        .snippet(&misnamed)
+        .expect(exit::FINDINGS, "[changed-scope]");
     assert_eq!(folder.read("protected.yaml"), running);
 
     let allowed = folder.snippet(&format!("{GUARDED} --allow changed-scope@rule/payments"));
@@ -139,7 +143,7 @@ fn rules_for_the_native_module_get_their_own_error() {
 
     folder
         .snippet("--into envoy.yaml")
-        .expect(2, "execute_cluster");
+        .expect(exit::USAGE, "execute_cluster");
 }
 
 #[test]
@@ -157,11 +161,13 @@ fn a_file_that_cannot_be_compared_is_never_taken_for_safe() {
     let folder = Folder::new();
 
     let missing = folder.snippet(&format!("{INTO} --against old.yaml --output new.yaml"));
-    missing.expect(2, "old.yaml");
+    missing.expect(exit::USAGE, "old.yaml");
     assert!(!folder.0.path().join("new.yaml").exists());
 
     folder.0.put("protected.yaml", "a: [");
-    folder.snippet(GUARDED).expect(2, "protected.yaml");
+    folder
+        .snippet(GUARDED)
+        .expect(exit::USAGE, "protected.yaml");
     assert_eq!(folder.findings(INTO), "not-compared");
 }
 
@@ -170,7 +176,9 @@ fn a_forgotten_flag_is_a_finding() {
     let folder = Folder::generated(INTO);
     for form in ["", "--whole"] {
         let flags = GUARDED.replace("--into envoy.yaml", form);
-        folder.snippet(&flags).expect(1, "lacks the listeners");
+        folder
+            .snippet(&flags)
+            .expect(exit::FINDINGS, "lacks the listeners");
     }
     assert_eq!(folder.findings("--into envoy.yaml"), "changed-store");
 
@@ -199,7 +207,10 @@ fn a_listener_that_loses_the_filter_is_an_error() {
         folder.snippet(&line).expect(0, "");
 
         let ended = folder.snippet(&format!("{GUARDED} --listener second"));
-        ended.expect(1, "the listener ingress no longer has the filter");
+        ended.expect(
+            exit::FINDINGS,
+            "the listener ingress no longer has the filter",
+        );
     }
 }
 
@@ -214,7 +225,7 @@ fn a_route_or_a_rule_that_turns_inline_is_a_finding() {
 
     assert!(folder.findings(INTO).starts_with("changed-route"));
     let strict = folder.run("validate --strict protected.yaml --against running.yaml");
-    strict.expect(1, "its retry gets 424");
+    strict.expect(exit::FINDINGS, "its retry gets 424");
     assert_eq!(folder.findings(INTO), "");
 
     let folder = Folder::generated(INTO);
@@ -280,7 +291,7 @@ fn browsers_may_send_the_key_after_a_rollback_or_a_finding_says_so() {
     let removal = "validate --strict envoy.yaml --against protected.yaml --allow no-filter";
     folder
         .run(removal)
-        .expect(1, "CORS no longer allows the header");
+        .expect(exit::FINDINGS, "CORS no longer allows the header");
     folder.edit(
         "envoy.yaml",
         "allow_headers: authorization",

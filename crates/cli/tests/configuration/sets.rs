@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use testkit::cli::{Cli, Ended, run_in};
+use testkit::exit;
 use testkit::files::read;
 use testkit::findings;
 use testkit::manifests::{edit, retrying_routes as routes, wasm_plugin as filter};
@@ -31,8 +32,8 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
         "m/sub m/filter.yaml",
         "m m/sub m/filter.yaml",
     ] {
-        let ended =
-            validate(&scratch, &format!("--json {paths}")).expect(1, r#""path": "spec.http[0]""#);
+        let ended = validate(&scratch, &format!("--json {paths}"))
+            .expect(exit::FINDINGS, r#""path": "spec.http[0]""#);
         assert_eq!(
             all(&ended, "findings"),
             ["m/sub/routes.yml:7 error/route-retries"],
@@ -54,7 +55,7 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
 
     assert!(
         !validate(&scratch, "m")
-            .expect(1, "m/filter.yaml: no findings here")
+            .expect(exit::FINDINGS, "m/filter.yaml: no findings here")
             .out
             .contains(": ok")
     );
@@ -131,10 +132,12 @@ fn allow_names_one_place_and_says_what_it_did_not_find() {
         "",
     ] {
         let ended = validate(&scratch, &format!(". --allow route-retries@{place}"));
-        ended.expect(1, "matches no finding").expect(1, "2 errors");
+        ended
+            .expect(exit::FINDINGS, "matches no finding")
+            .expect(exit::FINDINGS, "2 errors");
     }
 
-    validate(&scratch, ". --allow route-retry").expect(1, "no such code or setting");
+    validate(&scratch, ". --allow route-retry").expect(exit::FINDINGS, "no such code or setting");
     let ended = validate(
         &scratch,
         "--json . --allow route-retries --allow hedging --allow on_failure",
@@ -168,7 +171,7 @@ fn a_missing_module_is_a_note_unless_it_is_required() {
         (0, 2)
     );
 
-    validate("--require-module").expect(1, "lib/libidempotency.so does not exist");
+    validate("--require-module").expect(exit::FINDINGS, "lib/libidempotency.so does not exist");
 
     scratch.put("dist/idempotency.wasm", "");
     scratch.put("lib/libidempotency.so", "");

@@ -8,7 +8,7 @@ use testkit::scratch::Scratch;
 
 use testkit::envoy::binary;
 use testkit::{
-    Origin, Port, Process, Protocol, Redis, Request, Wasm, new_payment, send_once, unique_key,
+    Origin, Port, Process, Protocol, Redis, Request, Wasm, exit, new_payment, send_once, unique_key,
 };
 
 fn plugin(store: &str, detached: bool) -> String {
@@ -185,7 +185,7 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
         );
     }
 
-    run(&["envoy-snippet", &file, "--topology", "embedded"]).expect(2, "store is redis");
+    run(&["envoy-snippet", &file, "--topology", "embedded"]).expect(exit::USAGE, "store is redis");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use serde_json::{Value, json};
 use testkit::cli::Cli;
 use testkit::scratch::Scratch;
-use testkit::{PATIENCE, wait_until};
+use testkit::{PATIENCE, exit, wait_until};
 
 /// A case replaces one of the marks. The others get their value of `DEFAULTS`.
 const LISTENER: &str = r#"{
@@ -287,7 +287,7 @@ fn a_merge_key_is_refused_as_envoy_refuses_it() {
     Cli::new(&["validate", "-"])
         .input(text.as_bytes())
         .run()
-        .expect(2, "line 4: Envoy has no merge keys");
+        .expect(exit::USAGE, "line 4: Envoy has no merge keys");
 }
 
 #[test]
@@ -302,5 +302,8 @@ fn a_field_in_both_spellings_is_refused() {
     Cli::new(&["validate", "-"])
         .input(text.as_bytes())
         .run()
-        .expect(2, "failure_policy and failurePolicy are one field");
+        .expect(
+            exit::USAGE,
+            "failure_policy and failurePolicy are one field",
+        );
 }

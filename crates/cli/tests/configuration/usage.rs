@@ -1,13 +1,14 @@
 //! What every subcommand has in common.
 
 use testkit::cli::{command, run};
+use testkit::exit;
 use testkit::scratch::Scratch;
 
 #[test]
 fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
-    run(&["validate"]).expect(2, "FILE");
-    run(&["frobnicate"]).expect(2, "frobnicate");
-    run(&["validate", "/nowhere/at/all.json"]).expect(2, "/nowhere/at/all.json");
+    run(&["validate"]).expect(exit::USAGE, "FILE");
+    run(&["frobnicate"]).expect(exit::USAGE, "frobnicate");
+    run(&["validate", "/nowhere/at/all.json"]).expect(exit::USAGE, "/nowhere/at/all.json");
 
     run(&["--version"]).expect(0, env!("CARGO_PKG_VERSION"));
     let help = run(&["--help"]).expect(0, "Exit codes:").out;
@@ -62,7 +63,7 @@ fn the_short_help_fits_on_a_screen_and_the_long_one_has_the_rest() {
 
 #[test]
 fn a_failure_is_json_where_json_was_asked_for() {
-    let failed = run(&["--json", "validate", "/nowhere.json"]).expect(2, "");
+    let failed = run(&["--json", "validate", "/nowhere.json"]).expect(exit::USAGE, "");
     assert!(
         failed.json()["error"]
             .as_str()
@@ -110,12 +111,12 @@ fn each_subcommand_has_a_manual_page() {
     run(&["man", folder.path().to_str().unwrap()]).expect(0, "");
     let page = std::fs::read_to_string(folder.path().join("idempotency-validate.1")).unwrap();
     assert!(page.contains("Treat warnings as errors"), "{page}");
-    run(&["man", "/dev/null/man"]).expect(2, "/dev/null/man");
+    run(&["man", "/dev/null/man"]).expect(exit::USAGE, "/dev/null/man");
 }
 
 #[test]
 fn a_file_that_is_neither_json_nor_yaml_is_a_usage_error() {
     let scratch = Scratch::new();
     let file = scratch.put("x.yaml", "a: [1, 2\nb: }");
-    run(&["validate", &file]).expect(2, "neither JSON nor YAML");
+    run(&["validate", &file]).expect(exit::USAGE, "neither JSON nor YAML");
 }

@@ -4,6 +4,7 @@ use idempotency_lint::Code;
 use serde_json::json;
 use testkit::cli::{Cli, run};
 use testkit::config_cases;
+use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 
@@ -15,7 +16,7 @@ fn a_file_without_the_filter_and_standard_input() {
         "validate",
         &scratch.put("file.yaml", "static_resources: {}\n"),
     ])
-    .expect(1, "no-filter");
+    .expect(exit::FINDINGS, "no-filter");
     let text = &config_cases::named("minimal").input;
     Cli::new(&["validate", "-"])
         .input(text.as_bytes())
@@ -31,7 +32,7 @@ fn strict_makes_a_warning_fail() {
         &read("envoy/embedded.yaml").replace("FAIL_RELOAD", "FAIL_CLOSED"),
     );
     run(&["validate", &file]).expect(0, "warning[failure-policy]");
-    run(&["validate", "--strict", &file]).expect(1, "warning[failure-policy]");
+    run(&["validate", "--strict", &file]).expect(exit::FINDINGS, "warning[failure-policy]");
 }
 
 #[test]
@@ -51,13 +52,15 @@ fn explain_prints_the_meaning_and_the_remedy_of_a_code() {
 #[test]
 fn explain_needs_a_known_code_and_nothing_to_check() {
     run(&["validate", "--explain", "hedgin"])
-        .expect(2, "there is no such code (did you mean hedging?)");
-    let failed = run(&["--json", "validate", "--explain", "nonsense"]).expect(2, "");
+        .expect(exit::USAGE, "there is no such code (did you mean hedging?)");
+    let failed = run(&["--json", "validate", "--explain", "nonsense"]).expect(exit::USAGE, "");
     assert_eq!(
         failed.json()["error"],
         "--explain nonsense: there is no such code"
     );
-    run(&["validate", "--explain", "hedging", "envoy.yaml"]).expect(2, "cannot be used with");
-    run(&["validate", "--explain", "hedging", "--strict"]).expect(2, "cannot be used with");
-    run(&["validate", "--strict"]).expect(2, "FILE is missing");
+    run(&["validate", "--explain", "hedging", "envoy.yaml"])
+        .expect(exit::USAGE, "cannot be used with");
+    run(&["validate", "--explain", "hedging", "--strict"])
+        .expect(exit::USAGE, "cannot be used with");
+    run(&["validate", "--strict"]).expect(exit::USAGE, "FILE is missing");
 }

@@ -1,6 +1,7 @@
 //! A file that isn't the one needed: the message says what it is, and what to do.
 
 use testkit::cli::{Ended, run_in};
+use testkit::exit;
 use testkit::scratch::Scratch;
 
 const SHOP: &str = include_str!("into/shop.yaml");
@@ -52,8 +53,10 @@ fn a_file_that_is_no_bootstrap_is_named() {
         ("services: { envoy: {} }".to_owned(), "without static_resources", "with -c"),
     ];
     for (text, kind, advice) in rows {
-        with_file(&text, INTO).expect(4, kind).expect(4, advice);
-        with_file(&text, EXPLAIN).expect(2, kind);
+        with_file(&text, INTO)
+            .expect(exit::REFUSED, kind)
+            .expect(exit::REFUSED, advice);
+        with_file(&text, EXPLAIN).expect(exit::USAGE, kind);
     }
 }
 
@@ -61,9 +64,9 @@ fn a_file_that_is_no_bootstrap_is_named() {
 fn the_rules_and_the_bootstrap_in_each_others_place_are_told_apart() {
     const ORDER: &str = "envoy-snippet RULES --into BOOTSTRAP";
 
-    with_file(RULES, INTO).expect(4, ORDER);
-    with_file(SHOP, "envoy-snippet given --into rules.yaml").expect(2, ORDER);
-    with_file(SHOP, "validate given").expect(1, ORDER);
+    with_file(RULES, INTO).expect(exit::REFUSED, ORDER);
+    with_file(SHOP, "envoy-snippet given --into rules.yaml").expect(exit::USAGE, ORDER);
+    with_file(SHOP, "validate given").expect(exit::FINDINGS, ORDER);
 }
 
 #[test]
@@ -79,8 +82,8 @@ fn a_template_is_named_with_its_line() {
         ("static_resources:\n  clusters: [{ name: ${NAME} }]", 2),
         ("{\"static_resources\":\n  {\"clusters\": ${CLUSTERS}}}", 1),
     ] {
-        with_file(text, INTO).expect(2, "line 2: this is a template");
-        with_file(text, EXPLAIN).expect(2, "this is a template");
+        with_file(text, INTO).expect(exit::USAGE, "line 2: this is a template");
+        with_file(text, EXPLAIN).expect(exit::USAGE, "this is a template");
         with_file(text, "validate given").expect(validate_code, "this is a template");
     }
 }
@@ -91,7 +94,7 @@ fn a_placeholder_is_not_blamed_for_another_error() {
         "a: ${HOST}\nb: 1\nc: 1\nd: 1\ne: [}",
         "a: '{{ b }}' # {{ c }}\ne: [}",
     ] {
-        with_file(text, INTO).expect(2, "neither JSON nor YAML");
+        with_file(text, INTO).expect(exit::USAGE, "neither JSON nor YAML");
     }
 }
 
@@ -101,7 +104,7 @@ fn a_syntax_error_has_its_cause() {
         "admin:\u{a0} a\n\n# Next.\nstatic_resources:\n  clusters: []",
         INTO,
     )
-    .expect(2, "line 1: a no-break space");
+    .expect(exit::USAGE, "line 1: a no-break space");
 
     for (text, cause) in [
         ("{\"static_resources\": {},}", "remove the comma"),
@@ -111,7 +114,7 @@ fn a_syntax_error_has_its_cause() {
         let scratch = Scratch::with_files(&[("rules.yaml", RULES), ("envoy.json", text)]);
         let arguments = ["envoy-snippet", "rules.yaml", "--into", "envoy.json"];
 
-        run_in(scratch.path(), &arguments).expect(2, cause);
+        run_in(scratch.path(), &arguments).expect(exit::USAGE, cause);
     }
 }
 
@@ -129,14 +132,14 @@ fn an_obsolete_filter_is_named() {
             "the v2 API",
         ),
     ] {
-        with_file(&with_first_filter(entry), INTO).expect(4, says);
+        with_file(&with_first_filter(entry), INTO).expect(exit::REFUSED, says);
     }
 
     let of_v2 = SHOP.replace(
         "extensions.filters.network.http_connection_manager.v3",
         "config.filter.network.http_connection_manager.v2",
     );
-    with_file(&of_v2, INTO).expect(4, "the v2 API");
+    with_file(&of_v2, INTO).expect(exit::REFUSED, "the v2 API");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use serde_json::json;
 use testkit::RedisServer;
 use testkit::cli::{Cli, Config, run};
+use testkit::exit;
 
 #[test]
 fn a_wrong_argument_is_named() {
@@ -39,10 +40,11 @@ fn a_wrong_argument_is_named() {
         (&["--timeout", "0s"], "--timeout"),
     ];
     for (arguments, says) in rows {
-        let ended = run(&[&["console", "--redis", &url], arguments].concat()).expect(2, says);
+        let ended =
+            run(&[&["console", "--redis", &url], arguments].concat()).expect(exit::USAGE, says);
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
     }
-    run(&["console"]).expect(2, "--redis");
+    run(&["console"]).expect(exit::USAGE, "--redis");
 
     // Each page reads the configuration again, which a pipe can't serve. The port is taken, so the console ends in any case.
     for pipe in ["-", "/dev/stdin"] {
@@ -52,6 +54,6 @@ fn a_wrong_argument_is_named() {
         Cli::new(&arguments)
             .input(&std::fs::read(&file).unwrap())
             .run()
-            .expect(2, "name a regular file");
+            .expect(exit::USAGE, "name a regular file");
     }
 }

@@ -8,6 +8,7 @@ use idempotency::http::grpc::Code;
 use serde_json::{Value, json};
 use testkit::cli::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
 use testkit::cli::{Config, run};
+use testkit::exit;
 use testkit::*;
 
 /// The rules `usual`, `custom` and `calls`. No lease is renewed during the test.
@@ -217,7 +218,7 @@ impl Site<'_> {
             &bare.record,
         ];
         run(&[&resolve[..], &["--status", "201", "--trailer", "x-sum: 7"]].concat())
-            .expect(2, "without a body");
+            .expect(exit::USAGE, "without a body");
         self.retry(&bare, 424, 1).await;
 
         let unpaid = self.pay("usual", Reply::status(500)).await;

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use testkit::Wasm;
 use testkit::cli::{command, run_in};
+use testkit::exit;
 
 #[test]
 fn the_module_is_that_of_make_build_and_replaces_only_a_module() {
@@ -27,12 +28,13 @@ fn the_module_is_that_of_make_build_and_replaces_only_a_module() {
     }
 
     fs::write(at("idempotency.yaml"), "rules: []").unwrap();
-    run_in(folder.path(), &["module", "idempotency.yaml"]).expect(2, "is not a Wasm module");
+    run_in(folder.path(), &["module", "idempotency.yaml"])
+        .expect(exit::USAGE, "is not a Wasm module");
     assert_eq!(
         fs::read_to_string(at("idempotency.yaml")).unwrap(),
         "rules: []"
     );
-    run_in(folder.path(), &["module", "."]).expect(2, "is not a Wasm module");
-    run_in(folder.path(), &["module", "absent/new.wasm"]).expect(2, "absent/new.wasm: ");
+    run_in(folder.path(), &["module", "."]).expect(exit::USAGE, "is not a Wasm module");
+    run_in(folder.path(), &["module", "absent/new.wasm"]).expect(exit::USAGE, "absent/new.wasm: ");
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3);
 }

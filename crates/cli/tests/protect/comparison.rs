@@ -1,5 +1,7 @@
 //! `protect` compares with its last output, and a change that harms retries is not written.
 
+use testkit::exit;
+
 use super::{Folder, POSTGRES, REDIS, RULES, without_writing};
 
 #[test]
@@ -27,7 +29,8 @@ fn a_change_that_would_charge_again_writes_neither_file_until_it_is_allowed() {
     );
 
     for _ in 0..2 {
-        without_writing(&folder, || folder.protect_offline()).expect(1, "[changed-scope]");
+        without_writing(&folder, || folder.protect_offline())
+            .expect(exit::FINDINGS, "[changed-scope]");
     }
 
     folder
@@ -58,7 +61,8 @@ fn each_change_of_the_store_is_an_error() {
         let folder = Folder::protected(&[old]);
         folder.edit("idempotency.yaml", old, new);
 
-        without_writing(&folder, || folder.protect_offline()).expect(1, "[changed-store]");
+        without_writing(&folder, || folder.protect_offline())
+            .expect(exit::FINDINGS, "[changed-store]");
         folder
             .run("protect --offline --allow changed-store")
             .expect(0, "");
@@ -77,7 +81,9 @@ fn no_comment_accepts_another_store() {
 
         folder.edit("idempotency.yaml", "1/payments", "1/other");
 
-        folder.protect_offline().expect(1, "[changed-store]");
+        folder
+            .protect_offline()
+            .expect(exit::FINDINGS, "[changed-store]");
     }
 }
 
@@ -94,11 +100,13 @@ fn a_new_name_of_the_output_makes_no_first_run() {
         folder.edit("idempotency.yaml", REDIS, edited);
 
         without_writing(&folder, || folder.protect_offline())
-            .expect(1, "rename protected.yaml to new.yaml");
+            .expect(exit::FINDINGS, "rename protected.yaml to new.yaml");
 
         let path = |name| folder.0.path().join(name);
         std::fs::rename(path("protected.yaml"), path("new.yaml")).unwrap();
-        folder.protect_offline().expect(1, "[changed-store]");
+        folder
+            .protect_offline()
+            .expect(exit::FINDINGS, "[changed-store]");
     }
 }
 
@@ -140,7 +148,7 @@ fn validate_sees_another_database_in_the_outputs_and_in_the_settings() {
     ] {
         folder
             .run(&format!("validate --strict {files}"))
-            .expect(1, "changed-store");
+            .expect(exit::FINDINGS, "changed-store");
     }
 }
 

@@ -1,6 +1,7 @@
 //! The two files that `protect` writes: both, or neither.
 
 use testkit::cli::run;
+use testkit::exit;
 use testkit::merge::value_of;
 
 use super::{Folder, POSTGRES, REDIS, SHOP, without_writing};
@@ -21,7 +22,7 @@ fn one_file_that_cannot_be_written_keeps_the_other_from_being_written() {
         let folder = Folder::new(&[REDIS, setting]);
         folder.0.put("notes.txt", "mine");
 
-        without_writing(&folder, || folder.protect_offline()).expect(2, message);
+        without_writing(&folder, || folder.protect_offline()).expect(exit::USAGE, message);
     }
 }
 
@@ -35,7 +36,8 @@ fn a_module_of_the_user_is_not_replaced() {
         "# A filter loads auth.wasm. Searches",
     );
 
-    without_writing(&folder, || folder.protect_offline()).expect(2, "which envoy.yaml needs");
+    without_writing(&folder, || folder.protect_offline())
+        .expect(exit::USAGE, "which envoy.yaml needs");
 }
 
 #[test]
@@ -45,7 +47,7 @@ fn an_output_that_cannot_be_compared_is_not_replaced() {
         folder.0.put("protected.yaml", content);
 
         without_writing(&folder, || folder.protect_offline())
-            .expect(2, "Restore the one that Envoy runs with");
+            .expect(exit::USAGE, "Restore the one that Envoy runs with");
     }
 }
 
@@ -95,5 +97,7 @@ fn a_bootstrap_in_json_gives_json_that_is_compared_as_well() {
 
     serde_json::from_str::<serde_json::Value>(&folder.text("protected.json")).unwrap();
     folder.edit("idempotency.yaml", "1/payments", "1/other");
-    folder.protect_offline().expect(1, "[changed-store]");
+    folder
+        .protect_offline()
+        .expect(exit::FINDINGS, "[changed-store]");
 }

@@ -1,7 +1,7 @@
 //! In the folder of `protect`, the commands of an operator need no flags, and go by the last output.
 
 use testkit::cli::run;
-use testkit::{Origin, Protocol, Redis, RedisServer, Reply, ask, eventually, new_payment};
+use testkit::{Origin, Protocol, Redis, RedisServer, Reply, ask, eventually, exit, new_payment};
 
 use super::{Folder, REDIS};
 
@@ -24,7 +24,7 @@ fn before_the_first_run_they_ask_for_it() {
     ] {
         folder
             .run(command)
-            .expect(2, "run `idempotency protect` first");
+            .expect(exit::USAGE, "run `idempotency protect` first");
     }
 
     folder
@@ -39,10 +39,10 @@ fn before_the_first_run_they_ask_for_it() {
 fn a_real_drain_needs_its_url() {
     let folder = Folder::protected(&[REDIS, "admin: 127.0.0.1:1"]);
 
-    folder.run("drain --stop").expect(2, "<URL>");
+    folder.run("drain --stop").expect(exit::USAGE, "<URL>");
     folder
         .run("drain --stop --dry-run")
-        .expect(3, "127.0.0.1:1");
+        .expect(exit::UNREACHABLE, "127.0.0.1:1");
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn without_an_admin_interface_they_say_how_to_get_one() {
 
     folder
         .run("shadow")
-        .expect(2, "add `admin: 127.0.0.1:9901` under `envoy`");
+        .expect(exit::USAGE, "add `admin: 127.0.0.1:9901` under `envoy`");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn explain_goes_by_the_output_unless_the_settings_are_named() {
         .expect(0, UNAPPLIED);
     folder
         .run(&format!("explain idempotency.yaml {request}"))
-        .expect(1, "invalid-scope");
+        .expect(exit::FINDINGS, "invalid-scope");
 }
 
 #[test]
@@ -137,8 +137,8 @@ fn validate_checks_the_output_and_the_settings_once_they_differ() {
     folder.edit("idempotency.yaml", "scope:", "scoep:");
     folder
         .run("validate")
-        .expect(1, UNAPPLIED)
-        .expect(1, "scoep");
+        .expect(exit::FINDINGS, UNAPPLIED)
+        .expect(exit::FINDINGS, "scoep");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 
 use testkit::cli::{Cli, command};
 use testkit::{
-    Origin, Port, Postgres, Protocol, Redis, StoreService, ask, assert_replayed, eventually,
+    Origin, Port, Postgres, Protocol, Redis, StoreService, ask, assert_replayed, eventually, exit,
     new_payment,
 };
 
@@ -48,7 +48,9 @@ async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
     eventually("the response is stored", async || is_stored()).await;
 
     folder.edit("idempotency.yaml", &applied, &empty);
-    folder.run("protect").expect(1, "[changed-store]");
+    folder
+        .run("protect")
+        .expect(exit::FINDINGS, "[changed-store]");
     store_service.stop().await;
     let store_service = serve_store(&folder).await;
 
@@ -74,11 +76,11 @@ fn the_store_service_refuses_what_contradicts_the_last_output() {
     };
 
     with_variable("IDEMPOTENCY_STORE_URL", "postgres://shop@127.0.0.1:1/other").expect(
-        4,
+        exit::REFUSED,
         "IDEMPOTENCY_STORE_URL names another store than protected.yaml",
     );
     with_variable("IDEMPOTENCY_STORE_TOKEN", "s3cret")
-        .expect(2, "the Envoy of protected.yaml sends no token");
+        .expect(exit::USAGE, "the Envoy of protected.yaml sends no token");
 }
 
 #[tokio::test]
@@ -103,18 +105,19 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
         .put("idempotency.yaml", &format!("{section}{settings}"));
     folder
         .run("serve-store")
-        .expect(2, "doesn't name the store");
-    without_writing(&folder, || folder.run("protect")).expect(1, "envoy.store has no records");
+        .expect(exit::USAGE, "doesn't name the store");
+    without_writing(&folder, || folder.run("protect"))
+        .expect(exit::FINDINGS, "envoy.store has no records");
     folder
         .protect_offline()
-        .expect(1, "run this once without --offline");
+        .expect(exit::FINDINGS, "run this once without --offline");
 
     let redis = Redis::start().await;
     let behind_service = format!("redis://{}', store_service: '127.0.0.1:9000", redis.addr());
     folder.edit("idempotency.yaml", &empty, &behind_service);
     folder
         .run("protect")
-        .expect(1, "envoy.store has no records");
+        .expect(exit::FINDINGS, "envoy.store has no records");
 
     folder.edit("idempotency.yaml", &behind_service, &served);
     let report = folder

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 use testkit::cli::Ended;
+use testkit::exit;
 
 use super::{Folder, POSTGRES, REDIS};
 
@@ -89,9 +90,10 @@ fn the_embedded_store_gets_a_warning_at_each_run() {
     folder
         .run("protect")
         .expect(0, "warning: the embedded store forgets its records");
-    folder
-        .run("list")
-        .expect(2, "give envoy.store the URL of Redis or PostgreSQL");
+    folder.run("list").expect(
+        exit::USAGE,
+        "give envoy.store the URL of Redis or PostgreSQL",
+    );
 }
 
 #[test]
@@ -121,7 +123,10 @@ fn json_says_what_was_written_or_why_not() {
     );
 
     folder.edit("idempotency.yaml", "mode: enforce", "mode: shadow");
-    let refused = folder.run("protect --offline --json").expect(1, "").json();
+    let refused = folder
+        .run("protect --offline --json")
+        .expect(exit::FINDINGS, "")
+        .json();
     assert_eq!(refused["findings"][0]["code"], "changed-coverage");
     assert!(refused["error"].is_string() && refused.get("output").is_none());
 }

@@ -1,6 +1,7 @@
 //! The settings under `envoy`: what they put into the output, and their errors.
 
 use serde_json::{Value, json};
+use testkit::exit;
 use testkit::merge::value_of;
 
 use super::{Folder, POSTGRES, REDIS, SHOP, without_writing};
@@ -39,7 +40,7 @@ fn a_wrong_setting_gets_its_line_and_a_remedy() {
     for (settings, message) in rows {
         let folder = Folder::new(settings);
 
-        without_writing(&folder, || folder.protect_offline()).expect(2, message);
+        without_writing(&folder, || folder.protect_offline()).expect(exit::USAGE, message);
     }
 }
 
@@ -52,7 +53,9 @@ fn a_password_in_a_url_is_refused_and_not_repeated() {
     ] {
         let folder = Folder::new(&[&format!("store: {url}")]);
 
-        let ended = folder.protect_offline().expect(2, "store_password_file");
+        let ended = folder
+            .protect_offline()
+            .expect(exit::USAGE, "store_password_file");
 
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
     }
@@ -61,15 +64,21 @@ fn a_password_in_a_url_is_refused_and_not_repeated() {
 #[test]
 fn a_file_is_for_run_or_for_protect() {
     let folder = Folder::new(&[REDIS]);
-    folder.run("run").expect(2, "use `idempotency protect`");
+    folder
+        .run("run")
+        .expect(exit::USAGE, "use `idempotency protect`");
 
     folder.edit(
         "idempotency.yaml",
         "rules:",
         "run: { upstream: http://127.0.0.1:1 }\nrules:",
     );
-    folder.protect_offline().expect(2, "the file has `run` too");
-    folder.run("validate").expect(1, "the file has `run` too");
+    folder
+        .protect_offline()
+        .expect(exit::USAGE, "the file has `run` too");
+    folder
+        .run("validate")
+        .expect(exit::FINDINGS, "the file has `run` too");
 
     folder.edit(
         "idempotency.yaml",
@@ -78,7 +87,7 @@ fn a_file_is_for_run_or_for_protect() {
     );
     folder
         .protect_offline()
-        .expect(2, "it is for `idempotency run`");
+        .expect(exit::USAGE, "it is for `idempotency run`");
 }
 
 #[test]
@@ -86,7 +95,9 @@ fn a_missing_bootstrap_is_named_with_its_setting() {
     let folder = Folder::new(&[REDIS]);
     folder.edit("idempotency.yaml", "file: envoy.yaml", "file: proxy.yaml");
 
-    folder.protect_offline().expect(2, "envoy.file: proxy.yaml");
+    folder
+        .protect_offline()
+        .expect(exit::USAGE, "envoy.file: proxy.yaml");
 }
 
 #[test]
@@ -115,9 +126,10 @@ fn a_store_service_that_other_machines_reach_gets_a_token_by_the_name_of_its_var
     let service = &filter_settings(&folder)["store"]["redis"]["service"];
     assert_eq!(*service, json!({ "token_env": "IDEMPOTENCY_STORE_TOKEN" }));
     assert!(folder.text("protected.yaml").contains("127.0.0.2"));
-    folder
-        .run("serve-store")
-        .expect(2, "is no loopback address: set IDEMPOTENCY_STORE_TOKEN");
+    folder.run("serve-store").expect(
+        exit::USAGE,
+        "is no loopback address: set IDEMPOTENCY_STORE_TOKEN",
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `protect` asks Redis what Envoy would otherwise find out with payments.
 
 use testkit::cli::Cli;
-use testkit::{Port, RedisCluster, RedisServer};
+use testkit::{Port, RedisCluster, RedisServer, exit};
 
 use super::{Folder, without_writing};
 
@@ -17,7 +17,8 @@ fn a_store_that_does_not_answer_is_an_error_whose_remedy_works() {
     ] {
         let folder = Folder::new(&[&settings]);
 
-        let ended = without_writing(&folder, || folder.run("protect")).expect(3, "pass --offline");
+        let ended = without_writing(&folder, || folder.run("protect"))
+            .expect(exit::UNREACHABLE, "pass --offline");
 
         assert!(!ended.err.contains("--redis"), "{ended:?}");
         folder.protect_offline().expect(0, "wrote protected.yaml");
@@ -35,7 +36,10 @@ fn it_logs_in_with_no_more_than_envoy_has() {
         .current_dir(folder.0.path())
         .env("REDIS_PASSWORD", "s3cret")
         .run()
-        .expect(3, "name its file as envoy.store_password_file");
+        .expect(
+            exit::UNREACHABLE,
+            "name its file as envoy.store_password_file",
+        );
 
     folder.edit(
         "idempotency.yaml",
@@ -44,16 +48,16 @@ fn it_logs_in_with_no_more_than_envoy_has() {
     );
     folder
         .run("protect")
-        .expect(2, "write the password into that file");
+        .expect(exit::USAGE, "write the password into that file");
     folder.0.put("password", "wrong");
     folder
         .run("protect")
-        .expect(3, "the user or the password is refused");
+        .expect(exit::UNREACHABLE, "the user or the password is refused");
     // Envoy would send the line break too.
     folder.0.put("password", "s3cret\n");
     folder
         .run("protect")
-        .expect(2, "password ends with a line break");
+        .expect(exit::USAGE, "password ends with a line break");
 
     folder.0.put("password", "s3cret");
     folder.run("protect").expect(0, "(maxmemory of Redis)");
@@ -66,7 +70,9 @@ async fn a_redis_cluster_must_be_called_one() {
     let store = format!("store: redis://{}", cluster.addrs()[0]);
     let folder = Folder::new(&[&store]);
 
-    folder.run("protect").expect(2, "add `cluster: true`");
+    folder
+        .run("protect")
+        .expect(exit::USAGE, "add `cluster: true`");
 
     folder.edit(
         "idempotency.yaml",

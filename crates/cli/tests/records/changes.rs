@@ -7,6 +7,7 @@ use idempotency::record::codec::StoredResponse;
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use serde_json::{Value, json};
 use testkit::cli::{Cli, Config, Ended, run};
+use testkit::exit;
 
 use testkit::RedisServer;
 use testkit::record::{LEASE, LIFE, claim_for, claim_ref, completion, failure};
@@ -35,7 +36,7 @@ fn a_removed_record_is_as_if_it_had_never_been() {
             assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
         }
 
-        forget(&redis, "idem:none", &["--yes"]).expect(1, "no record");
+        forget(&redis, "idem:none", &["--yes"]).expect(exit::FINDINGS, "no record");
     }
 }
 
@@ -47,7 +48,7 @@ fn nothing_is_changed_unless_somebody_confirms() {
     let config = Config::payments(json!({}));
     let (url, file) = (redis.url(), config.file());
 
-    forget(&redis, &key, &[]).expect(5, "--yes");
+    forget(&redis, &key, &[]).expect(exit::UNCONFIRMED, "--yes");
     let resolve = [
         "resolve",
         "--redis",
@@ -57,11 +58,11 @@ fn nothing_is_changed_unless_somebody_confirms() {
         "--redis-key",
         &key,
     ];
-    run(&[&resolve[..], &["--release"]].concat()).expect(5, "--yes");
+    run(&[&resolve[..], &["--release"]].concat()).expect(exit::UNCONFIRMED, "--yes");
     Cli::new(&[&resolve[..], &["--status", "201"]].concat())
         .input(b"yes\n")
         .run()
-        .expect(5, "--yes");
+        .expect(exit::UNCONFIRMED, "--yes");
 
     for (answer, code) in [("no", 5), ("y", 5), ("", 5)] {
         let asking = Cli::new(&["forget", "--redis", &url, "--redis-key", &key]).ask();
@@ -112,7 +113,7 @@ fn several_records_are_changed_after_one_question() {
             .input(listed.as_bytes())
             .with(without_terminal)
             .run()
-            .expect(5, "--yes");
+            .expect(exit::UNCONFIRMED, "--yes");
 
         let dry = [&resolve[..], &["--dry-run"]].concat();
         Cli::new(&dry)
@@ -126,8 +127,8 @@ fn several_records_are_changed_after_one_question() {
             .input(listed.as_bytes())
             .run();
         let done = done
-            .expect(4, "2 of 3 records changed")
-            .expect(4, "the request may still be running");
+            .expect(exit::REFUSED, "2 of 3 records changed")
+            .expect(exit::REFUSED, "the request may still be running");
 
         let words: Vec<_> = done
             .lines()
@@ -150,7 +151,7 @@ fn a_lease_that_holds_is_let_be() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
 
-        forget(&redis, &key, &["--yes"]).expect(4, "--force");
+        forget(&redis, &key, &["--yes"]).expect(exit::REFUSED, "--force");
         let resolve = [
             "resolve",
             "--yes",
@@ -162,7 +163,8 @@ fn a_lease_that_holds_is_let_be() {
             &key,
         ];
         for how in [&["--release"][..], &["--status", "201"]] {
-            run(&[&resolve[..], how].concat()).expect(4, "the request may still be running");
+            run(&[&resolve[..], how].concat())
+                .expect(exit::REFUSED, "the request may still be running");
         }
         assert_eq!(redis.record(&key), before);
 
@@ -177,9 +179,9 @@ fn what_this_version_cannot_read_it_does_not_touch() {
     let key = redis.failed(1);
     redis.command(&["HSET", &key, "v", "2"]);
     let before = redis.record(&key);
-    forget(&redis, &key, &["--yes", "--force"]).expect(4, "unreadable");
+    forget(&redis, &key, &["--yes", "--force"]).expect(exit::REFUSED, "unreadable");
     let url = redis.url();
-    release_at(&url, &key).expect(4, "unreadable");
+    release_at(&url, &key).expect(exit::REFUSED, "unreadable");
     assert_eq!(redis.record(&key), before);
 }
 
@@ -278,7 +280,8 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
                 "{shown:?}"
             );
 
-            resolve(&redis, key, json!({}), &["--status", "201"]).expect(4, "nothing to resolve");
+            resolve(&redis, key, json!({}), &["--status", "201"])
+                .expect(exit::REFUSED, "nothing to resolve");
         }
     }
 }
@@ -323,7 +326,7 @@ fn a_released_record_lets_the_retry_run() {
         }
 
         let key = redis.completed(2, b"");
-        release_at(&url, &key).expect(4, "the service's own response");
+        release_at(&url, &key).expect(exit::REFUSED, "the service's own response");
     }
 }
 
@@ -369,8 +372,9 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
         "--status",
         "201",
     ])
-    .expect(2, "--config");
-    run(&["resolve", "--yes", "--redis", &url, "--redis-key", &key]).expect(2, "--status");
+    .expect(exit::USAGE, "--config");
+    run(&["resolve", "--yes", "--redis", &url, "--redis-key", &key])
+        .expect(exit::USAGE, "--status");
 
     assert_eq!(redis.record(&key), before);
 }
@@ -455,7 +459,10 @@ fn a_body_comes_from_standard_input_too() {
             "-",
         ];
 
-        Cli::new(&arguments).input(b"paid").run().expect(2, "--yes");
+        Cli::new(&arguments)
+            .input(b"paid")
+            .run()
+            .expect(exit::USAGE, "--yes");
         Cli::new(&[&arguments[..], &["--yes"]].concat())
             .input(b"\x00paid\xff")
             .run()
@@ -546,7 +553,8 @@ fn the_instance_of_a_refusal_selects_its_record() {
             .run()
             .expect(0, "1 of 1");
         assert_eq!(redis.record(&key), "");
-        run(&["inspect", &instance, "--redis", &url]).expect(1, "no record's key begins with");
+        run(&["inspect", &instance, "--redis", &url])
+            .expect(exit::FINDINGS, "no record's key begins with");
     }
 }
 
@@ -565,7 +573,7 @@ fn a_number_in_a_table_on_standard_input_selects_no_record() {
     Cli::new(&["forget", "-", "--yes", "--redis", &redis.url()])
         .input(lines)
         .run()
-        .expect(4, "none of these");
+        .expect(exit::REFUSED, "none of these");
     assert_ne!(redis.record(&key), "");
 }
 
@@ -580,8 +588,8 @@ fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
         Cli::new(&forget)
             .input(lines)
             .run()
-            .expect(4, "aaaaaaaa: several records")
-            .expect(4, "2 of 4 records changed");
+            .expect(exit::REFUSED, "aaaaaaaa: several records")
+            .expect(exit::REFUSED, "2 of 4 records changed");
 
         let statistics = format!("{:?}", redis.command(&["INFO", "commandstats"]));
         assert!(statistics.contains("cmdstat_scan:calls=1,"), "{statistics}");
@@ -589,7 +597,7 @@ fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
         Cli::new(&forget)
             .input(b"aaaaaaaa")
             .run()
-            .expect(4, "none of these");
+            .expect(exit::REFUSED, "none of these");
         assert_eq!(
             made.map(|key| redis.record(&key).is_empty()),
             [false, false, true, true]
@@ -621,7 +629,7 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
         Cli::new(&[&resolve[..], &["--body", body]].concat())
             .input(key.as_bytes())
             .run()
-            .expect(2, "used for the records");
+            .expect(exit::USAGE, "used for the records");
     }
     assert_eq!(redis.record(&key), before);
 }
@@ -646,9 +654,10 @@ fn a_record_is_resolved_by_the_rule_that_it_names() {
         let (renamed, _) = failed_under(&redis, 2, "renamed");
         let before = [&key, &renamed].map(|key| redis.record(key));
 
-        resolve(&instance, &["--rule", "orders"], "").expect(4, "belongs to the rule payments");
-        resolve(&renamed, &[], "").expect(2, "--rule is needed");
-        resolve("-", &[], &format!("{key}\n{renamed}\n")).expect(2, "several rules");
+        resolve(&instance, &["--rule", "orders"], "")
+            .expect(exit::REFUSED, "belongs to the rule payments");
+        resolve(&renamed, &[], "").expect(exit::USAGE, "--rule is needed");
+        resolve("-", &[], &format!("{key}\n{renamed}\n")).expect(exit::USAGE, "several rules");
         assert_eq!([&key, &renamed].map(|key| redis.record(key)), before);
 
         resolve(&instance, &["--data", "{\"id\":7}"], "").expect(0, "Resolved");

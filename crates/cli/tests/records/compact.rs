@@ -7,6 +7,7 @@ use idempotency::store::redis::compact::{HEAD_BYTES, MAX_NOTE_BYTES};
 use serde_json::json;
 use testkit::RedisServer;
 use testkit::cli::{Cli, Config, Ended, run};
+use testkit::exit;
 use testkit::record::{LIFE, claim_ref, name, response};
 
 fn redis() -> RedisServer {
@@ -99,7 +100,7 @@ fn a_listing_has_all_that_an_operator_wrote() {
         &redis,
         &[&resolve[..], &["--by", "anne", "--note", &note]].concat(),
     )
-    .expect(2, "--by and --note");
+    .expect(exit::USAGE, "--by and --note");
 
     on(
         &redis,
@@ -160,14 +161,14 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
     operate(&["inspect", &compact])
         .expect(0, "unreadable")
         .expect(0, "+getrange");
-    operate(&["forget", &compact, "--yes"]).expect(4, "+getrange");
+    operate(&["forget", &compact, "--yes"]).expect(exit::REFUSED, "+getrange");
     resolve(&hash).expect(0, "Resolved");
 
     grant("+getrange");
     operate(&["inspect", &compact]).expect(0, "failed (status 500)");
-    resolve(&compact).expect(3, "+strlen");
+    resolve(&compact).expect(exit::UNREACHABLE, "+strlen");
     grant("+strlen");
-    resolve(&compact).expect(3, "+set");
+    resolve(&compact).expect(exit::UNREACHABLE, "+set");
     assert_eq!(redis.record(&compact), before);
 
     grant("+set");
@@ -189,7 +190,7 @@ fn a_foreign_value_is_unreadable_and_stays() {
             on(&redis, &["inspect", key, "--json"]).json()["state"],
             "unreadable"
         );
-        on(&redis, &["forget", key, "--yes", "--force"]).expect(4, "unreadable");
+        on(&redis, &["forget", key, "--yes", "--force"]).expect(exit::REFUSED, "unreadable");
     }
     on(&redis, &["list", "--state", "unreadable"]).expect(0, "3 of 3 records");
 }

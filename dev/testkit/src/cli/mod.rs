@@ -8,6 +8,7 @@ pub mod console;
 pub mod database;
 #[cfg(feature = "sql")]
 pub mod disk;
+pub mod exit;
 pub mod findings;
 pub mod manifests;
 pub mod on_call;

@@ -5,7 +5,7 @@ use testkit::cli::run_in;
 use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Request, unique_key};
+use testkit::{Origin, Request, exit, unique_key};
 
 use super::insert;
 use super::protected::{DETACHED_RULE, Protected, send, shop};
@@ -321,7 +321,8 @@ fn a_list_or_a_pattern_is_not_taken_for_one_path_in_silence() {
         &["run", "--upstream=http://127.0.0.1:1"],
     ] {
         let flags = ["--scope=shared", "--path=/payments,/refunds"];
-        run_in(scratch.path(), &[command, &flags].concat()).expect(2, "repeat the option");
+        run_in(scratch.path(), &[command, &flags].concat())
+            .expect(exit::USAGE, "repeat the option");
     }
     run_in(
         scratch.path(),

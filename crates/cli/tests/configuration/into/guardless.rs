@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
 use testkit::merge::value_of;
-use testkit::{Envoy, Origin, Port, Reply, new_payment};
+use testkit::{Envoy, Origin, Port, Reply, exit, new_payment};
 
 use super::insert;
 use super::protected::{DETACHED_RULE, Protected, first_host, logged_lines, send, shop};
@@ -112,7 +112,7 @@ async fn a_guard_that_is_wrongly_left_out_charges_again_and_is_reported() {
     }
     planted
         .validate()
-        .expect(1, "the router has no retry guard");
+        .expect(exit::FINDINGS, "the router has no retry guard");
     assert_eq!(runs_of_failures(planted).await, [3, 3]);
 
     ask_for_retries(&mut source, 0);

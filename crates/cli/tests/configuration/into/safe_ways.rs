@@ -10,7 +10,7 @@ use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
-    Envoy, Origin, PATIENCE, Redis, Request, Response, Tls, Wasm, move_cluster, poll_until,
+    Envoy, Origin, PATIENCE, Redis, Request, Response, Tls, Wasm, exit, move_cluster, poll_until,
 };
 
 use super::SHOP;
@@ -148,7 +148,7 @@ async fn a_listener_that_rewrites_the_url_of_stripe_is_refused_since_events_run_
 
         manager(&mut shop.source, 0)[setting] = json!(true);
         shop.generate("")
-            .expect(1, &format!("the change of {setting} gives"));
+            .expect(exit::FINDINGS, &format!("the change of {setting} gives"));
     }
 
     let new = shop.deploy("--allow changed-scope", "").await;
@@ -178,7 +178,7 @@ async fn another_claim_for_the_scope_is_an_error_that_no_comment_covers() {
     verifier["providers"]["login"]["claim_to_headers"][0]["claim_name"] = json!("jti");
     shop.comment = "# validate --allow changed-scope\n";
     shop.generate("").expect(
-        1,
+        exit::FINDINGS,
         "takes x-tenant from the claim jti in place of the claim sub",
     );
 
@@ -207,7 +207,9 @@ async fn the_rule_that_a_route_names_gets_the_same_settings() {
         routes.unwrap().insert(0, route);
     }
 
-    let refused = shop.generate("").expect(1, "a route names the rule other");
+    let refused = shop
+        .generate("")
+        .expect(exit::FINDINGS, "a route names the rule other");
     assert!(!refused.err.contains("names the rule same"), "{refused:#?}");
 
     let new = shop.deploy("--allow changed-route", "").await;
@@ -243,7 +245,7 @@ async fn the_filter_stays_on_its_routes_and_in_its_listener() {
             "new.json",
             "--against=protected.yaml",
         ];
-        run_in(shop.folder.path(), &line).expect(1, advice);
+        run_in(shop.folder.path(), &line).expect(exit::FINDINGS, advice);
 
         send(&start(file).await, &payment).await;
         assert_eq!(shop.service.executions_of("first"), executions + 1);

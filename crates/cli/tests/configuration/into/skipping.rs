@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 use testkit::shipped::manager;
-use testkit::{Envoy, Origin, Reply, Request, new_payment};
+use testkit::{Envoy, Origin, Reply, Request, exit, new_payment};
 
 use super::protected::{DETACHED_RULE, Protected, first_host, send, shop};
 
@@ -173,7 +173,9 @@ async fn no_path_is_skipped_if_a_route_names_a_rule() {
 
     let mut edited = protect(&shop_with(&[route("/refunds")]), &[]);
     first_host(&mut edited.bootstrap, 0)["routes"][0] = naming.clone();
-    edited.validate().expect(1, "this route names a rule");
+    edited
+        .validate()
+        .expect(exit::FINDINGS, "this route names a rule");
 
     let service = Origin::start().await;
     service.respond("/refunds", Reply::ok("refunded"));

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use testkit::cli::{command, run};
+use testkit::exit;
 use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
@@ -224,7 +225,7 @@ fn every_line_stays_but_those_that_it_lists() {
     );
     assert_eq!(codes(&ended.out), ["idle-connections"]);
 
-    insert(RULES, &ended.out, &[]).expect(4, "has the idempotency filter already");
+    insert(RULES, &ended.out, &[]).expect(exit::REFUSED, "has the idempotency filter already");
 }
 
 #[test]
@@ -295,10 +296,11 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
     let both = with_public_listener(10001);
 
     insert(RULES, &both, &[]).expect(
-        2,
+        exit::USAGE,
         "choose with --listener, among ingress (line 4), public (line",
     );
-    insert(RULES, &both, &["--listener", "other"]).expect(2, "the listeners for HTTP are ingress");
+    insert(RULES, &both, &["--listener", "other"])
+        .expect(exit::USAGE, "the listeners for HTTP are ingress");
 
     let one = insert(RULES, &both, &["--listener", "10001"])
         .expect(0, "")
@@ -401,16 +403,19 @@ fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_rem
     ];
     for (text, place, remedy) in rows {
         insert(RULES, &text, &[])
-            .expect(4, &format!("envoy.yaml: line {}: ", line_of(&text, place)))
-            .expect(4, remedy);
+            .expect(
+                exit::REFUSED,
+                &format!("envoy.yaml: line {}: ", line_of(&text, place)),
+            )
+            .expect(exit::REFUSED, remedy);
     }
 
     insert(RULES, "dynamic_resources: { lds_config: { ads: {} } }", &[])
-        .expect(4, "no listener for HTTP");
-    insert(RULES, "", &[]).expect(2, "the file is empty");
-    insert(RULES, "static_resources: [", &[]).expect(2, "neither JSON nor YAML");
+        .expect(exit::REFUSED, "no listener for HTTP");
+    insert(RULES, "", &[]).expect(exit::USAGE, "the file is empty");
+    insert(RULES, "static_resources: [", &[]).expect(exit::USAGE, "neither JSON nor YAML");
     let of_run = "run: { upstream: '127.0.0.1:1', redis: '127.0.0.1:2' }\nrules: [{ name: all, scope: shared }]";
-    insert(of_run, SHOP, &[]).expect(2, "give Envoy --redis");
+    insert(of_run, SHOP, &[]).expect(exit::USAGE, "give Envoy --redis");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use testkit::cli::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
 use testkit::cli::{Cli, Config, Ended, Running, command, run, run_in, seal, url};
 use testkit::record::{LEASE, LIFE, claim_ref, name, response};
 use testkit::scratch::Scratch;
-use testkit::{Operator, Origin, RedisServer, new_payment, refusal};
+use testkit::{Operator, Origin, RedisServer, exit, new_payment, refusal};
 
 use crate::records::search;
 
@@ -44,7 +44,7 @@ pub fn records_look_as_in_redis(address: &str) {
         &["inspect", "eb19260d"],
         &["forget", "--yes", "eb19260d"],
     ] {
-        run(&[arguments, &["--store", address]].concat()).expect(3, "");
+        run(&[arguments, &["--store", address]].concat()).expect(exit::UNREACHABLE, "");
     }
     let (database, redis) = (
         Database::create(address),
@@ -115,9 +115,13 @@ pub fn records_look_as_in_redis(address: &str) {
         .expect(0, "failed (status 500)");
     database
         .run(&["list", "5000"])
-        .expect(1, "no record's key begins with 5000");
-    database.run(&["inspect", &expired]).expect(1, "no record");
-    database.run(&["inspect", "probe"]).expect(1, "no record");
+        .expect(exit::FINDINGS, "no record's key begins with 5000");
+    database
+        .run(&["inspect", &expired])
+        .expect(exit::FINDINGS, "no record");
+    database
+        .run(&["inspect", "probe"])
+        .expect(exit::FINDINGS, "no record");
 
     let newer = Request::Fail {
         error: String::new(),
@@ -130,7 +134,7 @@ pub fn records_look_as_in_redis(address: &str) {
     };
     database
         .run(&["forget", "--yes", "--force", &database.make(6, [newer])])
-        .expect(4, "unreadable");
+        .expect(exit::REFUSED, "unreadable");
     let large = "0123456789".repeat(100_000);
     let shown = database
         .run(&[
@@ -155,9 +159,10 @@ pub fn records_are_found_by_what_people_know(address: &str) {
         .json();
     assert_eq!(found["records"].as_array().unwrap().len(), 1);
     assert!(found["scanned"].as_u64().unwrap() < 20, "{found}");
-    database
-        .run(&["list", "--find", "req-paid"])
-        .expect(1, "not searched: completed records, which have no labels");
+    database.run(&["list", "--find", "req-paid"]).expect(
+        exit::FINDINGS,
+        "not searched: completed records, which have no labels",
+    );
     database
         .run(&["list", "--find", "req-paid", "--state", "completed"])
         .expect(0, "request_id=req-paid");
@@ -176,11 +181,11 @@ pub fn changes_are_fenced(address: &str) {
     ] {
         database
             .run(&["resolve", "--yes", "--release", name])
-            .expect(4, why);
+            .expect(exit::REFUSED, why);
     }
     database
         .run(&["forget", "--yes", &running])
-        .expect(4, "--force");
+        .expect(exit::REFUSED, "--force");
     database
         .run(&["forget", "--yes", "--force", &running])
         .expect(0, "Removed");
@@ -208,7 +213,7 @@ pub fn changes_are_fenced(address: &str) {
         let name = database.abandoned(number);
         let asking = Cli::new(&database.arguments(&[&resolve[..], &[&name]].concat())).ask();
         database.execute(&name, meanwhile);
-        asking.answer("yes").expect(6, why);
+        asking.answer("yes").expect(exit::CHANGED, why);
         assert_eq!(
             database.run(&["inspect", "--json", &name]).json()["resolved"],
             Value::Null
@@ -224,7 +229,7 @@ pub fn changes_are_fenced(address: &str) {
             ]
             .concat(),
         )
-        .expect(2, "--note");
+        .expect(exit::USAGE, "--note");
     database
         .run(&[&resolve[..], &["--yes", &name]].concat())
         .expect(0, "Resolved");
@@ -239,7 +244,7 @@ pub fn changes_are_fenced(address: &str) {
     Cli::new(&release)
         .input(b"aaaaaaaa\nbbbbbbbb\ncccccccc\n")
         .run()
-        .expect(4, "2 of 3 records changed");
+        .expect(exit::REFUSED, "2 of 3 records changed");
     for name in &failed {
         assert_eq!(
             database.execute(name, claim(2, LEASE)),
@@ -335,7 +340,7 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
         .expect(0, "pay-7");
     database
         .run(&["inspect", &abandoned])
-        .expect(1, "no record");
+        .expect(exit::FINDINGS, "no record");
 }
 
 pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
