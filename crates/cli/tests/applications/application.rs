@@ -1,4 +1,7 @@
-//! Starts the applications of apps/, which all have the same routes.
+//! Starts the applications of apps/: a small shop each in Django, FastAPI and Express.
+//!
+//! They have the same routes. `/api/payments` and `/api/uploads` answer 201, and `/runs` counts how
+//! often. `/events` is an event stream, `/echo` a WebSocket, and `/seen` shows a request's headers.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -45,6 +48,7 @@ impl Application {
         Self::start(python).await
     }
 
+    /// Gives the program its port and the path of its database, and waits until it listens.
     async fn start(mut command: Command) -> Self {
         let (port, folder) = (Port::new(), tempfile::tempdir().unwrap());
         command

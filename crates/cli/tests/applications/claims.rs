@@ -1,4 +1,7 @@
-//! What must hold for each application.
+//! The checks that `frameworks.rs` makes for each application behind nginx and `run`.
+//!
+//! The rule covers the paths below `/api/`, where the application answers 201 and counts its runs.
+//! `/seen` answers with the scheme and the headers that have reached the application.
 
 use reqwest::RequestBuilder;
 use serde_json::json;
@@ -18,6 +21,7 @@ pub async fn serves_its_clients(site: &Site<'_>, caller: (&str, &str)) {
     a_stock_nginx_is_served(site, caller).await;
 }
 
+/// The caller is the subject of a token, so a new token for the same subject gets the replay.
 pub async fn a_payment_runs_once_across_a_refresh(site: &Site<'_>, issuer: &Issuer) {
     let (key, before) = (unique_key(), site.application.runs("payments").await);
     let pay = |bearer: &str| {
@@ -28,6 +32,8 @@ pub async fn a_payment_runs_once_across_a_refresh(site: &Site<'_>, issuer: &Issu
     let first = pay(&token).await.expect(201);
     assert_eq!(first.json()["authorization"], token);
     assert_eq!(pay(&refreshed).await.expect(201).text, first.text);
+
+    // The claims of one token with the signature of the other are not accepted.
     let forged = format!(
         "{}.{}",
         refreshed.rsplit_once('.').unwrap().0,
@@ -36,6 +42,7 @@ pub async fn a_payment_runs_once_across_a_refresh(site: &Site<'_>, issuer: &Issu
     pay(&forged).await.expect(401);
     assert_eq!(site.application.runs("payments").await, before + 1);
 
+    // The same key is new for another caller.
     pay(&issuer.bearer("bob")).await.expect(201);
     assert_eq!(site.application.runs("payments").await, before + 2);
 }
@@ -59,6 +66,7 @@ async fn a_websocket_echoes(site: &Site<'_>) {
         response.headers()["sec-websocket-accept"],
         "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
     );
+
     let mut socket = response.upgrade().await.unwrap();
     for _ in 0..2 {
         // "Hello" with and without a mask, from RFC 6455, section 5.7.
@@ -90,6 +98,8 @@ async fn events_arrive_one_by_one(site: &Site<'_>) {
         );
         site.application.tick().await;
     }
+
+    // The stream ends after its three events.
     assert_eq!(stream.chunk().await.unwrap(), None);
 }
 
@@ -108,11 +118,14 @@ async fn an_upload_with_another_boundary_runs_once(site: &Site<'_>, caller: (&st
     };
     let first = send("first", 0xff).await.expect(201);
     assert_eq!(first.json(), json!({"title": "receipt", "size": SIZE}));
+
+    // A client chooses a new boundary for each try. Only another file makes it another request.
     assert_eq!(send("the-second", 0xff).await.expect(201).text, first.text);
     send("first", 0xfe).await.expect(422);
     assert_eq!(site.application.runs("uploads").await, before + 1);
 }
 
+/// Builds a multipart form with the fields `title` and `file`.
 fn upload(
     post: RequestBuilder,
     caller: (&str, &str),
@@ -139,6 +152,7 @@ fn upload(
         )
 }
 
+/// A client sets each header in which a proxy could describe it, and no such value arrives.
 async fn forged_headers_are_replaced(site: &Site<'_>) {
     const FORGED: &str = "203.0.113.7";
     let forwarded = [
@@ -192,7 +206,7 @@ async fn forged_headers_are_replaced(site: &Site<'_>) {
             "{name}"
         );
     }
-    // Envoy's own would be a UUID, with hyphens.
+    // The request ID is nginx's, of 32 digits. Envoy's own would be a UUID, with hyphens.
     assert_eq!(
         seen["headers"]["x-request-id"].as_str().map(str::len),
         Some(32),
@@ -200,13 +214,14 @@ async fn forged_headers_are_replaced(site: &Site<'_>) {
     );
 }
 
-/// It speaks HTTP/1.0 to `run`.
+/// An nginx with nothing but `proxy_pass` speaks HTTP/1.0 to `run`.
 async fn a_stock_nginx_is_served(site: &Site<'_>, caller: (&str, &str)) {
     let nginx = Nginx::with_only(&format!("proxy_pass http://{}", site.port.addr())).await;
     let seen = Answer::to(site.client.get(format!("{}/seen", nginx.url)))
         .await
         .expect(200);
     assert_eq!(seen.json()["scheme"], "http");
+
     let (key, before) = (unique_key(), site.application.runs("uploads").await);
     for boundary in ["first", "second"] {
         let post = site.client.post(format!("{}/api/uploads", nginx.url));

@@ -1,4 +1,4 @@
-//! Runs the command, and reads the files of deploy/run/.
+//! Runs the `idempotency` command, and reads and adapts the files of deploy/run/.
 
 use std::path::Path;
 use std::process::Command;
@@ -23,6 +23,7 @@ pub fn path_with_sbin() -> String {
     format!("{}:/usr/sbin", std::env::var("PATH").unwrap())
 }
 
+/// Reads a file of deploy/run/.
 pub fn shipped(name: &str) -> String {
     std::fs::read_to_string(format!(
         "{}/../../deploy/run/{name}",

@@ -1,4 +1,6 @@
 //! A payment that is still running when `run` is told to stop.
+//!
+//! `run` then *drains*: it waits for the running requests before it ends Envoy.
 
 use std::net::SocketAddr;
 
@@ -8,12 +10,14 @@ use testkit::{Barrier, Client, Origin, PATIENCE, Pending, Protocol, Request, Res
 /// The seconds that `run` gives Envoy to end, after the drain.
 pub const ENVOY_END: u64 = 5;
 
+/// A request that the service has got, and doesn't answer yet.
 pub struct Held {
     barrier: Barrier,
     pending: Pending,
 }
 
 impl Held {
+    /// Sends the request to the address of `run`, and returns once the service holds it.
     pub async fn begin(origin: &Origin, run: SocketAddr, request: &Request) -> Self {
         let barrier = origin.hold("/");
         let pending = Client::connect(run, Protocol::Http1)
@@ -40,6 +44,7 @@ pub async fn begin_stop(running: &mut Running) -> u64 {
     running.wait_output(" s at most").await;
     assert_eq!(running.process.exited(), None);
 
+    // The number is the last word before " s at most".
     let output = running.output();
     let (before, _) = output.split_once(" s at most").unwrap();
     before.rsplit(' ').next().unwrap().parse().unwrap()

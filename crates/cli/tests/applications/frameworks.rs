@@ -1,4 +1,8 @@
 //! Django, FastAPI and Express behind nginx and `run`.
+//!
+//! The rule covers the paths below `/api/`, and each application counts the payments that it runs.
+//! The caller is the subject of a token, or Django's session. The "keys" in the names of the tests
+//! are those that verify the tokens. `claims.rs` has the checks that the tests share.
 
 use testkit::{PATIENCE, Redis, poll_until, unique_key};
 
@@ -8,6 +12,7 @@ use crate::issuer::Issuer;
 use crate::nginx::Nginx;
 use crate::site::{Answer, Site};
 
+/// The options of `init` that make room for the upload of 1.1 MB in `claims.rs`.
 const UPLOADS: [&str; 2] = ["--max-body", "2MiB"];
 
 #[tokio::test]
@@ -19,6 +24,8 @@ async fn fastapi_works_with_keys_from_a_file() {
 #[tokio::test]
 async fn express_works_with_keys_from_a_url() {
     let issuer = Issuer::new();
+
+    // This nginx only serves the issuer's key set.
     let keys = Nginx::with_only(&format!(
         "root {}",
         issuer.key_set().trim_end_matches("/jwks.json")
@@ -56,6 +63,7 @@ async fn django_works_with_its_admin_login_and_sessions() {
     );
     assert_eq!(django.runs("payments").await, 1);
 
+    // Bob's session is another caller, for whom the same key is new.
     assert_eq!(
         bob.check_out(&site, &key, "theme=light").await.json()["user"],
         "bob"
@@ -65,6 +73,7 @@ async fn django_works_with_its_admin_login_and_sessions() {
     serves_its_clients(&site, ("cookie", &alice.cookies)).await;
 }
 
+/// `instance` is the member of a refusal that names its record.
 #[tokio::test]
 async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() {
     let (django, redis, issuer) = (
@@ -83,8 +92,10 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
     )
     .await;
 
+    // Payments that end in time work on Redis too.
     a_payment_runs_once_across_a_refresh(&site, &issuer).await;
 
+    // With `?held`, Django counts the payment and then doesn't answer.
     let (key, before) = (unique_key(), django.runs("payments").await);
     let pay = || {
         Answer::to(
@@ -106,6 +117,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
         "{problem}"
     );
 
+    // An operator needs nothing from the refusal but its `instance`.
     site.operate(&[
         "resolve",
         problem["instance"].as_str().unwrap(),
@@ -117,6 +129,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
     assert_eq!(django.runs("payments").await, before + 1);
 }
 
+/// `jwks` is the path or the URL of the issuer's key set.
 async fn works_with_tokens(application: &Application, issuer: &Issuer, jwks: &str) {
     let site = Site::start(
         application,
@@ -134,6 +147,7 @@ struct Session {
 }
 
 impl Session {
+    /// Fills in the admin site's login form, and checks that the session works.
     async fn log_in(site: &Site<'_>, user: &str) -> Self {
         let page = Answer::to(site.get("/admin/login/")).await.expect(200);
         let token = page
@@ -187,6 +201,7 @@ impl Session {
         }
     }
 
+    /// Pays with this key, and expects 201.
     async fn check_out(&self, site: &Site<'_>, key: &str, other_cookie: &str) -> Answer {
         let request = payment(site.post("/api/checkout"), key)
             .header("origin", &site.nginx.url)

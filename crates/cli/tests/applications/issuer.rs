@@ -1,4 +1,4 @@
-//! An identity provider: an RSA key, its key set, and tokens.
+//! An identity provider: an RSA key, its public key set (JWKS), and the tokens that it signs.
 
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -26,6 +26,8 @@ impl Issuer {
         let printed = issuer.openssl(&["rsa", "-in", "key.pem", "-noout", "-modulus"]);
         let modulus =
             BASE64.encode(hex::decode(printed.trim().trim_start_matches("Modulus=")).unwrap());
+
+        // `AQAB` is 65537, the exponent that openssl uses.
         let keys = json!({"keys": [{"kty": "RSA", "alg": "RS256", "n": modulus, "e": "AQAB"}]});
         std::fs::write(issuer.key_set(), keys.to_string()).unwrap();
         issuer
@@ -51,6 +53,7 @@ impl Issuer {
     }
 
     /// An `Authorization` header with a token that it has not issued before.
+    /// It is valid for an hour.
     pub fn bearer(&self, subject: &str) -> String {
         let end = SystemTime::now()
             .duration_since(UNIX_EPOCH)

@@ -1,4 +1,4 @@
-//! Starts nginx.
+//! Starts nginx, with deploy/run/nginx.conf or with a test's own settings. It ends when dropped.
 
 use std::net::SocketAddr;
 use std::process::Command;

@@ -1,4 +1,7 @@
 //! deploy/run/sidecar.yaml: its container's command runs here, with the file of its ConfigMap.
+//!
+//! No Kubernetes runs here. The test takes the command, the probes and the times from the manifest,
+//! and puts local ports and paths in place of the pod's.
 
 use serde_json::Value;
 use testkit::cli::Running;
@@ -15,6 +18,8 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     let pod = &deployment["spec"]["template"]["spec"];
     let container = &pod["containers"][0];
     let mount = &container["volumeMounts"][0];
+
+    // The container mounts the ConfigMap, and its image has the project's version of Envoy.
     assert_eq!(
         named(&pod["volumes"], &mount["name"])["configMap"]["name"],
         map["metadata"]["name"]
@@ -22,6 +27,7 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     let version = include_str!("../../../../.envoy-version").trim();
     assert!(shipped("sidecar.yaml").contains(&format!("FROM envoyproxy/envoy:v{version}\n")));
 
+    // The ConfigMap's file is valid as it is shipped.
     let folder = tempfile::tempdir().unwrap();
     let (file, text) = (
         folder.path().join("idempotency.yaml"),
@@ -42,6 +48,8 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
             .await
             .contains("OK")
     );
+
+    // Returns the address on which the container serves the port with this name.
     let address = |port: &Value| {
         format!(
             "0.0.0.0:{}",
@@ -56,6 +64,7 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
         .map(|field| container["startupProbe"][field].as_u64().unwrap());
     assert!(period * failures >= 1200);
 
+    // Start the container's command, with local addresses and the folder in place of its mount.
     let changes = [
         ("127.0.0.1:8080", &*origin.addr().to_string()),
         ("redis://redis:6379", &redis.blocking().url()),
@@ -76,6 +85,8 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
             folder.path().to_str().unwrap(),
         )
     }));
+
+    // The second variable is `REDIS_PASSWORD`, which a Secret would fill.
     start.env(container["env"][1]["name"].as_str().unwrap(), "sesame");
     let mut sidecar = Running::spawn(start).await;
 
@@ -94,6 +105,8 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
         ],
         [200; 3]
     );
+
+    // A payment runs once, and its retry is replayed.
     let payment = || {
         Request::post("/api/payments")
             .account("alice")
@@ -111,9 +124,12 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     );
     assert_eq!(origin.requests().len(), 1);
 
+    // While it waits for a payment after SIGTERM, it is alive but no longer ready.
     let held = Held::begin(&origin, http.addr(), &payment()).await;
     let drain = begin_stop(&mut sidecar).await;
     assert_eq!([probe(readiness).await, probe(liveness).await], [503, 200]);
+
+    // Kubernetes must not kill it before the sleep, the drain and Envoy's end have passed.
     let pause = container["lifecycle"]["preStop"]["sleep"]["seconds"]
         .as_u64()
         .unwrap();
@@ -125,6 +141,7 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     assert_eq!(sidecar.exit_code().await, Some(0));
 }
 
+/// Returns the item of the list that has this name.
 fn named<'a>(list: &'a Value, name: &Value) -> &'a Value {
     list.as_array()
         .unwrap()

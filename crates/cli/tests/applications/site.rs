@@ -1,4 +1,7 @@
 //! An application behind nginx and `run`, set up as a user would, and its client.
+//!
+//! The client speaks HTTPS to nginx, which has the shipped nginx.conf. `init` writes the rule,
+//! which covers the paths below `/api/`.
 
 use reqwest::header::HeaderMap;
 use reqwest::{Certificate, Client, RequestBuilder};
@@ -17,7 +20,7 @@ pub struct Site<'a> {
     pub nginx: Nginx,
     pub client: Client,
     _run: Running,
-    /// That of `run`.
+    /// The port of `run`.
     pub port: Port,
     folder: TempDir,
 }
@@ -48,7 +51,7 @@ impl<'a> Site<'a> {
         let running = Running::spawn(command(folder.path(), &["run"])).await;
         let nginx = Nginx::shipped(&tls, port.addr()).await;
 
-        // Another test may have installed it.
+        // rustls needs a provider, which another test may have installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = Client::builder()
             .tls_certs_only([

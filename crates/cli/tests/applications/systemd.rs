@@ -1,4 +1,7 @@
-//! deploy/run/idempotency.service. No systemd runs here, so its sandbox is checked but not applied.
+//! The systemd unit deploy/run/idempotency.service.
+//!
+//! No systemd runs here, so `systemd-analyze` checks the unit's sandbox, and nothing applies it.
+//! The test starts the unit's command itself, with the unit's folders below a temporary one.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,6 +17,8 @@ use crate::drain::{ENVOY_END, Held, begin_stop};
 #[test]
 fn the_unit_is_valid_and_hardened() {
     let (unit, folder) = (unit(), tempfile::tempdir().unwrap());
+
+    // Returns whether `systemd-analyze` accepts this text of the unit, and its complaints.
     let analyze = |arguments: &[&str], text: &str| {
         let file = folder.path().join("idempotency.service");
         std::fs::write(&file, text).unwrap();
@@ -28,6 +33,7 @@ fn the_unit_is_valid_and_hardened() {
         )
     };
 
+    // The unit is valid, and a misspelt setting shows that the check reads it.
     let verify = ["verify", "--man=no"];
     assert_eq!(analyze(&verify, &unit), (true, String::new()));
     assert!(
@@ -36,7 +42,7 @@ fn the_unit_is_valid_and_hardened() {
             .contains("KillMood")
     );
 
-    // An exposure of at most 2 on a scale up to 10.
+    // The exposure is at most 2 on a scale up to 10. Without two of its settings, the unit fails.
     let security = ["security", "--offline=true", "--threshold=20"];
     assert_eq!(analyze(&security, &unit), (true, String::new()));
     assert!(
@@ -47,9 +53,10 @@ fn the_unit_is_valid_and_hardened() {
         .0
     );
 
+    // Envoy compiles the filter to machine code, in memory that it writes and then executes.
     assert_eq!(values(&unit, "MemoryDenyWriteExecute"), ["no"]);
 
-    // At a reboot, it must stop before them.
+    // At a reboot, systemd stops units in reverse order, so the filter ends before these do.
     let after: Vec<_> = values(&unit, "After")
         .into_iter()
         .flat_map(|line| line.split(' '))
@@ -93,6 +100,8 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     .args(["--store", store]));
 
     let mut service = Running::spawn(exec_start(&unit)).await;
+
+    // `run` has one entry in the unit's runtime folder, and removes it at its end.
     let files = || {
         std::fs::read_dir(root.join("run/idempotency"))
             .unwrap()
@@ -100,6 +109,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     };
     assert_eq!(files(), 1);
 
+    // Stop it during a payment. With `mixed`, systemd too sends SIGTERM to `run` alone.
     let request = Request::payment(unique_key());
     let held = Held::begin(&origin, port.addr(), &request).await;
     assert_eq!(values(&unit, "KillMode"), ["mixed"]);
@@ -112,6 +122,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     let first = held.finish().await;
     assert_eq!((service.exit_code().await, files()), (Some(0), 0));
 
+    // The payment that ended during the stop is replayed after a restart.
     let _restarted = Running::spawn(exec_start(&unit)).await;
     assert!(
         send_once(port.addr(), Protocol::Http1, &request)
@@ -122,6 +133,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     assert_eq!(origin.requests().len(), 1);
 }
 
+/// Returns the shipped unit, with the command that Cargo has built.
 fn unit() -> String {
     replaced(
         &shipped("idempotency.service"),
@@ -167,6 +179,7 @@ fn install(root: &Path) -> String {
     unit
 }
 
+/// Returns the unit's `ExecStart`, with no variables but the unit's.
 fn exec_start(unit: &str) -> Command {
     let words = shlex::split(values(unit, "ExecStart")[0]).unwrap();
     let mut command = Command::new(&words[0]);

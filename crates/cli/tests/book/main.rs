@@ -18,6 +18,7 @@ mod terminal;
 
 use testkit::files::{files, read};
 
+/// Makes one test for each page, or for one variant of its steps, and lists the pages in `PAGES`.
 macro_rules! pages {
     ($($name:ident: $page:literal $(with $variant:literal)?,)*) => {
         const PAGES: &[&str] = &[$($page),*];
@@ -55,6 +56,7 @@ pages! {
 
 #[test]
 fn each_guide_and_each_page_with_marks_is_followed() {
+    // The guides are the links in the part "Guides" of the table of contents.
     let contents = read("docs/SUMMARY.md");
     let part = contents
         .split("\n# ")

@@ -6,14 +6,17 @@ pub fn first_missing<'a>(shown: &'a str, printed: &str) -> Option<&'a str> {
     let mut shown = shown
         .lines()
         .filter(|line| !matches!(line.trim(), "" | "…"));
+
+    // Each search goes on where the last one ended, so the order counts.
     shown.find(|line| !printed.any(|it| fits(&words(line), &it)))
 }
 
-/// The width of a column can depend on a port or a time.
+/// Reduces each run of spaces to one, since the width of a column can depend on a port or a time.
 fn words(line: &str) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
+/// Whether the line is the pattern, in which `…` stands for any text.
 fn fits(pattern: &str, line: &str) -> bool {
     let Some((head, tail)) = pattern.split_once('…') else {
         return pattern == line;
@@ -29,6 +32,8 @@ fn fits(pattern: &str, line: &str) -> bool {
 fn a_shown_line_must_be_printed_whole_and_in_its_order() {
     let printed = "HTTP/1.1 201 Created\r\ndate: today\r\n\r\nruns:   12\n";
     assert_eq!(first_missing("HTTP/1.1 201 …\n…\nruns: 12", printed), None);
+
+    // A part of a line doesn't count, nor does a line that comes too early, or one that is used up.
     assert_eq!(first_missing("runs: 1", printed), Some("runs: 1"));
     assert_eq!(first_missing("runs: 12\ndate: …", printed), Some("date: …"));
     assert_eq!(

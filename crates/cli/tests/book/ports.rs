@@ -6,6 +6,7 @@ use testkit::Port;
 
 #[derive(Default)]
 pub struct Ports {
+    /// The real port for each one that the page shows.
     real: BTreeMap<u16, u16>,
     reserved: Vec<Port>,
 }
@@ -28,6 +29,7 @@ impl Ports {
 
     /// Replaces each word that is one of the ports.
     pub fn replace(&self, text: &str) -> String {
+        // Runs of letters and digits alternate with runs of other bytes, so no text is lost.
         let words = text
             .as_bytes()
             .chunk_by(|a, b| a.is_ascii_alphanumeric() == b.is_ascii_alphanumeric());

@@ -1,4 +1,7 @@
 //! Takes the steps of a page on free ports, in an empty folder or in a copy of the repository's examples.
+//!
+//! A *step* is a block of a page with its mark, which `steps.rs` reads. Each port that the page
+//! names is replaced in all scripts, files and expected output.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -46,8 +49,10 @@ set -a
 struct Reader {
     /// The terminals in which servers run, with their ports. They end before their folder is deleted.
     servers: Vec<(Vec<u16>, Terminal)>,
+    /// The output of the last `Step::Run`.
     printed: String,
     ports: Ports,
+    /// The folders of the installed tools that the page needs.
     tools: Vec<String>,
     needs_service: bool,
     /// Where each terminal begins.
@@ -159,7 +164,8 @@ impl Reader {
         }
     }
 
-    /// What is no text is left from somebody's try of an example.
+    /// Copies a file or a folder of the repository. It skips binary files, which are left from
+    /// somebody's try of an example.
     fn copy(&self, path: &Path) {
         if let Ok(entries) = fs::read_dir(project(path)) {
             entries.for_each(|entry| self.copy(&path.join(entry.unwrap().file_name())));
@@ -168,6 +174,7 @@ impl Reader {
         }
     }
 
+    /// Writes a file, with the real ports in its text.
     fn save(&self, path: &Path, text: &str) {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, self.ports.replace(text)).unwrap();
@@ -229,6 +236,7 @@ impl Reader {
         Ok(())
     }
 
+    /// Starts a script in bash, with the reader's programs, tools and variables.
     fn terminal(&self, script: &str) -> Terminal {
         let (home, tools) = (self.home.path(), self.tools.join(":"));
         let programs: String = self
@@ -277,6 +285,7 @@ impl Reader {
         Terminal::open(shell)
     }
 
+    /// The folder that stands for the reader's clone of the repository.
     fn clone_root(&self) -> PathBuf {
         self.home.path().join("clone")
     }

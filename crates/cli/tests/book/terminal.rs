@@ -1,4 +1,4 @@
-//! A shell whose jobs end with it.
+//! A reader's terminal: a shell whose jobs are killed when it is dropped.
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use tempfile::NamedTempFile;
 use testkit::{PATIENCE, Process, wait_until};
 
+/// The longest time that one block of a page may take.
 const MAX_COMMAND: Duration = Duration::from_secs(120);
 
 pub struct Terminal {

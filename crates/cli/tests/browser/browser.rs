@@ -1,4 +1,6 @@
 //! What an operator does and sees in a browser.
+//!
+//! Elements are named by CSS selectors. The methods that read or click one wait until it exists.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -27,6 +29,8 @@ impl Browser {
             chromium: Chromium::start().await,
             clicks: Cell::new(0),
         };
+
+        // Pages behave as if their window had the focus, which a headless one may lack.
         browser
             .chromium
             .devtools(
@@ -125,6 +129,7 @@ impl Browser {
         self.clicks.set(self.clicks.get() + 1);
     }
 
+    /// How often `click` was called so far.
     pub fn clicks(&self) -> usize {
         self.clicks.get()
     }

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 use testkit::{Port, Process};
 use url::Url;
 
-/// No flag stops the look-up of an IPv6 route, which connects a UDP socket to a public address and sends nothing.
+/// The flags keep Chromium off the network, and make it cheap to run. No flag stops the look-up of
+/// an IPv6 route, which connects a UDP socket to a public address and sends nothing.
 const FLAGS: [&str; 16] = [
     "--headless",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
@@ -35,7 +36,7 @@ const FLAGS: [&str; 16] = [
     "--hide-scrollbars",
 ];
 
-/// Both are killed when it is dropped.
+/// The browser and its driver, which are both killed when this is dropped.
 pub struct Chromium {
     pub client: Client,
     _driver: Process,

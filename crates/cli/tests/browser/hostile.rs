@@ -1,4 +1,9 @@
-//! Pages with hostile texts from clients, services, operators and Redis, and the pages about mistakes.
+//! The console's pages with hostile texts from clients, services, operators and Redis, and its
+//! pages about mistakes.
+//!
+//! A *hostile* text has markup that would set `window.ran` or make the element `#planted` if a page
+//! didn't escape it. `looks::check` checks a page's width on a phone, its contrast and the
+//! browser's log. The shop's service answers `/declined` with 500, and hangs up on `/reset`.
 
 use testkit::console::Console;
 use testkit::*;
@@ -7,11 +12,12 @@ use crate::browser::Browser;
 use crate::looks;
 use crate::shop::{Shop, charge, page, record_page, redis_key};
 
-/// Leaves an attribute and a text area. It has no space, so it is a valid request id, and a line can't break in it.
+/// Markup that breaks out of an attribute and a text area. It has no space, so it is a valid
+/// request id, and a line can't break in it.
 const MARKUP: &str =
     r#""'></textarea><script>ran=1</script><img/src=x/onerror=ran=1><i/id=planted>&lt;"#;
 
-/// With one long word.
+/// Returns one long word: the label and the markup, padded with the wide letter W to this length.
 pub fn hostile(label: &str, length: usize) -> String {
     format!("{:W<length$}", [label, MARKUP].concat())
 }
@@ -33,6 +39,7 @@ async fn hostile_texts_are_shown_as_text_and_fit_a_phone() {
     a_planted_script_is_blocked_and_logged(&browser).await;
 }
 
+/// Without the token in its address, the console asks for it.
 async fn signing_in(console: &Console, browser: &Browser) {
     browser.open(&page(console, "/")).await;
     looks::check(browser, "sign-in").await;
@@ -46,6 +53,7 @@ async fn signing_in(console: &Console, browser: &Browser) {
     looks::check(browser, "empty").await;
 }
 
+/// A stored response has a hostile header and body. The operator then forgets its record.
 async fn from_a_service(shop: &Shop, console: &Console, browser: &Browser) {
     let (header, body) = (
         hostile("header", 300),
@@ -77,6 +85,8 @@ async fn from_a_service(shop: &Shop, console: &Console, browser: &Browser) {
     assert_eq!(shop.executions(&request), 1);
 }
 
+/// A failed record has a hostile request id, trace id and rule. The operator resolves it with
+/// hostile input.
 async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: &Browser) {
     let (id, trace, rule) = (
         hostile("id", 128),
@@ -88,7 +98,8 @@ async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: 
         .header("x-request-id", &id);
     let failure = shop.fail(request.header("x-b3-traceid", &trace)).await;
     shop.fail(charge("/payments/reset")).await;
-    // Only another program can write such a name. The reason is the longest, and so is the age.
+    // Only another program can write such a rule name. The longest reason and the greatest age make
+    // the row as wide as it gets.
     let widest = [
         ("rule", rule.as_str()),
         ("reason", "intermediary"),
@@ -106,6 +117,7 @@ async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: 
     browser.wait_for_final("#matches a").await;
     assert_inert(browser, "hostile-search", &[&id, &rule]).await;
 
+    // A form with a wrong status comes back with all that was entered.
     browser.click("#matches a").await;
     let (by, note) = (hostile("by", 100), hostile("note", 300));
     let (header, body) = (
@@ -137,6 +149,8 @@ async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: 
     browser.click("#confirm").await;
     browser.assert_shows(".notice", "Resolved").await;
     assert_inert(browser, "hostile-resolved", &[&by, &note, &header, &body]).await;
+
+    // The client gets the operator's body, unchanged.
     let retry = shop.send(&failure.request).await;
     assert_eq!(
         (

@@ -1,4 +1,8 @@
 //! From an order number to its record, and from a filter to the release of several records.
+//!
+//! A record has *labels*, such as its path and here the header `x-order`, which the console shows
+//! and searches. The shop's service hangs up on `/reset`. `assert_inert` checks that a page shows
+//! the given texts as text, and takes a screenshot with the given name.
 
 use testkit::*;
 
@@ -15,6 +19,8 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
         "/payments/busy",
         Reply::status(500).chunk("the ledger is locked"),
     );
+
+    // Three payments fail: one with a 500, and two by a reset, with hostile order numbers.
     let long = hostile("order", 400);
     let wanted = shop
         .fail(charge("/payments/busy").header("x-order", "100482"))
@@ -25,6 +31,8 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
         shop.fail(charge("/orders/reset").header("x-order", &long))
             .await,
     ];
+
+    // The overview escapes the mark that reverses text, and shows the start of the long number.
     browser.open(console.url()).await;
     browser.wait_for_final("#unknown a").await;
     assert_inert(
@@ -34,6 +42,7 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     )
     .await;
 
+    // A search for the order number finds its record, and both pages have its facts.
     browser.fill(&[("#q", "100482")]).await;
     browser.enter().await;
     browser
@@ -51,22 +60,26 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     browser.click("#listed a").await;
     browser.wait_for("#request").await;
     assert_inert(&browser, "labels-record", &facts).await;
+
+    // A record's own page has the whole of a long label.
     browser
         .open(&page(&console, &format!("/records/{}", resets[1].digits)))
         .await;
     assert_inert(&browser, "labels-hostile", &[&long]).await;
 
+    // Filter by the reason, where the key R chooses the reset, and tick all that is left.
     browser.open(&page(&console, "/")).await;
     browser.tab_to("#reason").await;
     browser.press(&['r']).await;
     browser.click("#apply-filter").await;
     browser.wait_for_final("#listed a").await;
     browser.click("#choose-all").await;
-    // The list is replaced, as it is while a pass goes on.
+    // The ticks survive when the list is replaced, as it is while the console reads the store.
     browser
         .run("document.getElementById('matches').append('outdated'); return refresh()")
         .await;
     assert_eq!(browser.count("input:checked").await, 2);
+
     browser.click("#release-chosen").await;
     browser
         .fill(&[("#by", "Ada"), ("#note", "neither has reached the service")])
@@ -79,6 +92,7 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     browser.wait_for("#decisions").await;
     assert_inert(&browser, "decisions", &["released by Ada", "A-17"]).await;
 
+    // The retries of the released payments run, and the third payment stays blocked.
     for (failure, executions) in [(&resets[0], 2), (&resets[1], 2), (&wanted, 1)] {
         shop.send(&failure.request).await;
         assert_eq!(shop.executions(&failure.request), executions);

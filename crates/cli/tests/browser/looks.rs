@@ -27,7 +27,9 @@ struct Measures {
     height: u64,
     /// That of the background, from 0 to 1.
     brightness: f64,
+    /// How many texts were measured.
     texts: usize,
+    /// The text with the lowest contrast.
     faintest: Text,
     /// The boxes whose content is wider than they are.
     outgrown: Vec<String>,
@@ -41,7 +43,8 @@ struct Text {
     ratio: f64,
 }
 
-/// Checks the current page and the browser's log, and leaves the page light and wide.
+/// Checks the current page and the browser's log, and leaves the page light and wide. `name` is the
+/// start of its screenshots' names.
 pub async fn check(browser: &Browser, name: &str) {
     let folder = project("target/screenshots");
     std::fs::create_dir_all(&folder).unwrap();
@@ -70,6 +73,7 @@ pub async fn check(browser: &Browser, name: &str) {
             "{name}: {page:?}"
         );
 
+        // A page with fewer than three texts can't have been measured properly.
         let Text { text, ratio } = &page.faintest;
         assert!(
             page.texts >= 3 && *ratio >= MIN_CONTRAST,

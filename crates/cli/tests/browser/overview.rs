@@ -1,4 +1,8 @@
-//! The overview, which changes while an operator uses it.
+//! The console's overview, which changes while an operator uses it.
+//!
+//! It lists the failed and abandoned records in `#unknown` and the running ones in `#running`, and
+//! has a chart of the traffic. A *survey* is the console's reading of all records, during which the
+//! page *fills in*. The shop's service fails on `/slow`, `/reset` and `/declined`.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -12,7 +16,7 @@ use crate::browser::Browser;
 use crate::looks;
 use crate::shop::{Shop, charge, redis_key};
 
-/// Copies a record `ARGV[1]` times.
+/// A script for Redis that copies the record `KEYS[1]` to `ARGV[1]` new keys.
 const COPY: &str = "
     local record = redis.call('DUMP', KEYS[1])
     for number = 1, tonumber(ARGV[1]) do
@@ -72,6 +76,7 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     browser.open(console.url()).await;
     browser.wait_for("#running a").await;
 
+    // A refresh must disturb neither this text nor the focus.
     browser.fill(&[("#q", "half typed")]).await;
     browser.tab_to("#running a").await;
 
@@ -90,6 +95,8 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
 
     assert!(browser.has_focus("#running a").await);
     assert_eq!(browser.text("#q").await, "half typed");
+
+    // It lists the six incidents, and draws executions, replays and refusals.
     assert_eq!(
         (
             browser.count("#unknown a").await,
@@ -99,6 +106,7 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     );
     looks::check(browser, "overview").await;
 
+    // On request, this also makes the picture for the documents, after a minute of traffic.
     if std::env::var_os("SCREENSHOTS").is_some_and(|value| value == "1") {
         trade(shop, |seconds| seconds > 60.0).await;
         browser.open(console.url()).await;
@@ -132,6 +140,7 @@ async fn trade(shop: &Shop, is_over: impl Fn(f64) -> bool) {
         });
         assert_eq!(shop.send(&request).await.status, 201);
 
+        // The numbers from here on only give the chart a lifelike shape.
         let seconds = start.elapsed().as_secs_f64();
         let is_retry_storm = (30.0..40.0).contains(&seconds);
         if number % if is_retry_storm { 2 } else { 6 } == 0 {
@@ -146,6 +155,7 @@ async fn trade(shop: &Shop, is_over: impl Fn(f64) -> bool) {
     }
 }
 
+/// A survey that is held halfway shows what it has so far, and goes on to the end in the same page.
 async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
     shop.redis.ask(&["FLUSHALL"]).await;
     let completed = charge("/payments");
@@ -159,6 +169,7 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
             .await;
     }
 
+    // The console gets the first megabyte of Redis's replies, and the rest once the barrier opens.
     let rest = Barrier::new();
     let gate = gate(shop.redis.addr(), 1_000_000, &rest);
     let console = shop.console_on(gate.addr, &["--timeout", "2m"]);
@@ -170,6 +181,9 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
         )
         .await;
     browser.assert_shows("#survey", "so far").await;
+
+    // Focus a row, and remember its link, to see later that the list was replaced and the focus
+    // kept.
     browser.tab_to("#unknown a").await;
     let row = browser
         .run("window.link = document.activeElement; return window.link.id")

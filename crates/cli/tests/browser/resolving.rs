@@ -1,4 +1,8 @@
-//! The way from a failed charge to the client's 201.
+//! The way from a failed charge to the client's 201, through the console in a browser.
+//!
+//! The shop's service hangs up on `/payments/reset`, and answers `/payments/declined` with 500.
+//! Both leave a failed record, whose `digits` are its store key. To *resolve* it, an operator
+//! describes the response that retries shall get, sees a preview, and confirms.
 
 use testkit::console::Console;
 use testkit::*;
@@ -22,6 +26,7 @@ async fn operators_resolve_failed_charges_and_none_runs_twice() {
     the_keyboard_is_enough(&shop, &console, &browser).await;
     the_second_operator_is_told_and_the_first_response_stays(&shop, &console, &browser).await;
 
+    // Three resolutions were made. Ben's came too late, and has no line.
     let names: Vec<_> = console
         .audit_lines()
         .iter()
@@ -56,7 +61,8 @@ async fn a_pasted_424_becomes_a_201_within_five_clicks(
     browser.click("#resolve").await;
     browser.assert_shows("#body", RECEIPT).await;
 
-    // It would send the change again, and the operator would read that it was not made.
+    // The second click of a double click is cancelled. It would send the change again, and the
+    // operator would read that it was not made.
     let second_click = "new MouseEvent('click', {detail: 2, bubbles: true, cancelable: true})";
     let click = format!("return document.querySelector('#confirm').dispatchEvent({second_click})");
     assert_eq!(
@@ -78,6 +84,7 @@ async fn a_pasted_424_becomes_a_201_within_five_clicks(
     looks::check(browser, "resolved").await;
 }
 
+/// Follows the link to the trace, on the record's page that the previous step has left open.
 async fn the_trace_server_gets_no_referrer(traces: &Origin, console: &Console, browser: &Browser) {
     browser.click("#trace").await;
     let path = format!("/trace/{TRACE_ID}");
@@ -93,6 +100,7 @@ async fn the_trace_server_gets_no_referrer(traces: &Origin, console: &Console, b
             .all(|(_, value)| !String::from_utf8_lossy(value).contains(token))
     );
 
+    // The link has opened another tab, so bring the console's back to the front.
     let client = &browser.chromium.client;
     client
         .switch_to_window(client.window().await.unwrap())
@@ -106,7 +114,7 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
 
     browser.open(&page(console, "/")).await;
     browser.wait_for("#q:focus").await;
-    // Unlike a whole refusal, its `instance` leads to a list.
+    // Unlike a whole refusal, its `instance`, which has the short ID, leads to a list.
     let instance = format!("urn:envoy-idempotency:records/{}", &failure.digits[..8]);
     browser.paste(&instance).await;
     browser.enter().await;
@@ -174,6 +182,7 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
     looks::check(browser, "second-operator").await;
 }
 
+/// Fills in the form for a resolution with 201, a `location` and this body.
 async fn describe_response(browser: &Browser, by: &str, body: &str) {
     let why = "INC-4711: the bank has booked it";
     let location = "location: /payments/pay_7";
@@ -188,6 +197,7 @@ async fn describe_response(browser: &Browser, by: &str, body: &str) {
         .await;
 }
 
+/// Asserts that the retry gets the described response, and that the service ran only once.
 async fn assert_resolved(shop: &Shop, failure: &Failure, body: &str) {
     let retry = shop.send(&failure.request).await;
     assert_eq!(

@@ -1,4 +1,7 @@
 //! A shop's service behind an Envoy with Redis, and consoles for it.
+//!
+//! The rules `payments`, `orders` and `refunds` cover the paths of those names. A record's *digits*
+//! are its store key in hexadecimal.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -108,7 +111,8 @@ impl Shop {
             .await
     }
 
-    /// A refusal has only the first of them.
+    /// Returns all digits of the record that a refusal names. Its `instance` has only the first
+    /// ones, so this asks Redis.
     async fn digits_in(&self, refusal: &Response) -> String {
         let body = refusal.json();
         let first = body["instance"]

@@ -1,4 +1,9 @@
-//! The README's table, while other callers pay and one sends the unusual requests.
+//! The README's table "What a retry gets" holds while other callers pay, and one sends unusual
+//! requests.
+//!
+//! `Table` sends the requests of each row, to paths such as `/fails` and `/hangs`, and checks the
+//! answers and the executions. The *unusual* requests of `testkit::unusual` are at the limits of
+//! HTTP.
 
 use std::net::SocketAddr;
 
@@ -13,9 +18,11 @@ use testkit::{
     unusual,
 };
 
+/// A plain bootstrap with one listener, and the cluster `shop`.
 const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
 const PAYERS: usize = 8;
 
+/// The rules that the table needs: all paths are detached, and three have short time limits.
 fn rules() -> String {
     let defaults = "{ scope: [{ header: x-account-id }], execution: detached, execute_timeout: 1m, in_flight: wait, wait_timeout: 30s }";
 
@@ -56,12 +63,14 @@ async fn assert_table_holds_among_others(proxy: SocketAddr, origin: &Origin) {
     };
     let payers = all_at_once((0..PAYERS).map(|payer| keep_paying(proxy, origin.clone(), payer)));
 
+    // Only `rows` ever ends. The others run beside it, and panic if a payment goes wrong.
     tokio::select! {
         () = rows => {}
         () = unusual_requests => {}
         _ = payers => {}
     }
 
+    // The payers did get their turn.
     assert!(origin.executions(|seen| seen.path == "/load") > PAYERS);
 }
 

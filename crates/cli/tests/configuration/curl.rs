@@ -1,10 +1,15 @@
 //! `explain` explains the request that curl would send, or names the part that it can't read.
+//!
+//! The tests compare *claims*: the store key and the fingerprint that `explain` computes. Two
+//! requests with the same claim have the same host, path, body and selected headers.
 
 use serde_json::{Value, json};
 use testkit::cli::{Ended, run};
 use testkit::exit;
 use testkit::scratch::Scratch;
 
+/// Explains a request with a key, under a rule whose fingerprint has the headers that curl's
+/// options set.
 fn explain(more: &[&str]) -> Ended {
     let headers = [
         "accept",
@@ -56,6 +61,7 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
     ];
 
     for (rest, path, header, body) in rows {
+        // The same request in the options of `explain`, with the `accept` that curl adds.
         let mut plain = vec![
             "--authority=a.test",
             "--path",
@@ -74,6 +80,7 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
         );
     }
 
+    // With `-G`, the data becomes the query, and curl ignores `--url-query`.
     assert_eq!(
         claim(&["--curl", "curl a.test/p -X POST -G -d a=1 --url-query b=2"]),
         claim(&["--curl", "curl a.test/p?a=1 -X POST"])
@@ -122,6 +129,7 @@ fn a_part_that_is_not_read_is_named_without_its_value() {
         assert!(!format!("{ended:?}").contains("sesame"), "{ended:?}");
     }
 
+    // curl expands braces and brackets in a URL itself.
     for (url, says) in [
         ("{a,b}", "several URLs"),
         ("[1-3]", "several URLs"),
@@ -143,10 +151,13 @@ fn a_variable_in_a_header_that_no_rule_reads_gets_a_warning() {
     );
 
     assert_eq!(claim(&with), claim(&["--curl", "curl a.test/p -d 1"]));
+
+    // The filter reads `content-type`, so a variable in it is an error.
     explain(&["--curl", r#"curl a.test/p -d 1 -H "content-type: $TYPE""#])
         .expect(exit::USAGE, "$TYPE");
 }
 
+/// A HAR file is a browser's saved request. This one has the names of a form's fields, but no body.
 #[test]
 fn a_saved_request_without_the_text_of_its_body_needs_another() {
     let request =

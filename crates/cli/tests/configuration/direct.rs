@@ -1,4 +1,8 @@
 //! `envoy-snippet`, `validate` and `explain` for direct execution.
+//!
+//! Under `detached_direct`, the filter sends a request straight to the route's cluster, without an
+//! execution listener. It so skips all later filters, and what the route would change. The tests
+//! patch a bootstrap that has no findings, and compare what `validate` then finds.
 
 use serde_json::{Value, json};
 use testkit::cli::run;
@@ -7,6 +11,7 @@ use testkit::files::read;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 
+/// The JSON pointer to the first listener's connection manager.
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 
 fn plugin() -> Value {
@@ -15,6 +20,8 @@ fn plugin() -> Value {
     json!({"store": {"shared_data": {}}, "rules": [rule]})
 }
 
+/// Returns the generated bootstrap for the module `wasm` or `native`. Its filters are ours and the
+/// router, and its cluster is `payments`.
 fn whole(host: &str) -> Value {
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", &plugin().to_string());
@@ -52,11 +59,13 @@ fn findings(documents: &[&Value]) -> Vec<String> {
         .collect()
 }
 
+/// Merges the patch into the value at this JSON pointer. The empty pointer is the whole value.
 fn patched(mut file: Value, pointer: &str, patch: &Value) -> Value {
     deep_merge(file.pointer_mut(pointer).unwrap(), patch);
     file
 }
 
+/// Returns a filter whose type ends with `kind`, which is all that tells these filters apart.
 fn http_filter(kind: &str, settings: &Value) -> Value {
     let filter = json!({"name": kind, "typed_config": {"@type": format!("type.googleapis.com/envoy.v3.{kind}")}});
     patched(filter, "/typed_config", settings)
@@ -75,6 +84,8 @@ fn the_snippet_has_no_execution_listener_and_only_the_native_module_leaves_a_war
     );
     assert_eq!(findings(&[&wasm]), [""; 0]);
     assert_eq!(findings(&[&native]), ["warning direct-caller"]);
+
+    // Without a bootstrap, `validate` can't see what the execution would skip.
     assert_eq!(findings(&[&plugin()]), ["warning direct-unchecked"]);
 }
 
@@ -96,6 +107,7 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
         json!({"weighted_clusters": {"clusters": [cluster]}})
     };
 
+    // The place, its patch, and the code of the only finding.
     #[rustfmt::skip]
     let rows = [
         (&*action, json!({"prefix_rewrite": "/v2/"}), "direct-skips"),
@@ -129,6 +141,7 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
         );
     }
 
+    // No harm comes from a route on which the filter is off, or from settings that change nothing.
     let rewrite = json!({"route": {"prefix_rewrite": "/v2/"}});
     let off = json!({"metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
     for harmless in [
@@ -159,6 +172,9 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
     let [own, router] =
         <[Value; 2]>::try_from(file.pointer(&pointer).unwrap().as_array().unwrap().clone())
             .unwrap();
+
+    // `own` is our filter inside its matcher, which makes Envoy choose the route again. `bare`
+    // lacks the matcher.
     let bare = json!({"name": "idempotency", "typed_config": own["typed_config"]["extension_config"]["typed_config"]});
 
     let [lua, rbac, mutation] =
@@ -170,6 +186,7 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
         ["golang.v3alpha.Config", "StatefulSession"].map(|kind| http_filter(kind, &json!({})));
     let disabled = patched(mutation.clone(), "", &json!({"disabled": true}));
 
+    // Lua and the others can change the route. A header mutation behind them renews Envoy's choice.
     for (filters, expected) in [
         (
             json!([own, rbac, router]),
@@ -231,6 +248,8 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
         .clone();
     shipped.insert(0, lua.clone());
 
+    // The route's metadata, the chain, and the findings. Lua and IP tagging can leave the filter
+    // with the metadata of a stale route, unless a header mutation follows.
     #[rustfmt::skip]
     let rows = [
         (json!({"idempotency": {"off": true}}), json!([lua, bare, router]), &["error route-stale"][..]),
@@ -264,11 +283,15 @@ fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_fo
     let [lua, mutation, router] =
         ["Lua", "HeaderMutation", "Router"].map(|kind| http_filter(kind, &json!({})));
     let off = json!({"metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
+
+    // Returns the settings with which a route disables this filter.
     let without = |filter: &Value| {
         let setting = json!({"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true});
         json!({"typed_per_filter_config": {filter["name"].as_str().unwrap(): setting}})
     };
 
+    // The route's settings, the chain, and whether a request can skip our filter on this route and
+    // then reach another.
     #[rustfmt::skip]
     let rows = [
         (off.clone(), json!([own, lua, router]), true),
@@ -280,6 +303,7 @@ fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_fo
         (json!({}), json!([own, lua, router]), false),
     ];
     for (settings, filters, is_found) in rows {
+        // It counts only if a client can select the route, here by a header.
         for headers in [
             json!([]),
             json!([{"name": "x-internal", "present_match": true}]),

@@ -1,4 +1,7 @@
 //! The commands that make the execution listener themselves refuse `execute_else`.
+//!
+//! `execute_else` names further execution listeners, each with its condition. Only a hand-written
+//! bootstrap can have those.
 
 use serde_json::json;
 use testkit::cli::run;
@@ -27,6 +30,7 @@ fn only_the_commands_that_make_the_listener_refuse_further_ones() {
     run(&["run", "--config", file, "--upstream", "http://127.0.0.1:1"])
         .expect(exit::USAGE, "`run` makes its one execution listener itself");
 
+    // The commands that only read the configuration take it.
     run(&["validate", file]).expect(0, "");
     run(&[
         "explain",

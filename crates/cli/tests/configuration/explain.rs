@@ -1,10 +1,15 @@
-//! Tests of `explain`. `snippet.rs` checks its record output against Redis.
+//! `explain` says what the filter would do with a request. `snippet.rs` compares that with Redis.
+//!
+//! Its report has the `verdict`, the rule that has `covered` the request, the `claim` with the
+//! store key and the fingerprint, and the `answers` for each state of the record. The method is
+//! POST unless a test says otherwise. The exit code is 1 if the filter would refuse the request.
 
 use serde_json::{Value, json};
 use testkit::cli::run;
 use testkit::exit;
 use testkit::scratch::Scratch;
 
+/// Its last rule, `rest`, covers all other paths, such as `/x`. It takes bodies of up to 4 bytes.
 const PLUGIN: &str = r#"{
     "store": {"redis": {"cluster": "redis-link", "key_prefix": "pay:"}},
     "rules": [
@@ -36,6 +41,9 @@ fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
     );
 
     assert_eq!(told["covered"]["rule"], "rest");
+
+    // The report has the rules in the order of `PLUGIN`: 0 is `orders`, 1 is `dark`, and 5 is
+    // `rest`.
     let why = |index: usize| told["rules"][index]["why_not"].as_str().unwrap().to_owned();
     assert!(
         why(0).contains("host localhost is not one of *.example.com"),
@@ -70,6 +78,8 @@ fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
 #[test]
 fn what_passes_and_what_is_refused_is_told_with_its_reason() {
     let account = ["-H", "x-account-id: a"];
+
+    // These pass: the arguments, the exit code, the verdict and its reason.
     #[rustfmt::skip]
     let rows = [
         (&["--path", "/x", "-X", "GET"][..], 0, "bypassed", "safe_method"),
@@ -86,6 +96,7 @@ fn what_passes_and_what_is_refused_is_told_with_its_reason() {
         );
     }
 
+    // These are refused, with this status and type.
     #[rustfmt::skip]
     let rows = [
         (&["--path", "/orders", "--authority", "a.example.com"][..], 400, "missing-key"),
@@ -145,6 +156,7 @@ fn every_state_of_the_record_has_its_answer() {
     assert_eq!(answer(&told, "that of a different request"), "422 mismatch");
     assert!(answer(&told, "the store gives no answer").starts_with("503 store-unavailable"));
 
+    // The report also groups the service's statuses by what becomes of the record.
     let statuses = |what: &str| {
         let all = told["upstream_answers"].as_array().unwrap();
         all.iter()
@@ -158,6 +170,7 @@ fn every_state_of_the_record_has_its_answer() {
     );
     assert_eq!(statuses("kept as failed"), "500, 502, 504-599");
 
+    // The rule `waits` gives other answers in two states. Its scope is a claim and a certificate.
     let who = [
         "--claim",
         "sub=alice",
@@ -206,12 +219,15 @@ fn the_same_key_in_two_spellings_is_one_record_and_another_body_is_another_reque
     };
 
     let first = claim("k1", "1", "a");
+
+    // A key may be quoted.
     assert_eq!(first, claim("\"k1\"", "1", "a"));
     assert_eq!(
         first["redis_key"],
         format!("pay:{}", first["store_key"].as_str().unwrap())
     );
 
+    // Another body has the same record and another fingerprint. Another caller has another record.
     let other = claim("k1", "2", "a");
     assert!(
         first["store_key"] == other["store_key"] && first["fingerprint"] != other["fingerprint"]
@@ -237,6 +253,7 @@ fn a_shadow_keeps_its_own_records_and_credentials_are_not_shown() {
     );
     assert_ne!(dark["claim"]["store_key"], orders["claim"]["store_key"]);
 
+    // A scope may be a credential, which the output must not have.
     let scratch = Scratch::new();
     let file = scratch.put(
         "p.json",
@@ -291,6 +308,7 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
         plain
     );
 
+    // A browser's HAR file has several requests, of which `explain` takes the POST.
     let har = scratch.put(
         "saved.har",
         r#"{"log": {"entries": [
@@ -307,6 +325,7 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
         .out;
     assert!(text.lines().count() <= 40, "{text}");
 
+    // What it can't read is a usage error, and a password is never shown.
     run(&["explain", &file, "--curl", "curl -F a=b http://a/"]).expect(exit::USAGE, "--body");
     run(&["explain", &file, "--curl", "curl 'http://a/"]).expect(exit::USAGE, "quote");
 
@@ -360,6 +379,7 @@ fn the_default_port_of_a_url_is_not_part_of_the_fingerprint() {
             .json();
         report["claim"]["fingerprint"].as_str().unwrap().to_owned()
     };
+
     assert_eq!(fingerprint("https://shop:443"), fingerprint("https://shop"));
     assert_eq!(fingerprint("http://shop:80"), fingerprint("http://shop"));
     assert_ne!(fingerprint("http://shop:443"), fingerprint("http://shop"));
@@ -377,6 +397,8 @@ fn a_rules_own_status_format_and_service_headers_are_told() {
     let told = run(&["--json", "explain", &file, "--path", "/"])
         .expect(exit::FINDINGS, "")
         .json();
+
+    // Without a key, the request gets the rule's own status and body.
     let reply = &told["verdict"]["reply"];
     assert_eq!(
         (&reply["status"], &reply["body"]),
@@ -427,6 +449,8 @@ fn a_part_of_the_scope_that_envoy_provides_is_named_with_its_flag() {
     }
 }
 
+/// In `falling-back.yaml`, a route that takes its cluster from a header runs inline. Those are
+/// `/chosen`, all of `old.test`, and `/either` if the request has that header.
 #[test]
 fn the_execution_is_that_of_the_route() {
     let scratch = Scratch::new();
@@ -445,6 +469,7 @@ fn the_execution_is_that_of_the_route() {
     .expect(0, "runs inline");
     let file = scratch.put("protected.yaml", &protected.out);
 
+    // The host and the path, and how the execution and the answer without a record begin.
     for (host, path, execution, first_answer) in [
         (
             "shop.test",

@@ -1,4 +1,7 @@
-//! `explain` of gRPC calls.
+//! `explain` of gRPC calls, under a rule that takes the key from field 2 of the message.
+//!
+//! The rule compares messages as values, so the order of a map's entries doesn't count. `field`
+//! encodes a protobuf field, and `frame` puts gRPC's length prefix before a message.
 
 use serde_json::{Value, json};
 use testkit::cli::{Config, Ended, run};
@@ -35,6 +38,8 @@ fn a_call_is_shown_with_its_key_its_fingerprint_and_the_statuses_of_grpc() {
     assert_eq!(one["claim"]["store_key"], other["claim"]["store_key"]);
     assert_ne!(one["claim"]["fingerprint"], other["claim"]["fingerprint"]);
 
+    // The answers are for these records: none, in flight, abandoned, completed, failed, another
+    // request's.
     let answers: Vec<&Value> = one["answers"]
         .as_array()
         .unwrap()
@@ -53,6 +58,7 @@ fn a_call_is_shown_with_its_key_its_fingerprint_and_the_statuses_of_grpc() {
             "INVALID_ARGUMENT mismatch"
         ]
     );
+
     let released = json!({"what": "the claim is released: a retry runs", "statuses": "UNIMPLEMENTED, UNAUTHENTICATED"});
     assert!(
         one["upstream_answers"]
@@ -61,6 +67,8 @@ fn a_call_is_shown_with_its_key_its_fingerprint_and_the_statuses_of_grpc() {
             .contains(&released),
         "{one:#}"
     );
+
+    // The key's field has 9 bytes, and each entry of the map has 8.
     explain(&[], &call(["a", "b"]))
         .expect(0, "gRPC message: 25 bytes")
         .expect(0, "compared as: protobuf");
@@ -68,6 +76,7 @@ fn a_call_is_shown_with_its_key_its_fingerprint_and_the_statuses_of_grpc() {
 
 #[test]
 fn a_refused_call_is_shown_with_its_grpc_status_and_the_cause() {
+    // The body, the gRPC status, the refusal, and a part of the cause.
     #[rustfmt::skip]
     let rows = [
         (frame(field(1, "no key")), "INVALID_ARGUMENT", "missing-key", "field 2"),

@@ -1,4 +1,8 @@
 //! The command and the filter read files as people write them, or name the cause and the line.
+//!
+//! `JSON` and `YAML` are the same configuration, with one rule. Its name `no` and its namespace
+//! `010` must stay texts. The rule is on line 4 of `JSON`, and on lines 5 to 9 of `YAML`, where the
+//! namespace is on line 8.
 
 use serde_json::{Value, json};
 use testkit::cli::{Cli, Ended, run};
@@ -7,6 +11,7 @@ use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};
 use testkit::scratch::Scratch;
 use testkit::{Envoy, Protocol, Request, ask, exit, unique_key};
 
+/// Runs the command with a file of this name and content as its last argument.
 fn on_file(command: &[&str], name: &str, content: impl AsRef<[u8]>) -> Ended {
     let scratch = Scratch::new();
     let file = scratch.put(name, "");
@@ -18,6 +23,8 @@ fn validate(name: &str, content: impl AsRef<[u8]>) -> Ended {
     on_file(&["validate"], name, content)
 }
 
+/// Returns a `ConfigMap` whose entry has this text, from line 5 on. Another entry only looks like
+/// rules.
 fn config_map(entry: &str, text: &str) -> String {
     format!(
         "kind: ConfigMap\ndata:\n  alerts: 'rules: []'\n  {entry}: |\n{}",
@@ -30,6 +37,8 @@ fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
     let given_to_the_filter = |name: &str, text: &str| {
         validate(name, text).expect(0, "ok, rule no");
         let snippet = on_file(&["envoy-snippet"], name, text).expect(0, "").out;
+
+        // The snippet has the settings as JSON after `value: |`, and more YAML after that.
         let json = &snippet[snippet.find("value: |").unwrap() + "value: |".len()..];
         let mut plugin = serde_json::Deserializer::from_str(json)
             .into_iter::<Value>()
@@ -61,6 +70,8 @@ fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
 
 #[test]
 fn a_mistake_has_its_line_in_every_form() {
+    // `1M` could be minutes or months. It replaces the namespace, and a `ConfigMap` adds four
+    // lines.
     let yaml = YAML.replace("namespace: 010", "lock_ttl: 1M");
     let json = JSON.replace("\"namespace\": \"010\"", "\"lock_ttl\": \"1M\"");
     let on_one_line = format!("kind: ConfigMap\ndata:\n  plugin.json: {}\n", json!(json));
@@ -77,6 +88,8 @@ fn a_mistake_has_its_line_in_every_form() {
             .expect(exit::USAGE, &format!("line {line}: rules[0].lock_ttl"));
     }
 
+    // `1.000` could be one or a thousand. YAML refuses it, and JSON, which defines it, gets a
+    // warning.
     let grouped = YAML.replace("namespace: 010", "max_request_body_bytes: 1.000");
     validate("file.yaml", grouped).expect(exit::FINDINGS, "a fraction or thousands");
     let grouped = JSON.replace(
@@ -93,12 +106,15 @@ fn a_syntax_error_names_its_cause_and_its_line() {
             .flat_map(u16::to_le_bytes)
             .collect::<Vec<_>>()
     };
+
+    // Each x becomes an ä in Latin-1. The first is in `x-account-id`.
     let latin1 = |text: &str| {
         text.bytes()
             .map(|byte| if byte == b'x' { 0xe4 } else { byte })
             .collect::<Vec<_>>()
     };
 
+    // The file's name and content, the line of the mistake, and a part of the message.
     #[rustfmt::skip]
     let rows = [
         ("a.json", format!("// Payments\n{JSON}").into_bytes(), 1, "JSON has no comments"),
@@ -162,9 +178,13 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
         );
     }
 
+    // This is `hunter2` with a newline, in base64.
     check("inline_bytes: aHVudGVyMgo=").expect(exit::FINDINGS, "the value ends with a newline");
+
+    // A file that isn't here can't be checked.
     check("filename: in-the-container.txt").expect(0, "");
 
+    // This machine's variable may not be Envoy's, so it is no error.
     let validated = Cli::new(&["validate", "-"])
         .input(read("envoy/redis-tls.yaml").as_bytes())
         .env("REDIS_PASSWORD", "hunter2\n")
@@ -177,6 +197,8 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     );
 }
 
+/// The spellings are sizes with units, durations in several parts, a status as a text, a method in
+/// lower case, and the `false` that YAML makes of `off`.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_read() {
     let plugin = json!({
@@ -212,6 +234,8 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
         .status
     };
 
+    // Each payment is sent twice. The filter is off for `/health` by its rule, and for `/open` by
+    // its route.
     for (path, runs) in [("/payments", 1), ("/health", 2), ("/open", 2)] {
         let key = unique_key();
         assert_eq!(
@@ -226,6 +250,8 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
     let key = unique_key();
     assert_eq!(send("/payments", &key, &"a".repeat(1001)).await, 413);
     assert_eq!(send("/payments", &key, &"a".repeat(1000)).await, 200);
+
+    // Another body gets the configured status for a mismatch.
     assert_eq!(
         (
             send("/payments", &key, "b").await,

@@ -1,4 +1,8 @@
 //! What `validate` finds around a rule with `grpc: protect`, and what `envoy-snippet` prints for one.
+//!
+//! The Wasm module needs a Lua filter right behind it for gRPC: "Lua" is that filter. The generated
+//! bootstrap has the routes 0 for calls and 1 for the rest, and the clusters 1 for calls and 2 for
+//! the execution listener. Each case is a file with all its findings, as `SEVERITY/CODE TEXT`.
 
 use envoy_config::lua_source;
 use serde_json::{Value, json};
@@ -12,7 +16,8 @@ use super::Cases;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 
-/// The bootstrap for the file of `init --grpc`.
+/// Returns the bootstrap for the file of `init --grpc`, with further flags of `init` and of
+/// `envoy-snippet`.
 fn bootstrap(init: &[&str], snippet: &[&str]) -> Value {
     let scratch = Scratch::new();
     let file = scratch.put(
@@ -27,13 +32,14 @@ fn bootstrap(init: &[&str], snippet: &[&str]) -> Value {
     documents_of(&scratch.put("envoy.yaml", &whole)).remove(0)
 }
 
+/// Returns the bootstrap's text after a change of the value at this JSON pointer.
 fn changed(bootstrap: &Value, pointer: &str, change: impl FnOnce(&mut Value)) -> String {
     let mut bootstrap = bootstrap.clone();
     change(bootstrap.pointer_mut(pointer).unwrap());
     format!("{bootstrap:#}")
 }
 
-/// The chain begins as the filter, Lua and the router.
+/// Changes the chain of HTTP filters, which begins as our filter (0), Lua (1) and the router (2).
 fn with_chain(bootstrap: &Value, change: impl FnOnce(&mut Vec<Value>)) -> String {
     changed(bootstrap, &format!("{MANAGER}/http_filters"), |filters| {
         change(filters.as_array_mut().unwrap())
@@ -62,6 +68,7 @@ fn skipping(filters: &mut [Value], header: &str, value: &str) {
     filters[1] = wrapped;
 }
 
+/// The Lua filter's script, as a quoted text.
 fn code() -> String {
     json!(lua_source()).to_string()
 }
@@ -73,12 +80,15 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     let off = json!({"idempotency-grpc": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true}});
     let route = |number: usize| format!("{MANAGER}/route_config/virtual_hosts/0/routes/{number}");
 
+    // `lack` is the finding if Lua is certainly missing, and `doubt` the one if that can't be told.
     for (base, lack) in [
         (&inline, "warning/grpc-lua ALREADY_EXISTS"),
         (&detached, "error/grpc-lua neither"),
     ] {
         let doubt = "warning/grpc-lua can't tell";
         cases.add(with_chain(base, |_| {}), &[]);
+
+        // Lua is removed, in front of our filter, or disabled.
         cases.add(with_chain(base, |filters| drop(filters.remove(1))), &[lack]);
         cases.add(with_chain(base, |filters| filters.swap(0, 1)), &[lack]);
         cases.add(
@@ -86,6 +96,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
             &[lack],
         );
 
+        // Its script is changed or commented out. Comments beside it do no harm.
         for (old, new, findings) in [
             ("h:body(true)", "h:body()", &[lack][..]),
             ("envoy_on_response", "envoy_on_request", &[lack]),
@@ -100,6 +111,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
             cases.add(edit(&with_chain(base, |_| {}), old, new), findings);
         }
 
+        // Its matcher skips all calls, none of them, or perhaps some.
         cases.add(
             with_chain(base, |filters| skipping(filters, ":method", "POST")),
             &[lack],
@@ -115,6 +127,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
             &[doubt],
         );
 
+        // Its script is in a file that `validate` doesn't see.
         let from_file = json!({"filename": "grpc.lua"});
         cases.add(
             with_chain(base, |filters| {
@@ -134,6 +147,7 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     // The first route takes all calls.
     cases.add(disabled_on(1), &[]);
 
+    // A listener with only HTTP/1.1 gets no calls but those of gRPC-Web, which need no Lua.
     let only_web = changed(&detached, MANAGER, |manager| {
         manager["codec_type"] = json!("HTTP1");
         let filters = manager["http_filters"].as_array_mut().unwrap();
@@ -166,6 +180,8 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
 #[test]
 fn a_filter_between_the_module_and_lua_is_an_error_for_any_rule() {
     let mut cases = Cases::default();
+
+    // Only the detached rule gets the first of these.
     let findings = [
         "error/execute-filters HTTPFault",
         "error/grpc-lua can crash Envoy",
@@ -195,6 +211,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
     let (inline, detached) = (bootstrap(&["--inline"], &[]), bootstrap(&[], &[]));
     let mut cases = Cases::default();
 
+    // Neither the service's cluster nor that of the execution listener may speak HTTP/1.1.
     let http1 = |base: &Value, number: usize| {
         changed(
             base,
@@ -212,6 +229,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         &["error/grpc-http2 idempotency-execute speaks HTTP/1.1 without trailers"],
     );
 
+    // A cluster may follow the client's protocol, unless the filter sends the call itself.
     let following = |base: &Value| {
         edit(
             &base.to_string(),
@@ -228,6 +246,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
     run(&["validate", &Scratch::new().put("direct.json", &direct)])
         .expect(exit::FINDINGS, "payments-grpc speaks HTTP/1.1");
 
+    // Without the route for calls, they take the one to the cluster with HTTP/1.1.
     let routes = format!("{MANAGER}/route_config/virtual_hosts/0/routes");
     let one_route = changed(&inline, &routes, |routes| {
         drop(routes.as_array_mut().unwrap().remove(0))
@@ -237,6 +256,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         &["warning/grpc-http2 no route of the rule has HTTP/2"],
     );
 
+    // A retry on any gRPC status could run a call again.
     for status in [
         "cancelled",
         "deadline-exceeded",
@@ -250,6 +270,7 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         cases.add(retrying, &["error/route-retries"]);
     }
 
+    // gRPC-Web belongs in front of our filter, and the JSON transcoder behind Lua.
     let (web, transcoder) = (
         entry("grpc_web", "GrpcWeb"),
         entry("grpc_json_transcoder", "GrpcJsonTranscoder"),
@@ -277,6 +298,8 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
 #[test]
 fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
     let (protecting, mut cases) = (bootstrap(&["--inline"], &[]), Cases::default());
+
+    // Inserts a filter at this place of the chain, and gives the rule another `grpc` setting.
     let with = |place, package, kind, setting| {
         edit(
             &with_chain(&protecting, |filters| {
@@ -300,6 +323,7 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
         &["warning/grpc-web rule default refuses"],
     );
 
+    // A rule for `/v1/` covers no call, but `/Payments/` could be a gRPC service.
     cases.add(
         edit(
             &with(0, "grpc_web", "GrpcWeb", reject),
@@ -325,6 +349,8 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
         with(0, "grpc_json_transcoder", "GrpcJsonTranscoder", reject),
         &["warning/grpc-transcoder refuses"],
     );
+
+    // Behind our filter, the transcoder makes its calls from requests that have passed the rule.
     cases.add(
         with(2, "grpc_json_transcoder", "GrpcJsonTranscoder", reject),
         &[],
@@ -338,6 +364,8 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
     let filter = edit(FILTER, "name: p,", "name: p, grpc: protect,");
     let mut cases = Cases::default();
     let (doubt, in_front) = ("warning/grpc-lua can't tell", "warning/grpc-lua in front");
+
+    // In Istio, a higher priority runs earlier: the body reader has 11, and our filter 10.
     let own = plugin("WasmPlugin", "reader", "priority: 11", READER)
         + &plugin("WasmPlugin", "own", "priority: 10", &filter);
 
@@ -348,6 +376,8 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
             &format!("priority: {priority}\nlua: {{ inlineCode: {} }}", code()),
         )
     };
+
+    // Returns an `EnvoyFilter` that inserts Lua before or after the filter with this name.
     let patch = |operation: &str, anchor: &str| {
         let place = json!({"listener": {"filterChain": {"filter": {"subFilter": {"name": format!("extensions.istio.io/{anchor}")}}}}});
         let value = format!(
@@ -374,6 +404,7 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
         cases.add(format!("{own}{lua}"), findings);
     }
 
+    // Envoy Gateway puts Lua in front of Wasm, unless its `EnvoyProxy` changes the order.
     let bare = policy("own", &[READER, &filter]);
     let with_lua = format!("{bare}  lua: [{{ type: Inline, inline: {} }}]\n", code());
     let order = "filterOrder: [{ name: envoy.filters.http.lua, after: envoy.filters.http.wasm }]";

@@ -1,5 +1,8 @@
 //! The shipped files close an idle connection before a service such as gunicorn does, and so does a
 //! user's cluster with the lines that `validate` shows.
+//!
+//! Otherwise the service could close a connection just as a payment arrives on it, which leaves the
+//! outcome unknown. The shipped files have `idle_timeout: 1s`.
 
 use std::time::Duration;
 
@@ -48,6 +51,7 @@ async fn a_payment_after_the_services_keep_alive_time_runs_once() {
         let bootstrap = shipped(file, &[("payments", &[service.addr])]);
         let envoy = Envoy::shipped(bootstrap).workers(1).start().await;
 
+        // The second payment is sent once the first one's connection is closed, or about to be.
         for _ in 0..2 {
             let payment = Request::post("/payments").key(unique_key());
             let first = ask(&envoy, Protocol::Http1, &payment).await;
@@ -71,6 +75,7 @@ fn the_four_seconds_of_earlier_files_get_no_warning() {
 
 /// Clusters without an idle timeout, each with the protocol in which it forwards a request of
 /// HTTP/2.
+/// `$TYPED` stands for [`TYPED`], which opens two braces.
 const CLUSTERS: [(&str, &str); 8] = [
     ("{}", "http1"),
     ("typed_extension_protocol_options: {}", "http1"),
@@ -96,7 +101,7 @@ const CLUSTERS: [(&str, &str); 8] = [
         "http2",
     ),
 ];
-/// It needs TLS, so no request goes there.
+/// A cluster that negotiates its protocol. It needs TLS, so no request goes there.
 const NEGOTIATING: &str = "$TYPED auto_config: {} } }
 transport_socket: { name: tls, typed_config: { '@type': type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext } }";
 const TYPED: &str = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { \
@@ -140,6 +145,7 @@ fn advice_on_idle_connections(bootstrap: &Value) -> Vec<String> {
 
 /// Pastes the lines at the place that the advice names. None may replace a setting.
 fn follow(advice: &str, bootstrap: &mut Value) {
+    // The advice names the place as "in the cluster NAME, under KEY > KEY, with a time …".
     let (sentence, lines) = advice.split_once('\n').unwrap();
     let place = sentence.split_once("in the cluster ").unwrap().1;
     let place = place
@@ -175,6 +181,7 @@ async fn the_lines_of_the_warning_close_idle_connections_and_keep_each_protocol(
     all_settings.push(NEGOTIATING);
     let mut bootstrap = with_clusters(&all_settings, &origin);
 
+    // Each cluster gets the warning, and none does once its advice is followed.
     let all_advice = advice_on_idle_connections(&bootstrap);
     assert_eq!(all_advice.len(), all_settings.len(), "{all_advice:#?}");
     for advice in all_advice {
@@ -182,6 +189,7 @@ async fn the_lines_of_the_warning_close_idle_connections_and_keep_each_protocol(
     }
     assert_eq!(advice_on_idle_connections(&bootstrap), [""; 0]);
 
+    // In Envoy, each cluster still speaks its protocol, and closes its idle connection.
     let envoy = Envoy::shipped(bootstrap).start().await;
     for (number, (settings, protocol)) in CLUSTERS.into_iter().enumerate() {
         let request = Request::get(&format!("/payments/{number}/"));

@@ -1,4 +1,7 @@
-//! Above a limit every subcommand exits with 2 and names it, also with little memory.
+//! An input that is too large, too deep, or of too many parts ends a subcommand with exit code 2.
+//!
+//! The message names the limit. Each command runs with 1 GB of address space, so it must refuse an
+//! input before it has built it in memory. Nothing listens on port 1.
 
 use std::os::unix::process::CommandExt as _;
 
@@ -34,7 +37,8 @@ fn run(arguments: &[&str], input: &str) -> Ended {
         .run()
 }
 
-/// Each level repeats the one before it ten times.
+/// Returns YAML whose aliases expand to 10^`levels` copies of `first`: each level repeats the one
+/// before it ten times.
 fn laughs(first: &str, levels: usize) -> String {
     let level = |n: usize| format!("a{n}: &a{n} [{}]\n", format!("*a{}, ", n - 1).repeat(10));
     format!(
@@ -43,6 +47,7 @@ fn laughs(first: &str, levels: usize) -> String {
     )
 }
 
+/// Returns a `ConfigMap` with these texts as its entries.
 fn config_map(entries: &[&str]) -> String {
     let data: serde_json::Map<_, _> = entries
         .iter()
@@ -100,6 +105,8 @@ fn an_input_of_many_small_parts_is_refused_before_they_fill_the_memory() {
     run(&["explain", &plugin, "--har", "-"], &values).expect(exit::USAGE, VALUES);
 
     let large = scratch.put("large", &"a".repeat(1 << 20));
+
+    // The options of curl, the standard input, and the limit. 65 files of 1 MiB exceed 64 MiB.
     #[rustfmt::skip]
     let rows = [
         ("--json @-".to_owned(), values, VALUES),
@@ -163,11 +170,13 @@ fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
         (laughs("a", 9), VALUES),
         (laughs(&"a".repeat(10_000), 4), SIZE),
     ] {
+        // Each text is tried as a file, as standard input, and as a string in a string.
         let file = scratch.put("deep.yaml", &text);
         run(&["validate", &file], "").expect(exit::USAGE, limit);
         run(&["envoy-snippet", "-"], &text).expect(exit::USAGE, limit);
         run(&["validate", "-"], &config_map(&[&config_map(&[&text])])).expect(exit::USAGE, limit);
 
+        // It is also tried as the file from which a bootstrap takes its listeners.
         let bootstrap =
             json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
         run(&["validate", "-"], &bootstrap.to_string())
@@ -181,7 +190,8 @@ fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
 
 #[test]
 fn the_documents_in_strings_share_the_limits_of_their_file() {
-    // The syntax error at its end spares the test the expansion.
+    // This has more than half of the million values. The syntax error at its end spares the test
+    // the expansion.
     let half = laughs("[a, a, a, a]", 5) + "end: *unknown";
     run(&["validate", "-"], &config_map(&[&half])).expect(exit::FINDINGS, "no-filter");
     run(&["validate", "-"], &config_map(&[&half, &half])).expect(exit::USAGE, VALUES);
@@ -189,6 +199,7 @@ fn the_documents_in_strings_share_the_limits_of_their_file() {
 
 #[test]
 fn a_file_at_the_limit_of_nesting_is_read() {
+    // The document itself is the first level. The finding `no-filter` shows that it was read.
     let nested = |levels: usize| {
         format!(
             "kind: Other\nspec: {}{}",

@@ -1,4 +1,7 @@
 //! `validate` accepts the matcher of `envoy-snippet --skip-uncovered`.
+//!
+//! That matcher lets a request skip the filter if no rule can cover its path. `validate` reports
+//! one that skips more.
 
 use serde_json::{Value, json};
 use testkit::cli::run;
@@ -30,6 +33,9 @@ fn the_matcher_of_the_snippet_skips_nothing_that_a_rule_covers() {
 
         let report = run(&["--json", "validate", &matched]).expect(0, "").json();
         let findings = report["files"][0]["findings"].as_array().unwrap();
+
+        // The code `config` is for the loader's warnings about the rules, and not about the
+        // matcher.
         assert!(
             findings.iter().all(|finding| finding["code"] == "config"),
             "{report:#}\n{printed}"

@@ -1,4 +1,8 @@
 //! `envoy-snippet` prints the way to the store service, and `validate` finds mistakes in it.
+//!
+//! The *store service* is `serve-store`, through which the filter reaches a database, here by the
+//! cluster `store`. `FILTER` is a configuration that needs a *body reader*, a second instance of
+//! the module in front. Each case is a file with all its findings, as `SEVERITY/CODE TEXT`.
 
 use testkit::cli::run;
 use testkit::exit;
@@ -28,6 +32,9 @@ fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2(
     let mut cases = Cases::default();
     cases.add(parts, &[]);
     cases.add(&whole, &[]);
+
+    // The cluster speaks HTTP/1.1, the cluster has another name, or the VM doesn't get the token's
+    // variable.
     cases.add(
         edit(&whole, "http2_protocol_options", "http_protocol_options"),
         &["error/store-service-http2 explicit_http_config"],
@@ -37,6 +44,8 @@ fn the_snippet_has_the_store_service_and_the_reader_and_its_cluster_needs_http2(
         &["error/redis-cluster did you mean stores"],
     );
     cases.add(whole.replace("[TOKEN]", "[]"), &["error/environment TOKEN"]);
+
+    // A plain link to Redis is no store service.
     let link = edit(
         &read("envoy/redis.yaml"),
         "\"cluster\": \"redis-link\"",

@@ -39,6 +39,7 @@ use testkit::cli::run;
 use testkit::envoy::binary;
 use testkit::findings::Validator;
 
+/// Files with their expected findings, which one run of the command checks.
 type Cases = testkit::findings::Cases<ByCommand>;
 
 struct ByCommand;

@@ -1,4 +1,8 @@
 //! `envoy-snippet` and `validate` for the native module.
+//!
+//! The native module is the filter as a shared library. It connects to Redis itself, by `url`,
+//! while the Wasm module needs a `cluster`. `envoy/native.yaml` is its shipped bootstrap, without
+//! errors.
 
 use serde_json::{Value, json};
 use testkit::cli::run;
@@ -9,6 +13,7 @@ use testkit::{
     Origin, Port, Process, Protocol, Redis, Request, exit, native, send_once, unique_key,
 };
 
+/// Returns a configuration with one detached rule, and these settings for Redis.
 fn detached_on(redis: Value) -> String {
     let rule = json!({"name": "p", "scope": [{"header": "x-account-id"}], "execution": "detached", "execute_timeout": "30s"});
     json!({"store": {"redis": redis}, "execute_cluster": "execution", "rules": [rule]}).to_string()
@@ -37,6 +42,7 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
     run(&["envoy-snippet", &by_cluster, "--host", "native"])
         .expect(exit::USAGE, "is for the Wasm module");
 
+    // Without `--host`, the `url` chooses the native module.
     let whole = run(&["envoy-snippet", &by_url, "--whole"])
         .expect(0, "")
         .out;
@@ -45,6 +51,8 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
         "{whole}"
     );
 
+    // It reaches the execution listener by a Unix socket. An internal address in the last place
+    // that names the socket, the cluster, is an error.
     let socket = whole
         .lines()
         .rfind(|line| line.contains("pipe:"))
@@ -69,6 +77,7 @@ fn what_the_native_module_cannot_do_is_found() {
         .unwrap()
         .trim();
 
+    // A text of the shipped file, its replacement, and the error.
     #[rustfmt::skip]
     let rows = [
         (store, r#""redis": { "cluster": "link" }"#, "redis-url"),
@@ -81,6 +90,8 @@ fn what_the_native_module_cannot_do_is_found() {
     }
 }
 
+/// The native module can't read the metadata of `jwt_authn`, so a filter must copy the claims for
+/// it.
 #[test]
 fn claims_have_to_be_copied_after_they_are_verified() {
     let by_claim = read("envoy/native.yaml").replace(
@@ -92,6 +103,8 @@ fn claims_have_to_be_copied_after_they_are_verified() {
         "providers": {"issuer": {"payload_in_metadata": "payload"}},
     }});
     let copy = native::claims_filter();
+
+    // Returns the errors of the file with these filters in front of the module.
     let behind = |filters: &[&Value]| {
         let lines: String = filters
             .iter()

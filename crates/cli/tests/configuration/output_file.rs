@@ -10,6 +10,7 @@ use testkit::scratch::Scratch;
 const SHOP: &str = include_str!("into/shop.yaml");
 const RULES: &str = "store: { shared_data: {} }\nrules: [{ name: all, scope: shared }]\n";
 
+/// Returns a folder with the rules, a user's bootstrap, and an earlier output.
 fn folder() -> Scratch {
     Scratch::with_files(&[
         ("rules.yaml", RULES),
@@ -51,6 +52,8 @@ fn the_file_gets_what_would_be_printed_and_keeps_its_mode() {
 
 #[test]
 fn a_new_file_is_no_more_open_than_its_sources() {
+    // The modes of the rules, of the bootstrap, and of the new file. Either source may have
+    // secrets.
     for (rules, bootstrap, expected) in [
         (0o644, 0o600, 0o600),
         (0o600, 0o644, 0o600),
@@ -82,6 +85,8 @@ fn an_error_leaves_the_old_file_and_no_other() {
     snippet(&scratch, "--into envoy.yaml --output protected.yaml").expect(exit::USAGE, "scoep");
 
     assert_eq!(content(&scratch, "protected.yaml"), "old");
+
+    // No temporary file is left beside the three of `folder`.
     assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 3);
 }
 

@@ -1,4 +1,7 @@
 //! The subcommands tell the body reader from the filter.
+//!
+//! In a mesh, the module is loaded twice. The first instance, the *body reader*, only hands the
+//! request's body to the second, the filter. `READER` and `FILTER` are their configurations.
 
 use testkit::cli::run;
 use testkit::exit;
@@ -42,6 +45,7 @@ fn a_readers_configuration_is_valid_and_never_taken_for_the_filter() {
     )
     .expect(0, "");
 
+    // The pair is written for Istio, and then for Envoy Gateway.
     let pair =
         plugin("WasmPlugin", "r", "priority: 1", READER) + &plugin("WasmPlugin", "f", "", FILTER);
     let pair = scratch.put("pair.yaml", &pair);

@@ -1,4 +1,9 @@
 //! `envoy-snippet` compares its result with the file that it replaces, and says how it was made.
+//!
+//! The comparison finds changes that harm the retry of an earlier request. With `--output` alone
+//! they are warnings, and with `--against` an error leaves the old file in place. A *form* is a
+//! kind of output: `--into` a user's bootstrap, `--whole`, or only the parts. `SHOP` has the
+//! listener `ingress`, and CORS that allows the header `authorization`.
 
 use serde_json::{Value, json};
 use testkit::cli::{Ended, run_in};
@@ -18,6 +23,7 @@ rules:
 ";
 const REDIS: &str = "--redis 127.0.0.1:1";
 const INTO: &str = "--into envoy.yaml --redis 127.0.0.1:1";
+/// The flags of `INTO`, for a replacement that an error stops.
 const GUARDED: &str =
     "--into envoy.yaml --redis 127.0.0.1:1 --against protected.yaml --output protected.yaml";
 
@@ -55,6 +61,8 @@ impl Folder {
         let mut codes = Vec::new();
         for finding in report["findings"].as_array().unwrap() {
             let message = finding["message"].as_str().unwrap();
+
+            // Each finding says what it means for a retry.
             assert!(message.contains("retr"), "{message}");
             assert_eq!(finding["severity"], "warning");
             codes.push(finding["code"].as_str().unwrap());
@@ -80,6 +88,7 @@ impl Folder {
         self.0.put("envoy.yaml", &format!("{bootstrap:#}"));
     }
 
+    /// Adds a part to the scope, which gives each request another record.
     fn change_scope(&self) {
         self.edit(
             "rules.yaml",
@@ -112,6 +121,7 @@ fn with_against_an_error_writes_nothing_until_it_is_allowed() {
     let running = folder.read("protected.yaml");
     folder.change_scope();
 
+    // Nothing is written or printed, whatever the other flags are.
     folder
         .snippet(GUARDED)
         .expect(exit::FINDINGS, "[changed-scope]");
@@ -123,6 +133,8 @@ fn with_against_an_error_writes_nothing_until_it_is_allowed() {
     assert_eq!(report.get("yaml"), None);
     let printed = folder.snippet(&format!("{INTO} --against protected.yaml"));
     assert_eq!(printed.expect(exit::FINDINGS, "[changed-scope]").out, "");
+
+    // The file to be replaced is compared even if `--against` names another.
     let misnamed = format!("{INTO} --against envoy.yaml --output protected.yaml");
     folder
         .snippet(&misnamed)
@@ -174,6 +186,9 @@ fn a_file_that_cannot_be_compared_is_never_taken_for_safe() {
 #[test]
 fn a_forgotten_flag_is_a_finding() {
     let folder = Folder::generated(INTO);
+
+    // Without `--into`, the output lacks the user's listeners. Without `--redis`, it has another
+    // store.
     for form in ["", "--whole"] {
         let flags = GUARDED.replace("--into envoy.yaml", form);
         folder
@@ -218,6 +233,8 @@ fn a_listener_that_loses_the_filter_is_an_error() {
 fn a_route_or_a_rule_that_turns_inline_is_a_finding() {
     let folder = Folder::generated(INTO);
     folder.0.put("running.yaml", &folder.read("protected.yaml"));
+
+    // `%PROTOCOL%` needs the client's connection, so the routes fall back to inline.
     folder.edit_manager(|manager| {
         let header = json!({"header": {"key": "x-protocol", "value": "%PROTOCOL%"}});
         manager["route_config"]["request_headers_to_add"] = json!([header]);
@@ -226,8 +243,11 @@ fn a_route_or_a_rule_that_turns_inline_is_a_finding() {
     assert!(folder.findings(INTO).starts_with("changed-route"));
     let strict = folder.run("validate --strict protected.yaml --against running.yaml");
     strict.expect(exit::FINDINGS, "its retry gets 424");
+
+    // The file is replaced by now, so a second run finds no change.
     assert_eq!(folder.findings(INTO), "");
 
+    // Here the rule itself becomes inline.
     let folder = Folder::generated(INTO);
     let detached = "execution: detached\n  execute_timeout: 1m";
     folder.edit("rules.yaml", detached, "on_abandoned: retain");
@@ -246,6 +266,7 @@ fn what_a_listener_does_in_front_of_the_filter_is_compared() {
     };
     let folder = Folder::generated(INTO);
 
+    // Each filter is added to those before it. Only the headers of the scope and of the key matter.
     for (filter, codes) in [
         (set_header("x-other", "1"), ""),
         (set_header("x-account-id", "%REQ(x-user)%"), "changed-scope"),
@@ -258,9 +279,11 @@ fn what_a_listener_does_in_front_of_the_filter_is_compared() {
         assert_eq!(folder.findings(INTO), codes);
     }
 
+    // The scope's header gets another value.
     folder.edit("envoy.yaml", "%REQ(x-user)%", "%REQ(x-email)%");
     assert_eq!(folder.findings(INTO), "changed-scope");
 
+    // Merging slashes changes the path, which is in the fingerprint.
     folder.edit_manager(|manager| {
         manager["merge_slashes"] = json!(manager["merge_slashes"] != true);
     });
@@ -275,12 +298,14 @@ fn browsers_may_send_the_key_after_a_rollback_or_a_finding_says_so() {
         lists.next().unwrap().contains("idempotency-key")
     };
 
+    // CORS keeps allowing the header beside a second one.
     let folder = Folder::generated(INTO);
     let both = "  key: { from: [{ header: Idempotency-Key }, { header: X-Key }] }\n";
     folder.0.put("rules.yaml", &format!("{RULES}{both}"));
     folder.findings(INTO);
     assert!(allows_key(&folder));
 
+    // It also does so after the rule is turned off.
     let folder = Folder::generated(INTO);
     folder
         .0
@@ -288,6 +313,7 @@ fn browsers_may_send_the_key_after_a_rollback_or_a_finding_says_so() {
     assert_eq!(folder.findings(INTO), "changed-coverage");
     assert!(allows_key(&folder));
 
+    // Going back to the user's own file loses it, until that file allows it.
     let removal = "validate --strict envoy.yaml --against protected.yaml --allow no-filter";
     folder
         .run(removal)
@@ -318,6 +344,7 @@ fn the_first_lines_have_a_command_that_gives_the_same_bytes() {
         assert_eq!(folder.run(command.unwrap()).expect(0, "").out, text);
     }
 
+    // A password in an unused flag stays out of that command.
     let folder = Folder::new();
     let unused = "--whole --topology embedded --redis redis://user:secret@127.0.0.1:1";
     assert!(!folder.snippet(unused).expect(0, "").out.contains("secret"));

@@ -1,4 +1,9 @@
 //! The schema and its Markdown tables agree with the loader.
+//!
+//! The *schema* is the JSON Schema that `idempotency schema` prints, and the *loader* is the
+//! filter's own reader of a configuration. A *place* is the path to a setting, such as `["rules",
+//! "*", "scope"]`. `config_cases` has the configurations of `tests/config/`. The lower bounds on
+//! counts only make sure that a loop has had work.
 
 use std::collections::BTreeSet;
 
@@ -135,6 +140,8 @@ fn the_schema_refuses_every_bad_configuration_that_a_schema_can_refuse() {
 fn with(place: &[&str], value: Value) -> Value {
     let rule = json!({"name": "r", "scope": "shared"});
     let mut config = json!({"store": {"shared_data": {}}, "rules": [rule]});
+
+    // Each setting of a store needs a store of its kind around it.
     if place.first() == Some(&"store") {
         config["store"] = if place.get(2) == Some(&"gateway") {
             json!({"redis": {"cluster": "c", "gateway": {"dialect": "upstash_resp2"}}})
@@ -149,6 +156,7 @@ fn with(place: &[&str], value: Value) -> Value {
         };
     }
 
+    // Walk to the place, and create what is missing on the way.
     let mut at = &mut config;
     for (index, name) in place.iter().enumerate() {
         at = if *name == "*" {
@@ -162,7 +170,7 @@ fn with(place: &[&str], value: Value) -> Value {
             }
             &mut at[*name]
         };
-        // Required members.
+        // These two objects have a required member.
         if *name == "cors" {
             *at = json!({"origins": ["https://shop.example"]});
         } else if place[..index].last() == Some(&"refusals") {
@@ -178,6 +186,7 @@ fn with(place: &[&str], value: Value) -> Value {
     config
 }
 
+/// Returns the path and the message of each error of the loader.
 fn refusals(config: &Value) -> Vec<(String, String)> {
     match load(config.to_string().as_bytes()) {
         Ok(_) => Vec::new(),
@@ -296,6 +305,7 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
     let (mut integers, mut durations, mut choices) = (0, 0, 0);
 
     for (place, setting) in settings(&schema()) {
+        // An integer is accepted at its bounds, and refused just beyond them.
         if let (Some(least), Some(most)) =
             (setting["minimum"].as_u64(), setting["maximum"].as_u64())
         {
@@ -314,6 +324,7 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
             }
         }
 
+        // So is a duration, whose bounds the schema has in members of its own.
         if let (Some(least), Some(most)) =
             (setting["x-minimum"].as_str(), setting["x-maximum"].as_str())
         {
@@ -334,6 +345,7 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
             }
         }
 
+        // A choice has exactly the loader's words.
         if let Some(words) = setting["enum"]
             .as_array()
             .filter(|_| setting["type"] != "boolean")
@@ -411,6 +423,7 @@ fn the_markdown_has_seven_tables_with_a_row_for_each_setting() {
         }
     }
 
+    // Three samples: a row with a default and bounds, a required setting, and a header's row.
     for part in [
         "| `key.max_length` | integer | `255` | The longest key, decoded, in bytes. | 1 to 1024 |\n",
         "| `name` | string | **required** |",

@@ -1,4 +1,8 @@
 //! `validate` takes paths, places of `--allow` and modules from its working directory and its environment.
+//!
+//! Files that are given together are checked as one set. `filter()` is a `WasmPlugin` without
+//! findings, and `routes(NAME)` a `VirtualService` in the namespace `shop`, with unsafe retries on
+//! line 7.
 
 use serde_json::json;
 use testkit::cli::{Cli, Ended, run_in};
@@ -15,6 +19,7 @@ fn validate(scratch: &Scratch, arguments: &str) -> Ended {
     )
 }
 
+/// Returns the `findings` or `notes` of all files, each as `FILE:LINE SEVERITY/CODE`.
 fn all(ended: &Ended, member: &str) -> Vec<String> {
     findings::all(&ended.json(), member)
 }
@@ -53,6 +58,7 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
     assert_eq!(all(&piped, "findings"), ["-:7 error/route-retries"]);
     assert_eq!(piped.json()["files"][0]["filters"][0]["path"], "spec");
 
+    // The filter's own file is not called ok while its set has an error.
     assert!(
         !validate(&scratch, "m")
             .expect(exit::FINDINGS, "m/filter.yaml: no findings here")
@@ -60,12 +66,15 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
             .contains(": ok")
     );
 
+    // Checked by themselves, the routes belong to no filter.
     assert_eq!(
         all(&validate(&scratch, "--json --separately m"), "findings"),
         ["m/sub/routes.yml:null error/no-filter"]
     );
 }
 
+/// `a.yaml` takes its routes from `rds/routes.yaml`, so their retries count. Those of `x.yaml`
+/// don't.
 #[test]
 fn a_bootstrap_has_no_neighbours_but_its_xds_files() {
     let scratch = Scratch::with_files(&[
@@ -108,6 +117,7 @@ fn allow_names_one_place_and_says_what_it_did_not_find() {
         ("b.yaml", &routes("b")),
     ]);
 
+    // Each of these names the finding of a.yaml, so only that of b.yaml is left.
     for place in [
         "a.yaml",
         "./a.yaml:7",
@@ -124,6 +134,7 @@ fn allow_names_one_place_and_says_what_it_did_not_find() {
         assert_eq!(ended.json()["allow_mistakes"], json!([]), "{place}");
     }
 
+    // None of these does, so both errors are left.
     for place in [
         "a.yaml:8",
         "a.yaml:spec.ht",
@@ -137,6 +148,7 @@ fn allow_names_one_place_and_says_what_it_did_not_find() {
             .expect(exit::FINDINGS, "2 errors");
     }
 
+    // An unknown code is a mistake. A known one without a place is none, even if nothing has it.
     validate(&scratch, ". --allow route-retry").expect(exit::FINDINGS, "no such code or setting");
     let ended = validate(
         &scratch,
@@ -165,6 +177,7 @@ fn a_missing_module_is_a_note_unless_it_is_required() {
         .run()
     };
 
+    // Each file has one note, which even `--strict` lets pass.
     let ended = validate("--strict").expect(0, "dist/idempotency.wasm does not exist");
     assert_eq!(
         (all(&ended, "findings").len(), all(&ended, "notes").len()),

@@ -1,4 +1,7 @@
-//! A real Envoy loads the output of `envoy-snippet` and serves a request.
+//! What `envoy-snippet` prints passes `validate`, and a real Envoy loads it and serves a request.
+//!
+//! With `--whole` it prints a bootstrap, and otherwise only the *parts* to paste into one. A
+//! *topology* is the way to the store.
 
 use std::process::Command;
 
@@ -11,6 +14,8 @@ use testkit::{
     Origin, Port, Process, Protocol, Redis, Request, Wasm, exit, new_payment, send_once, unique_key,
 };
 
+/// Returns a configuration with the one rule `p`, for the store `embedded`, `redis`, `gateway`
+/// (Redis over HTTP) or `service` (`serve-store`, here with a body reader).
 fn plugin(store: &str, detached: bool) -> String {
     let has_reader = store == "service";
     let store = match store {
@@ -37,7 +42,7 @@ fn plugin(store: &str, detached: bool) -> String {
     format!("{plugin:#}")
 }
 
-/// Generates and validates a bootstrap for this plugin.
+/// Generates and validates a bootstrap for this plugin, and returns the path of its file.
 fn whole(scratch: &Scratch, plugin: &str, more: &[&str]) -> String {
     let plugin = scratch.put("plugin.json", plugin);
     let module = Wasm::Dist.path();
@@ -74,6 +79,8 @@ fn a_rule_of_any_size_needs_no_larger_buffer() {
     any_size["rules"][0]["max_request_body_bytes"] = json!("unlimited");
 
     let file = std::fs::read_to_string(whole(&Scratch::new(), &any_size.to_string(), &[])).unwrap();
+
+    // This is the usual limit of 2 MiB.
     assert!(
         file.contains("per_connection_buffer_limit_bytes: 2097152"),
         "{file}"
@@ -100,6 +107,8 @@ fn the_vm_gets_the_variables_that_the_plugin_names() {
         "protect": {"keys": [{"id": "a", "env": "KEY_A"}], "seal_with": "a", "hash_key_env": "KEY_B"},
         "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}],
     });
+
+    // `whole` validates the file, which fails if the VM lacks one of the variables.
     whole(&Scratch::new(), &plugin.to_string(), &[]);
 }
 
@@ -107,6 +116,8 @@ fn the_vm_gets_the_variables_that_the_plugin_names() {
 fn an_envoy_takes_every_topology() {
     let password = Scratch::new();
     let secret = password.put("password", "sesame");
+
+    // The store, whether the rule is detached, and further flags.
     #[rustfmt::skip]
     let rows = [
         ("embedded", false, &[][..]),
@@ -125,6 +136,7 @@ fn an_envoy_takes_every_topology() {
     }
 }
 
+/// The link's `op_timeout` is a share of the store's timeout.
 #[test]
 fn an_envoy_takes_a_timeout_whose_share_is_no_round_number() {
     let scratch = Scratch::new();
@@ -172,6 +184,7 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
         );
     }
 
+    // Each line of the parts is in the whole, except comments, headings and the module's path.
     let whole = std::fs::read_to_string(whole(&scratch, &plugin("redis", true), &[])).unwrap();
     for line in parts
         .lines()
@@ -224,6 +237,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
     assert_eq!(retry.header("idempotent-replayed"), Some("true"));
     assert_eq!(origin.executions_of(&key), 1);
 
+    // Describe the same request to `explain`.
     let seen = &origin.requests()[0];
     let authority = seen
         .header("host")
@@ -247,6 +261,8 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         "amount=1",
     ];
 
+    // From the configuration and from the bootstrap, it computes the key and fingerprint that Redis
+    // has.
     for source in [&plugin, &file] {
         let told = run(&[&["--json", "explain", source], &request[..]].concat())
             .expect(0, "")
@@ -262,6 +278,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         );
     }
 
+    // Redis has no other record.
     assert!(redis.command("DBSIZE").await.starts_with(":1"));
 }
 
@@ -356,9 +373,11 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
         .await
         .unwrap();
 
+    // The path, how often two requests with one key run, and whether it skips the filter.
     for (path, executions, skips) in [
         ("/other", 2, true),
         ("/other/a.b?c=%2F", 2, true),
+        // The matcher can't rule this one out, so it reaches the filter, where no rule covers it.
         ("/other;a", 2, false),
         ("/PAY", 1, false),
         ("/pay/1?a", 1, false),

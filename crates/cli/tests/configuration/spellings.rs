@@ -1,4 +1,7 @@
 //! A file gets the findings of what Envoy makes of it, which its `/config_dump` shows.
+//!
+//! Envoy accepts many *spellings* of one value, such as `yes` for `true` or a number for an enum.
+//! `validate` must find the same in each as in Envoy's own, normalized form of it.
 
 use std::process::{Command, Stdio};
 
@@ -7,7 +10,8 @@ use testkit::cli::Cli;
 use testkit::scratch::Scratch;
 use testkit::{PATIENCE, exit, wait_until};
 
-/// A case replaces one of the marks. The others get their value of `DEFAULTS`.
+/// A *mark* is a word in capitals that `DEFAULTS` lists. A case replaces one, and the others get
+/// their default.
 const LISTENER: &str = r#"{
   "@type": type.googleapis.com/envoy.config.listener.v3.Listener, name: main,
   filter_chains: [{ filters: [{ name: manager, typed_config: {
@@ -35,6 +39,7 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("RULE", "record_ttl: 24h"),
 ];
 
+/// Returns the listener on one line, with this text in place of the mark.
 fn listener(mark: &str, text: &str) -> String {
     let listener = LISTENER.replace('\n', " ");
     DEFAULTS.iter().fold(listener, |all, (it, default)| {
@@ -42,13 +47,14 @@ fn listener(mark: &str, text: &str) -> String {
     })
 }
 
-/// Each case with a finding, and whether it is expected.
+/// Returns each case: a listener, a part of a finding, and whether the listener has that finding.
 fn cases() -> Vec<(String, &'static str, bool)> {
     let mut cases = Vec::new();
     let mut add = |mark, text: String, finding, is_expected| {
         cases.push((listener(mark, &text), finding, is_expected))
     };
 
+    // In this enum, 3 is `FAIL_OPEN`. Of two equal keys the later counts, unless it has `!ignore`.
     for (policy, is_open) in [
         ("fail_open", true),
         ("Fail_Open", true),
@@ -94,6 +100,8 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         );
     }
 
+    // In this enum, 0 is the default and 1 is `KEEP_UNCHANGED`. Both leave escaped slashes in a
+    // path.
     for (action, keeps) in [
         ("keep_unchanged", true),
         ("0", true),
@@ -107,6 +115,7 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         add("MANAGER", text, "path-normalization", keeps);
     }
 
+    // Envoy flattens a list in a list, and takes a single route for a list of one.
     let route = |policy: &str| {
         format!("{{ match: {{ prefix: / }}, route: {{ cluster: a, retry_policy: {policy} }} }}")
     };

@@ -1,6 +1,10 @@
 //! Which store each subcommand means, for each flag, variable and file.
 //!
 //! `store_choice.txt` has the results of 0.4.0. A test that fails prints the whole table as it is now.
+//!
+//! Its rows are all combinations of options in three *places*: flags, variables and the file.
+//! `store=file` is the option `store` with an SQLite file, `redis=url` the option `redis` with a
+//! URL, and `-` is none. A cell has a subcommand's exit code, and the store that its output shows.
 
 use std::fmt::Write as _;
 
@@ -52,6 +56,8 @@ impl Stores {
             .filter(|line| !line.starts_with("warning:"));
         let said: String = lines.collect();
 
+        // A sign is a text in the output, with the store that it shows. The first one that occurs
+        // counts.
         let by_address = PLACES.iter().enumerate().flat_map(|(place, name)| {
             [
                 (format!("{name}.db"), format!("{name}'s file")),
@@ -86,6 +92,7 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
     let stores = Stores([Port::new(), Port::new(), Port::new()]);
     let scratch = Scratch::new();
 
+    // The file has at most one option. The flags and the variables may also have two that conflict.
     let one = ["-", "store=file", "store=url", "redis=url"];
     let up_to_two = [&one[..], &["store=file redis=url"]].concat();
 

@@ -1,4 +1,9 @@
-//! No option of the store is ignored in silence, and the three ways in which one was.
+//! No option of the store is ignored in silence: each has an effect, or gets a warning.
+//!
+//! A *case* is a command line and a *sign*, a text in the output that shows either. An error about
+//! a missing file is a sign too, since the option was read. The first test writes the files that
+//! the cases name. The other two follow `--redis` into real Envoys, and the store's address into
+//! `--against`.
 
 use std::collections::BTreeSet;
 
@@ -19,6 +24,7 @@ const RECORD: &str = "idem:00000000000000000000000000000000000000000000000000000
 /// The arguments, and what shows that the last option had an effect or got a warning. REDIS runs, and nothing listens at NOWHERE.
 type Case = (&'static str, &'static str);
 
+/// For each subcommand that connects to a store.
 #[rustfmt::skip]
 const OF_EVERY_CLIENT: &[Case] = &[
     ("--store missing/own.db", "own.db"),
@@ -34,15 +40,19 @@ const OF_EVERY_CLIENT: &[Case] = &[
     ("--redis REDIS --store-limit 1MiB", "not for Redis"),
     ("--redis-user nobody --store own.db", "need its address"),
 ];
+/// For the subcommands that read or change records.
 const OF_READERS: &[Case] = &[(
     "--store missing/own.db --store-limit 1MiB",
     "--store-limit: has no effect",
 )];
+/// For the subcommands that connect to Redis themselves.
 const OF_OWN_CLIENT: &[Case] = &[("--redis REDIS --sentinel primary", "SENTINEL")];
+/// For `run`, in which Envoy connects to Redis.
 const OF_ENVOY: &[Case] = &[
     ("--store own.db --store-limit 3MiB", "up to 3 MiB"),
     ("--redis REDIS --sentinel primary", "can't ask Sentinels"),
 ];
+/// For `run`, with a file that names a store.
 const OF_RUN: &[Case] = &[
     (
         "--config login.yaml --redis NOWHERE",
@@ -50,6 +60,7 @@ const OF_RUN: &[Case] = &[
     ),
     ("--config both.yaml", "store.shared_data: has no effect"),
 ];
+/// Whole command lines, mostly of subcommands that only read or write files.
 #[rustfmt::skip]
 const OF_FILES: &[Case] = &[
     ("init - --upstream NOWHERE --store own.db", "store: \"own.db\""),
@@ -172,6 +183,7 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
             .replace("//REDIS", &format!("//{}", redis.addr()))
             .replace("NOWHERE", &nowhere.addr().to_string());
 
+        // A line may begin with a variable, as in a shell.
         let mut words: Vec<&str> = line.split(' ').collect();
         let variable = words[0].split_once('=');
         if variable.is_some() {
@@ -187,10 +199,11 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
             format!("whsec_{}", "a".repeat(44)),
         );
 
+        // Some subcommands keep running, so wait for the sign and not for their end.
         let mut process = Process::start(command, scratch.path().join(unique_key()));
         poll_until(PATIENCE, &format!("{line}: {sign}"), async || {
             let (has_ended, mut said) = (process.exited().is_some(), process.output());
-            // The console connects for a page.
+            // The console connects to its store only for a page, so fetch one.
             if let Some((_, url)) = said
                 .trim_end()
                 .split_once("The console is at ")
@@ -213,6 +226,9 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
 /// Fails if the help of a subcommand has an option of the store that no case tries.
 fn assert_covers_the_help(cases: &[(String, &str)]) {
     let help = run(&["--help"]).out;
+
+    // The subcommands are the first words in the paragraph "Commands:". A line that is indented
+    // further continues a description.
     let listed = help
         .split_once("Commands:\n")
         .unwrap()
@@ -226,6 +242,7 @@ fn assert_covers_the_help(cases: &[(String, &str)]) {
         .filter_map(|line| line.split_whitespace().next());
 
     for subcommand in subcommands.filter(|name| *name != "help") {
+        // In a case, the subcommand is the first word, or the second after a variable.
         let own = cases
             .iter()
             .map(|(line, _)| line)
@@ -281,6 +298,8 @@ async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
         Envoy::shipped(bootstrap.clone()).start(),
         Envoy::shipped(bootstrap).start()
     );
+
+    // Wait until both have reached Redis.
     tokio::join!(first_payment(&one), first_payment(&other));
 
     let (key, payment) = new_payment("/pay");
@@ -302,6 +321,7 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
         "store: \"postgres://u@one.test/d\"",
     );
 
+    // The old store, the new one, and the setting that has moved the records, if any has.
     #[rustfmt::skip]
     let rows = [
         (redis, "redis: \"redis://two.test:6379\"", Some("run.redis")),
@@ -316,6 +336,7 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
         (redis, "store: \"rediss://one.test\"", None),
         ("store: records.db", "store: ./records.db", None),
         ("store: records.db", &absolute, None),
+        // The old file is in `old/`, so both paths lead to the same file.
         ("store: ../records.db", "store: records.db", None),
         (postgres, "store: \"postgresql://u@one.test:5432/d?sslmode=require\"", None),
     ];

@@ -1,4 +1,8 @@
 //! A time limit for each try blocks a key in a hand-written route, and `validate` says so.
+//!
+//! After such a limit, the payment may have run, so its retry gets 424. `envoy/embedded.yaml` has
+//! one retry, on the safe [`CONDITIONS`]. Each case is a file with all its findings, as
+//! `SEVERITY/CODE TEXT`.
 
 use testkit::files::read;
 use testkit::manifests::edit;
@@ -53,6 +57,7 @@ fn each_limit_gets_its_warning_wherever_the_conditions_come_from() {
         &[WHOLE_LIMIT, IDLE_LIMIT],
     );
 
+    // The policy has only the limit, and a header names the condition.
     let asking =
         "request_headers_to_add: [{ header: { key: x-envoy-retry-on, value: connect-failure } }]";
     let by_header = edit(

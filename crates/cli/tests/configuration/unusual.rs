@@ -1,4 +1,7 @@
 //! The table of unusual requests and responses, through the bootstraps that `envoy-snippet` prints.
+//!
+//! `testkit::unusual` has those *cases*. Each is sent while another caller's payment runs. It must
+//! not harm that payment, and must end as it does in the same Envoy without the filter.
 
 use serde_json::Value;
 use testkit::cli::run_in;
@@ -49,6 +52,7 @@ const LENIENT_SHOP: &str = r#"static_resources:
         - endpoint: { address: { socket_address: { address: 127.0.0.1, port_value: 3000 } } }
 "#;
 
+/// Runs `envoy-snippet` with the table's rules, beside `LENIENT_SHOP` as `envoy.yaml`.
 fn snippet(options: &[&str]) -> Value {
     let config =
         format!("store: {{ shared_data: {{}} }}\nexecute_cluster: idempotency-execute\n{RULES}");

@@ -1,4 +1,5 @@
-//! What every subcommand has in common.
+//! What every subcommand has in common: help, usage errors, JSON, colour, completions and manual
+//! pages.
 
 use testkit::cli::{command, run};
 use testkit::exit;
@@ -44,6 +45,7 @@ fn the_short_help_fits_on_a_screen_and_the_long_one_has_the_rest() {
     let overview = run(&["-h"]).expect(0, "--help").out;
     assert!(overview.lines().count() <= MAX_LINES, "{overview}");
 
+    // The subcommands are the first words of the indented lines below "Commands:".
     let (_, listed) = overview.split_once("Commands:\n").unwrap();
     let names = listed
         .lines()
@@ -54,6 +56,7 @@ fn the_short_help_fits_on_a_screen_and_the_long_one_has_the_rest() {
         assert!(help.lines().count() <= MAX_LINES, "{help}");
     }
 
+    // A rare option is only in the long help, and so are the examples.
     let short = run(&["run", "-h"]).expect(0, "--upstream <URL>").out;
     assert!(!short.contains("--jwt-clock-skew"), "{short}");
     run(&["run", "--help"])
@@ -76,6 +79,8 @@ fn a_failure_is_json_where_json_was_asked_for() {
 fn a_pipe_has_no_colour_unless_it_is_asked_for() {
     let scratch = Scratch::new();
     let file = &scratch.put_case("minimal");
+
+    // Each colour begins with the escape character, 0x1b.
     assert!(
         !run(&["validate", file])
             .expect(0, "ok")

@@ -17,6 +17,8 @@ fn a_file_without_the_filter_and_standard_input() {
         &scratch.put("file.yaml", "static_resources: {}\n"),
     ])
     .expect(exit::FINDINGS, "no-filter");
+
+    // The smallest valid configuration comes from standard input.
     let text = &config_cases::named("minimal").input;
     Cli::new(&["validate", "-"])
         .input(text.as_bytes())
@@ -27,6 +29,8 @@ fn a_file_without_the_filter_and_standard_input() {
 #[test]
 fn strict_makes_a_warning_fail() {
     let scratch = Scratch::new();
+
+    // `FAIL_CLOSED` gets a warning, and no error.
     let file = scratch.put(
         "file.yaml",
         &read("envoy/embedded.yaml").replace("FAIL_RELOAD", "FAIL_CLOSED"),

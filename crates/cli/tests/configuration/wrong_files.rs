@@ -1,4 +1,7 @@
 //! A file that isn't the one needed: the message says what it is, and what to do.
+//!
+//! The file under test is named `given`. `INTO` takes it for a user's bootstrap, and `EXPLAIN` for
+//! a configuration. `SHOP` is a valid bootstrap.
 
 use testkit::cli::{Ended, run_in};
 use testkit::exit;
@@ -22,6 +25,7 @@ fn config_map(entry: &str) -> String {
     format!("kind: ConfigMap\nmetadata: {{ name: a }}\ndata:\n  envoy.yaml: |\n    {indented}")
 }
 
+/// Returns a file for Envoy's dynamic configuration, with one resource of this type.
 fn xds(kind: &str) -> String {
     format!("resources: [{{ '@type': type.googleapis.com/envoy.config.{kind}, name: a }}]")
 }
@@ -37,6 +41,7 @@ fn with_first_filter(entry: &str) -> String {
 fn a_file_that_is_no_bootstrap_is_named() {
     let deployment = "kind: Deployment\nmetadata: { name: a }\n";
 
+    // The file, what the message calls it, and the advice.
     #[rustfmt::skip]
     let rows = [
         (config_map(SHOP), "in its entry envoy.yaml", "save that entry"),
@@ -71,6 +76,7 @@ fn the_rules_and_the_bootstrap_in_each_others_place_are_told_apart() {
 
 #[test]
 fn a_template_is_named_with_its_line() {
+    // Each has its placeholder on line 2. With it comes the exit code of `validate`.
     for (text, validate_code) in [
         ("# Helm\nstatic_resources: {{ .Values.a }}", 2),
         ("\n{{- if .Values.a }}\nstatic_resources: {}\n{{- end }}", 1),
@@ -90,6 +96,7 @@ fn a_template_is_named_with_its_line() {
 
 #[test]
 fn a_placeholder_is_not_blamed_for_another_error() {
+    // The error is the `[}` at the end. The placeholders are far from it, quoted, or in a comment.
     for text in [
         "a: ${HOST}\nb: 1\nc: 1\nd: 1\ne: [}",
         "a: '{{ b }}' # {{ c }}\ne: [}",

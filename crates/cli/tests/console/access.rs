@@ -1,4 +1,9 @@
-//! The guards: the token, `Host`, `Origin`, the CSRF token, and the headers that restrict a browser.
+//! The console's guards: the token, `Host`, `Origin`, the CSRF token, and the headers that restrict
+//! a browser.
+//!
+//! The console prints an address with its *token*, and exchanges that for a session's cookie.
+//! `OnCall` is a console with an operator who has that cookie. `redis.failed(1)` writes a failed
+//! record, and returns its key. `audited("done")` lists the changes that the console has made.
 
 use testkit::cli::Config;
 use testkit::cli::on_call::{OnCall, RELEASE, console};
@@ -6,8 +11,10 @@ use testkit::operator::{Page, encoded, path_of};
 use testkit::{Console, Operator, RedisServer, Request};
 
 const ASSETS: [&str; 3] = ["/console.css", "/console.js", "/icon.svg"];
+/// The addresses to which a record's form can be sent.
 const STEPS: [&str; 3] = ["preview", "edit", "change"];
 
+/// Asserts the headers that keep a browser from loading, framing, guessing or caching anything.
 #[track_caller]
 fn assert_restricted(page: &Page, referrer_policy: &str) {
     let header = |name| page.response.header(name).unwrap_or_default();
@@ -61,6 +68,8 @@ async fn every_page_asset_and_form_needs_the_token() {
             }
         };
 
+        // The cookie is missing, empty, the token itself, or cut short. Or the token is empty or
+        // cut short.
         #[rustfmt::skip]
         let rows = [
             (stranger.clone(), "needs its token"),
@@ -110,11 +119,14 @@ async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
     assert_eq!(console.url(), format!("http://{}/", console.addr()));
 
     let encoded = encoded(TOKEN);
+
+    // The address with the token, and where it redirects.
     for (path, target) in [
         (format!("/?token={encoded}"), "/"),
         (format!("/?token={TOKEN}"), "/"),
         (format!("/search?q=a+b&token={encoded}"), "/search?q=a%20b"),
         (format!("/records/00?token={encoded}"), "/records/00"),
+        // With two slashes, the target would be another host.
         (
             format!("//other.invalid/?token={encoded}"),
             "/other.invalid/",
@@ -131,6 +143,8 @@ async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
             cookie.contains("; HttpOnly") && cookie.contains("; SameSite="),
             "{cookie}"
         );
+
+        // This part of the token looks the same in each encoding.
         assert!(!cookie.contains("vN1xY7"), "{cookie}");
     }
 
@@ -146,10 +160,13 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
     let operator = OnCall::start(&redis.url(), &["--allow-host", "Console.Internal"]).await;
     let (before, form) = (redis.record(&key), operator.preview(&key, &RELEASE).await);
     let (change, own) = (operator.submission(&form), operator.console.addr());
+
+    // Returns the request as a page that is served under this name would send it.
     let under = |request: &Request, host: &str| {
         with(request, "origin", &format!("https://{host}")).authority(host)
     };
 
+    // Its own names are those of the loopback interface and of `--allow-host`, with any port.
     for host in [
         "localhost",
         "LOCALHOST:8080",
@@ -163,6 +180,7 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
             .expect(200, "failed");
     }
 
+    // Under any other name, not even the address with the token is served.
     let sign_in = operator.request(&operator.console.url()[format!("http://{own}").len()..]);
     for host in [
         "other.invalid",
@@ -181,6 +199,7 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
         }
     }
 
+    // Another origin is refused, even a neighbouring port of the same host.
     let neighbour = format!("http://127.0.0.1:{}", own.port() ^ 1);
     for origin in [
         "http://other.invalid",
@@ -197,6 +216,7 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
         }
     }
 
+    // A change also needs an origin, and the method POST.
     operator
         .send(&change.clone().without("origin"))
         .await
@@ -227,7 +247,7 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
         (before, vec![])
     );
 
-    // As behind a proxy with TLS.
+    // The same form does work under the allowed name, as behind a proxy with TLS.
     operator
         .send(&under(&change, "console.internal"))
         .await

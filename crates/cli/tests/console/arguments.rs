@@ -1,4 +1,6 @@
 //! The console doesn't start with a wrong argument, and names it.
+//!
+//! `s3cret` stands for a secret, which no message may show.
 
 use serde_json::json;
 use testkit::RedisServer;
@@ -8,6 +10,8 @@ use testkit::exit;
 #[test]
 fn a_wrong_argument_is_named() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
+
+    // Redis listens on `taken`, so the console can't.
     let (url, taken, file) = (redis.url(), redis.addr().to_string(), config.file());
     let embedded = testkit::files::project("envoy/embedded.yaml")
         .display()
@@ -16,6 +20,8 @@ fn a_wrong_argument_is_named() {
         config.put("broken.json", b"{\"rules\": 1}"),
         format!("{file}.d/missing"),
     );
+
+    // Two files with tokens: one of 15 characters, and one of three words.
     let (short, words) = (
         config.put("short", b"s3cret-s3cret-s\n"),
         config.put("words", b"s3cret s3cret s3cret"),

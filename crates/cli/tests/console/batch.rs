@@ -1,4 +1,9 @@
 //! Releasing several records after one confirmation, and the list of decisions.
+//!
+//! `OnCall` is a console with a signed-in operator. `redis.failed(N)` and its kin write record
+//! number N in that state, and return its key. A failed or abandoned record can be released.
+//! `records(ID)` lists the records in a part of a page, and `audited(NAME)` one member of each
+//! audit line.
 
 use serde_json::json;
 use testkit::RedisServer;
@@ -7,6 +12,7 @@ use testkit::operator::{Form, Page};
 
 use super::labels::labelled;
 
+/// Who releases the records, and why.
 const SIGNED: [(&str, &str); 2] = [("by", "ann"), ("note", "outage 7")];
 
 /// The form of a list, with all its boxes ticked.
@@ -32,6 +38,8 @@ pub async fn preview_all(operator: &OnCall, page: &Page) -> Form {
 async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line() {
     for redis in RedisServer::of_each_format() {
         let operator = OnCall::start(&redis.url(), &[]).await;
+
+        // These two stay as they are. The others are named after what happens to them below.
         let released = [
             labelled(&redis, 1, &json!({"order": "A-17"})),
             redis.abandoned(2),
@@ -41,6 +49,8 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
 
         let overview = operator.overview().await;
         let selection = select_all(&overview);
+
+        // The form has the CSRF token, and a box for each record but the running one.
         assert_eq!(selection.fields.len(), 1 + 6);
         operator
             .submit(&overview.form())
@@ -57,6 +67,7 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             .expect(200, "A-17");
         assert_eq!(preview.records("others"), [&*early]);
 
+        // The confirmation needs who and why, the CSRF token, and an origin.
         operator
             .submit(&preview.form())
             .await
@@ -95,6 +106,8 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
                 .iter()
                 .all(|key| !redis.record(key).is_empty())
         );
+
+        // `early` and `late` are still failed. `renewed` counts as running again.
         assert_eq!(
             operator.filled_in("/?poll").await.records("unknown").len(),
             2
@@ -108,6 +121,8 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
 
         assert_eq!(operator.audited("redis_key"), released);
         assert_eq!(operator.audited("note"), ["outage 7"; 2]);
+
+        // The newest decision comes first. Labels are on the page, but not in the console's output.
         let decisions = operator
             .get("/decisions")
             .await
@@ -125,6 +140,8 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
 async fn a_denial_or_a_lost_audit_line_ends_the_batch() {
     let redis = RedisServer::start();
     let keys = [1, 2, 3].map(|number| redis.failed(number));
+
+    // This user of Redis may read, but not run the script that releases.
     let rights =
         "ACL SETUSER reader on >s3cret ~idem:* +hmget +hexists +pttl +time +scan +dbsize +getrange";
     redis.command(&rights.split(' ').collect::<Vec<_>>());
@@ -167,6 +184,7 @@ async fn a_batch_and_the_decisions_are_bounded() {
     redis.command(&["EVAL", &format!("{COPY} return 1"), "1", &redis.failed(1)]);
     let operator = OnCall::start(&redis.url(), &[]).await;
 
+    // A list shows 1,000 records. One more in the form is refused.
     let list = operator
         .filled_in("/search?state=failed&poll")
         .await
@@ -185,6 +203,7 @@ async fn a_batch_and_the_decisions_are_bounded() {
     let rest = preview_all(&operator, &operator.overview().await).await;
     operator.submit(&rest).await.expect(200, "Released 2 of 2");
 
+    // The page keeps the last 1,000 decisions, and the audit log all of them.
     let decisions = operator
         .get("/decisions")
         .await

@@ -1,4 +1,9 @@
 //! Resolve, release and forget: their forms, their audit lines, and records that change meanwhile.
+//!
+//! `OnCall` is a console with a signed-in operator. Its `form` fills in a record's form as "ann"
+//! with the note "ticket 7", `preview` returns the form that confirms it, and `change` sends that
+//! too. `RESOLVE` describes a 201 with a JSON body. `redis.failed(N)` and its kin write record
+//! number N for owner 1, and return its key. `audited(NAME)` lists one member of each audit line.
 
 use idempotency::store::{ClaimReply, Write};
 use serde_json::{Value, json};
@@ -9,7 +14,7 @@ use testkit::record::{LEASE, LIFE, claim, claim_ref, completion, failure};
 
 const CHANGED: &str = "The record has changed meanwhile";
 
-/// The rules `payments`, for HTTP, and `calls`, for gRPC too.
+/// The rules `payments`, for HTTP with responses of up to 100 bytes, and `calls`, for gRPC too.
 fn two_rules() -> Config {
     let small = json!({"max_response_body_bytes": 100});
     let rules = [
@@ -25,6 +30,7 @@ fn failed_under(redis: &RedisServer, number: u64, rule: &str) -> String {
     key
 }
 
+/// Returns the record as the command `inspect` shows it.
 fn inspect(redis: &RedisServer, key: &str) -> Value {
     run(&[
         "inspect",
@@ -50,6 +56,8 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
         let (failed, abandoned) = (failed_under(&redis, 1, "payments"), redis.abandoned(2));
         let (before, kind) = (redis.record(&failed), redis.command(&["TYPE", &failed]));
 
+        // The preview shows what would be stored and what is left out, and the way back keeps the
+        // input.
         let body = "\n{\n  \"card\": \"4111 ü\"\n}";
         let fields = [
             ("headers", "X-Card: 4111\n\nset-cookie: a=4111"),
@@ -65,12 +73,15 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
         assert!(preview.part("left-out").ends_with("set-cookie"));
         let back = operator.submit(&preview.form().to("edit")).await.form();
         assert_eq!(back.fields["body"].replace("\r\n", "\n"), body);
+
+        // No preview changes anything.
         operator.preview(&failed, &RELEASE).await;
         assert_eq!(
             (redis.record(&failed), operator.audited("done")),
             (before, vec![])
         );
 
+        // The confirmation stores the response, in the format that the record had.
         let page = operator
             .submit(&preview.form())
             .await
@@ -92,6 +103,7 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
         // A reload sends the form again.
         operator.submit(&preview.form()).await.expect(409, CHANGED);
 
+        // The other record is released, and the resolved one is forgotten.
         operator
             .change(&abandoned, &RELEASE)
             .await
@@ -101,6 +113,8 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
         operator.submit(&forget).await.expect(200, "Removed");
         assert_eq!(redis.command(&["DBSIZE"]), "0");
 
+        // Each of the three changes has its line, which is also appended to the file, and has no
+        // response.
         let lines = operator.console.audit_lines();
         let first = json!({"event": "audit", "time": lines[0]["time"], "done": "resolved", "confirmed": true, "by": "ann",
             "note": "ticket 7", "status": 201, "expires": lines[0]["expires"].as_str().unwrap(),
@@ -135,6 +149,8 @@ async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
         let config = two_rules();
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
         let key = failed_under(&redis, 1, "payments");
+
+        // A body with a typo gets a warning, but can be stored, and then replaced.
         let typo = operator
             .form(&key, &RESOLVE)
             .await
@@ -148,6 +164,7 @@ async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
             ["replace", "forget"]
         );
 
+        // The fields are those of `RESOLVE`, with another action. Its last field is the body.
         let replace = operator
             .preview(&key, &[&[("action", "replace")], &RESOLVE[1..]].concat())
             .await;
@@ -159,6 +176,8 @@ async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
             [RESOLVE[3].1, "failed status"]
         );
         assert_eq!(operator.audited("done"), ["resolved", "replaced"]);
+
+        // A response from the service itself can't be replaced.
         assert_eq!(
             operator
                 .record(&redis.completed(2, b"paid"))
@@ -183,6 +202,8 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
     );
     let grpc = |kind, body| [("kind", kind), ("status", ""), ("body", body)];
     let mut wrong = Vec::new();
+
+    // The record, the fields that differ from `RESOLVE`, and the message.
     #[rustfmt::skip]
     let rows = [
         (&http, &[("status", "500")][..], "Status: 500 is not one that rule \"payments\" replays"),
@@ -210,12 +231,16 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
     ];
     for (key, fields, says) in rows {
         let mut form = operator.form(key, &RESOLVE).await.with(fields);
+
+        // A mistake is refused even if the preview is skipped.
         for step in ["preview", "change"] {
             let page = operator.submit(&form.clone().to(step)).await;
             if page.response.status != 422 || !page.text().contains(says) {
                 wrong.push(format!("{fields:?}: {}", page.text()));
                 break;
             }
+
+            // The page's form has all that was typed. The action is a button, so it is added here.
             form = form.to("preview");
             assert_eq!(
                 page.form()
@@ -234,6 +259,7 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
         (before, vec![])
     );
 
+    // Under a rule for gRPC, a plain HTTP response works once it is chosen.
     operator
         .change(&call, &[&RESOLVE[..], &[("kind", "http")]].concat())
         .await
@@ -246,6 +272,8 @@ async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one(
     for redis in RedisServer::of_each_format() {
         let config = two_rules();
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
+
+        // A record without a rule, or with one that is gone, needs the operator's choice.
         for key in [redis.failed(1), failed_under(&redis, 2, "renamed")] {
             let form = operator.form(&key, &RESOLVE).await;
             operator.submit(&form).await.expect(422, "Rule: choose");
@@ -255,6 +283,8 @@ async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one(
                 .await
                 .expect(200, "Resolved");
         }
+
+        // A record's own rule wins over that choice, so its limit of 100 bytes applies.
         let (key, long) = (failed_under(&redis, 3, "payments"), "x".repeat(101));
         let other = [("rule", "calls"), ("kind", "http"), ("body", &long)];
         operator
@@ -262,6 +292,7 @@ async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one(
             .await
             .expect(422, "at most");
 
+        // A console without the rules can only release.
         let operator = OnCall::start(&redis.url(), &[]).await;
         assert_eq!(
             operator
@@ -286,6 +317,8 @@ async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one(
 
 #[tokio::test]
 async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
+    // What can happen to a record, given its number and its key, while an operator has its form
+    // open.
     type Meanwhile = fn(&RedisServer, u64, &str);
     fn renew(redis: &RedisServer, number: u64, _: &str) {
         redis
@@ -321,6 +354,8 @@ async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
+
+        // The record's state, what happens to it, and the refusal that each of its forms then gets.
         let cases = [
             (abandoned, taken_over, CHANGED),
             (abandoned, completed, CHANGED),
@@ -345,6 +380,7 @@ async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
             assert_eq!(redis.record(&key), left);
         }
 
+        // The form that forgets a completed record can't resolve or release it.
         let key = redis.completed(9, b"paid");
         redis.set_fields(&key, &[("rule", "payments")]);
         let (forget, before) = (operator.preview(&key, &FORGET).await, redis.record(&key));
@@ -355,10 +391,13 @@ async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
                 .expect(409, "it is completed");
         }
         assert_eq!(redis.record(&key), before);
+
+        // Nor can it forget the failed record that has taken its place.
         run_again(&redis, 9, &key);
         operator.submit(&forget).await.expect(409, CHANGED);
         assert!(operator.audited("done").is_empty());
 
+        // Of eight confirmations at once, exactly one wins.
         let (resolve, release) = (
             operator.preview(&key, &RESOLVE).await,
             operator.preview(&key, &RELEASE).await,
@@ -392,6 +431,8 @@ async fn a_release_warns_of_earlier_attempts_and_shows_an_audit_line_that_was_no
     let redis = RedisServer::start();
     let key = redis.failed(1);
     redis.set_fields(&key, &[("attempt", "2")]);
+
+    // Each write to /dev/full fails, so the page must show the line, with its note "ticket 7".
     let operator = OnCall::start(&redis.url(), &["--audit-log", "/dev/full"]).await;
     operator
         .record(&key)

@@ -1,4 +1,8 @@
-//! The search and the release of several records on an SQLite file, and on PostgreSQL.
+//! The console's search, and the release of several records, on an SQLite file and on PostgreSQL.
+//!
+//! The database has 2,100 completed records, and two failed ones of the caller `acme`, with the
+//! order numbers as *labels*. A search reads only the *open* records, those that are
+//! not completed, unless it is asked for all. The page's part `gaps` says what it could not search.
 
 use idempotency::record::row::Request;
 use serde_json::json;
@@ -32,6 +36,8 @@ async fn search_and_release(address: &str) {
         .expect(200, "caller acme order A-2")
         .expect(200, "status 500");
     assert_eq!(page.records("matches"), [&*keys[1]]);
+
+    // No record has A-3, and the page says where it has not looked.
     let gaps = operator
         .search("A-3")
         .await
@@ -49,11 +55,14 @@ async fn search_and_release(address: &str) {
         gaps.contains("except for their request ids") && !gaps.contains("Search all"),
         "{gaps}"
     );
+
+    // A list shows 1,000 of the 2,100.
     operator
         .filled_in("/search?state=completed&poll")
         .await
         .expect(200, "And 1,100 more");
 
+    // Both failed records are released, and the same form does nothing a second time.
     let form = preview_all(&operator, &operator.search("acme").await).await;
     operator.submit(&form).await.expect(200, "Released 2 of 2");
     operator.submit(&form).await.expect(409, "Released 0 of 2");
@@ -64,7 +73,8 @@ async fn search_and_release(address: &str) {
         .expect(200, "0 failed 0 abandoned 0 running 2,100 completed");
 }
 
-/// More records than a page has, or all would be read at once.
+/// Writes the records, and returns the keys of the failed ones. There are more than a page has, or
+/// all would be read at once.
 fn fill(address: &str) -> [String; 2] {
     let database = Database::create(address);
     database.complete_all(10..2_110);

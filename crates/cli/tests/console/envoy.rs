@@ -1,4 +1,10 @@
-//! Compares the pages with what a real Envoy does, and counts the executions after each change.
+//! Compares the console's pages with what a real Envoy does, and counts the executions after each
+//! change.
+//!
+//! A record's page *foretells* what the next retry gets, and `Site::retry` checks that for each
+//! retry. The Envoy has two listeners, one for each format of records in Redis, and each gets all
+//! steps. The *grace* is the few seconds after the filter has first reached the store, in which it
+//! takes over no abandoned record.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -81,6 +87,7 @@ impl Site<'_> {
         )
     }
 
+    /// Like `begin`, but also waits until the record has the outcome.
     async fn pay(&self, rule: &str, reply: Reply) -> Payment {
         let (payment, pending) = self.begin(rule, reply).await;
         pending.finish().await.unwrap();
@@ -143,6 +150,8 @@ impl Site<'_> {
             .await;
         self.retry(&held, running, 1).await;
 
+        // The record becomes abandoned. `custom` retains it until it is resolved, and `usual` takes
+        // it over.
         self.redis.end_lease(&held.record);
         if rule == "custom" {
             self.retry(&held, 410, 1).await;
@@ -166,6 +175,7 @@ impl Site<'_> {
         let replay = self.retry(&held, status, executions).await;
         assert!(replay.is_replay() && replay.text() != "late", "{replay:?}");
 
+        // The service's reply, and the status of the retry. The rules keep at most 1,000 bytes.
         let long = || "x".repeat(1001);
         for (reply, status) in [
             (Reply::status(500), failed),
@@ -183,10 +193,12 @@ impl Site<'_> {
     }
 
     async fn assert_changes_decide_whether_a_retry_runs(&self) {
+        // A pasted refusal finds its record.
         let paid = self.pay("usual", Reply::status(500)).await;
         let refusal = self.retry(&paid, 424, 1).await;
         assert_eq!(self.operator.find(&refusal.text()).await, paid.record);
 
+        // A preview changes nothing. A resolution is replayed, and a forgotten payment runs again.
         self.operator.preview(&paid.record, &RELEASE).await;
         self.retry(&paid, 424, 1).await;
 
@@ -206,6 +218,7 @@ impl Site<'_> {
             .expect(200, "Removed");
         self.retry(&paid, 200, 2).await;
 
+        // The command `resolve` refuses trailers without a body, so the record stays failed.
         let bare = self.pay("usual", Reply::status(500)).await;
         let (url, config) = (self.redis.url(), Config::whole(plugin("hash")));
         let resolve = [
@@ -221,6 +234,7 @@ impl Site<'_> {
             .expect(exit::USAGE, "without a body");
         self.retry(&bare, 424, 1).await;
 
+        // A released payment runs once more, and is then replayed.
         let unpaid = self.pay("usual", Reply::status(500)).await;
         self.operator
             .change(&unpaid.record, &RELEASE)
@@ -231,6 +245,8 @@ impl Site<'_> {
     }
 
     async fn assert_calls_are_resolved(&self) {
+        // Lets a call fail with INTERNAL (13), resolves it with these fields, and returns its
+        // replay.
         let resolved = async |fields: &[(&str, &str)]| {
             let call = self.pay("calls", Reply::trailers_only(13, "broken")).await;
             self.retry(&call, 200, 1).await;
@@ -242,6 +258,7 @@ impl Site<'_> {
             self.retry(&call, 200, 1).await
         };
 
+        // A binary message, whose base64 has line breaks as after a paste.
         let message = grpc::field(1, [0xff, b'\r', b'\n', 0].repeat(30));
         let wrapped = BASE64_STANDARD.encode(&message).replacen('/', "\n/", 2);
         let ok = resolved(&[
@@ -256,6 +273,7 @@ impl Site<'_> {
             (Some(0), vec![&message[..]], Some("1"))
         );
 
+        // An empty message, and then NOT_FOUND (5), whose text gRPC encodes.
         assert_eq!(resolved(&[("kind", "OK")]).await.messages(), [b""]);
         let error = resolved(&[("kind", "NOT_FOUND"), ("grpc_message", "100% gone")]).await;
         assert_eq!(
@@ -302,7 +320,8 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
         &envoy.admin_addr().to_string(),
     ];
     let operator = &OnCall::start(&redis.url(), &arguments).await;
-    // The chart counts from its first sample.
+    // The chart counts from its first sample, so wait until it has a point. A rate of zero is drawn
+    // at y = 100.
     wait_for_chart(operator, ",100.0 ").await;
 
     all_at_once(listeners.map(async |(addr, kind)| {
@@ -323,8 +342,11 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     }))
     .await;
 
+    // Each listener has its first payment, and 23 executions: 5 for the changes, 3 for the calls, 7
+    // under `custom` and 8 under `usual`.
     assert_eq!(origin.executions(|_| true), listeners.len() + 46);
-    // The conflicts vary with the retries that have met the grace.
+    // Each listener has 9 replays, and 18 refusals beside the conflicts, which vary with the
+    // retries that have met the grace.
     let refusals = 36 + envoy.metric("conflicts").await;
     wait_for_chart(
         operator,
@@ -332,6 +354,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     )
     .await;
 
+    // Without Envoy, a console says that it has no figures.
     envoy.kill9();
     wait_for_chart(
         &OnCall::start(&redis.url(), &arguments).await,

@@ -1,4 +1,7 @@
-//! The filter in front of the service: `run`, or the Envoy of the guide.
+//! The *front* is the filter before the service: `run`, or the Envoy of docs/deploy/envoy.md.
+//!
+//! Both have the rule of docs/guides/payments.md, which runs the requests below `/payments`
+//! detached. "The page" is docs/operate/restart.md.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -28,6 +31,7 @@ impl Front {
         Self::run_with(service, &json!({"match": {"methods": ["POST", "PUT"]}})).await
     }
 
+    /// Starts `run` on SQLite, with this patch merged into the rule for payments.
     pub async fn run_with(service: SocketAddr, rule_patch: &Value) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let admin = Port::new();
@@ -101,6 +105,7 @@ impl Front {
         )
     }
 
+    /// Whether Envoy's maintenance mode is set, with which the restart script pauses payments.
     pub async fn is_paused(&self) -> bool {
         let runtime = send_once(self.admin(), Protocol::Http1, &Request::get("/runtime"))
             .await
@@ -144,6 +149,7 @@ pub fn shop_cluster(source: &mut Value) -> &mut Value {
     &mut source["static_resources"]["clusters"][0]
 }
 
+/// Runs `idempotency protect` on this bootstrap, and returns its output.
 fn protect(folder: &Path, source: &Value, redis: SocketAddr) -> Value {
     std::fs::write(folder.join("envoy.json"), format!("{source:#}")).unwrap();
 

@@ -1,4 +1,7 @@
 //! Clients that pay without a break, and retry each payment until its answer is final.
+//!
+//! An answer is final unless it is 409 or a 5xx. At the end, the service's ledger shows how often
+//! each payment ran.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -65,6 +68,7 @@ impl Load {
         eventually("payments go on", async || finished() >= goal).await;
     }
 
+    /// Stops the clients, and compares their answers with the ledgers of these instances.
     pub async fn finish(self, instances: &[&Shop]) -> Tally {
         self.go_on().await;
         self.progress.is_over.store(true, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The blocks of code that the page shows, and the files that it names.
+//! The blocks of code that docs/operate/restart.md, "the page", shows, and the files that it names.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,9 @@ pub const PATH: &str = "docs/operate/restart.md";
 pub const SCRIPT: &str = "deploy/restart/restart-service.sh";
 pub const DROP_IN: &str = "deploy/restart/pause-payments.conf";
 
+/// The page's address of Envoy's admin interface, which the tests replace.
 pub const ADMIN: &str = "127.0.0.1:9901";
+/// The page's address of the service, which the tests replace.
 pub const SERVICE: &str = "127.0.0.1:3000";
 
 /// Returns the block that follows `<!-- restart: NAME -->`.

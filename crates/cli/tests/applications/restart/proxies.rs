@@ -1,4 +1,9 @@
-//! The page's lines for each proxy, with the service stopped, killed and reloaded.
+//! A proxy stands between `run` and the service, while the service is stopped, killed or reloaded.
+//!
+//! "Its lines" are the settings that docs/operate/restart.md, "the page", gives for a proxy, and
+//! `""` leaves the proxy's defaults. The filter releases a key after a 503, and blocks it with 424
+//! after a 502. So a proxy must answer 503 only for a request that the service never got. The
+//! *rehearsal* is the page's way to try that, and the *script* pauses payments during a restart.
 
 use testkit::files::read;
 use testkit::merge::value_of;
@@ -27,8 +32,11 @@ enum Fault {
 /// What became of a payment that was sent during a fault, and retried after it.
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
+    /// The status of the first try.
     first: u16,
+    /// The status of the retry.
     retry: u16,
+    /// How often the service has run the payment.
     runs: usize,
 }
 
@@ -60,6 +68,8 @@ async fn by_default_nginx_blocks_the_payments_of_an_outage() {
     let mut site = Site::new(shop, nginx).await;
 
     assert_eq!(site.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
+
+    // The summary of the failed records points the operator to the page.
     site.front.summary().expect(0, page::PATH);
 }
 
@@ -128,6 +138,7 @@ async fn with_its_lines_apache_charges_once_and_an_outage_blocks_payments() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rule_that_treats_503_as_a_failure_replaces_the_lines_for_apache() {
+    // The rule's settings are the first block of YAML in that section.
     let guarantees = read("docs/reference/guarantees.md");
     let (_, section) = guarantees.split_once("## Treat 503 and 408").unwrap();
     let statuses = section.split("```").nth(1).unwrap();
@@ -221,6 +232,7 @@ impl Site {
         }
     }
 
+    /// Kills the workers, and the whole server, during a payment of each form.
     async fn assert_no_kill_repeats_a_payment(&mut self) {
         for form in [WITH_BODY, WITHOUT_BODY, AS_PUT] {
             for fault in [Fault::KilledWorkers, Fault::KilledServer] {
@@ -231,7 +243,7 @@ impl Site {
         }
     }
 
-    /// The rehearsal's first step.
+    /// The rehearsal's first step: the fault strikes while the service holds the payment.
     async fn pay_during(&mut self, fault: Fault, form: &str) -> Outcome {
         // This also leaves the proxy a connection to reuse.
         self.wait_until_it_serves().await;
@@ -248,7 +260,7 @@ impl Site {
         self.retry(&key, form, first).await
     }
 
-    /// The rehearsal's second step.
+    /// The rehearsal's second step: the payment arrives while the service is stopped.
     async fn pay_during_outage(&mut self) -> Outcome {
         self.wait_until_it_serves().await;
 
@@ -279,6 +291,7 @@ impl Site {
         }
     }
 
+    /// Retries once the service answers again. `first` is the status that the first try got.
     async fn retry(&self, key: &str, form: &str, first: u16) -> Outcome {
         self.wait_until_it_serves().await;
         let retry = status_printed_by(self.begin_payment(key, form)).await;
@@ -297,6 +310,7 @@ impl Site {
         .await;
     }
 
+    /// Calls the page's shell function `pay`, which prints the status. `form` has options of curl.
     fn begin_payment(&self, key: &str, form: &str) -> Terminal {
         let function = replaced(
             &page::block("pay"),

@@ -1,4 +1,7 @@
 //! Starts the proxies that can stand between the filter and the service.
+//!
+//! Each forwards to a [`Shop`]. `lines` are further settings, such as those of
+//! docs/operate/restart.md.
 
 use std::net::SocketAddr;
 use std::process::Command;

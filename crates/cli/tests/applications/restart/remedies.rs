@@ -1,4 +1,9 @@
-//! Ten restarts of gunicorn under load, with each remedy of the page and without any.
+//! Ten restarts of gunicorn under load, with each remedy of docs/operate/restart.md and without
+//! any.
+//!
+//! A restart *blocks* a payment if its retry gets 424 although it never ran. The *script* prevents
+//! that with a pause, in which Envoy answers 503 and clients retry. The *drop-in* lets systemd call
+//! the script. A health check needs no pause. `systemctl` is a stand-in that acts on the [`Shop`].
 
 use std::process::Command;
 
@@ -25,6 +30,8 @@ async fn without_a_remedy_a_graceful_restart_blocks_payments_that_never_ran() {
 
     assert!(tally.blocked > 0, "{tally:?}");
     assert_eq!(tally.ran_twice, 0);
+
+    // The summary of the failed records points the operator to the page.
     front.summary().expect(0, page::PATH);
 }
 
@@ -37,6 +44,8 @@ async fn the_script_blocks_no_payment_behind_run() {
     let tally = restart_under_load(&front, &mut shop, &command).await;
 
     tally.assert_all_paid_once();
+
+    // Each pause has refused at least one payment.
     assert!(tally.retried >= RESTARTS, "{tally:?}");
 }
 
@@ -49,6 +58,8 @@ async fn the_script_blocks_no_payment_behind_ones_own_envoy() {
     let tally = restart_under_load(&front, &mut shop, &command).await;
 
     tally.assert_all_paid_once();
+
+    // Each pause has refused at least one payment.
     assert!(tally.retried >= RESTARTS, "{tally:?}");
 }
 
@@ -65,6 +76,8 @@ async fn the_drop_in_blocks_no_payment() {
             (INSTALLED_SCRIPT, "restart-service"),
         ],
     );
+
+    // Returns the rest of the drop-in's line that begins like this.
     let value = |start: &str| {
         let mut lines = drop_in.lines();
         lines.find_map(|line| line.strip_prefix(start)).unwrap()
@@ -126,6 +139,8 @@ async fn a_failed_health_check_takes_an_instance_out_without_any_refusal() {
     let front = Front::own_envoy(&source).await;
 
     let load = Load::start(front.addr());
+
+    // The instances take turns. The page's steps fail the check, wait, and restart.
     for restart in 0..RESTARTS {
         let instance = &mut instances[restart % 2];
         let steps = replaced(

@@ -1,4 +1,10 @@
-//! What the script waits for, and that no failure of it leaves the API paused.
+//! What deploy/restart/restart-service.sh waits for, and that no failure of it leaves the API
+//! paused.
+//!
+//! The script *pauses* Envoy, so that new payments get 503. It waits for the running ones, runs its
+//! command, and ends the pause. Its `systemctl` is a stand-in, which waits until `Terminal::finish`
+//! carries out the *order* on the service. "The page" is docs/operate/restart.md. Under `run`, the
+//! service's cluster is named `payments`, and in the guide's own Envoy `shop`.
 
 use serde_json::json;
 use testkit::{Client, Pending, Port, Protocol, Request, eventually, unique_key};
@@ -36,6 +42,7 @@ async fn a_failed_restart_ends_the_pause() {
     let closed = Port::new();
     let never_ready = format!("--timeout 1 --ready 'http://{}' -- true", closed.addr());
 
+    // The script's arguments, its exit status, and a part of its message.
     for (arguments, status, message) in [
         ("-- sh -c 'exit 7'", 7, "failed with status 7"),
         ("--timeout 1 -- tail -f /dev/null", 124, "has not ended"),
@@ -50,7 +57,7 @@ async fn a_failed_restart_ends_the_pause() {
 async fn a_signal_ends_the_pause() {
     let site = Site::behind_run().await;
 
-    // As a terminal sends them.
+    // A terminal sends these to the script and to its command.
     for number in [libc::SIGINT, libc::SIGQUIT, libc::SIGHUP] {
         let mut terminal = site.begin_restart().await;
         terminal.signal_all(number);
@@ -79,6 +86,7 @@ async fn an_interrupted_wait_for_the_payments_ends_the_pause() {
         eventually("it pauses", async || site.front.is_paused().await).await;
         terminal.signal_all(libc::SIGINT);
 
+        // A shell reports SIGINT as 128 + 2.
         assert_eq!(terminal.exit_code().await, Some(130), "{arguments}");
         assert!(!site.front.is_paused().await, "{arguments}");
     }
@@ -113,8 +121,10 @@ async fn nothing_is_restarted_unless_every_envoy_has_paused() {
     let mut site = Site::behind_run().await;
     let closed = Port::new();
 
+    // The pause needs an admin layer in Envoy's runtime, which this file lacks.
     let without_layer = Front::own_envoy(&named_as_in_run(guides_file(&[site.shop.addr()]))).await;
 
+    // Here a later layer overrides what the pause sets.
     let mut overridden = named_as_in_run(pausable_file(site.shop.addr()));
     let later_layer =
         json!({"name": "later", "static_layer": {"upstream.maintenance_mode.payments": 0}});
@@ -122,6 +132,7 @@ async fn nothing_is_restarted_unless_every_envoy_has_paused() {
     layers.unwrap().push(later_layer);
     let overridden = Front::own_envoy(&overridden).await;
 
+    // Each call also names the Envoy of `run`, which could be paused.
     let also = |admin| format!("--admin 'http://{admin}'");
     for (options, message) in [
         ("--cluster paymnets".to_owned(), "no cluster paymnets"),
@@ -141,11 +152,12 @@ async fn it_pauses_each_envoy_and_waits_for_the_payments_of_each() {
     let both = format!("--admin 'http://{}'", second.admin());
     let running = begin_held(&second, &site.shop, payment).await;
 
-    // The limit is above the time for which it waits for any request.
+    // Five seconds outlast the four for which the script waits for a request without a claim.
     let impatient = format!("{both} --timeout 5 {RESTART}");
     site.assert_fails(&impatient, 1, "requests still run").await;
     assert!(!second.is_paused().await);
 
+    // With its default limit, it restarts once the second Envoy's payment has ended.
     let mut terminal = site.call(&format!("{both} {RESTART}"));
     eventually("both Envoys pause", async || {
         site.front.is_paused().await && second.is_paused().await
@@ -158,6 +170,7 @@ async fn it_pauses_each_envoy_and_waits_for_the_payments_of_each() {
     assert!(!second.is_paused().await);
 }
 
+/// systemd stops the service in any case, so `--pause` fails but still pauses the other Envoys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_for_systemd_goes_on_past_an_envoy_that_is_down() {
     let site = Site::behind_run().await;
@@ -185,6 +198,7 @@ async fn a_stream_that_never_ends_does_not_keep_it_waiting() {
 
     let terminal = site.begin_restart().await;
 
+    // The script has got as far as `systemctl`, although the stream is still open.
     assert!(terminal.has_order());
 }
 
@@ -205,6 +219,9 @@ async fn it_waits_for_a_payment_in_shadow_mode_which_holds_no_claim() {
 async fn a_gauge_that_is_hidden_is_not_taken_for_zero() {
     let shop = Shop::new(Server::Gunicorn).await;
     let mut source = pausable_file(shop.addr());
+
+    // The script reads the cluster's gauges and the filter's `in_flight`. Rename the former, and
+    // hide the latter.
     shop_cluster(&mut source)["alt_stat_name"] = json!("renamed");
     let hidden = json!([{"suffix": "in_flight"}]);
     source["stats_config"] = json!({"stats_matcher": {"exclusion_list": {"patterns": hidden}}});
@@ -256,6 +273,7 @@ impl Site {
         Self { front, shop }
     }
 
+    /// Starts the script with the front's `--admin` and these arguments.
     fn call(&self, arguments: &str) -> Terminal {
         let admin = self.front.admin();
         Terminal::open(&format!(

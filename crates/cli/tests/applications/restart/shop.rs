@@ -1,4 +1,6 @@
-//! A real server with two workers, which a test can stop, kill and reload. It notes each payment that it runs.
+//! A real server with two workers, which a test can stop, kill and reload.
+//!
+//! It answers each payment with 201, after it has appended the key to its *ledger*, a file.
 
 use std::fs::{self, Permissions};
 use std::net::{SocketAddr, TcpStream};

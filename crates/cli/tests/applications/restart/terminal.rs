@@ -1,4 +1,7 @@
-//! The reader's terminal, with the script installed, and with a `systemctl` that acts on a [`Shop`].
+//! A shell in which deploy/restart/restart-service.sh is installed as `restart-service`.
+//!
+//! Its `systemctl` is a stand-in that only leaves an *order*, such as `restart`. The test carries
+//! that out on a [`Shop`].
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -97,6 +100,7 @@ impl Terminal {
         self.shell.exit_code().await
     }
 
+    /// Carries out the waiting order, if there is one, and lets `systemctl` return.
     async fn obey(&mut self, shop: &mut Shop) {
         let Ok(order) = fs::read_to_string(self.order_file()) else {
             return;

@@ -1,10 +1,14 @@
-//! Each mistake gets an error with its remedy, and no file.
+//! Each mistake in a call of `init --envoy` gets an error with its remedy, and no file.
+//!
+//! `SHOP` is a bootstrap with the one listener `ingress`. `PAYMENTS` has the options for a rule,
+//! and `REDIS` and `POSTGRES` have a `--store`. `hunter2` is a password that no message may show.
 
 use super::{Folder, PAYMENTS, POSTGRES, REDIS, SHOP, with_second_listener};
 
 const USAGE: i32 = 2;
 const REFUSED: i32 = 4;
 
+/// Runs the command line beside this `envoy.yaml`, and checks that it fails and writes nothing.
 #[track_caller]
 fn assert_refused(bootstrap: &str, line: &str, code: i32, remedy: &str) {
     let folder = Folder::with(bootstrap);
@@ -47,6 +51,8 @@ fn wrong_options() {
             remedy,
         );
     }
+
+    // These options make sense only with `--envoy`.
     assert_refused(SHOP, "init --listener ingress", USAGE, "--envoy <FILE>");
     assert_refused(
         SHOP,
@@ -60,10 +66,13 @@ fn wrong_options() {
 fn a_wrong_file_or_listener() {
     let init = |more: &str| format!("init {REDIS} {PAYMENTS} --envoy {more}");
     let two_listeners = with_second_listener();
+
+    // This folder provides a bootstrap that has the filter already.
     let earlier = Folder::with(SHOP);
     earlier.settings(&format!("{REDIS} {PAYMENTS}"));
     earlier.protect();
 
+    // The text of envoy.yaml, what follows `--envoy`, the exit code, and the remedy.
     #[rustfmt::skip]
     let rows = [
         (SHOP, "missing.yaml", USAGE, "give the file that Envoy gets with -c"),

@@ -1,4 +1,7 @@
 //! `idempotency init --envoy`, and what `protect` makes of its file.
+//!
+//! `init --envoy` reads a user's bootstrap, and writes `idempotency.yaml` with rules in shadow
+//! mode. `protect` makes `protected.yaml` of the two.
 
 mod mistakes;
 mod settings;
@@ -37,7 +40,7 @@ impl Folder {
         read(self.0.path().join(name))
     }
 
-    /// Writes the file, and returns its settings.
+    /// Runs `init`, and returns the settings of the file that it has written.
     #[track_caller]
     fn settings(&self, options: &str) -> Value {
         self.init(options).expect(0, "next: idempotency protect\n");
@@ -67,6 +70,7 @@ fn plugin_of(bootstrap: &Value) -> Value {
     let manager = &bootstrap["static_resources"]["listeners"][0]["filter_chains"][0]["filters"][0];
     let filters = manager["typed_config"]["http_filters"].to_string();
 
+    // The configuration is a text with JSON, somewhere inside the filters.
     let mut pending = vec![value_of(&filters)];
     while let Some(value) = pending.pop() {
         match value {

@@ -1,4 +1,8 @@
-//! What the file has, and that `protect` and Envoy take it.
+//! What `init --envoy` writes into `idempotency.yaml`, and that `protect` and Envoy take it.
+//!
+//! `SHOP` is a bootstrap with the listener `ingress`, a service on port 3000, and no admin
+//! interface. `PAYMENTS` has the options for a rule. The "one word" is the edit from `mode: shadow`
+//! to `enforce`.
 
 use idempotency::config::{Config, Mode, load};
 use serde_json::{Value, json};
@@ -99,6 +103,8 @@ fn the_quotas_hold_the_rate_for_one_caller_with_responses_of_a_kibibyte() {
     const RESPONSE_WITH_HEADERS: u64 = 1250;
 
     for store in [REDIS, POSTGRES] {
+        // The keys that are alive at once: by default 10 a second for a day, or else 3 a second for
+        // two.
         for (options, keys) in [("", 10.0 * DAY), ("--rate 3 --record-ttl 2d", 6.0 * DAY)] {
             let folder = Folder::with(SHOP);
             folder.settings(&format!("{store} {PAYMENTS} {options}"));
@@ -108,6 +114,8 @@ fn the_quotas_hold_the_rate_for_one_caller_with_responses_of_a_kibibyte() {
             let redis = config.redis().unwrap();
             let responses = redis.max_bytes.unwrap() / RESPONSE_WITH_HEADERS;
             let records = responses.min(redis.max_records.unwrap().into());
+
+            // The tighter of the two quotas holds that many records, and less than a tenth more.
             let ratio = records as f64 * USABLE / keys;
             assert!((0.9999..1.1).contains(&ratio), "{store} {options}: {ratio}");
         }
@@ -124,6 +132,8 @@ fn the_admin_settings_fill_only_what_is_missing_and_safe() {
     };
     let usual = json!("127.0.0.1:9901");
 
+    // What the bootstrap has, the admin address that `init` adds, and whether it adds an admin
+    // layer.
     for (top, admin, has_layer) in [
         (String::new(), &usual, true),
         ("admin: { profile_path: profile }".to_owned(), &usual, true),
@@ -135,6 +145,8 @@ fn the_admin_settings_fill_only_what_is_missing_and_safe() {
             &Value::Null,
             true,
         ),
+        // Anyone could reach this interface, so it must not get a layer that changes Envoy's
+        // runtime.
         (on("0.0.0.0"), &Value::Null, false),
     ] {
         let settings =
@@ -147,6 +159,7 @@ fn the_admin_settings_fill_only_what_is_missing_and_safe() {
 
 #[test]
 fn no_new_port_is_one_of_a_listener_or_a_service() {
+    // The default ports are taken: 9901 by the second listener, and 9000 by the service.
     let folder = Folder::with(&edit(&with_second_listener(), "3000", "9000"));
 
     let settings = folder.settings(&format!(

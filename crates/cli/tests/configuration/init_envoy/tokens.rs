@@ -1,4 +1,7 @@
 //! `--scope jwt:CLAIM` with the user's own `jwt_authn`.
+//!
+//! `SHOP` verifies tokens with one provider, `login`, whose issuer is `issuer`. It doesn't yet put
+//! the claims into metadata, where the filter reads them. `PAYMENTS` has `--scope jwt:sub`.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use ring::hmac;
@@ -39,6 +42,7 @@ fn with_partner(shop: &str, settings: &str) -> String {
     )
 }
 
+/// Returns the shop, whose provider puts the claims under this key of the metadata.
 fn with_metadata_key(key: &str) -> String {
     edit(
         SHOP,
@@ -50,6 +54,8 @@ fn with_metadata_key(key: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
+
+    // `jwt_authn` lets any request pass, so the filter itself must refuse those without a caller.
     let lenient = "{ requires_any: { requirements: [{ provider_name: login }, { provider_name: partner }, { allow_missing_or_failed: {} }] } }";
     let shop = with_partner(SHOP, "issuer: partner");
     let folder = Folder::with(&edit(&shop, "{ provider_name: login }", lenient));
@@ -63,6 +69,8 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
     let (key, payment) = new_payment("/payments");
+
+    // The same subject from another issuer is another caller. Each one adds one execution.
     let callers = [("issuer", "alice"), ("issuer", "bob"), ("partner", "alice")];
     for (earlier, (issuer, subject)) in callers.into_iter().enumerate() {
         let request = payment
@@ -76,6 +84,7 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
         assert_eq!(origin.executions_of(&key), earlier + 1);
     }
 
+    // One request has no token, and the other a false signature.
     let alice = bearer("issuer", "alice");
     let unsigned = format!("{}.AAAA", alice.rsplit_once('.').unwrap().0);
     for request in [payment.clone(), payment.header("authorization", unsigned)] {
@@ -92,6 +101,8 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
 fn the_scope_follows_the_providers() {
     let own_key = with_metadata_key("claims");
 
+    // The bootstrap, the scope's claims, and their key in the metadata. The scope has `iss` unless
+    // only one issuer is possible.
     #[rustfmt::skip]
     let rows = [
         (SHOP.to_owned(), &["sub"][..], "jwt"),
@@ -124,6 +135,8 @@ fn providers_that_no_scope_fits_are_named_with_a_remedy() {
         .find("          - name: envoy.filters.http.router")
         .unwrap();
 
+    // The bootstrap, the exit code, and the remedy. The first has no `jwt_authn`, and the last only
+    // gets a warning.
     #[rustfmt::skip]
     let rows = [
         (edit(SHOP, &SHOP[start..end], ""), 2, "add envoy.filters.http.jwt_authn"),

@@ -1,4 +1,10 @@
-//! A payment has its line in the user's access log.
+//! After `--into`, a payment has its line in the user's access log.
+//!
+//! A detached payment passes two listeners, and should still get one line. `DETACHED_RULE` covers
+//! POST below `/payments`. In `logging.yaml`, `/payments/inline` falls back to inline, and
+//! `/payments/unreachable` has a cluster of its own. A line is `LABEL STATUS FLAGS HOST`, and the
+//! tests see it without the label. The flags are UF for a failed connection, UC for a reset, and DC
+//! for a client that has left.
 
 use testkit::manifests::edit;
 use testkit::scratch::Scratch;
@@ -11,6 +17,7 @@ use super::protected::{
     DETACHED_RULE, Protected, detached_requests, logged_lines, retry, send, send_and_leave, shop,
 };
 
+/// The warning of `--into` if it can't merge the two lines.
 const TWO_LINES: &str = "a detached request has two lines in this log";
 
 fn protect(source: &str) -> Protected {
@@ -70,6 +77,8 @@ async fn a_request_that_is_not_detached_keeps_its_line() {
 
     let (key, payment) = new_payment("/payments");
     assert!(send(&envoy, &payment).await.ran());
+
+    // The filter answers a replay and a refusal itself, so they have no host.
     assert_eq!(lines_of(&envoy, &payment).await, ["200 - -"]);
     assert_eq!(lines_of(&envoy, &payment.body("other")).await, ["422 - -"]);
     assert_eq!(service.executions_of(&key), 1);
@@ -87,6 +96,7 @@ async fn a_request_that_is_not_detached_keeps_its_line() {
     assert_eq!(lines_of(&envoy, &with_trailer).await, forwarded);
     assert_eq!(service.executions_of(&key), 1);
 
+    // Only the very first payment was detached.
     assert_eq!(detached_requests(&envoy).await, 1);
 }
 
@@ -98,6 +108,7 @@ async fn the_result_has_a_line_after_its_client_has_left() {
     let (key, payment) = labelled_payment("/payments");
     send_and_leave(&envoy, &service, &payment).await;
 
+    // One line is for the client that left without a status, and one for the service's answer.
     let result = format!("201 - {}", service.addr());
     assert_eq!(logged_lines(&envoy, &key).await, ["0 DC -", &result]);
     assert!(retry(&envoy, &payment).await.is_replay());
@@ -167,6 +178,8 @@ async fn a_format_that_needs_the_clients_connection_keeps_both_lines() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_native_module_keeps_both_lines() {
     let scratch = Scratch::new();
+
+    // With the native module, one route that needs `%PROTOCOL%` would make the whole rule inline.
     let source = edit(&shop("logging.yaml"), "%PROTOCOL%", "any");
     let protected = Protected::native(&scratch, DETACHED_RULE, &source);
     protected.assert_says(TWO_LINES);

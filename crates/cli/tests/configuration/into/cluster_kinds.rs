@@ -2,6 +2,9 @@
 //!
 //! A path is `/RULE/ROUTE/FAULT`: it chooses the rule, the way of retrying, and what the service
 //! does. A *member* is a cluster from which an aggregate or composite cluster takes its hosts.
+//!
+//! The routes retry twice, so a failing request that nothing protects runs three times. The *guard*
+//! stops such a retry of a claimed request, and answers 502.
 
 use std::net::SocketAddr;
 
@@ -14,6 +17,7 @@ use testkit::{Envoy, Origin, Reply, Tls, deep_merge, move_cluster, new_payment};
 
 use super::protected::{Protected, detached_requests, first_host, send};
 
+/// A bootstrap with one listener and the cluster `shop`. The tests replace its routes and clusters.
 const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
 const RULES: &str = "defaults: { scope: shared }
 rules:
@@ -129,6 +133,7 @@ async fn start_service(reset: Reply) -> Origin {
     service
 }
 
+/// Returns a cluster that speaks HTTP/1.1 to this host.
 fn cluster(name: &str, host: SocketAddr) -> Value {
     config::cluster(name, host, false)
 }
@@ -203,6 +208,7 @@ async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &Origi
             .await;
         }
 
+        // Each rule gets two payments. The retry after the reset is refused before any execution.
         for (rule, expected_detached) in [("inline", 0), ("detached", 2)] {
             let detached_before = detached_requests(envoy).await;
 
@@ -216,6 +222,7 @@ async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &Origi
     }
 }
 
+/// Sends one payment, and asserts its status and how often the service has run it.
 async fn assert_status_after_runs(
     envoy: &Envoy,
     service: &Origin,
@@ -326,6 +333,7 @@ async fn an_http3_member_runs_a_payment_once() {
     }
 }
 
+/// A refused HTTP/2 stream has not run, so the router may send it again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_a_member_refuses_blocks_no_key() {
     let service = RefusingService::start();

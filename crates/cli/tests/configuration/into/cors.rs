@@ -1,4 +1,8 @@
 //! What a browser can send and read after `--into`, and the warnings where CORS is not edited.
+//!
+//! A page of another origin can send `idempotency-key` only if CORS allows it, and read the
+//! filter's response headers only if CORS exposes them. `--into` adds both to the policies of
+//! Envoy's CORS filter. Where something else sets those headers, it warns.
 
 use serde_json::{Value, json};
 use testkit::merge::value_of;
@@ -11,10 +15,13 @@ use super::{SHOP, insert};
 const RULES: &str =
     "rules: [{ name: payments, match: { path: { prefix: /payments } }, scope: shared }]";
 const PAGE: &str = "https://shop.test";
+/// The filter's response headers that a page must be able to read.
 const EXPOSED: &str = "Idempotent-Replayed,idempotent-outcome,retry-after,x-idempotency-refusal";
+/// A part of the warning.
 const UNEDITED: &str = "a browser may be unable";
 
-/// The shop with these fields in its manager, which has no filter but the router and `filter`.
+/// Returns the shop with the fields of `routes` in its manager, and no filters but `filter` and the
+/// router.
 fn shop(filter: Option<Value>, routes: &Value) -> String {
     let mut bootstrap = value_of(SHOP);
     let manager = manager(&mut bootstrap, 0);
@@ -47,6 +54,7 @@ fn table(mut host: Value, mut route: Value) -> Value {
     json!({"route_config": {"virtual_hosts": [host]}})
 }
 
+/// Returns the fields that give a host or a route this CORS policy.
 fn typed(mut policy: Value) -> Value {
     policy["@type"] = json!("type.googleapis.com/envoy.extensions.filters.http.cors.v3.CorsPolicy");
 
@@ -69,6 +77,7 @@ async fn a_browser_reads_a_replay_and_a_route_keeps_the_lists_of_its_host() {
     let of_host = json!({"allow_headers": "authorization", "expose_headers": "x-total"});
     let of_route = json!({"allow_origin_string_match": [{"exact": PAGE}]});
 
+    // A policy can be written in two ways: for the filter, or in the older field `cors`.
     for routes in [
         table(typed(of_host.clone()), typed(of_route.clone())),
         table(
@@ -128,6 +137,8 @@ async fn the_service_keeps_exposing_its_own_headers() {
     let envoy = Protected::new(RULES, &source, &[]).start(&service).await;
 
     let key = unique_key();
+
+    // The first request runs, the second is its replay, and the third is not covered.
     for path in ["/payments", "/payments", "/other"] {
         let request = Request::post(path).key(&key).header("origin", PAGE);
         let response = send(&envoy, &request).await;
@@ -141,6 +152,7 @@ async fn the_service_keeps_exposing_its_own_headers() {
             "{response:?}"
         );
     }
+
     assert_eq!(service.executions_of(&key), 2);
 }
 
@@ -167,6 +179,7 @@ fn fixed_headers_get_a_warning_until_they_are_complete() {
         assert!(!complete.contains(UNEDITED), "{complete}");
     }
 
+    // With credentials, a browser doesn't take `*` for a wildcard.
     let with_credentials =
         messages_for_fixed(&[("Allow-Headers", "*"), ("Allow-Credentials", "true")]);
     assert!(with_credentials.contains(UNEDITED), "{with_credentials}");

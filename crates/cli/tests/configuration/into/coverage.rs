@@ -1,4 +1,9 @@
 //! A rule that covers less than it seems to gets a warning, whose advice leads to one execution.
+//!
+//! `DETACHED_RULE` covers POST below `/payments`. A request escapes it if its path is changed
+//! before or after the filter, or if it takes another listener: the warning for the latter two is
+//! `[bypassed]`. `Protected::new` runs `--into` with rules, a bootstrap and flags, and keeps its
+//! messages.
 
 use serde_json::{Value, json};
 use testkit::cli::run_in;
@@ -10,6 +15,7 @@ use testkit::{Origin, Request, exit, unique_key};
 use super::insert;
 use super::protected::{DETACHED_RULE, Protected, send, shop};
 
+/// A bootstrap with the one listener `ingress`, which sends all paths to the cluster `shop`.
 const PLAIN: &str = "static_resources:
   listeners:
   - name: ingress
@@ -39,6 +45,7 @@ const PLAIN: &str = "static_resources:
       - lb_endpoints:
         - endpoint: { address: { socket_address: { address: 127.0.0.1, port_value: 3000 } } }
 ";
+/// A Lua filter named `cut`, which removes `/api` from the start of a path.
 const CUTTING_SCRIPT: &str = "          - name: cut
             typed_config:
               '@type': type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua
@@ -75,10 +82,12 @@ async fn executions(protected: Protected) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_script_cuts_the_prefix_off_a_path() {
+    // The filter sees the path after the cut, so a rule for the client's path never matches.
     let mistaken = Protected::new(&rule_for("/api/payments"), &with_script(), &[]);
     mistaken.assert_says("line 19: cut changes the path before the idempotency filter");
     assert_eq!(executions(mistaken).await, 2);
 
+    // The advice is to cover the path that the filter sees, and to accept the warning in a comment.
     let accepted = format!("# validate --allow request-changed\n{}", with_script());
     let advised = Protected::new(&rule_for("/payments"), &accepted, &[]);
     assert!(!advised.messages.contains("request-changed"));
@@ -90,6 +99,7 @@ async fn a_route_rewrites_a_path_into_the_rules() {
     let rewriting = "routes:\n              - { match: { prefix: /api/ }, route: { cluster: shop, prefix_rewrite: / } }\n";
     let source = edit(PLAIN, "routes:\n", rewriting);
 
+    // The route rewrites after the filter, so both paths reach the service's `/payments`.
     let mistaken = Protected::new(DETACHED_RULE, &source, &[]);
     mistaken.assert_says("cover /api/payments with a rule too");
     assert_eq!(executions(mistaken).await, 2);
@@ -127,6 +137,7 @@ async fn any_kind_of_rewrite_counts() {
             .assert_says(&format!("cover {path} with a rule too"));
     }
 
+    // For one of them, a real Envoy shows the harm, and that the advice ends it.
     let source = with_first_route(by_regex);
     assert_eq!(
         executions(Protected::new(DETACHED_RULE, &source, &[])).await,
@@ -169,6 +180,7 @@ fn has_rule_warning(rules: &str, source: &str) -> bool {
     messages.contains("[grpc-transcoder]") || messages.contains("[rule-unrouted]")
 }
 
+/// The transcoder turns `POST /payments` into a call of `/shop.Payments/Create`, behind the filter.
 #[test]
 fn in_front_of_the_transcoder_only_a_rule_for_a_grpc_method_gets_a_warning() {
     let source = shop("transcoding.yaml");
@@ -179,6 +191,7 @@ fn in_front_of_the_transcoder_only_a_rule_for_a_grpc_method_gets_a_warning() {
     );
     let for_grpc_clients = "- { name: calls, match: { path: { prefix: /shop.Payments/ } }, scope: shared, grpc: protect }";
 
+    // A rule is right if clients send its path, or if another rule covers the path that they send.
     assert!(!has_rule_warning(DETACHED_RULE, &source));
     assert!(!has_rule_warning(
         &rule_for("/shop.Payments/"),
@@ -197,7 +210,7 @@ fn in_front_of_the_transcoder_only_a_rule_for_a_grpc_method_gets_a_warning() {
     }
 }
 
-/// The plain shop with a copy of its listener, which is named `other`.
+/// Returns the plain shop with a changed copy of its listener, which is named `other`.
 fn with_other_listener(change: fn(&mut Value)) -> String {
     let mut bootstrap = value_of(PLAIN);
     let listeners = &mut bootstrap["static_resources"]["listeners"];
@@ -298,6 +311,7 @@ fn a_listener_that_is_left_out_is_named_unless_it_forwards_nothing() {
     }
 }
 
+/// Such a listener is not named as one that leads around the filter.
 #[test]
 fn a_listener_without_covered_requests_or_with_the_filter_is_not() {
     let both = ["--listener=ingress", "--listener=other"];

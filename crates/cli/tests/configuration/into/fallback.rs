@@ -1,4 +1,9 @@
 //! A route that isn't known to keep its meaning runs inline, and is still protected.
+//!
+//! That is a *fallback* from `DETACHED_RULE`, which covers POST below `/payments`. With
+//! `--vouch-for`, the user overrules it. In `mixed.yaml`, all routes retry twice on 5xx. Those
+//! below `/payments/inline` use `%PROTOCOL%`, which needs the client's connection, and `…/hurried`
+//! times out after 1 s.
 
 use serde_json::Value;
 use testkit::manifests::edit;
@@ -19,7 +24,8 @@ async fn assert_outlives_client(envoy: &Envoy, service: &Origin, path: &str) {
     assert_eq!(service.executions_of(&key), 1);
 }
 
-/// Asserts the price that the warning names.
+/// Asserts the price of a fallback: if the client leaves, the outcome is unknown, and the retry
+/// gets 424.
 async fn assert_ends_with_client(envoy: &Envoy, service: &Origin, path: &str) {
     let (key, payment) = new_payment(path);
     send_and_leave(envoy, service, &payment).await;
@@ -38,7 +44,8 @@ async fn an_inline_route_keeps_its_timeout_and_the_retry_guard() {
     let protected = Protected::new(DETACHED_RULE, &shop("mixed.yaml"), &[]);
     let envoy = protected.start(&service).await;
 
-    // Under `execute_timeout`, the test's client would give up before the 504.
+    // The 504 is the route's own: under `execute_timeout`, the test's client would give up before
+    // it.
     for (path, status) in [
         ("/payments/inline/failing", 500),
         ("/payments/inline/reset", 502),
@@ -52,6 +59,7 @@ async fn an_inline_route_keeps_its_timeout_and_the_retry_guard() {
     }
     assert_eq!(detached_requests(&envoy).await, 0);
 
+    // No rule covers a GET, so it keeps its two retries.
     let key = unique_key();
     send(&envoy, &Request::get("/payments/inline/failing").key(&key)).await;
     assert_eq!(service.executions_of(&key), 3);
@@ -83,7 +91,8 @@ fn protect_discovering(scratch: &Scratch, routes: &str, flags: &[&str]) -> Prote
     protected
 }
 
-/// Pays with a client's own `x-user`, and returns the one that the service gets.
+/// Pays with a client's own `x-user`, and returns the one that the service gets. The route from RDS
+/// overwrites it with `alice`, from the metadata of an earlier filter.
 async fn user_of_payment(envoy: &Envoy, service: &Origin) -> String {
     let (key, payment) = new_payment("/payments");
     let payment = payment.header("x-user", "mallory");
@@ -115,6 +124,8 @@ async fn a_table_from_rds_runs_inline() {
 async fn a_table_from_rds_is_detached_if_the_user_vouches_for_it() {
     let scratch = Scratch::new();
     let routes = shop("discovered-routes.yaml");
+
+    // A fixed value needs nothing from an earlier filter, so the user is right to vouch.
     let routes = edit(&routes, "%DYNAMIC_METADATA(login:user)%", "guest");
     let protected = protect_discovering(&scratch, &routes, &["--vouch-for", "shop"]);
     protected.assert_no_fallback();
@@ -138,6 +149,7 @@ async fn the_native_module_stays_detached_and_envoys_own_answers_stay() {
 
     assert_outlives_client(&envoy, &service, "/payments/cards").await;
 
+    // `answering.yaml` answers the first path itself, and has no route for the second.
     for (path, status, body) in [
         ("/payments/retired", 410, "retired"),
         ("/payments/unrouted", 404, ""),

@@ -1,4 +1,8 @@
 //! Files without the retry guard on a real Envoy, and what happens if one lacks it wrongly.
+//!
+//! `--into` leaves the guard out where the routes alone can prevent a second try. `DETACHED_RULE`
+//! covers POST below `/payments`, and has `execute_timeout: 2m`. In its output, listener 0 is the
+//! user's, and 1 the execution listener. A line of the shop's log is `STATUS FLAGS HOST`.
 
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
@@ -45,6 +49,7 @@ async fn the_log_names_the_host_that_crashed_and_each_host_gets_its_share() {
         );
     }
 
+    // The hosts take turns, so five of the ten payments meet the reset, whose flag is UC.
     let mut failures = logged_lines(&envoy, "paid").await;
     failures.retain(|line| line.starts_with("503 UC"));
     assert_eq!(failures, vec![format!("503 UC {}", crashing.addr()); 5]);
@@ -56,6 +61,7 @@ async fn a_timeout_blocks_the_key_only_if_the_request_was_sent() {
     let barrier = service.hold("/payments");
     let closed = Port::new();
 
+    // Envoy keeps trying to connect until the execution's two seconds are over.
     let mut source = value_of(&shop("logging.yaml"));
     first_host(&mut source, 0)["retry_policy"] = json!({"retry_on": "5xx", "num_retries": 1000});
     let rules = DETACHED_RULE.replace("2m", "2s");
@@ -63,6 +69,7 @@ async fn a_timeout_blocks_the_key_only_if_the_request_was_sent() {
     protected.redirect("unreachable", closed.addr());
     let envoy = protected.start(&service).await;
 
+    // The payment that was never sent is released, so its retry times out in the same way.
     for (path, retry_status, runs) in [("/payments/unreachable", 504, 0), ("/payments", 424, 1)] {
         let (key, request) = new_payment(path);
         let first = send(&envoy, &request).await;
@@ -105,6 +112,8 @@ async fn runs_of_failures(protected: Protected) -> Vec<usize> {
 async fn a_guard_that_is_wrongly_left_out_charges_again_and_is_reported() {
     let mut source = retrying_shop();
 
+    // Retry headers that are added after `--into` find no guard, so the first try and both retries
+    // run.
     let mut planted = protect(&source);
     planted.validate().expect(0, "");
     for listener in [0, 1] {
@@ -115,10 +124,12 @@ async fn a_guard_that_is_wrongly_left_out_charges_again_and_is_reported() {
         .expect(exit::FINDINGS, "the router has no retry guard");
     assert_eq!(runs_of_failures(planted).await, [3, 3]);
 
+    // If the source has them, `--into` adds the guard.
     ask_for_retries(&mut source, 0);
     assert_eq!(runs_of_failures(protect(&source)).await, [1, 1]);
 }
 
+/// `--into` can't know what a variable will be, so it must assume the worst.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_template_whose_variable_asks_for_retries_runs_a_payment_once() {
     const POLICY: &str = r#"{"retry_on": "5xx", "num_retries": 2}"#;

@@ -1,4 +1,5 @@
-//! `envoy-snippet --into`, on the file of a shop with `jwt_authn`, CORS and `retry_on: 5xx`.
+//! `envoy-snippet --into` adds the filter to a user's bootstrap. This module has what its tests
+//! share.
 
 mod access_log;
 mod cluster_kinds;
@@ -29,6 +30,7 @@ use testkit::cli::{Ended, run_in};
 use testkit::manifests::edit;
 use testkit::scratch::Scratch;
 
+/// A bootstrap with the listener `ingress`, CORS, `jwt_authn`, and routes that retry twice on 5xx.
 const SHOP: &str = include_str!("shop.yaml");
 const RULES: &str = "defaults:
   scope: [{ jwt_claim: sub, metadata_key: jwt }]
@@ -41,7 +43,8 @@ rules:
 - { name: payments, match: { path: { prefix: /payments } } }
 ";
 
-/// Runs the command, and checks that it leaves the user's file alone.
+/// Runs `envoy-snippet --into` with `more` flags. Checks that it leaves the user's file alone, and
+/// prints no file after an error.
 fn insert(rules: &str, bootstrap: &str, more: &[&str]) -> Ended {
     let (scratch, module) = (
         Scratch::with_files(&[("idempotency.yaml", rules), ("envoy.yaml", bootstrap)]),

@@ -1,4 +1,7 @@
 //! What a finding predicts happens on a real Envoy, and its advice prevents it.
+//!
+//! The findings here are about spellings of a path that escape a rule, and about a scope that a
+//! client can forge. `PLAIN_SHOP` has no authentication, and doesn't normalize paths.
 
 use serde_json::{Value, json};
 use testkit::merge::{deep_merge, value_of};
@@ -17,6 +20,7 @@ rules:
 const BY_USER: &str = "rules:
 - { name: payments, match: { path: { prefix: /payments } }, scope: [{ header: x-user }], on_abandoned: retain }
 ";
+/// A path that begins like the route for searches, and that a service may read as `/payments`.
 const DETOUR: &str = "/search/../payments";
 
 const EXEMPT_SEARCH: &str = "route_config:
@@ -94,6 +98,7 @@ async fn with_a_note_on_normalization_each_spelling_runs_once_and_a_word_class_m
         ("//payments", 1),
         ("/search%2F..%2Fpayments", 1),
         ("/shops/jose/pay", 1),
+        // `\w` doesn't match the é, so no rule covers this path.
         ("/shops/jos%C3%A9/pay", 2),
         ("/stores/jos%C3%A9/pay", 1),
     ] {
@@ -103,6 +108,7 @@ async fn with_a_note_on_normalization_each_spelling_runs_once_and_a_word_class_m
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_warning_on_normalization_another_spelling_runs_twice() {
+    // The detour takes the route on which the filter is off.
     let service = Origin::start().await;
     let protected = protect(RULES, &[EXEMPT_SEARCH]);
     protected.assert_says("[path-normalization]");
@@ -128,6 +134,7 @@ async fn behind_an_internal_balancer_a_second_client_gets_the_response_unless_th
         let key = unique_key();
         let payment = || Request::post("/payments").key(&key).body("amount=1");
 
+        // Alice pays. Another client then claims to be her, and sends her key.
         send(&envoy, &payment().header("x-password", "sesame")).await;
         let second = send(&envoy, &payment().header("x-user", "alice")).await;
 

@@ -1,4 +1,9 @@
 //! The limits that the filter shares with the rest of a user's Envoy.
+//!
+//! Those are the overload manager, the limit of connections, and a cluster's circuit breakers. A
+//! detached payment passes a second listener, and must not be harmed by them there. `PLAIN_SHOP`
+//! has the listener `ingress` and the cluster `shop`. In the output of `--into`, listener 1 is the
+//! execution listener.
 
 use serde_json::{Value, json};
 use testkit::merge::{deep_merge, value_of};
@@ -59,6 +64,7 @@ async fn the_overload_manager_blocks_no_key_with_the_native_module() {
     assert_overload_blocks_no_key(true).await;
 }
 
+/// Here a payment is abandoned when its client has left, and the service still runs it.
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_payments_take_no_connection_from_other_callers() {
     let service = Origin::start().await;
@@ -68,6 +74,7 @@ async fn abandoned_payments_take_no_connection_from_other_callers() {
     runtime["circuit_breakers.shop.default.max_requests"] = json!(10);
     let envoy = protected.start(&service).await;
 
+    // Ten running payments are more than the eight connections, and as many as the breaker allows.
     let mut abandoned = Vec::new();
     for _ in 0..10 {
         let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/payments").await;
@@ -82,6 +89,7 @@ async fn abandoned_payments_take_no_connection_from_other_callers() {
         assert_eq!(service.executions_of(&key), 1);
     }
 
+    // The payments have run at the high priority, which has a breaker of its own.
     let clusters = envoy.admin_get("/clusters").await;
     assert!(clusters.contains("shop::default_priority::max_connections::1024"));
     assert!(clusters.contains("shop::high_priority::max_connections::100000"));
@@ -89,6 +97,8 @@ async fn abandoned_payments_take_no_connection_from_other_callers() {
 
 #[test]
 fn only_a_cluster_without_limits_or_priorities_of_the_user_gets_a_breaker() {
+    // All but `plain` have something of the user's: a breaker, one in the runtime, or a route with
+    // a priority.
     let names = ["plain", "limited", "by-runtime", "urgent"];
     let mut shop = shop_with(
         "layered_runtime:
@@ -110,6 +120,8 @@ fn only_a_cluster_without_limits_or_priorities_of_the_user_gets_a_breaker() {
     protected.assert_says("plain gets a circuit breaker");
     protected.assert_says("max_connections of limited is 50");
     protected.assert_says("urgent has Envoy's default circuit breakers");
+
+    // The execution listener has one route for each of the weighted clusters, in their order.
     for (index, name) in names.into_iter().enumerate() {
         let cluster = &protected.bootstrap["static_resources"]["clusters"][index];
         let is_changed = cluster["circuit_breakers"] != clusters[index]["circuit_breakers"];
@@ -138,9 +150,11 @@ async fn assert_overload_blocks_no_key(is_native: bool) {
     let envoy = protected.start(&service).await;
     let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/payments").await;
 
+    // Raise the pressure. With a rename, Envoy never reads half a file.
     std::fs::rename(scratch.put("next", "1"), pressure).unwrap();
     wait_until_shedding(&envoy).await;
 
+    // New payments work, and so does the one that was running.
     for _ in 0..5 {
         assert_runs_once(&envoy, &service, "/payments").await;
     }

@@ -1,4 +1,7 @@
-//! Protects one of the files in `shops/`, and observes the result on a real Envoy.
+//! Runs `--into` on a bootstrap, such as one of `shops/`, and observes the result on a real Envoy.
+//!
+//! The helpers expect the service's cluster, and the `stat_prefix` of the user's listener, to be
+//! `shop`. A *fallback* is a route or a rule that runs inline, although detached was asked for.
 
 use std::net::SocketAddr;
 
@@ -32,6 +35,7 @@ pub fn shop(name: &str) -> String {
     files::read(format!("crates/cli/tests/configuration/into/shops/{name}"))
 }
 
+/// Returns the first virtual host of the listener with this index.
 pub fn first_host(bootstrap: &mut Value, listener: usize) -> &mut Value {
     &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]
 }
@@ -44,6 +48,7 @@ pub struct Protected {
 }
 
 impl Protected {
+    /// Runs `--into` with these flags on the bootstrap `source`. It must succeed.
     #[track_caller]
     pub fn new(rules: &str, source: &str, flags: &[&str]) -> Self {
         Self::from_output(insert(rules, source, flags))

@@ -1,4 +1,9 @@
-//! The retry guard on a real Envoy.
+//! The retry guard on a real Envoy: after `--into`, no retry of the router runs a payment twice.
+//!
+//! `RetryingShop` has routes that retry in each way that Envoy has, and the assertions for them.
+//! `Guards` chooses routes and rules for which `--into` gives the guard to both listeners, one, or
+//! none. The other tests use `PLAIN_SHOP`, where a failing request that nothing protects runs three
+//! times. The guard answers 502 when it stops the retry of a reset.
 
 use serde_json::{Value, json};
 use testkit::manifests::edit;
@@ -13,7 +18,7 @@ use testkit::{
 use super::insert;
 use super::protected::Protected;
 
-/// A shop without authentication, whose one route retries.
+/// A shop without authentication, whose routes retry twice on 5xx.
 const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
 const INLINE_RULE: &str =
     "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
@@ -38,6 +43,7 @@ async fn assert_shop_is_protected(guards: Guards, is_native: bool) {
     shop.assert_all(&envoy, Module::Today).await;
 }
 
+/// Runs `--into`, and starts Envoy on the result, in front of this service.
 async fn start(rules: &str, bootstrap: &str, flags: &[&str], origin: &Origin) -> Envoy {
     let mut protected: Value = value_of(&insert(rules, bootstrap, flags).expect(0, "").out);
     move_cluster(&mut protected, "shop", origin.addr());
@@ -92,6 +98,8 @@ async fn a_request_that_runs_without_its_store_is_not_retried() {
 async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
     let origin = Origin::start().await;
     let rules = edit(INLINE_RULE, "scope:", "mode: shadow, scope:");
+
+    // With a time limit for each try, an enforced rule would have its route split in two.
     let shop = edit(
         PLAIN_SHOP,
         "retry_on: 5xx",
@@ -149,6 +157,8 @@ async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
 
     origin.respond("/payments", Reply::hang_up());
     let (key, request) = new_payment("/payments");
+
+    // This header tells the guard how many bytes were sent. The client claims that none were.
     let request = request
         .header("x-idempotency-sent", "0")
         .header("x-idempotency-sent", "0");
@@ -161,6 +171,8 @@ async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
     );
 }
 
+/// The guard lets the router retry a refused HTTP/2 stream, which has not run. A filter that asks
+/// for retries of any reset must not get those through too.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
     let origin = Origin::start().await;

@@ -1,4 +1,8 @@
-//! The result on a real Envoy.
+//! The result of `--into` on a real Envoy.
+//!
+//! `SHOP` verifies a token, and puts its subject into `x-user`. It has CORS for
+//! `https://shop.test`, adds `x-shop` to responses, and retries twice on 5xx. `RULES` detaches the
+//! payments below `/payments`. The README's table is "What a retry gets".
 
 use std::net::SocketAddr;
 
@@ -22,6 +26,7 @@ fn protected(rules: &str, bootstrap: &str, more: &[&str], service: SocketAddr) -
     result
 }
 
+/// Sends the request with Alice's token.
 async fn ask(address: SocketAddr, protocol: Protocol, request: &Request) -> Response {
     send_once(
         address,
@@ -77,6 +82,8 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_before() {
     let (origin, mirror, public) = (Origin::start().await, Origin::start().await, Port::new());
+
+    // The shop also gets a listener that denies payments, and a cluster that mirrors all requests.
     let shop = with_public_listener(public.number());
     let shop = edit(
         &shop,
@@ -94,6 +101,7 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
     move_cluster(&mut bootstrap, "mirror", mirror.addr());
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
+    // In any spelling of its path, a failing payment runs once, and its retry is blocked.
     origin.respond("/", Reply::status(500));
     for path in [
         "/payments",
@@ -123,6 +131,9 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
             );
         }
     }
+
+    // The GET and the search keep their two retries. Another POST shares its route with the
+    // payments, and loses them.
     for (request, runs) in [
         (Request::get("/payments"), 3),
         (Request::post("/search/.a?q=a%2Fb"), 3),
@@ -143,6 +154,7 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
     .await;
     assert_eq!(mirror.executions(|_| true), 2);
 
+    // A binary and an empty response are replayed with the headers that the shop adds.
     for (path, reply) in [
         ("/payments/made", Reply::ok([0xff, b'%', 0].to_vec())),
         ("/payments/empty", Reply::status(204)),
@@ -182,6 +194,8 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
             );
         }
     }
+
+    // A browser may send the key.
     let preflight = Request::new("OPTIONS", "/payments").header("origin", "https://shop.test");
     let preflight = ask(
         envoy.addr(),
@@ -193,6 +207,8 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
         preflight.header("access-control-allow-headers"),
         Some("authorization,idempotency-key")
     );
+
+    // The shop's own refusal keeps its format.
     let anonymous = send_once(envoy.addr(), Protocol::Http1, &new_payment("/payments").1)
         .await
         .unwrap();

@@ -1,6 +1,11 @@
 //! Changes what surrounds the rules, and follows the comparison's advice, on a real Envoy.
 //!
 //! The changes of the rules themselves are in crates/lint/tests/lint/against/advice.rs.
+//!
+//! The *comparison* is `--against`, which warns of changes that harm the retry of an earlier
+//! request. Each test pays through an old Envoy, and retries through a new one on the same Redis:
+//! two executions show the harm. `SHOP` has the filters CORS (0), `jwt_authn` (1), which puts the
+//! claim `sub` into `x-user`, and the router.
 
 use serde_json::{Value, json};
 use testkit::cli::{Ended, run_in};
@@ -126,6 +131,9 @@ fn post(path: &str, key: &str) -> Request {
 async fn a_listener_that_rewrites_the_url_of_stripe_is_refused_since_events_run_again() {
     let recipe = read("crates/envoy-config/recipes/stripe.yaml");
     let mut shop = Shop::new(&format!("rules:\n{recipe}")).await;
+
+    // The recipe's scope has the webhook's URL. Each of these settings rewrites the URL of its
+    // event.
     let event = |key| post("/webhooks/stripe", key);
     let plain = event("plain");
     let rewritten = [
@@ -151,6 +159,7 @@ async fn a_listener_that_rewrites_the_url_of_stripe_is_refused_since_events_run_
             .expect(exit::FINDINGS, &format!("the change of {setting} gives"));
     }
 
+    // With the error overruled, only the event whose URL stays the same is still recognized.
     let new = shop.deploy("--allow changed-scope", "").await;
     assert_eq!(shop.executions_after(&new, &plain).await, 1);
     for (setting, event) in &rewritten {
@@ -161,6 +170,8 @@ async fn a_listener_that_rewrites_the_url_of_stripe_is_refused_since_events_run_
 #[tokio::test(flavor = "multi_thread")]
 async fn another_claim_for_the_scope_is_an_error_that_no_comment_covers() {
     let mut shop = Shop::new(&edit(RULES, "shared", "[{ header: x-tenant }]")).await;
+
+    // A filter behind `jwt_authn` copies `x-user` into the scope's header.
     let header = json!({ "key": "x-tenant", "value": "%REQ(x-user)%" });
     let append = json!({ "header": header, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD" });
     let copy = json!({ "name": "copy", "typed_config": {
@@ -174,6 +185,7 @@ async fn another_claim_for_the_scope_is_an_error_that_no_comment_covers() {
     let old = shop.deploy("", "").await;
     assert_eq!(shop.executions_after(&old, &payment).await, 1);
 
+    // `x-user` now gets another claim. A comment in the file can't accept that, but the flag can.
     let verifier = &mut manager(&mut shop.source, 0)["http_filters"][1]["typed_config"];
     verifier["providers"]["login"]["claim_to_headers"][0]["claim_name"] = json!("jti");
     shop.comment = "# validate --allow changed-scope\n";
@@ -188,12 +200,15 @@ async fn another_claim_for_the_scope_is_an_error_that_no_comment_covers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rule_that_a_route_names_gets_the_same_settings() {
+    // `same` has the namespace and the scope of `payments`, and so the same records. `other`
+    // doesn't.
     let named = "- { name: same, match: { path: { exact: /a } }, scope: shared }
 - { name: other, match: { path: { exact: /b } }, scope: shared, namespace: other }
 ";
     let mut shop = Shop::new(&format!("{RULES}{named}")).await;
     let payment = |rule: &str| post(&format!("/payments/{rule}"), rule);
 
+    // Each payment is made under `payments`, and its path then gets a route that names a rule.
     let old = shop.deploy("", "").await;
     for rule in ["same", "other"] {
         assert_eq!(shop.executions_after(&old, &payment(rule)).await, 1);
@@ -232,6 +247,8 @@ async fn the_filter_stays_on_its_routes_and_in_its_listener() {
         route["typed_per_filter_config"]["idempotency"] = setting.clone();
     }
 
+    // One file disables the filter on its routes, and the other lacks it. Each runs the payment
+    // once more, after this many executions.
     for (file, advice, executions) in [
         (disabled, "remove the filter from the route's", 1),
         (shop.source.clone(), "keep the filter there", 2),
@@ -271,6 +288,7 @@ async fn a_browser_can_retry_once_the_own_file_allows_the_old_header() {
     assert!(browsers_may_send_the_key(&old).await);
     assert_eq!(shop.executions_after(&old, &payment).await, 1);
 
+    // The key moves into the body, so `--into` no longer adds its header to CORS.
     shop.rules += "  key: { from: [{ body: /id }] }\n";
     let advice = "add idempotency-key to allow_headers in your own file";
     let new = shop.deploy("--allow changed-key", advice).await;
@@ -288,18 +306,22 @@ async fn the_link_keeps_its_login_and_tls_and_may_get_another_address_of_its_ser
     let certificate = Tls::new("IP:127.0.0.1");
     let mut shop = Shop::on(Redis::start_with(&certificate.arguments()).await, RULES).await;
     let login = shop.grant("+@all").await;
+
+    // Redis now takes no client without that login.
     shop.redis.ask(&["ACL", "SETUSER", "default", "off"]).await;
     let payment = post("/payments", "first");
 
     let old = shop.deploy(&login, "").await;
     assert_eq!(shop.executions_after(&old, &payment).await, 1);
 
+    // The same Redis has a second port, with TLS.
     shop.link = format!("--redis {}", certificate.addr());
     let tls = format!("--tls --ca {}", certificate.certificate());
     let both = format!("{login} {tls}");
     shop.generate(&both)
         .expect(0, "unless both lead to the same data");
 
+    // Without either TLS or the login, the comparison warns, and the store is indeed unreachable.
     for flags in [&login, &tls] {
         let forgetful = shop.deploy(flags, "needs its options for Redis").await;
         assert_eq!(send(&forgetful, &payment).await.status, 503, "{flags}");
@@ -328,6 +350,7 @@ async fn with_the_permissions_the_format_changes_to_compact_and_back() {
         .deploy(&login, "the permissions for compact records")
         .await;
 
+    // The first payment has a hash, and the second gets a compact record. Both Envoys replay both.
     for envoy in [&on_compact, &on_hash] {
         for payment in &payments {
             assert_eq!(shop.executions_after(envoy, payment).await, 1);

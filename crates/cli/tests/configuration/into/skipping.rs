@@ -1,4 +1,9 @@
 //! Uncovered requests skip our filters, and no covered one does.
+//!
+//! `--into` puts a matcher around the module, so that most traffic doesn't pay for it.
+//! `DETACHED_RULE` covers POST below `/payments`. In the output, listener 0 is the user's, and 1
+//! the execution listener. The routes retry twice on 5xx, so `([500, 424], 1)` shows that a failing
+//! payment was protected.
 
 use serde_json::{Value, json};
 use testkit::merge::value_of;
@@ -77,6 +82,9 @@ async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
         let service = Origin::start().await;
         let protected = Protected::new(rules, &source.to_string(), &[]);
         let envoy = protected.start(&service).await;
+
+        // `gated` counts the runs of our other filters, and `skipped` the requests that missed the
+        // module.
         let gated = async || {
             envoy
                 .stat("http.shop.composite.filter_delegation_success")
@@ -84,6 +92,7 @@ async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
         };
         let skipped = || service.executions(|seen| seen.header("idempotency-protection").is_some());
 
+        // No rule covers the method of the first request, or the path of the second.
         for request in [
             Request::get("/payments").key("a"),
             Request::post("/search?q=%20"),
@@ -97,12 +106,14 @@ async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
             2
         );
 
+        // A POST with a key reaches the module on any path, which counts the key as ignored.
         send(&envoy, &new_payment("/search").1).await;
         let ignored = envoy
             .stat("wasmcustom.idempotency.bypassed.key_ignored")
             .await;
         assert_eq!((ignored, skipped()), (1, 2));
 
+        // Each spelling of a covered path reaches it too, and is refused for lack of a key.
         for path in ["/PAYMENTS", "//payments", "/x/../payments", "/%70ayments"] {
             let keyless = Request::post(path).account("alice");
             assert_eq!(
@@ -145,6 +156,7 @@ async fn a_claim_survives_an_internal_redirect_to_an_uncovered_request() {
     assert_eq!(done, ([200, 200], 1));
 }
 
+/// With `header_prefix`, Envoy gives another name to the header that marks a redirected request.
 #[tokio::test(flavor = "multi_thread")]
 async fn under_a_header_prefix_a_redirected_payment_keeps_its_claim() {
     let mut source = shop_with(&[route("/payments")]);
@@ -163,6 +175,8 @@ async fn under_a_header_prefix_a_redirected_payment_keeps_its_claim() {
     let envoy = protected.start(&service).await;
 
     let paid = send_twice(&envoy, &payment("/payments"), &service, "/payments").await;
+
+    // The 503 is the receipt's. The payment has run, so its key must not be released.
     assert_eq!(paid, ([503, 424], 1));
 }
 
@@ -171,12 +185,14 @@ async fn no_path_is_skipped_if_a_route_names_a_rule() {
     let mut naming = route("/refunds");
     naming["metadata"] = json!({"filter_metadata": {"idempotency": {"rule": "payments"}}});
 
+    // If the route gets its rule after `--into`, the matcher is outdated, and `validate` says so.
     let mut edited = protect(&shop_with(&[route("/refunds")]), &[]);
     first_host(&mut edited.bootstrap, 0)["routes"][0] = naming.clone();
     edited
         .validate()
         .expect(exit::FINDINGS, "this route names a rule");
 
+    // If the source has it, the refund is protected.
     let service = Origin::start().await;
     service.respond("/refunds", Reply::ok("refunded"));
     let envoy = protect(&shop_with(&[naming]), &["--skip-uncovered"])
@@ -194,6 +210,8 @@ fn validate_finds_an_edit_by_which_a_covered_request_skips_the_module() {
     let mut edited = protect(&shop_with(&[redirecting]), &[]);
     assert!(!edited.validate().out.contains("matcher-skips"));
 
+    // Two edits: a filter removes the mark of a redirected request, and the host gets a matcher
+    // that skips all.
     let hiding = json!({"name": "hiding", "typed_config": {
         "@type": format!("{HTTP}.header_mutation.v3.HeaderMutation"),
         "mutations": {"request_mutations": [{"remove": "x-envoy-original-url"}]},
@@ -214,6 +232,7 @@ fn validate_finds_an_edit_by_which_a_covered_request_skips_the_module() {
 /// Each case defeats a cheaper way to skip the module.
 #[tokio::test(flavor = "multi_thread")]
 async fn neither_a_filter_in_front_nor_a_routes_matcher_loses_the_module() {
+    // A filter in front turns any request with `x-legacy` into a payment.
     let script = "function envoy_on_request(handle)
   if handle:headers():get('x-legacy') then
     handle:headers():replace(':method', 'POST')
@@ -230,6 +249,7 @@ end";
         .unwrap()
         .insert(0, rewriting);
 
+    // The route `/payments/own` overrides our matcher with an action of its own.
     let other_action = json!({"name": "other", "typed_config": {
         "@type": format!("{HTTP}.composite.v3.ExecuteFilterAction"),
         "typed_config": {"name": "other", "typed_config": {"@type": format!("{HTTP}.fault.v3.HTTPFault")}},
@@ -245,15 +265,16 @@ end";
     let envoy = protected.start(&service).await;
 
     for (request, path) in [
-        // With the module disabled on the routes of other methods and paths.
+        // These would escape if the module were disabled on the routes of other methods and paths.
         (
             payment("/payments").method("GET").header("x-legacy", "1"),
             "/payments",
         ),
         (payment("/old").header("x-legacy", "1"), "/payments"),
-        // With the module in a composite filter.
+        // This would escape if the module were in a composite filter.
         (payment("/payments/own"), "/payments/own"),
-        // With the filter that forbids retries behind the module in one `filter_chain`.
+        // This would be retried if the filter that forbids retries were behind the module in one
+        // `filter_chain`.
         (
             payment("/payments").header("x-name", b"Andr\xe9"),
             "/payments",

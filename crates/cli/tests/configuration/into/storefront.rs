@@ -1,5 +1,9 @@
 //! An edge proxy with TLS, `jwt_authn`, Lua, the client's address, a canary, retries, WebSockets,
 //! tracing and an access log stays detached, and keeps all of them.
+//!
+//! That proxy is `storefront.yaml`. It sends half of the requests to `shop` and half to `canary`,
+//! and retries twice. It sets `x-user` from the token and `x-real-ip` from the connection, and its
+//! script adds `x-channel` and `x-frame-options`. `RULES` detaches the payments below `/payments`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -59,6 +63,8 @@ impl Storefront {
     async fn start_envoy(&self, port: &Port, services: Services) -> Envoy {
         let mut protected = self.protect(port);
 
+        // The tests' clients have no TLS, so the same Envoy gets a plain listener that leads to
+        // this one.
         let mut tls_client = value_of(&shop("tls-client.yaml"));
         tls_client["cluster"]["transport_socket"] = self.tls.socket();
         for (list, part) in [("listeners", "listener"), ("clusters", "cluster")] {
@@ -157,6 +163,8 @@ async fn a_payment_keeps_its_caller_its_address_its_trace_and_its_line() {
         };
         used_clusters.insert(cluster);
 
+        // The service sees what the proxy has found out, and not the address that the client has
+        // claimed.
         let seen = service.runs_of(&key).remove(0);
         assert_eq!(seen.header_lines("x-user"), [b"alice"]);
         assert_eq!(seen.header_lines("x-channel"), [b"web"]);
@@ -164,6 +172,7 @@ async fn a_payment_keeps_its_caller_its_address_its_trace_and_its_line() {
         assert_eq!(seen.header_lines("x-real-ip"), [CLIENT_ADDRESS.as_bytes()]);
         assert_eq!(seen.header("x-forwarded-for"), Some(CLIENT_ADDRESS));
 
+        // The payment stays in the client's trace, under a span of Envoy.
         let traceparent = seen.header("traceparent").unwrap();
         assert!(traceparent.contains(&trace_id), "{traceparent}");
         assert_ne!(Some(traceparent), payment.value("traceparent"));

@@ -1,4 +1,9 @@
-//! What the command prints, and what it refuses.
+//! What `envoy-snippet --into` prints, and what it refuses. No Envoy runs here.
+//!
+//! `SHOP` has the listener `ingress`, the filters `cors`, `jwt_authn` and `router`, and three
+//! routes that retry twice on 5xx. `RULES` detaches the payments below `/payments`. In the output,
+//! the user's listeners come before the execution listeners. A route is *split* if covered requests
+//! get a copy of it without its unsafe retries.
 
 use serde_json::Value;
 use testkit::cli::{command, run};
@@ -13,6 +18,7 @@ use super::{RULES, SHOP, insert, needing_guard, with_public_listener};
 const ROUTER: &str = "          - name: envoy.filters.http.router";
 const LAST_ROUTE: &str = "- match: { prefix: / }\n                route: *shop";
 
+/// Returns the codes that `validate` finds in a file without errors.
 fn codes(bootstrap: &str) -> Vec<String> {
     let scratch = Scratch::new();
     let report = run(&["--json", "validate", &scratch.put("envoy.yaml", bootstrap)])
@@ -51,6 +57,7 @@ fn filter_names(bootstrap: &str, listener: usize) -> Vec<String> {
         .collect()
 }
 
+/// Returns the shop with one more filter in front of its router.
 fn with_filter(name: &str, kind: &str) -> String {
     let filter = format!(
         "{{ name: {name}, typed_config: {{ '@type': type.googleapis.com/envoy.extensions.filters.http.{kind} }} }}"
@@ -80,6 +87,7 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
     let own_filters = "typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { http_filters: [{ name: envoy.filters.http.upstream_codec }] } }";
     let trusting = edit(RULES, "defaults:", "defaults:\n  trust_route_retries: true");
 
+    // The rules, the shop, and the reason that the message gives.
     #[rustfmt::skip]
     let rows = [
         (RULES, with_try_limit(SHOP), "each try has a time limit"),
@@ -119,6 +127,7 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
     let typed_struct = "\n            typed_config: { '@type': type.googleapis.com/xds.type.v3.TypedStruct, type_url: type.googleapis.com/envoy.extensions.filters.http.router.v3.Router }";
     let guard = ["idempotency_bytes_sent", "idempotency_retry_guard"];
 
+    // How the router is written, where its settings are, and the name of its own upstream filter.
     for (router, place, own) in [
         (String::new(), "/typed_config", None),
         (
@@ -185,12 +194,14 @@ fn every_line_stays_but_those_that_it_lists() {
         ]
     );
 
+    // A changed line keeps its comment.
     assert!(
         ended.out.contains("2097152  # As Envoy advises"),
         "{}",
         ended.out
     );
 
+    // A text on the shop's line that a change concerns, and what the list of changes says.
     #[rustfmt::skip]
     let rows = [
         ("32768", "per_connection_buffer_limit_bytes is 2097152, not 32768"),
@@ -243,6 +254,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         );
     }
 
+    // YAML with a byte order mark and CR LF, with an empty second document, and in flow style.
     for yaml in [
         format!("\u{feff}{}", SHOP.replace('\n', "\r\n")),
         format!("---\n{SHOP}---\n# The end.\n"),
@@ -252,6 +264,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         assert_eq!(value_of(&out), expected);
     }
 
+    // Envoy also takes the names of fields in camel case.
     let camel = [
         "static_resources",
         "filter_chains",
@@ -269,6 +282,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         ["idle-connections"]
     );
 
+    // A number keeps its spelling.
     let with_fraction = edit(
         &shop.to_string(),
         "\"num_retries\":2",
@@ -281,6 +295,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
             .contains("\"num_retries\": 2.0")
     );
 
+    // With `--json`, the changes and the file are members of a report.
     let told = insert(RULES, SHOP, &["--json"]).expect(0, "").json();
     assert_eq!(told["changes"][1]["line"], line_of(SHOP, "32768"));
     assert!(
@@ -302,6 +317,7 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
     insert(RULES, &both, &["--listener", "other"])
         .expect(exit::USAGE, "the listeners for HTTP are ingress");
 
+    // Choose `public` by its port. `ingress` stays as it is.
     let one = insert(RULES, &both, &["--listener", "10001"])
         .expect(0, "")
         .out;
@@ -311,6 +327,8 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
     );
     assert!(filter_names(&one, 1).contains(&"idempotency".to_owned()));
 
+    // Listeners share an execution listener unless the routes that it needs differ, here by a
+    // header.
     let alike = both.replace(
         "              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n",
         "",
@@ -331,12 +349,16 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
 
 #[test]
 fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution() {
+    // Behind the filter, a rate limit would get a second counter in the execution listener, so it
+    // stays in front. `[2..]` skips `cors` and `jwt_authn`.
     let limited = with_filter("limit", "local_ratelimit.v3.LocalRateLimit");
     assert_eq!(
         filter_names(&insert(RULES, &limited, &[]).expect(0, "").out, 0)[2..],
         ["limit", "idempotency", "router"]
     );
 
+    // Under an inline rule, it comes behind the filter. That rule also gets its warnings, but none
+    // about `x-user`, which `jwt_authn` sets.
     let inline = "store: { shared_data: {} }\nrules: [{ name: all, scope: [{ header: x-user }] }]";
     let ended = insert(inline, &limited, &[])
         .expect(0, "set on_abandoned: retain")
@@ -349,13 +371,14 @@ fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution(
     );
     assert!(!ended.out.contains("internal_listener"));
 
+    // The transcoder goes into the execution listener.
     let transcoding = with_filter("json", "grpc_json_transcoder.v3.GrpcJsonTranscoder");
     let ended = insert(RULES, &with_try_limit(&transcoding), &[]).expect(0, "");
     assert_eq!(
         filter_names(&ended.out, 1),
         ["execution_report", "json", "router"]
     );
-    // It changes the path, so any route can get the call.
+    // It changes the path, so any of the three routes can get the call.
     assert_eq!(
         ended.err.matches("also those that no rule covers").count(),
         3,
@@ -393,6 +416,7 @@ fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_rem
             .expect(0, remedy);
     }
 
+    // These are refused: the shop, a text on the line that the error names, and the remedy.
     #[rustfmt::skip]
     let rows = [
         (cluster(retries), "retry_on: reset", "allow only retry_on"),
@@ -410,6 +434,7 @@ fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_rem
             .expect(exit::REFUSED, remedy);
     }
 
+    // So are files that are no bootstrap with a listener, and rules whose store only `run` knows.
     insert(RULES, "dynamic_resources: { lds_config: { ads: {} } }", &[])
         .expect(exit::REFUSED, "no listener for HTTP");
     insert(RULES, "", &[]).expect(exit::USAGE, "the file is empty");
@@ -418,6 +443,7 @@ fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_rem
     insert(of_run, SHOP, &[]).expect(exit::USAGE, "give Envoy --redis");
 }
 
+/// As after `>> envoy.yaml`, the command's standard output is its source. It must write nothing.
 #[test]
 fn the_source_is_not_its_own_output() {
     let scratch = Scratch::new();

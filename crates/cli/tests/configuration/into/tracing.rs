@@ -1,4 +1,10 @@
 //! A payment is in its trace, with OpenTelemetry and with Zipkin.
+//!
+//! The filter sends a detached request before Envoy's router has added the trace headers. So a
+//! script fetches them from the *echo*, an internal listener that returns the headers which it
+//! gets. `DETACHED_RULE` covers POST below `/payments`. In `tracing.yaml`, `/payments/unsampled` is
+//! never sampled, `/payments/inline` runs inline, and the log has the trace of each listener's
+//! span.
 
 use testkit::manifests::edit;
 use testkit::{Envoy, Origin, Port, Reply, Request, Seen, eventually, new_payment, unique_key};
@@ -221,6 +227,8 @@ async fn assert_payments_are_traced(shop: &TracedShop) {
     for trace_id in unsampled_traces {
         assert!(!shop.has_exported(&trace_id), "{trace_id}");
     }
+
+    // All but the last were detached.
     assert_eq!(detached_requests(&shop.envoy).await, 4);
 }
 
@@ -291,10 +299,12 @@ async fn a_failing_echo_does_not_fail_the_payment() {
     echo.hold("/");
     assert_runs_with_clients_header(&shop, "the echo hangs").await;
 
+    // The echo was asked while it listened, and all three payments stayed detached.
     assert_eq!(echo.requests().len(), 2);
     assert_eq!(detached_requests(&shop.envoy).await, 3);
 }
 
+/// Without the echo, the service gets the client's `traceparent` as it was sent.
 async fn assert_runs_with_clients_header(shop: &TracedShop, case: &str) {
     let (key, payment) = shop.payment("/payments", Some(&Context::of_client(true)));
     assert!(send(&shop.envoy, &payment).await.ran(), "{case}");

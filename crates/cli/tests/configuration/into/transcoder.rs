@@ -1,4 +1,7 @@
 //! The gRPC-JSON transcoder changes the path behind the filter, and a payment stays detached.
+//!
+//! In `transcoding.yaml`, it turns `POST /payments`, which `DETACHED_RULE` covers, into a call of
+//! `/shop.Payments/Create`. A payment that outlives its client shows that it was detached.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -62,12 +65,15 @@ async fn assert_call_outlives_client(source: &str) {
     let payment = Request::post("/payments")
         .key(&key)
         .json(&json!({"amount": "7"}));
+
+    // The client leaves while the service holds the call.
     let pending = begin(&envoy, Protocol::Http1, &payment).await;
     barrier.wait_arrived(1, PATIENCE).await;
     pending.abort();
     wait_until_idle(&envoy, "shop").await;
     barrier.open();
 
+    // The retry gets the answer as JSON, and the service has got one gRPC message.
     let replay = retry(&envoy, &payment).await;
     assert!(replay.is_replay(), "{replay:?}");
     assert_eq!(replay.json(), json!({"amount": "paid"}));

@@ -1,4 +1,7 @@
 //! What becomes of a route with a time limit for each try, on a real Envoy.
+//!
+//! A try that is given up may have run, so `--into` takes the limits and the unsafe retries from
+//! covered requests. `DETACHED_RULE` covers POST below `/payments`.
 
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
@@ -7,7 +10,7 @@ use testkit::{Envoy, Origin, PATIENCE, Port, Reply, Request, new_payment};
 
 use super::protected::{DETACHED_RULE, Protected, first_host, send, shop};
 
-/// A shop whose one route inherits retries with both limits.
+/// A shop whose one route inherits two retries, and this value for both limits of a try.
 fn limited_shop(limit: &str) -> Value {
     let mut source = value_of(&shop("logging.yaml"));
 
@@ -80,6 +83,7 @@ async fn uncovered_posts_lose_their_retries_with_a_warning_unless_they_have_a_ro
     protected.assert_says(warning);
     let envoy = protected.start(&service).await;
 
+    // Only the search keeps its two retries. `/carts` shares its route with the payments.
     for (path, runs) in [
         ("/search", 3),
         ("/carts", 1),

@@ -1,4 +1,8 @@
 //! What `validate` says of a file with the retry guard that its user has edited since.
+//!
+//! The guard consists of two upstream filters of the router: the first counts the bytes that were
+//! sent, and the second is a script that stops a retry after any. `SHOP` retries twice on 5xx, and
+//! `RULES` detaches the payments. `FILE_OF_0_5_0` is what release 0.5.0 made of the two.
 
 use serde_json::{Value, json};
 use testkit::cli::run;
@@ -13,7 +17,9 @@ const SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
 const FILE_OF_0_5_0: &str = include_str!("../../released/0.5.0/into.yaml");
 const RULES: &str = include_str!("../../released/0.5.0/into-rules.yaml");
 
+/// The index of the user's listener.
 const FOR_CLIENTS: usize = 0;
+/// The index of the execution listener.
 const FOR_EXECUTIONS: usize = 1;
 /// The codes that concern retries and the way to the execution listener.
 const CODES: [&str; 5] = [
@@ -54,6 +60,7 @@ fn with_routes(mut bootstrap: Value, change: impl Fn(&mut Value)) -> Value {
     bootstrap
 }
 
+/// Lets each route add this header to its requests.
 fn with_header(bootstrap: Value, name: &str, value: &str) -> Value {
     with_routes(bootstrap, |route| {
         route["request_headers_to_add"] = json!([{"header": {"key": name, "value": value}}])
@@ -198,6 +205,7 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
         &["error route-retries: because the route's cluster has http_filters"],
     );
 
+    // A cluster's filters replace the router's, which is harmless if they are the guard.
     let guard_in_cluster =
         json!({"http_filters": router(&mut protected(), FOR_CLIENTS)["upstream_http_filters"]});
     assert_findings(&with_cluster_options(protected(), &guard_in_cluster), &[]);
@@ -217,6 +225,8 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
     );
 }
 
+/// A refused HTTP/2 stream has not run. The mark `only_safe_resets` lets its retry pass the guard,
+/// which is right only if the route retries no other reset.
 #[test]
 fn only_a_route_with_safe_resets_may_tell_the_guard_to_pass_a_refused_stream() {
     let http2 = with_cluster_options(
@@ -230,6 +240,7 @@ fn only_a_route_with_safe_resets_may_tell_the_guard_to_pass_a_refused_stream() {
             json!({"filter_metadata": {"idempotency_retry_guard": {"only_safe_resets": true}}});
     };
 
+    // With `retry_on: 5xx`, the mark would be wrong, and its lack is only a note.
     assert_findings(
         &http2,
         &["note refused-streams: blocked although nothing ran"],
@@ -239,6 +250,7 @@ fn only_a_route_with_safe_resets_may_tell_the_guard_to_pass_a_refused_stream() {
         &["error route-retries: says only_safe_resets"],
     );
 
+    // With `retry_on: refused-stream`, the mark is right, and its lack is a warning.
     let safe = with_routes(http2, retry_refused);
     assert_findings(
         &safe,

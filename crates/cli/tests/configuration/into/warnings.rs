@@ -1,4 +1,7 @@
 //! Which warnings `--into` prints and in which order, and what the remedy for a rate limit does on a real Envoy.
+//!
+//! The guide is docs/deploy/envoy.md. Its bootstrap has no authentication, and the tests use the
+//! embedded store, so each file gets the two warnings [`SCOPE`] and [`STORE`].
 
 use testkit::files::{payment_rules, sample_bootstrap};
 use testkit::manifests::edit;
@@ -10,6 +13,7 @@ use super::protected::{DETACHED_RULE, Protected, detached_requests, send};
 /// The guide's sample with path normalization and an `idle_timeout`.
 const PREPARED: &str = include_str!("../../transitions/guide-0.8.0/envoy.yaml");
 const ROUTER: &str = "          - name: envoy.filters.http.router";
+/// The line of `PREPARED` in which its route names the cluster.
 const ACTION: &str = "                  cluster: shop";
 
 /// The warnings under the guide's rule, on the embedded store. The text must have them in the order
@@ -57,6 +61,7 @@ fn the_guides_file_needs_no_edit_but_an_idle_timeout() {
 
 #[test]
 fn each_cause_comes_once_and_the_most_harmful_one_last() {
+    // Undo the preparations, and add two settings that force inline, and a second route.
     let mut source = PREPARED.to_owned();
     for (from, to) in [
         ("normalize_path: true", "normalize_path: false"),
@@ -136,6 +141,7 @@ async fn a_rate_limit_that_the_user_vouches_for_counts_new_keys_and_no_replays()
     let protected = Protected::new(DETACHED_RULE, &source, &["--vouch-for", "limit"]);
     let envoy = protected.start(&service).await;
 
+    // The bucket's two tokens are enough for two payments, however often they are replayed.
     for _ in 0..2 {
         let (key, payment) = new_payment("/payments");
         let first = send(&envoy, &payment).await;
@@ -152,6 +158,8 @@ async fn a_rate_limit_that_the_user_vouches_for_counts_new_keys_and_no_replays()
         assert!(refused.status == 429 && !refused.is_replay(), "{refused:?}");
     }
     assert_eq!(service.executions_of(&key), 0);
+
+    // Two payments and two refused tries have reached the execution listener, where the limit is.
     assert_eq!(detached_requests(&envoy).await, 4);
 }
 

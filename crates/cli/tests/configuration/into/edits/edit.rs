@@ -1,4 +1,6 @@
 //! Reads `edits.yaml`, and applies an edit to the files of `shop.yaml`.
+//!
+//! An *edit* is a change that a team makes to its bootstrap or its rules, written as patches.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -10,8 +12,10 @@ use testkit::shipped::manager;
 use super::super::protected::first_host;
 use super::servers::Servers;
 
+/// The key of the tests' token, as a JWK.
 const KEY: &str =
     r#"{"kty": "oct", "alg": "HS256", "k": "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY"}"#;
+/// A second key, for an edit that rotates them.
 const NEXT_KEY: &str =
     r#"{"kty": "oct", "alg": "HS256", "k": "ZmVkY2JhOTg3NjU0MzIxMGZlZGNiYTk4NzY1NDMyMTA"}"#;
 
@@ -35,7 +39,8 @@ pub struct Edit {
     pub name: String,
     /// By default, `jwt` and `grpc`.
     behind: Option<Vec<Authentication>>,
-    /// Whether the files show that a payment runs again.
+    /// Whether the files alone prove that a payment runs again, so that the comparison must give an
+    /// error.
     pub is_shown: bool,
     /// The payment's path, if it is not `/payments`.
     pub path: Option<String>,
@@ -86,10 +91,12 @@ impl Edit {
         }
     }
 
+    /// An edit of the filter chain is taken for one that adds TLS.
     pub const fn has_tls(&self) -> bool {
         self.chain.is_some()
     }
 
+    /// Returns the shop's files with this kind of authentication, and with the edit applied.
     pub fn files(&self, authentication: Authentication, servers: &Servers) -> Files {
         let mut shop = parse("shop.yaml", servers);
 

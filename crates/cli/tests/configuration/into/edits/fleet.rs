@@ -1,4 +1,6 @@
 //! Runs many protected files in one Envoy, which is far cheaper than an Envoy for each.
+//!
+//! Each file keeps its own listeners and clusters, under numbered names and on a port of its own.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -6,13 +8,14 @@ use std::process::Command;
 use serde_json::{Value, json};
 use testkit::{Envoy, PATIENCE, Port, Tls, poll_until, process};
 
-/// Has the claims `sub` and `email`.
+/// Alice's token, with the claims `sub` and `email`.
 const TOKEN: &str = "eyJhbGciOiJIUzI1NiJ9.eyJpc3MiOiJpc3N1ZXIiLCJhdWQiOiJhcGkiLCJzdWIiOiJhbGljZSIsImVtYWlsIjoiYWxpY2VAc2hvcC50ZXN0In0.OBVQMPyHgrURMmr53CUpEteqhTDCUr3KyBWzdjzKr5U";
 const RESOURCES: [&str; 2] = ["listeners", "clusters"];
 
 pub struct Fleet {
     pub envoy: Envoy,
     pub bootstrap: Value,
+    /// The ports of all files but the first, which has the Envoy's own.
     ports: Vec<Port>,
 }
 
@@ -103,14 +106,15 @@ fn own_resources<'v>(file: &'v Value, kind: &str) -> impl Iterator<Item = &'v Va
         .filter(|resource| !resource["name"].as_str().unwrap().contains("redis"))
 }
 
-/// Appends a number to each text that is the name of one of those, also inside the filter's
-/// configuration.
+/// Appends a number to each text that is the name of one of the file's own resources, also inside
+/// the filter's configuration.
 fn with_numbered_names(file: &Value, number: usize) -> Value {
     let mut text = file.to_string();
 
     for resource in RESOURCES.iter().flat_map(|kind| own_resources(file, kind)) {
         let name = resource["name"].as_str().unwrap();
 
+        // Inside the filter's configuration, which is a text, the quotes are escaped.
         for quote in ["\"", "\\\""] {
             text = text.replace(
                 &format!("{quote}{name}{quote}"),

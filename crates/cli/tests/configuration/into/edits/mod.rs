@@ -1,5 +1,8 @@
-//! Holds the comparison's word against what happens: a payment is made before each edit of a team's
-//! files, and retried after it.
+//! `envoy-snippet --against` says rightly what an edit of a team's files does to a retry.
+//!
+//! For each edit of `edits.yaml`, a payment is made through the *running* file, and retried through
+//! the edited one. The comparison's *verdict* must fit the retry's *outcome*: see [`judge`]. A
+//! *fleet* is one Envoy that serves many such files, and both fleets share one Redis.
 
 mod edit;
 mod fleet;
@@ -15,6 +18,7 @@ use self::edit::{Authentication, Edit};
 use self::fleet::{Fleet, Payment};
 use self::servers::Servers;
 
+/// So many edits must be tried on the first kind of authentication, or the list was not read.
 const MIN_EDITS: usize = 30;
 /// Of so many harmless edits, one may get a warning.
 const HARMLESS_PER_WARNING: usize = 10;
@@ -58,6 +62,9 @@ async fn behind_ext_authz_the_comparison_says_what_an_edit_does_to_a_retry() {
 async fn assert_verdicts_hold(kinds: [Authentication; 2]) {
     let servers = Servers::start().await;
     let edits = Edit::all(&servers);
+
+    // The running files begin with the unedited one of each kind. An edit with `before` adds its
+    // own.
     let unedited = kinds.map(|kind| protect(&Edit::default(), kind, "", &servers).1);
     let mut running = Vec::from(unedited);
 
@@ -96,7 +103,8 @@ async fn assert_verdicts_hold(kinds: [Authentication; 2]) {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-/// Runs the guide's script on the edited files. After an error, runs it again with `--allow`.
+/// Runs the guide's script on the edited files, against the text of the running one. After an
+/// error, runs it again with `--allow`. Returns the verdict and the protected file.
 fn protect(
     edit: &Edit,
     authentication: Authentication,
@@ -184,6 +192,9 @@ fn judge(results: &[(&Case<'_>, Outcome)]) -> Vec<String> {
             verdict,
             ..
         } = *case;
+
+        // A harmful edit needs at least a warning, and an error if the files show the harm. A
+        // harmless one must get no error.
         let is_right = match outcome {
             Outcome::RanAgain if edit.is_shown => verdict == Verdict::Error,
             Outcome::RanAgain | Outcome::Refused => verdict > Verdict::Quiet && !edit.is_shown,
@@ -226,7 +237,7 @@ fn judge(results: &[(&Case<'_>, Outcome)]) -> Vec<String> {
     faults
 }
 
-/// Compares the file that has all edits with Envoy's dump of it.
+/// Compares the file that has all edits with Envoy's dump of it, which must give no finding.
 async fn differences_from_dump(fleet: &Fleet) -> Vec<String> {
     let folder = Scratch::with_files(&[
         ("envoy.json", &format!("{:#}", fleet.bootstrap)),

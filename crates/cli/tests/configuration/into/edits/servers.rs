@@ -14,8 +14,11 @@ pub struct Servers {
     pub redis: Redis,
     pub service: Origin,
     pub tls: Tls,
+    /// It takes every caller for `alice`, but for `account-1` below `/next`.
     authorizer: Origin,
+    /// It takes every caller for `account-1`.
     next_authorizer: Origin,
+    /// A rate limit service that allows all requests.
     limits: Origin,
 }
 
@@ -67,6 +70,7 @@ impl Servers {
 
 /// Starts a server of `ext_authz` that takes every caller for this account, over HTTP and gRPC.
 async fn start_authorizer(account: &str) -> Origin {
+    // A `CheckResponse` with the status OK, whose `ok_response` sets the header.
     let header = [field(1, "x-account-id"), field(2, account)].concat();
     let ok_response = field(2, field(1, header));
     let check_response = [field(1, ""), field(3, ok_response)].concat();

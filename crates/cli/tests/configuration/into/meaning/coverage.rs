@@ -1,4 +1,9 @@
 //! Each setting that the table keeps occurs in a case that stays detached.
+//!
+//! `TABLE` lists Envoy's settings by their *place*, such as a route or a cluster. A setting is
+//! *kept* if it means the same for a detached request, and *lost* otherwise. A *case* is a file of
+//! `cases/`, with which the test in `mod.rs` proves that. [`Used`] walks each case, and collects
+//! the table's entries in it.
 
 use idempotency_model::meaning::table::{Class, Place, Row, Source, TABLE};
 use serde_json::Value;
@@ -122,6 +127,7 @@ impl Used {
         );
     }
 
+    /// Records the format commands such as `%PROTOCOL%`, and the Lua methods such as `:headers(`.
     fn commands_and_methods(&mut self, text: &str) {
         for after_sign in text.split('%').skip(1) {
             self.name(Place::Command, first_word(after_sign));
@@ -174,6 +180,7 @@ impl Used {
         }
     }
 
+    /// Records the name if the table has it at this place, and returns its class.
     fn name(&mut self, place: Place, name: &str) -> Option<Class> {
         let entry = place.look_up(name)?;
         self.0.push((place, entry.name));

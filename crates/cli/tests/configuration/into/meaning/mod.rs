@@ -1,4 +1,7 @@
 //! A protected Envoy treats a payment as it did before `--into`, under each setting in `cases/`.
+//!
+//! `testkit::differential` sends the same payments through each case's bootstrap with and without
+//! the filter, and compares what arrives.
 
 mod coverage;
 

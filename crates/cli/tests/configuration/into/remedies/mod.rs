@@ -1,4 +1,7 @@
 //! Follows each remedy that `--into` and `validate` print for a bootstrap, as the files in `rows/` say.
+//!
+//! A *row* has a mistake, the message that it causes, and the change that the message advises: see
+//! [`Row`]. With that change, the message must go, and no new one may come.
 
 mod row;
 
@@ -39,6 +42,7 @@ fn each_remedy_ends_its_warning_and_causes_no_other() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 
+    // Each code that one bootstrap can get, and each remedy for a fallback, needs a row.
     let of_bootstraps = Code::ALL
         .iter()
         .filter(|code| !OF_MESHES.contains(code) && !needs_against(**code));
@@ -75,6 +79,8 @@ fn follow(row: &Row, generated: &mut Generated) -> Result<String, String> {
     if !messages.is_empty() || !has_passed {
         return Err(format!("the remedy leads to {messages:#?}"));
     }
+
+    // The result must be detached unless the row says that it is inline.
     if is_detached == row.is_inline {
         return Err(format!("after the remedy, is_detached is {is_detached}"));
     }

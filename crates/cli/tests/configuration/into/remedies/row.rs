@@ -74,11 +74,13 @@ impl Row {
             .unwrap_or_else(|error| panic!("{}: {error}", file.display()))
     }
 
+    /// Returns what the command says before the remedy.
     pub fn with_mistake(&self, generated: &mut Generated) -> Result<Told, String> {
         let edits = self.mistake.clone().unwrap_or_default();
         self.run(&self.slots(), &edits, self.file.as_deref(), generated)
     }
 
+    /// Returns what the command says after the remedy of this message.
     pub fn with_remedy(&self, message: &str, generated: &mut Generated) -> Result<Told, String> {
         let mut slots = self.slots();
         slots.extend(self.then.clone());
@@ -105,6 +107,8 @@ impl Row {
         slots
     }
 
+    /// Runs `--into` with these slots. For a row with a `mistake`, it then edits the result, or
+    /// `file`, and runs `validate` on that.
     fn run(
         &self,
         slots: &Slots,
@@ -170,6 +174,7 @@ fn fill(template: &str, slots: &Slots) -> String {
     text
 }
 
+/// Writes out the abbreviations of long type names.
 fn expand(text: &str) -> String {
     text.replace("$HTTP", "$EXT.filters.http")
         .replace("$EXT", "type.googleapis.com/envoy.extensions")
@@ -190,6 +195,7 @@ fn generate(scratch: &Scratch, flags: &str) -> (Told, String) {
         format!("envoy-snippet idempotency.yaml --into envoy.yaml --module {module} {flags}");
     let ended = run_in(scratch.path(), &Vec::from_iter(line.split_whitespace()));
 
+    // An indented line continues its message. The list of changes has no warnings, and is dropped.
     let mut messages: Vec<String> = Vec::new();
     for line in ended.err.lines() {
         match messages.last_mut() {
