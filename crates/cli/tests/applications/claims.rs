@@ -34,11 +34,9 @@ pub async fn a_payment_runs_once_across_a_refresh(site: &Site<'_>, issuer: &Issu
     assert_eq!(pay(&refreshed).await.expect(201).text, first.text);
 
     // The claims of one token with the signature of the other are not accepted.
-    let forged = format!(
-        "{}.{}",
-        refreshed.rsplit_once('.').unwrap().0,
-        token.rsplit_once('.').unwrap().1
-    );
+    let (claims, _) = refreshed.rsplit_once('.').unwrap();
+    let (_, other_signature) = token.rsplit_once('.').unwrap();
+    let forged = format!("{claims}.{other_signature}");
     pay(&forged).await.expect(401);
     assert_eq!(site.application.runs("payments").await, before + 1);
 
@@ -200,7 +198,7 @@ async fn forged_headers_are_replaced(site: &Site<'_>) {
         assert_eq!(
             seen["headers"][name]
                 .as_str()
-                .map(|it| it.replace(' ', ""))
+                .map(|text| text.replace(' ', ""))
                 .as_deref(),
             Some(value),
             "{name}"

@@ -106,7 +106,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
 
     pay().await.expect(504);
     let refusal = poll_until(PATIENCE, "the claim ends", async || {
-        Some(pay().await).filter(|it| it.status != 409)
+        Some(pay().await).filter(|answer| answer.status != 409)
     })
     .await;
     let problem = refusal.expect(424).json();

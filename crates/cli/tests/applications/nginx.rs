@@ -46,7 +46,7 @@ impl Nginx {
     pub async fn start(scheme: &str, port: Port, server: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-            .map(|it| format!("{it}_temp_path {it};"));
+            .map(|kind| format!("{kind}_temp_path {kind};"));
         // Workers would outlive a killed master.
         let main = "daemon off; master_process off; pid pid; error_log stderr; events {}";
         let text = format!(

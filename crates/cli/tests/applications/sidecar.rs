@@ -59,10 +59,7 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     let [startup, readiness, liveness] = ["startupProbe", "readinessProbe", "livenessProbe"]
         .map(|probe| &container[probe]["httpGet"]);
     assert!(startup["port"] == readiness["port"] && liveness["port"] == readiness["port"]);
-    // `run` lets Envoy use 120 s of CPU time, which at a limit of 100m takes ten times as long.
-    let [period, failures] = ["periodSeconds", "failureThreshold"]
-        .map(|field| container["startupProbe"][field].as_u64().unwrap());
-    assert!(period * failures >= 1200);
+    assert_startup_has_time(container);
 
     // Start the container's command, with local addresses and the folder in place of its mount.
     let changes = [
@@ -90,7 +87,7 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     start.env(container["env"][1]["name"].as_str().unwrap(), "sesame");
     let mut sidecar = Running::spawn(start).await;
 
-    let probe = async |probe: &Value| {
+    let status_of = async |probe: &Value| {
         let request = Request::get(probe["path"].as_str().unwrap());
         send_once(admin.addr(), Protocol::Http1, &request)
             .await
@@ -99,9 +96,9 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     };
     assert_eq!(
         [
-            probe(startup).await,
-            probe(readiness).await,
-            probe(liveness).await
+            status_of(startup).await,
+            status_of(readiness).await,
+            status_of(liveness).await
         ],
         [200; 3]
     );
@@ -127,7 +124,10 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     // While it waits for a payment after SIGTERM, it is alive but no longer ready.
     let held = Held::begin(&origin, http.addr(), &payment()).await;
     let drain = begin_stop(&mut sidecar).await;
-    assert_eq!([probe(readiness).await, probe(liveness).await], [503, 200]);
+    assert_eq!(
+        [status_of(readiness).await, status_of(liveness).await],
+        [503, 200]
+    );
 
     // Kubernetes must not kill it before the sleep, the drain and Envoy's end have passed.
     let pause = container["lifecycle"]["preStop"]["sleep"]["seconds"]
@@ -139,6 +139,13 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     );
     held.finish().await;
     assert_eq!(sidecar.exit_code().await, Some(0));
+}
+
+fn assert_startup_has_time(container: &Value) {
+    // `run` lets Envoy use 120 s of CPU time, which at a limit of 100m takes ten times as long.
+    let [period, failures] = ["periodSeconds", "failureThreshold"]
+        .map(|field| container["startupProbe"][field].as_u64().unwrap());
+    assert!(period * failures >= 1200);
 }
 
 /// Returns the item of the list that has this name.

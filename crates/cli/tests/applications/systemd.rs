@@ -36,22 +36,15 @@ fn the_unit_is_valid_and_hardened() {
     // The unit is valid, and a misspelt setting shows that the check reads it.
     let verify = ["verify", "--man=no"];
     assert_eq!(analyze(&verify, &unit), (true, String::new()));
-    assert!(
-        analyze(&verify, &replaced(&unit, &[("KillMode", "KillMood")]))
-            .1
-            .contains("KillMood")
-    );
+    let (_, complaints) = analyze(&verify, &replaced(&unit, &[("KillMode", "KillMood")]));
+    assert!(complaints.contains("KillMood"));
 
     // The exposure is at most 2 on a scale up to 10. Without two of its settings, the unit fails.
     let security = ["security", "--offline=true", "--threshold=20"];
     assert_eq!(analyze(&security, &unit), (true, String::new()));
-    assert!(
-        !analyze(
-            &security,
-            &replaced(&unit, &[("DynamicUser=yes", ""), ("SystemCallFilter", "#")])
-        )
-        .0
-    );
+    let weakened = replaced(&unit, &[("DynamicUser=yes", ""), ("SystemCallFilter", "#")]);
+    let (is_accepted, _) = analyze(&security, &weakened);
+    assert!(!is_accepted);
 
     // Envoy compiles the filter to machine code, in memory that it writes and then executes.
     assert_eq!(values(&unit, "MemoryDenyWriteExecute"), ["no"]);
@@ -81,13 +74,8 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     let unit = install(root);
     let (upstream, listen) = (format!("http://{}", origin.addr()), port.addr().to_string());
 
-    let store = unit
-        .split_once("--store ")
-        .unwrap()
-        .1
-        .lines()
-        .next()
-        .unwrap();
+    let (_, after_flag) = unit.split_once("--store ").unwrap();
+    let store = after_flag.lines().next().unwrap();
     // The service may write nowhere else.
     assert!(
         Path::new(store).starts_with(root.join("state").join(values(&unit, "StateDirectory")[0]))

@@ -8,7 +8,7 @@ pub fn first_missing<'a>(shown: &'a str, printed: &str) -> Option<&'a str> {
         .filter(|line| !matches!(line.trim(), "" | "…"));
 
     // Each search goes on where the last one ended, so the order counts.
-    shown.find(|line| !printed.any(|it| fits(&words(line), &it)))
+    shown.find(|line| !printed.any(|candidate| fits(&words(line), &candidate)))
 }
 
 /// Reduces each run of spaces to one, since the width of a column can depend on a port or a time.

@@ -11,26 +11,17 @@ pub enum Step {
     In(String),
     /// Servers, tools and further ports.
     Needs(Vec<String>),
-    Save {
-        file: String,
-        text: String,
-    },
+    /// A block that the reader saves as this file.
+    Save { file: String, text: String },
     /// A block that shows this file of the repository.
-    Shows {
-        file: String,
-        text: String,
-    },
-    Start {
-        ports: Vec<u16>,
-        script: String,
-    },
-    Stop {
-        port: u16,
-    },
-    Run {
-        status: i32,
-        script: String,
-    },
+    Shows { file: String, text: String },
+    /// A script that keeps running, and serves on these ports.
+    Start { ports: Vec<u16>, script: String },
+    /// Ctrl-C in the terminal that serves this port.
+    Stop { port: u16 },
+    /// A script that must end with this exit status.
+    Run { status: i32, script: String },
+    /// Lines that the last `Run` must have printed.
     Prints(String),
 }
 
@@ -54,6 +45,7 @@ pub fn steps(page: &str, variants: &[&str]) -> Vec<(usize, Step)> {
     lines.iter().enumerate().filter_map(step).collect()
 }
 
+/// Parses a mark's text after its colon. `rest` has the page's lines below the mark.
 fn parse(mark: &str, rest: &[&str]) -> Option<Step> {
     let words: Vec<&str> = mark.strip_suffix("-->")?.split_whitespace().collect();
     Some(match words[..] {

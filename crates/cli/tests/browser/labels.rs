@@ -21,14 +21,14 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     );
 
     // Three payments fail: one with a 500, and two by a reset, with hostile order numbers.
-    let long = hostile("order", 400);
+    let long_order = hostile("order", 400);
     let wanted = shop
         .fail(charge("/payments/busy").header("x-order", "100482"))
         .await;
     let resets = [
         shop.fail(charge("/payments/reset").header("x-order", "A-17\u{202e}81"))
             .await,
-        shop.fail(charge("/orders/reset").header("x-order", &long))
+        shop.fail(charge("/orders/reset").header("x-order", &long_order))
             .await,
     ];
 
@@ -38,7 +38,7 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     assert_inert(
         &browser,
         "labels-overview",
-        &["A-17\\u{202e}81", &long[..120]],
+        &["A-17\\u{202e}81", &long_order[..120]],
     )
     .await;
 
@@ -65,7 +65,7 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     browser
         .open(&page(&console, &format!("/records/{}", resets[1].digits)))
         .await;
-    assert_inert(&browser, "labels-hostile", &[&long]).await;
+    assert_inert(&browser, "labels-hostile", &[&long_order]).await;
 
     // Filter by the reason, where the key R chooses the reset, and tick all that is left.
     browser.open(&page(&console, "/")).await;

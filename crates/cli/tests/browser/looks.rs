@@ -20,6 +20,10 @@ const LIGHT_ABOVE: f64 = 0.8;
 /// The rest of a long list shows nothing new.
 const MAX_SCREENSHOT_HEIGHT: u64 = 2400;
 
+/// The values of `is_quick`, for a screenshot.
+const QUICK: bool = true;
+const SMALL: bool = false;
+
 /// The result of `measure.js`.
 #[derive(Debug, Deserialize)]
 struct Measures {
@@ -56,7 +60,7 @@ pub async fn check(browser: &Browser, name: &str) {
     ] {
         let name = format!("{name}-{variant}");
         let page = show(browser, scheme, width).await;
-        screenshot(browser, &page, &folder.join(format!("{name}.png")), true).await;
+        screenshot(browser, &page, &folder.join(format!("{name}.png")), QUICK).await;
 
         assert_eq!(page.width, width, "{name} scrolls sideways");
         assert!(
@@ -90,7 +94,7 @@ pub async fn publish(browser: &Browser, path: &str) {
         browser,
         &show(browser, "light", DESKTOP).await,
         &project(path),
-        false,
+        SMALL,
     )
     .await;
 }

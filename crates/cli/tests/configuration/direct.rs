@@ -49,11 +49,11 @@ fn findings(documents: &[&Value]) -> Vec<String> {
 
     let findings = checked["files"][0]["findings"].as_array().unwrap().iter();
     findings
-        .map(|it| {
+        .map(|finding| {
             format!(
                 "{} {}",
-                it["severity"].as_str().unwrap(),
-                it["code"].as_str().unwrap()
+                finding["severity"].as_str().unwrap(),
+                finding["code"].as_str().unwrap()
             )
         })
         .collect()

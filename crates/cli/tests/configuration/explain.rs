@@ -108,7 +108,7 @@ fn what_passes_and_what_is_refused_is_told_with_its_reason() {
         (&["--path", "/x", "--route-rule", "nobody"], 500, "misconfigured"),
     ];
     for (arguments, status, kind) in rows {
-        let told = explain(1, arguments);
+        let told = explain(exit::FINDINGS, arguments);
         let reply = &told["verdict"]["reply"];
         assert_eq!(
             (&reply["status"], &reply["type"]),
@@ -185,7 +185,7 @@ fn every_state_of_the_record_has_its_answer() {
     );
 
     // Without the JWT claim and the certificate, the request has no scope.
-    explain(1, &[&["--path", "/waits"][..], &KEY].concat());
+    explain(exit::FINDINGS, &[&["--path", "/waits"][..], &KEY].concat());
 }
 
 #[test]

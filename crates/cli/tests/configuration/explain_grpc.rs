@@ -44,7 +44,7 @@ fn a_call_is_shown_with_its_key_its_fingerprint_and_the_statuses_of_grpc() {
         .as_array()
         .unwrap()
         .iter()
-        .map(|it| &it["answer"])
+        .map(|entry| &entry["answer"])
         .collect();
     assert_eq!(
         answers[1],

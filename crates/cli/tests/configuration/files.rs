@@ -165,9 +165,13 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
 
     for (content, code, says) in [
         ("hunter2", 0, ""),
-        ("hunter2\n", 1, "password.txt ends with a newline"),
-        ("hunter2\r\n", 1, "error[redis-password]"),
-        ("\u{feff}hunter2", 1, "byte order mark"),
+        (
+            "hunter2\n",
+            exit::FINDINGS,
+            "password.txt ends with a newline",
+        ),
+        ("hunter2\r\n", exit::FINDINGS, "error[redis-password]"),
+        ("\u{feff}hunter2", exit::FINDINGS, "byte order mark"),
     ] {
         scratch.put("password.txt", content);
         assert!(

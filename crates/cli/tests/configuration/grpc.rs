@@ -80,62 +80,11 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     let off = json!({"idempotency-grpc": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true}});
     let route = |number: usize| format!("{MANAGER}/route_config/virtual_hosts/0/routes/{number}");
 
-    // `lack` is the finding if Lua is certainly missing, and `doubt` the one if that can't be told.
     for (base, lack) in [
         (&inline, "warning/grpc-lua ALREADY_EXISTS"),
         (&detached, "error/grpc-lua neither"),
     ] {
-        let doubt = "warning/grpc-lua can't tell";
-        cases.add(with_chain(base, |_| {}), &[]);
-
-        // Lua is removed, in front of our filter, or disabled.
-        cases.add(with_chain(base, |filters| drop(filters.remove(1))), &[lack]);
-        cases.add(with_chain(base, |filters| filters.swap(0, 1)), &[lack]);
-        cases.add(
-            with_chain(base, |filters| filters[1]["disabled"] = json!(true)),
-            &[lack],
-        );
-
-        // Its script is changed or commented out. Comments beside it do no harm.
-        for (old, new, findings) in [
-            ("h:body(true)", "h:body()", &[lack][..]),
-            ("envoy_on_response", "envoy_on_request", &[lack]),
-            ("function envoy", "-- function envoy", &[lack]),
-            ("h:body(true)", r"--[=[ ]]\n h:body(true) ]=]", &[lack]),
-            (
-                "function envoy",
-                r"-- [a] note\n--[[ another ]] function envoy",
-                &[],
-            ),
-        ] {
-            cases.add(edit(&with_chain(base, |_| {}), old, new), findings);
-        }
-
-        // Its matcher skips all calls, none of them, or perhaps some.
-        cases.add(
-            with_chain(base, |filters| skipping(filters, ":method", "POST")),
-            &[lack],
-        );
-        cases.add(
-            with_chain(base, |filters| skipping(filters, ":method", "GET")),
-            &[],
-        );
-        cases.add(
-            with_chain(base, |filters| {
-                skipping(filters, "content-type", "text/html")
-            }),
-            &[doubt],
-        );
-
-        // Its script is in a file that `validate` doesn't see.
-        let from_file = json!({"filename": "grpc.lua"});
-        cases.add(
-            with_chain(base, |filters| {
-                filters[1]["typed_config"]["extension_config"]["typed_config"]["default_source_code"] =
-                    from_file
-            }),
-            &[doubt],
-        );
+        add_chains_that_may_lack_lua(&mut cases, base, lack);
     }
 
     let disabled_on = |number| {
@@ -157,7 +106,67 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     cases.add(edit(&only_web, "HTTP1", "AUTO"), &["error/grpc-lua"]);
     cases.add(only_web, &[]);
 
-    // The native module needs no Lua filter.
+    assert_native_module_needs_no_lua();
+
+    cases.check();
+}
+
+/// `lack` is the finding if Lua is certainly missing, and `doubt` the one if that can't be told.
+fn add_chains_that_may_lack_lua(cases: &mut Cases, base: &Value, lack: &'static str) {
+    let doubt = "warning/grpc-lua can't tell";
+    cases.add(with_chain(base, |_| {}), &[]);
+
+    // Lua is removed, in front of our filter, or disabled.
+    cases.add(with_chain(base, |filters| drop(filters.remove(1))), &[lack]);
+    cases.add(with_chain(base, |filters| filters.swap(0, 1)), &[lack]);
+    cases.add(
+        with_chain(base, |filters| filters[1]["disabled"] = json!(true)),
+        &[lack],
+    );
+
+    // Its script is changed or commented out. Comments beside it do no harm.
+    for (old, new, findings) in [
+        ("h:body(true)", "h:body()", &[lack][..]),
+        ("envoy_on_response", "envoy_on_request", &[lack]),
+        ("function envoy", "-- function envoy", &[lack]),
+        ("h:body(true)", r"--[=[ ]]\n h:body(true) ]=]", &[lack]),
+        (
+            "function envoy",
+            r"-- [a] note\n--[[ another ]] function envoy",
+            &[],
+        ),
+    ] {
+        cases.add(edit(&with_chain(base, |_| {}), old, new), findings);
+    }
+
+    // Its matcher skips all calls, none of them, or perhaps some.
+    cases.add(
+        with_chain(base, |filters| skipping(filters, ":method", "POST")),
+        &[lack],
+    );
+    cases.add(
+        with_chain(base, |filters| skipping(filters, ":method", "GET")),
+        &[],
+    );
+    cases.add(
+        with_chain(base, |filters| {
+            skipping(filters, "content-type", "text/html")
+        }),
+        &[doubt],
+    );
+
+    // Its script is in a file that `validate` doesn't see.
+    let from_file = json!({"filename": "grpc.lua"});
+    cases.add(
+        with_chain(base, |filters| {
+            filters[1]["typed_config"]["extension_config"]["typed_config"]["default_source_code"] =
+                from_file
+        }),
+        &[doubt],
+    );
+}
+
+fn assert_native_module_needs_no_lua() {
     let native = bootstrap(&[], &["--host", "native"]).to_string();
     assert!(
         !native.contains("idempotency-grpc") && native.contains("payments-grpc"),
@@ -173,8 +182,6 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
         .out
         .contains("[grpc-")
     );
-
-    cases.check();
 }
 
 #[test]
@@ -270,29 +277,33 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         cases.add(retrying, &["error/route-retries"]);
     }
 
+    add_translators(&mut cases, &inline);
+
+    cases.check();
+}
+
+fn add_translators(cases: &mut Cases, inline: &Value) {
     // gRPC-Web belongs in front of our filter, and the JSON transcoder behind Lua.
     let (web, transcoder) = (
         entry("grpc_web", "GrpcWeb"),
         entry("grpc_json_transcoder", "GrpcJsonTranscoder"),
     );
     cases.add(
-        with_chain(&inline, |filters| filters.insert(0, web.clone())),
+        with_chain(inline, |filters| filters.insert(0, web.clone())),
         &[],
     );
     cases.add(
-        with_chain(&inline, |filters| filters.insert(2, web)),
+        with_chain(inline, |filters| filters.insert(2, web)),
         &["warning/grpc-web"],
     );
     cases.add(
-        with_chain(&inline, |filters| filters.insert(0, transcoder.clone())),
+        with_chain(inline, |filters| filters.insert(0, transcoder.clone())),
         &["warning/grpc-transcoder"],
     );
     cases.add(
-        with_chain(&inline, |filters| filters.insert(2, transcoder)),
+        with_chain(inline, |filters| filters.insert(2, transcoder)),
         &[],
     );
-
-    cases.check();
 }
 
 #[test]

@@ -89,7 +89,7 @@ fn a_bootstrap_has_no_neighbours_but_its_xds_files() {
 
     let line = read("envoy/rds/routes.yaml")
         .lines()
-        .position(|it| it.contains("connect-failure,"))
+        .position(|line| line.contains("connect-failure,"))
         .unwrap()
         + 1;
     let retries = format!("envoy/rds/routes.yaml:{line} error/route-retries");

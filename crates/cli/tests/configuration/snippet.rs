@@ -14,6 +14,10 @@ use testkit::{
     Origin, Port, Process, Protocol, Redis, Request, Wasm, exit, new_payment, send_once, unique_key,
 };
 
+/// The values of `detached`.
+const DETACHED: bool = true;
+const INLINE: bool = false;
+
 /// Returns a configuration with the one rule `p`, for the store `embedded`, `redis`, `gateway`
 /// (Redis over HTTP) or `service` (`serve-store`, here with a body reader).
 fn plugin(store: &str, detached: bool) -> String {
@@ -73,7 +77,7 @@ fn whole(scratch: &Scratch, plugin: &str, more: &[&str]) -> String {
 
 #[test]
 fn a_rule_of_any_size_needs_no_larger_buffer() {
-    let usual = plugin("embedded", false);
+    let usual = plugin("embedded", INLINE);
     let mut any_size: serde_json::Value = serde_json::from_str(&usual).unwrap();
     any_size["rules"][0]["fingerprint"] = json!({"body": false, "headers": ["content-digest"]});
     any_size["rules"][0]["max_request_body_bytes"] = json!("unlimited");
@@ -120,13 +124,13 @@ fn an_envoy_takes_every_topology() {
     // The store, whether the rule is detached, and further flags.
     #[rustfmt::skip]
     let rows = [
-        ("embedded", false, &[][..]),
-        ("embedded", true, &["--upstream", "payments.internal:80"]),
-        ("gateway", true, &["--redis", "rest.internal:443", "--tls"]),
-        ("service", false, &["--store-service", "127.0.0.1:9000"]),
-        ("redis", true, &["--redis", "10.0.0.1:6380"]),
-        ("redis", false, &["--topology", "redis-cluster", "--redis", "a.internal:6379", "--redis", "b.internal:6379"]),
-        ("redis", false, &["--redis", "redis.internal:6379", "--tls", "--password-file", &secret, "--user", "idem"]),
+        ("embedded", INLINE, &[][..]),
+        ("embedded", DETACHED, &["--upstream", "payments.internal:80"]),
+        ("gateway", DETACHED, &["--redis", "rest.internal:443", "--tls"]),
+        ("service", INLINE, &["--store-service", "127.0.0.1:9000"]),
+        ("redis", DETACHED, &["--redis", "10.0.0.1:6380"]),
+        ("redis", INLINE, &["--topology", "redis-cluster", "--redis", "a.internal:6379", "--redis", "b.internal:6379"]),
+        ("redis", INLINE, &["--redis", "redis.internal:6379", "--tls", "--password-file", &secret, "--user", "idem"]),
     ];
     for (store, detached, more) in rows {
         let scratch = Scratch::new();
@@ -140,7 +144,7 @@ fn an_envoy_takes_every_topology() {
 #[test]
 fn an_envoy_takes_a_timeout_whose_share_is_no_round_number() {
     let scratch = Scratch::new();
-    let plugin = plugin("redis", false).replace("2s", "1500ms");
+    let plugin = plugin("redis", INLINE).replace("2s", "1500ms");
 
     let file = whole(&scratch, &plugin, &["--redis", "127.0.0.1:1"]);
 
@@ -162,7 +166,7 @@ fn assert_envoy_accepts(file: &str, case: &str) {
 #[test]
 fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
     let scratch = Scratch::new();
-    let file = scratch.put("plugin.json", &plugin("redis", true));
+    let file = scratch.put("plugin.json", &plugin("redis", DETACHED));
     let parts = run(&["snippet", &file]).expect(0, "").out;
     let parts_file = scratch.put("parts.yaml", &parts);
 
@@ -185,7 +189,7 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
     }
 
     // Each line of the parts is in the whole, except comments, headings and the module's path.
-    let whole = std::fs::read_to_string(whole(&scratch, &plugin("redis", true), &[])).unwrap();
+    let whole = std::fs::read_to_string(whole(&scratch, &plugin("redis", DETACHED), &[])).unwrap();
     for line in parts
         .lines()
         .filter(|line| !line.trim_start().starts_with('#') && !line.contains("filename:"))
@@ -218,7 +222,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         "--admin-port",
         &admin_text,
     ];
-    let file = whole(&scratch, &plugin("redis", true), &places);
+    let file = whole(&scratch, &plugin("redis", DETACHED), &places);
 
     let (envoy, log) = (port.addr(), scratch.0.path().join("log"));
     let _envoy = Process::serving(super::envoy_on(&file), &log, envoy)
@@ -226,8 +230,8 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         .unwrap();
 
     let (key, request) = new_payment("/pay?b=2&a=1");
-    let first = send_once(envoy, Protocol::BOTH[0], &request).await.unwrap();
-    let retry = send_once(envoy, Protocol::BOTH[0], &request).await.unwrap();
+    let first = send_once(envoy, Protocol::Http1, &request).await.unwrap();
+    let retry = send_once(envoy, Protocol::Http1, &request).await.unwrap();
     assert_eq!(
         (first.status, retry.status),
         (200, 200),
@@ -246,7 +250,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         .unwrap_or_else(|| envoy.to_string());
     let (key_line, plugin) = (
         format!("Idempotency-Key: {key}"),
-        scratch.put("explained.json", &plugin("redis", true)),
+        scratch.put("explained.json", &plugin("redis", DETACHED)),
     );
     let request = [
         "--path",
@@ -299,7 +303,7 @@ async fn localhost_leads_to_servers_that_listen_on_ipv4_alone() {
         "--admin-port",
         &admin.number().to_string(),
     ];
-    let file = whole(&scratch, &plugin("redis", false), &places);
+    let file = whole(&scratch, &plugin("redis", INLINE), &places);
 
     let mut command = Command::new(binary());
     command.args(["--disable-hot-restart", "--concurrency", "1", "-c", &file]);
@@ -330,7 +334,7 @@ fn each_store_on_localhost_is_tried_in_both_address_families() {
         ("service", "--store-service"),
     ] {
         for (address, tries_both) in [("localhost:9000", true), ("store.test:9000", false)] {
-            let file = whole(&scratch, &plugin(store, false), &[option, address]);
+            let file = whole(&scratch, &plugin(store, INLINE), &[option, address]);
             let text = std::fs::read_to_string(file).unwrap();
 
             assert_eq!(text.contains("type: LOGICAL_DNS"), tries_both, "{text}");
@@ -388,7 +392,7 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
         for _ in 0..2 {
             let request = Request::post(path).key(&key);
             assert_eq!(
-                send_once(envoy, Protocol::BOTH[0], &request)
+                send_once(envoy, Protocol::Http1, &request)
                     .await
                     .unwrap()
                     .status,
@@ -400,9 +404,9 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
         // The filter strips this header from every request it sees.
         let keyless = Request::post(path).header(MARK, path);
         send_once(envoy, Protocol::Http1, &keyless).await.unwrap();
-        let seen = origin.executions(|seen| seen.header(MARK) == Some(path)) == 1;
+        let has_skipped = origin.executions(|seen| seen.header(MARK) == Some(path)) == 1;
         assert_eq!(
-            (origin.executions_of(&key), seen),
+            (origin.executions_of(&key), has_skipped),
             (executions, skips),
             "{path}"
         );

@@ -42,8 +42,8 @@ const DEFAULTS: [(&str, &str); 5] = [
 /// Returns the listener on one line, with this text in place of the mark.
 fn listener(mark: &str, text: &str) -> String {
     let listener = LISTENER.replace('\n', " ");
-    DEFAULTS.iter().fold(listener, |all, (it, default)| {
-        all.replace(it, if *it == mark { text } else { default })
+    DEFAULTS.iter().fold(listener, |all, (name, default)| {
+        all.replace(name, if *name == mark { text } else { default })
     })
 }
 
@@ -246,7 +246,7 @@ fn findings(listener: &str) -> Vec<String> {
     let mut found: Vec<String> = found
         .iter()
         .chain(notes)
-        .map(|it| format!("{} {}", it["code"], it["message"]))
+        .map(|finding| format!("{} {}", finding["code"], finding["message"]))
         .collect();
     found.sort();
     found
@@ -271,7 +271,7 @@ async fn every_spelling_gets_the_findings_of_what_envoy_reads() {
             "{text}"
         );
         assert_eq!(
-            found.iter().any(|it| it.contains(finding)),
+            found.iter().any(|text| text.contains(finding)),
             *is_expected,
             "{text}: {found:?}"
         );

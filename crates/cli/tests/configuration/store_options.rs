@@ -1,9 +1,8 @@
 //! No option of the store is ignored in silence: each has an effect, or gets a warning.
 //!
 //! A *case* is a command line and a *sign*, a text in the output that shows either. An error about
-//! a missing file is a sign too, since the option was read. The first test writes the files that
-//! the cases name. The other two follow `--redis` into real Envoys, and the store's address into
-//! `--against`.
+//! a missing file is a sign too, since the option was read. Two further tests follow `--redis` into
+//! real Envoys, and the store's address into `--against`.
 
 use std::collections::BTreeSet;
 
@@ -109,70 +108,8 @@ const OF_FILES: &[Case] = &[
 async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand() {
     let (redis, nowhere, scratch) = (Redis::start().await, Port::new(), Scratch::new());
 
-    let with_run = |more: &str| {
-        format!(
-            "run: {{ upstream: \"{}\", listen: 0, {more} }}\n{RULES}",
-            nowhere.addr()
-        )
-    };
-    scratch.put("password", "sesame");
-    scratch.put(
-        "memory.yaml",
-        &format!("store: {{ shared_data: {{}} }}\n{RULES}"),
-    );
-    scratch.put(
-        "native.yaml",
-        &format!("store: {{ redis: {{ url: \"redis://127.0.0.1:1\" }} }}\n{RULES}"),
-    );
-    scratch.put(
-        "both.yaml",
-        &(with_run("store: both.db") + "store: { shared_data: {} }\n"),
-    );
-    scratch.put(
-        "login.yaml",
-        &with_run("redis: \"127.0.0.1:1\", redis_user: own"),
-    );
-    scratch.put(
-        "limit.yaml",
-        &with_run("redis: \"127.0.0.1:1\", store_limit: 1MiB"),
-    );
-    scratch.put("envoy.yaml", &read("envoy/minimal.yaml"));
-
-    let readers = [
-        "list".to_owned(),
-        format!("inspect {RECORD}"),
-        format!("forget --yes {RECORD}"),
-        format!("resolve --yes --release {RECORD}"),
-        "console".to_owned(),
-        "settle --url http://NOWHERE/settle --config memory.yaml".to_owned(),
-    ];
-    let mut cases: Vec<(String, &str)> = OF_FILES
-        .iter()
-        .map(|(line, sign)| ((*line).to_owned(), *sign))
-        .collect();
-    let mut add = |subcommand: &str, own: &'static [Case]| {
-        cases.extend(
-            own.iter()
-                .map(|(options, sign)| (format!("{subcommand} {options}"), *sign)),
-        );
-    };
-
-    for reader in &readers {
-        add(reader, OF_EVERY_CLIENT);
-        add(reader, OF_OWN_CLIENT);
-        add(reader, OF_READERS);
-    }
-    add("serve-store --listen 127.0.0.1:0", OF_EVERY_CLIENT);
-    add("serve-store --listen 127.0.0.1:0", OF_OWN_CLIENT);
-    add(
-        "run --upstream NOWHERE --listen 0 --config memory.yaml",
-        OF_EVERY_CLIENT,
-    );
-    add(
-        "run --upstream NOWHERE --listen 0 --config memory.yaml",
-        OF_ENVOY,
-    );
-    add("run", OF_RUN);
+    write_named_files(&scratch, &nowhere);
+    let cases = all_cases();
     assert_covers_the_help(&cases);
 
     for (line, sign) in cases {
@@ -221,6 +158,79 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
 
         process.kill();
     }
+}
+
+/// Writes the files that the cases name.
+fn write_named_files(scratch: &Scratch, nowhere: &Port) {
+    let with_run = |more: &str| {
+        format!(
+            "run: {{ upstream: \"{}\", listen: 0, {more} }}\n{RULES}",
+            nowhere.addr()
+        )
+    };
+    scratch.put("password", "sesame");
+    scratch.put(
+        "memory.yaml",
+        &format!("store: {{ shared_data: {{}} }}\n{RULES}"),
+    );
+    scratch.put(
+        "native.yaml",
+        &format!("store: {{ redis: {{ url: \"redis://127.0.0.1:1\" }} }}\n{RULES}"),
+    );
+    scratch.put(
+        "both.yaml",
+        &(with_run("store: both.db") + "store: { shared_data: {} }\n"),
+    );
+    scratch.put(
+        "login.yaml",
+        &with_run("redis: \"127.0.0.1:1\", redis_user: own"),
+    );
+    scratch.put(
+        "limit.yaml",
+        &with_run("redis: \"127.0.0.1:1\", store_limit: 1MiB"),
+    );
+    scratch.put("envoy.yaml", &read("envoy/minimal.yaml"));
+}
+
+/// Returns each whole command line with its sign.
+fn all_cases() -> Vec<(String, &'static str)> {
+    let readers = [
+        "list".to_owned(),
+        format!("inspect {RECORD}"),
+        format!("forget --yes {RECORD}"),
+        format!("resolve --yes --release {RECORD}"),
+        "console".to_owned(),
+        "settle --url http://NOWHERE/settle --config memory.yaml".to_owned(),
+    ];
+    let mut cases: Vec<(String, &str)> = OF_FILES
+        .iter()
+        .map(|(line, sign)| ((*line).to_owned(), *sign))
+        .collect();
+    let mut add = |subcommand: &str, own: &'static [Case]| {
+        cases.extend(
+            own.iter()
+                .map(|(options, sign)| (format!("{subcommand} {options}"), *sign)),
+        );
+    };
+
+    for reader in &readers {
+        add(reader, OF_EVERY_CLIENT);
+        add(reader, OF_OWN_CLIENT);
+        add(reader, OF_READERS);
+    }
+    add("serve-store --listen 127.0.0.1:0", OF_EVERY_CLIENT);
+    add("serve-store --listen 127.0.0.1:0", OF_OWN_CLIENT);
+    add(
+        "run --upstream NOWHERE --listen 0 --config memory.yaml",
+        OF_EVERY_CLIENT,
+    );
+    add(
+        "run --upstream NOWHERE --listen 0 --config memory.yaml",
+        OF_ENVOY,
+    );
+    add("run", OF_RUN);
+
+    cases
 }
 
 /// Fails if the help of a subcommand has an option of the store that no case tries.

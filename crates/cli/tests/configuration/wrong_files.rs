@@ -78,15 +78,24 @@ fn the_rules_and_the_bootstrap_in_each_others_place_are_told_apart() {
 fn a_template_is_named_with_its_line() {
     // Each has its placeholder on line 2. With it comes the exit code of `validate`.
     for (text, validate_code) in [
-        ("# Helm\nstatic_resources: {{ .Values.a }}", 2),
-        ("\n{{- if .Values.a }}\nstatic_resources: {}\n{{- end }}", 1),
+        ("# Helm\nstatic_resources: {{ .Values.a }}", exit::USAGE),
+        (
+            "\n{{- if .Values.a }}\nstatic_resources: {}\n{{- end }}",
+            exit::FINDINGS,
+        ),
         (
             "static_resources:\n{% if a %}\n  clusters: []\n{% endif %}",
-            2,
+            exit::USAGE,
         ),
-        ("admin: {}\n<% if a %>\nstatic_resources: {}", 2),
-        ("static_resources:\n  clusters: [{ name: ${NAME} }]", 2),
-        ("{\"static_resources\":\n  {\"clusters\": ${CLUSTERS}}}", 1),
+        ("admin: {}\n<% if a %>\nstatic_resources: {}", exit::USAGE),
+        (
+            "static_resources:\n  clusters: [{ name: ${NAME} }]",
+            exit::USAGE,
+        ),
+        (
+            "{\"static_resources\":\n  {\"clusters\": ${CLUSTERS}}}",
+            exit::FINDINGS,
+        ),
     ] {
         with_file(text, INTO).expect(exit::USAGE, "line 2: this is a template");
         with_file(text, EXPLAIN).expect(exit::USAGE, "this is a template");
@@ -163,9 +172,9 @@ fn rules_without_a_store_are_sent_to_a_flag_that_works() {
     let rules = "rules: [{ name: all, scope: shared }]";
 
     for (line, code) in [
-        ("validate given", 1),
-        (EXPLAIN, 2),
-        ("envoy-snippet given", 2),
+        ("validate given", exit::FINDINGS),
+        (EXPLAIN, exit::USAGE),
+        ("envoy-snippet given", exit::USAGE),
     ] {
         with_file(rules, line).expect(code, "add --redis HOST:PORT");
         with_file(rules, &format!("{line} --redis 127.0.0.1:6390")).expect(0, "");

@@ -39,6 +39,11 @@ fn with(request: &Request, name: &str, value: &str) -> Request {
     request.clone().without(name).header(name, value)
 }
 
+/// The request as a page that is served under this name would send it.
+fn under(request: &Request, host: &str) -> Request {
+    with(request, "origin", &format!("https://{host}")).authority(host)
+}
+
 #[tokio::test]
 async fn every_page_asset_and_form_needs_the_token() {
     let redis = RedisServer::start();
@@ -46,12 +51,10 @@ async fn every_page_asset_and_form_needs_the_token() {
     assert!(operator.console.addr().ip().is_loopback());
 
     let (before, form) = (redis.record(&key), operator.form(&key, &RELEASE).await);
-    let (record, token) = (
-        path_of(&key),
-        operator.console.url().split_once('=').unwrap().1,
-    );
+    let record = path_of(&key);
+    let (_, token) = operator.console.url().split_once('=').unwrap();
     let cookie = operator.request("/").value("cookie").unwrap().to_owned();
-    let name = cookie.split_once('=').unwrap().0;
+    let (name, _) = cookie.split_once('=').unwrap();
 
     let paths = ["/", "/search?q=0000", &record, "/nothing"]
         .into_iter()
@@ -159,72 +162,10 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
     let key = redis.failed(1);
     let operator = OnCall::start(&redis.url(), &["--allow-host", "Console.Internal"]).await;
     let (before, form) = (redis.record(&key), operator.preview(&key, &RELEASE).await);
-    let (change, own) = (operator.submission(&form), operator.console.addr());
+    let change = operator.submission(&form);
 
-    // Returns the request as a page that is served under this name would send it.
-    let under = |request: &Request, host: &str| {
-        with(request, "origin", &format!("https://{host}")).authority(host)
-    };
-
-    // Its own names are those of the loopback interface and of `--allow-host`, with any port.
-    for host in [
-        "localhost",
-        "LOCALHOST:8080",
-        "127.0.0.1:1",
-        "[::1]:8080",
-        "console.internal:443",
-    ] {
-        operator
-            .send(&operator.request(&path_of(&key)).authority(host))
-            .await
-            .expect(200, "failed");
-    }
-
-    // Under any other name, not even the address with the token is served.
-    let sign_in = operator.request(&operator.console.url()[format!("http://{own}").len()..]);
-    for host in [
-        "other.invalid",
-        "localhost.other.invalid",
-        "a.console.internal",
-        "a@localhost",
-        "192.0.2.1",
-        "",
-    ] {
-        for request in [&operator.request("/"), &sign_in, &change] {
-            let page = operator
-                .send(&under(request, host))
-                .await
-                .expect(421, "--allow-host");
-            assert_restricted(&page, "no-referrer");
-        }
-    }
-
-    // Another origin is refused, even a neighbouring port of the same host.
-    let neighbour = format!("http://127.0.0.1:{}", own.port() ^ 1);
-    for origin in [
-        "http://other.invalid",
-        "null",
-        "",
-        &neighbour,
-        &format!("http://{own}.other.invalid"),
-    ] {
-        for request in [&operator.request("/"), &change] {
-            operator
-                .send(&with(request, "origin", origin))
-                .await
-                .expect(403, "doesn't come from a page");
-        }
-    }
-
-    // A change also needs an origin, and the method POST.
-    operator
-        .send(&change.clone().without("origin"))
-        .await
-        .expect(403, "doesn't come from a page");
-    operator
-        .send(&change.clone().method("GET"))
-        .await
-        .expect(405, "");
+    assert_only_own_names_are_served(&operator, &key, &change).await;
+    assert_other_origins_are_refused(&operator, &change).await;
 
     // The CSRF token is empty, wrong, that of another console, or missing.
     let another = OnCall::start(&redis.url(), &[]).await.form(&key, &[]).await;
@@ -253,4 +194,71 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
         .await
         .expect(200, "Released");
     assert_eq!(redis.record(&key), "");
+}
+
+async fn assert_only_own_names_are_served(operator: &OnCall, key: &str, change: &Request) {
+    // Its own names are those of the loopback interface and of `--allow-host`, with any port.
+    for host in [
+        "localhost",
+        "LOCALHOST:8080",
+        "127.0.0.1:1",
+        "[::1]:8080",
+        "console.internal:443",
+    ] {
+        operator
+            .send(&operator.request(&path_of(key)).authority(host))
+            .await
+            .expect(200, "failed");
+    }
+
+    // Under any other name, not even the address with the token is served.
+    let own = operator.console.addr();
+    let sign_in = operator.request(&operator.console.url()[format!("http://{own}").len()..]);
+    for host in [
+        "other.invalid",
+        "localhost.other.invalid",
+        "a.console.internal",
+        "a@localhost",
+        "192.0.2.1",
+        "",
+    ] {
+        for request in [&operator.request("/"), &sign_in, change] {
+            let page = operator
+                .send(&under(request, host))
+                .await
+                .expect(421, "--allow-host");
+            assert_restricted(&page, "no-referrer");
+        }
+    }
+}
+
+async fn assert_other_origins_are_refused(operator: &OnCall, change: &Request) {
+    let own = operator.console.addr();
+
+    // Another origin is refused, even a neighbouring port of the same host.
+    let neighbour = format!("http://127.0.0.1:{}", own.port() ^ 1);
+    for origin in [
+        "http://other.invalid",
+        "null",
+        "",
+        &neighbour,
+        &format!("http://{own}.other.invalid"),
+    ] {
+        for request in [&operator.request("/"), change] {
+            operator
+                .send(&with(request, "origin", origin))
+                .await
+                .expect(403, "doesn't come from a page");
+        }
+    }
+
+    // A change also needs an origin, and the method POST.
+    operator
+        .send(&change.clone().without("origin"))
+        .await
+        .expect(403, "doesn't come from a page");
+    operator
+        .send(&change.clone().method("GET"))
+        .await
+        .expect(405, "");
 }

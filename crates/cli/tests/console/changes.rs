@@ -54,7 +54,8 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
         )
         .await;
         let (failed, abandoned) = (failed_under(&redis, 1, "payments"), redis.abandoned(2));
-        let (before, kind) = (redis.record(&failed), redis.command(&["TYPE", &failed]));
+        let before = redis.record(&failed);
+        let redis_type = redis.command(&["TYPE", &failed]);
 
         // The preview shows what would be stored and what is left out, and the way back keeps the
         // input.
@@ -99,7 +100,7 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
             [&stored["response"]["body"], &stored["resolved"]["by"]],
             [body, "ann"]
         );
-        assert_eq!(redis.command(&["TYPE", &failed]), kind);
+        assert_eq!(redis.command(&["TYPE", &failed]), redis_type);
         // A reload sends the form again.
         operator.submit(&preview.form()).await.expect(409, CHANGED);
 
@@ -201,7 +202,7 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
         "x".repeat(2048),
     );
     let grpc = |kind, body| [("kind", kind), ("status", ""), ("body", body)];
-    let mut wrong = Vec::new();
+    let mut unnamed_mistakes = Vec::new();
 
     // The record, the fields that differ from `RESOLVE`, and the message.
     #[rustfmt::skip]
@@ -236,7 +237,7 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
         for step in ["preview", "change"] {
             let page = operator.submit(&form.clone().to(step)).await;
             if page.response.status != 422 || !page.text().contains(says) {
-                wrong.push(format!("{fields:?}: {}", page.text()));
+                unnamed_mistakes.push(format!("{fields:?}: {}", page.text()));
                 break;
             }
 
@@ -250,7 +251,7 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
             );
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(unnamed_mistakes.is_empty(), "{unnamed_mistakes:#?}");
     assert_eq!(
         (
             [&http, &call].map(|key| redis.record(key)),
@@ -397,33 +398,38 @@ async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
         operator.submit(&forget).await.expect(409, CHANGED);
         assert!(operator.audited("done").is_empty());
 
-        // Of eight confirmations at once, exactly one wins.
-        let (resolve, release) = (
-            operator.preview(&key, &RESOLVE).await,
-            operator.preview(&key, &RELEASE).await,
-        );
-        let pages = testkit::all_at_once(
-            [&resolve, &release]
-                .repeat(4)
-                .into_iter()
-                .map(|form| operator.submit(form)),
-        );
-        let mut statuses: Vec<u16> = pages
-            .await
-            .iter()
-            .map(|page| page.response.status)
-            .collect();
-        statuses.sort_unstable();
-        assert_eq!(statuses, [200, 409, 409, 409, 409, 409, 409, 409]);
-        assert_eq!(
-            operator.audited("done"),
-            [if redis.record(&key).is_empty() {
-                "released"
-            } else {
-                "resolved"
-            }]
-        );
+        assert_one_confirmation_wins(&redis, &operator, &key).await;
     }
+}
+
+/// `key` is that of a failed record, and the console has made no change yet.
+async fn assert_one_confirmation_wins(redis: &RedisServer, operator: &OnCall, key: &str) {
+    // Of eight confirmations at once, exactly one wins.
+    let (resolve, release) = (
+        operator.preview(key, &RESOLVE).await,
+        operator.preview(key, &RELEASE).await,
+    );
+    let pages = testkit::all_at_once(
+        [&resolve, &release]
+            .repeat(4)
+            .into_iter()
+            .map(|form| operator.submit(form)),
+    );
+    let mut statuses: Vec<u16> = pages
+        .await
+        .iter()
+        .map(|page| page.response.status)
+        .collect();
+    statuses.sort_unstable();
+    assert_eq!(statuses, [200, 409, 409, 409, 409, 409, 409, 409]);
+    assert_eq!(
+        operator.audited("done"),
+        [if redis.record(key).is_empty() {
+            "released"
+        } else {
+            "resolved"
+        }]
+    );
 }
 
 #[tokio::test]

@@ -334,6 +334,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
         };
         site.assert_changes_decide_whether_a_retry_runs().await;
         site.assert_calls_are_resolved().await;
+        // The statuses of a retry while it runs, after a failure, and without a kept response.
         site.assert_each_state_is_foretold("custom", [425, 412, 202])
             .await;
         site.assert_each_state_is_foretold("usual", [409, 424, 409])

@@ -3,10 +3,9 @@
 //! `SHOP` is a bootstrap with the one listener `ingress`. `PAYMENTS` has the options for a rule,
 //! and `REDIS` and `POSTGRES` have a `--store`. `hunter2` is a password that no message may show.
 
-use super::{Folder, PAYMENTS, POSTGRES, REDIS, SHOP, with_second_listener};
+use testkit::exit::{REFUSED, USAGE};
 
-const USAGE: i32 = 2;
-const REFUSED: i32 = 4;
+use super::{Folder, PAYMENTS, POSTGRES, REDIS, SHOP, with_second_listener};
 
 /// Runs the command line beside this `envoy.yaml`, and checks that it fails and writes nothing.
 #[track_caller]

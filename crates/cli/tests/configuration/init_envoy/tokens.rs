@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use ring::hmac;
 use serde_json::json;
 use testkit::manifests::edit;
-use testkit::{Envoy, Origin, Protocol, Redis, ask, move_cluster, new_payment};
+use testkit::{Envoy, Origin, Protocol, Redis, ask, exit, move_cluster, new_payment};
 
 use super::{Folder, PAYMENTS, REDIS, SHOP};
 
@@ -72,7 +72,7 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
 
     // The same subject from another issuer is another caller. Each one adds one execution.
     let callers = [("issuer", "alice"), ("issuer", "bob"), ("partner", "alice")];
-    for (earlier, (issuer, subject)) in callers.into_iter().enumerate() {
+    for (earlier_callers, (issuer, subject)) in callers.into_iter().enumerate() {
         let request = payment
             .clone()
             .header("authorization", bearer(issuer, subject));
@@ -81,7 +81,7 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
         let retry = ask(&envoy, Protocol::Http1, &request).await;
 
         assert!(retry.replays(&first), "{first:?} {retry:?}");
-        assert_eq!(origin.executions_of(&key), earlier + 1);
+        assert_eq!(origin.executions_of(&key), earlier_callers + 1);
     }
 
     // One request has no token, and the other a false signature.
@@ -139,9 +139,9 @@ fn providers_that_no_scope_fits_are_named_with_a_remedy() {
     // gets a warning.
     #[rustfmt::skip]
     let rows = [
-        (edit(SHOP, &SHOP[start..end], ""), 2, "add envoy.filters.http.jwt_authn"),
-        (with_partner(SHOP, "forward: true"), 2, "set its issuer"),
-        (with_partner(&own_key, "issuer: partner, payload_in_metadata: other"), 2, "give them the same payload_in_metadata"),
+        (edit(SHOP, &SHOP[start..end], ""), exit::USAGE, "add envoy.filters.http.jwt_authn"),
+        (with_partner(SHOP, "forward: true"), exit::USAGE, "set its issuer"),
+        (with_partner(&own_key, "issuer: partner, payload_in_metadata: other"), exit::USAGE, "give them the same payload_in_metadata"),
         (with_partner(&own_key, "issuer: partner"), 0, "set payload_in_metadata: claims"),
     ];
 

@@ -337,7 +337,8 @@ async fn an_http3_member_runs_a_payment_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_a_member_refuses_blocks_no_key() {
     let service = RefusingService::start();
-    let member = |name| config::cluster(name, service.addr(), true);
+    let speaks_http2 = true;
+    let member = |name| config::cluster(name, service.addr(), speaks_http2);
     let composite = vec![
         cluster_with_members("composite", &json!([{"name": "first"}, {"name": "second"}])),
         member("first"),

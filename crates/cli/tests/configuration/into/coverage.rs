@@ -314,11 +314,12 @@ fn a_listener_that_is_left_out_is_named_unless_it_forwards_nothing() {
 /// Such a listener is not named as one that leads around the filter.
 #[test]
 fn a_listener_without_covered_requests_or_with_the_filter_is_not() {
+    let only_ingress = ["--listener=ingress"];
     let both = ["--listener=ingress", "--listener=other"];
 
     for (source, flags) in [
-        (with_other_listener(only_redirect), &both[..1]),
-        (with_other_listener(only_check_health), &both[..1]),
+        (with_other_listener(only_redirect), &only_ingress[..]),
+        (with_other_listener(only_check_health), &only_ingress[..]),
         (with_other_listener(use_default_chain), &both[..]),
     ] {
         let messages = Protected::new(DETACHED_RULE, &source, flags).messages;

@@ -24,6 +24,10 @@ const RULE: &str = "rules:
 ";
 const ROUTES: &str = "filter_chains/0/filters/0/typed_config/route_config/virtual_hosts/0/routes";
 
+/// The values of `is_native`.
+const NATIVE: bool = true;
+const WASM: bool = false;
+
 /// Sheds in every way once the file `$PRESSURE` says so.
 const OVERLOAD: &str = "overload_manager:
   refresh_interval: 0.01s
@@ -56,12 +60,12 @@ layered_runtime:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_overload_manager_blocks_no_key_of_an_admitted_payment() {
-    assert_overload_blocks_no_key(false).await;
+    assert_overload_blocks_no_key(WASM).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_overload_manager_blocks_no_key_with_the_native_module() {
-    assert_overload_blocks_no_key(true).await;
+    assert_overload_blocks_no_key(NATIVE).await;
 }
 
 /// Here a payment is abandoned when its client has left, and the service still runs it.

@@ -23,6 +23,10 @@ const PLAIN_SHOP: &str = include_str!("../../released/0.5.0/into-source.yaml");
 const INLINE_RULE: &str =
     "rules: [{ name: all, match: { path: { prefix: /payments } }, scope: shared }]";
 
+/// The values of `is_native`.
+const NATIVE: bool = true;
+const WASM: bool = false;
+
 async fn assert_shop_is_protected(guards: Guards, is_native: bool) {
     let shop = RetryingShop::start(guards).await;
     let scratch = Scratch::new();
@@ -53,24 +57,24 @@ async fn start(rules: &str, bootstrap: &str, flags: &[&str], origin: &Origin) ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_and_harmless_ones_stay() {
-    assert_shop_is_protected(Guards::Both, false).await;
+    assert_shop_is_protected(Guards::Both, WASM).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_without_the_guard() {
-    assert_shop_is_protected(Guards::MainListener, false).await;
-    assert_shop_is_protected(Guards::Neither, false).await;
+    assert_shop_is_protected(Guards::MainListener, WASM).await;
+    assert_shop_is_protected(Guards::Neither, WASM).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_under_rules_that_trust_the_routes() {
-    assert_shop_is_protected(Guards::BothWithTrust, false).await;
+    assert_shop_is_protected(Guards::BothWithTrust, WASM).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_retry_runs_a_payment_twice_with_the_native_module() {
-    assert_shop_is_protected(Guards::Both, true).await;
-    assert_shop_is_protected(Guards::Neither, true).await;
+    assert_shop_is_protected(Guards::Both, NATIVE).await;
+    assert_shop_is_protected(Guards::Neither, NATIVE).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -101,6 +101,14 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
     move_cluster(&mut bootstrap, "mirror", mirror.addr());
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
+    assert_each_spelling_runs_once(&envoy, &origin).await;
+    assert_others_are_retried_and_mirrored(&envoy, &origin, &mirror).await;
+    assert_replays_have_the_shops_headers(&envoy, &origin, &public).await;
+    assert_browsers_may_send_the_key(&envoy).await;
+    assert_own_refusal_keeps_its_format(&envoy).await;
+}
+
+async fn assert_each_spelling_runs_once(envoy: &Envoy, origin: &Origin) {
     // In any spelling of its path, a failing payment runs once, and its retry is blocked.
     origin.respond("/", Reply::status(500));
     for path in [
@@ -120,18 +128,24 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
             } else {
                 request
             };
-            let statuses = [
+            let responses = [
                 ask(envoy.addr(), Protocol::Http2, &request).await,
                 ask(envoy.addr(), Protocol::Http2, &request).await,
             ];
             assert_eq!(
-                (statuses.map(|it| it.status), origin.executions_of(&key)),
+                (
+                    responses.map(|response| response.status),
+                    origin.executions_of(&key)
+                ),
                 ([500, 424], 1),
                 "{path}"
             );
         }
     }
+}
 
+/// The service must still answer 500.
+async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, origin: &Origin, mirror: &Origin) {
     // The GET and the search keep their two retries. Another POST shares its route with the
     // payments, and loses them.
     for (request, runs) in [
@@ -148,12 +162,16 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
         );
         assert_eq!(origin.executions_of(&key), runs);
     }
+
     eventually("the mirror has the GET and the search", async || {
         mirror.executions(|_| true) >= 2
     })
     .await;
     assert_eq!(mirror.executions(|_| true), 2);
+}
 
+/// `public` is the port of the listener that denies payments.
+async fn assert_replays_have_the_shops_headers(envoy: &Envoy, origin: &Origin, public: &Port) {
     // A binary and an empty response are replayed with the headers that the shop adds.
     for (path, reply) in [
         ("/payments/made", Reply::ok([0xff, b'%', 0].to_vec())),
@@ -164,8 +182,10 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
         let request = request
             .header("x-user", "mallory")
             .header("origin", "https://shop.test");
+
         let denied = ask(public.addr(), Protocol::Http1, &request).await;
         assert_eq!((denied.status, origin.executions_of(&key)), (403, 0));
+
         let (first, retry) = (
             ask(envoy.addr(), Protocol::Http1, &request).await,
             ask(envoy.addr(), Protocol::Http1, &request).await,
@@ -174,6 +194,8 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
             retry.replays(&first) && origin.executions_of(&key) == 1,
             "{first:?} {retry:?}"
         );
+
+        // The service gets the token's subject, and not the client's own `x-user`.
         assert_eq!(
             origin.requests().last().unwrap().header_lines("x-user"),
             [b"alice"]
@@ -194,8 +216,9 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
             );
         }
     }
+}
 
-    // A browser may send the key.
+async fn assert_browsers_may_send_the_key(envoy: &Envoy) {
     let preflight = Request::new("OPTIONS", "/payments").header("origin", "https://shop.test");
     let preflight = ask(
         envoy.addr(),
@@ -207,8 +230,10 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
         preflight.header("access-control-allow-headers"),
         Some("authorization,idempotency-key")
     );
+}
 
-    // The shop's own refusal keeps its format.
+async fn assert_own_refusal_keeps_its_format(envoy: &Envoy) {
+    // Without a token, `jwt_authn` refuses, and the shop's `local_reply_config` makes that JSON.
     let anonymous = send_once(envoy.addr(), Protocol::Http1, &new_payment("/payments").1)
         .await
         .unwrap();

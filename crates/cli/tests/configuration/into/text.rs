@@ -174,17 +174,7 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
 fn every_line_stays_but_those_that_it_lists() {
     let ended = insert(RULES, SHOP, &[]).expect(0, "");
 
-    // Each of the shop's lines must come after the one that was found last.
-    let mut rest = ended.out.lines();
-    let mut missing: Vec<&str> = Vec::new();
-    for own in SHOP.lines() {
-        let mut after = rest.clone();
-        if after.any(|line| line == own) {
-            rest = after;
-        } else {
-            missing.push(own.trim().split(':').next().unwrap());
-        }
-    }
+    let missing = fields_of_lost_lines(&ended.out);
     assert_eq!(
         missing,
         [
@@ -237,6 +227,23 @@ fn every_line_stays_but_those_that_it_lists() {
     assert_eq!(codes(&ended.out), ["idle-connections"]);
 
     insert(RULES, &ended.out, &[]).expect(exit::REFUSED, "has the idempotency filter already");
+}
+
+/// Returns the field's name of each line of the shop that the output lacks.
+fn fields_of_lost_lines(output: &str) -> Vec<&'static str> {
+    // Each of the shop's lines must come after the one that was found last.
+    let mut rest = output.lines();
+    let mut missing: Vec<&str> = Vec::new();
+    for own in SHOP.lines() {
+        let mut after = rest.clone();
+        if after.any(|line| line == own) {
+            rest = after;
+        } else {
+            missing.push(own.trim().split(':').next().unwrap());
+        }
+    }
+
+    missing
 }
 
 #[test]
@@ -295,7 +302,11 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
             .contains("\"num_retries\": 2.0")
     );
 
-    // With `--json`, the changes and the file are members of a report.
+    assert_json_flag_gives_a_report();
+}
+
+/// With `--json`, the changes and the file are members of a report.
+fn assert_json_flag_gives_a_report() {
     let told = insert(RULES, SHOP, &["--json"]).expect(0, "").json();
     assert_eq!(told["changes"][1]["line"], line_of(SHOP, "32768"));
     assert!(
@@ -327,14 +338,19 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
     );
     assert!(filter_names(&one, 1).contains(&"idempotency".to_owned()));
 
+    assert_listeners_share_an_execution_listener(&both);
+}
+
+/// `both` is the shop with the listeners `ingress` and `public`.
+fn assert_listeners_share_an_execution_listener(both: &str) {
     // Listeners share an execution listener unless the routes that it needs differ, here by a
     // header.
     let alike = both.replace(
         "              - { match: { prefix: /payments }, direct_response: { status: 403 } }\n",
         "",
     );
-    let apart = edit(&both, "value: one", "value: two");
-    for (text, executions) in [(&both, 1), (&alike, 1), (&apart, 2)] {
+    let apart = edit(both, "value: one", "value: two");
+    for (text, execution_listeners) in [(both, 1), (alike.as_str(), 1), (apart.as_str(), 2)] {
         let out = insert(
             RULES,
             text,
@@ -342,7 +358,10 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
         )
         .expect(0, "")
         .out;
-        assert_eq!(out.matches("internal_listener: {}").count(), executions);
+        assert_eq!(
+            out.matches("internal_listener: {}").count(),
+            execution_listeners
+        );
         assert!(!codes(&out).contains(&"execute-routes".to_owned()));
     }
 }
@@ -466,6 +485,6 @@ fn the_source_is_not_its_own_output() {
             ended.status.code(),
             std::fs::read_to_string(source).unwrap().as_str()
         ),
-        (Some(2), SHOP)
+        (Some(exit::USAGE), SHOP)
     );
 }

@@ -15,6 +15,9 @@ use super::protected::{
 
 const ECHO_CLUSTER: &str = "idempotency-trace";
 const CLIENT_SPAN: &str = "00000000000000aa";
+/// Whether the spans of a trace are exported.
+const SAMPLED: bool = true;
+const UNSAMPLED: bool = false;
 
 #[derive(Debug, Clone, Copy)]
 enum Tracer {
@@ -206,11 +209,11 @@ async fn assert_payments_are_traced(shop: &TracedShop) {
     // The sampled ones come last, so that an export of the others would have arrived by the end.
     let mut unsampled_traces = Vec::new();
     for (path, client, is_sampled) in [
-        ("/payments/unsampled", None, false),
-        ("/payments", Some(Context::of_client(false)), false),
-        ("/payments", None, true),
-        ("/payments", Some(Context::of_client(true)), true),
-        ("/payments/inline", None, true),
+        ("/payments/unsampled", None, UNSAMPLED),
+        ("/payments", Some(Context::of_client(UNSAMPLED)), UNSAMPLED),
+        ("/payments", None, SAMPLED),
+        ("/payments", Some(Context::of_client(SAMPLED)), SAMPLED),
+        ("/payments/inline", None, SAMPLED),
     ] {
         let (key, payment) = shop.payment(path, client.as_ref());
         assert!(send(&shop.envoy, &payment).await.ran());
@@ -233,7 +236,7 @@ async fn assert_payments_are_traced(shop: &TracedShop) {
 }
 
 async fn assert_trace_outlives_client(shop: &TracedShop) {
-    for client in [None, Some(Context::of_client(true))] {
+    for client in [None, Some(Context::of_client(SAMPLED))] {
         let (key, payment) = shop.payment("/payments", client.as_ref());
         send_and_leave(&shop.envoy, &shop.service, &payment).await;
 
@@ -269,13 +272,13 @@ async fn a_fingerprint_has_the_clients_traceparent_and_not_envoys() {
     let rules = format!("{DETACHED_RULE}  fingerprint: {{ headers: [traceparent] }}\n");
     let shop = TracedShop::start(tracer, tracer.protect(&rules)).await;
 
-    for client in [None, Some(Context::of_client(true))] {
+    for client in [None, Some(Context::of_client(SAMPLED))] {
         let (key, payment) = shop.payment("/payments", client.as_ref());
         let first = send(&shop.envoy, &payment).await;
         shop.assert_ran_in_trace(&key, client.as_ref()).await;
         assert!(send(&shop.envoy, &payment).await.replays(&first));
 
-        let other_trace = Context::of_client(true);
+        let other_trace = Context::of_client(SAMPLED);
         let other = tracer.add_headers(payment.without("traceparent"), &other_trace);
         assert_eq!(send(&shop.envoy, &other).await.status, 422);
         assert_eq!(shop.service.executions_of(&key), 1);
@@ -306,7 +309,7 @@ async fn a_failing_echo_does_not_fail_the_payment() {
 
 /// Without the echo, the service gets the client's `traceparent` as it was sent.
 async fn assert_runs_with_clients_header(shop: &TracedShop, case: &str) {
-    let (key, payment) = shop.payment("/payments", Some(&Context::of_client(true)));
+    let (key, payment) = shop.payment("/payments", Some(&Context::of_client(SAMPLED)));
     assert!(send(&shop.envoy, &payment).await.ran(), "{case}");
 
     let runs = shop.service.runs_of(&key);

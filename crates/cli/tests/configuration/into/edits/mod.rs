@@ -69,20 +69,20 @@ async fn assert_verdicts_hold(kinds: [Authentication; 2]) {
     let mut running = Vec::from(unedited);
 
     let mut cases = Vec::new();
-    for (index, authentication) in kinds.into_iter().enumerate() {
+    for (unedited_index, authentication) in kinds.into_iter().enumerate() {
         for edit in edits.iter().filter(|edit| edit.is_behind(authentication)) {
-            let mut index = index;
+            let mut running_index = unedited_index;
             if let Some(before) = &edit.before {
-                index = running.len();
+                running_index = running.len();
                 running.push(protect(before, authentication, "", &servers).1);
             }
 
-            let old = running[index].to_string();
+            let old = running[running_index].to_string();
             let (verdict, protected) = protect(edit, authentication, &old, &servers);
             cases.push(Case {
                 edit,
                 authentication,
-                running: index,
+                running: running_index,
                 verdict,
                 protected,
             });
@@ -212,11 +212,16 @@ fn judge(results: &[(&Case<'_>, Outcome)]) -> Vec<String> {
         }
     }
 
-    let with_outcome = |wanted| results.iter().filter(|(_, it)| *it == wanted).count();
+    let with_outcome = |wanted| {
+        results
+            .iter()
+            .filter(|(_, outcome)| *outcome == wanted)
+            .count()
+    };
     let with_verdict = |wanted| {
         results
             .iter()
-            .filter(|(it, _)| it.verdict == wanted)
+            .filter(|(case, _)| case.verdict == wanted)
             .count()
     };
     let harmless = with_outcome(Outcome::Replayed);

@@ -10,6 +10,10 @@ use super::edit::Authentication;
 /// A `RateLimitResponse` whose `overall_code` is OK.
 const WITHIN_LIMIT: [u8; 2] = [0x08, 0x01];
 
+/// The values of the last argument of `cluster`.
+const HTTP1: bool = false;
+const HTTP2: bool = true;
+
 pub struct Servers {
     pub redis: Redis,
     pub service: Origin,
@@ -55,10 +59,10 @@ impl Servers {
         let speaks_grpc = authentication == Authentication::Grpc;
 
         let all = [
-            cluster("shop", self.service.addr(), false),
-            cluster("second", self.service.addr(), false),
+            cluster("shop", self.service.addr(), HTTP1),
+            cluster("second", self.service.addr(), HTTP1),
             cluster("authorizer", authorizer.addr(), speaks_grpc),
-            cluster("limits", self.limits.addr(), true),
+            cluster("limits", self.limits.addr(), HTTP2),
         ];
 
         let text = bootstrap.to_string();
