@@ -1,5 +1,9 @@
-//! The README's table, row by row: `idempotency run` with the file of `init`, on a real Envoy and each store that needs no other program.
-//! It also holds after `envoy-snippet --into`.
+//! The README's table "What a retry gets", row by row, on a real Envoy: behind `idempotency run`
+//! with the file of `init` and each store, and after `envoy-snippet --into`.
+//!
+//! `Table` is a client that has the assertions of the rows. `SHORT_TIMES` are three rules, for
+//! `/waits`, `/hangs` and `/crash`, that shorten the table's minutes to seconds. `origin` is the
+//! service, which counts the executions of each key.
 
 #![allow(
     clippy::unwrap_used,
@@ -19,17 +23,19 @@ use testkit::scratch::Scratch;
 use testkit::table::{SHORT_TIMES, Table};
 use testkit::{Envoy, Origin, Port, Redis, Wasm, envoy, eventually, move_cluster, new_payment};
 
+/// A user's bootstrap with the routes `/search` and `/`, which both retry a 5xx twice.
 const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_shared_data_until_a_restart() {
+    // Without a `store`, the records are in Envoy's memory.
     let (mut shop, table, origin) = Shop::open("").await;
     table.assert_rows_without_a_crash(&origin).await;
 
     let (key, request) = new_payment("/pay");
     assert!(table.ask(&request).await.ran());
     shop.crash().await;
-    // The README names this limit.
+    // The crash loses the record, so the payment runs again. The README names this limit.
     assert!(table.ask(&request).await.ran());
     assert_eq!(origin.executions_of(&key), 2);
 }
@@ -43,6 +49,7 @@ async fn the_table_holds_on_redis() {
         .assert_crash_runs_nothing_again(&origin, async || shop.crash().await)
         .await;
 
+    // While Redis hangs, a payment is refused and doesn't run. Afterwards its retry runs once.
     let (key, request) = new_payment("/pay");
     redis.pause();
     assert_eq!(
@@ -137,6 +144,7 @@ impl Shop {
         (shop, table, origin)
     }
 
+    /// Kills the command, waits until its Envoy has ended too, and starts it again.
     async fn crash(&mut self) {
         self.running.process.kill();
         eventually("Envoy ends", async || {

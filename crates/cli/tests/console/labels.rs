@@ -1,4 +1,9 @@
-//! Labels in the pages, the search by what people know, and the filter.
+//! Labels in the console's pages, the search by what people know, and the list's filter.
+//!
+//! A label is a value of the request, such as its order number, that an unresolved record keeps.
+//! `redis.failed(n)` stores a record that failed with status 500, has no labels, and whose store
+//! key begins with `n` as 16 hexadecimal digits. `OnCall` is a console with the operator ann.
+//! `expect` checks a page's status and text, and `records(id)` gives the keys in one of its lists.
 
 use idempotency::config;
 use idempotency::record::Reason;
@@ -11,8 +16,10 @@ use testkit::cli::on_call::{OnCall, RELEASE, RESOLVE, console};
 use testkit::cli::{Config, seal};
 use testkit::record::{LIFE, PREFIX, claim_ref};
 
+/// What a search says if it finds nothing, but could not look everywhere.
 const MAY_EXIST: &str = "so the record may exist";
 
+/// Stores a failed record with these labels, and returns its key.
 pub fn labelled(redis: &RedisServer, number: u64, labels: &Value) -> String {
     let key = redis.failed(number);
     redis.set_fields(&key, &[("labels", &labels.to_string())]);
@@ -31,6 +38,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
 
         let uuid = "550e8400-e29b-41d4-a716-446655440000";
+        // It has markup and a character that turns the text around, and is too long for a list.
         let hostile = format!("<b>\u{202e}{}", "x".repeat(400));
         let keys = [
             json!({"method": "POST", "path": "/pay", "key": uuid, "caller": "ACME Corp", "order": "1234"}),
@@ -50,6 +58,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
         // This record has no labels, but its store key begins with 1234.
         let alike = redis.completed(0x1234 << 48, b"paid");
 
+        // Each text, and the indices in `keys` of the records that it finds.
         for (text, matches) in [
             ("1234", &[0][..]),
             ("order=1234", &[0]),
@@ -87,6 +96,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
 
         assert_eq!(operator.search("1234").await.records("alike"), [alike]);
 
+        // The lists show the labels as text, and cut a long one.
         let facts = format!(
             "method POST path /pay key {uuid} caller ACME Corp order 1234 error card declined request id req-7"
         );
@@ -102,6 +112,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
                 .contains("x…")
         );
 
+        // The record's page and the preview of a change have them in full.
         operator
             .record(&keys[0])
             .await
@@ -115,6 +126,8 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             .await
             .expect(200, &facts);
 
+        // A completed record has no labels, but the earlier search and the list of decisions still
+        // show this one.
         let resolved = operator
             .change(&keys[0], &RESOLVE)
             .await
@@ -131,6 +144,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             .expect(200, "resolved with status 201 by ann")
             .expect(200, &facts);
 
+        // No label gets into the console's log.
         let output = operator.console.output();
         assert!(
             [uuid, "ACME", "declined", "/pay"]
@@ -144,10 +158,13 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
 #[tokio::test]
 async fn a_search_says_where_it_could_not_look() {
     for redis in RedisServer::of_each_format() {
+        // This configuration encrypts with the key 2026-12, which is in the variable `KEY_a`.
         let config = seal::protected();
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
         let protection = Protection::load(&loaded.protect.unwrap(), seal::key).unwrap();
 
+        // Three failed records: with an encrypted order, with a key but no order, and without
+        // labels.
         let (sealed, claim) = (redis.failed(1), claim_ref(1, 1));
         let labels = json!({"order": "A-17"}).to_string();
         let labels = protection.seal_label(&claim.key, &claim.owner, LabelPart::Request, labels);
@@ -163,6 +180,8 @@ async fn a_search_says_where_it_could_not_look() {
             OnCall::of(command).await
         };
 
+        // Without the key, the search names its gaps: two records have no order, one is encrypted,
+        // and completed ones have no labels.
         let keyless = with_keys(&[]).await;
         let page = keyless.search("order=A-17").await.expect(200, MAY_EXIST);
         let gaps = page.part("gaps");
@@ -185,6 +204,7 @@ async fn a_search_says_where_it_could_not_look() {
             .await
             .expect(200, "status 500 It has no labels");
 
+        // With the key, the encrypted order is found and shown.
         let operator = with_keys(&["KEY_a"]).await;
         assert_eq!(operator.find("A-17").await, sealed);
         operator.overview().await.expect(200, "order A-17");
@@ -197,6 +217,7 @@ async fn a_search_says_where_it_could_not_look() {
                 .contains("are sealed")
         );
 
+        // A search that fails doesn't say that there is no such record.
         drop(redis);
         operator
             .search("A-17")
@@ -208,6 +229,8 @@ async fn a_search_says_where_it_could_not_look() {
 #[tokio::test]
 async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
+
+    // The completed record lies where the filter would store the key "cafe" of the caller "acme".
     let rules = config::load(&std::fs::read(config.file()).unwrap())
         .unwrap()
         .rules;
@@ -227,12 +250,14 @@ async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
         assert_eq!(operator.find(text).await, key);
     }
 
+    // The same key of another caller has no record, and the page only offers a scan.
     let page = operator
         .search("key=cafe caller=other")
         .await
         .expect(200, MAY_EXIST);
     assert!(!has_scanned() && page.part("gaps").contains("Search all records"));
 
+    // With `all`, a scan finds a record that has these labels under another store key.
     let older = labelled(&redis, 2, &json!({"key": "cafe", "caller": "other"}));
     let all = operator
         .filled_in("/search?q=key%3Dcafe+caller%3Dother&all")
@@ -245,6 +270,7 @@ async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
 #[tokio::test]
 async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
     let redis = RedisServer::start();
+    // Five records, with the indices 0 to 4: timed out, abandoned, failed, in flight, completed.
     let timeout = redis.in_flight(1);
     let failure = Write::Fail {
         reason: Reason::Timeout,
@@ -278,6 +304,7 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
             .contains(&keys[0])
     );
 
+    // Each filter, and the indices in `keys` of its matches. "unknown" means failed or abandoned.
     for (filter, matches) in [
         ("reason=timeout", &[0][..]),
         ("state=abandoned", &[1]),
@@ -300,6 +327,7 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
         .get("/search?state=lost")
         .await
         .expect(422, "Choose a state");
+    // A record that timed out has no status to show.
     operator
         .record(&keys[0])
         .await

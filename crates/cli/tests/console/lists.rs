@@ -1,4 +1,8 @@
-//! The overview and the search.
+//! The console's overview and its search.
+//!
+//! `redis.failed(n)` and its siblings store a record whose store key begins with `n` as 16
+//! hexadecimal digits, and return its key in Redis. `part(id)` is the text of a part of a page, and
+//! `records(id)` has the keys in it. The list "unknown" has the failed and the abandoned records.
 
 use idempotency::record::Reason;
 use idempotency::store::Write;
@@ -47,6 +51,8 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
         let running = [redis.in_flight(6), redis.in_flight(5)];
         let completed = [7, 8, 9, 10].map(|number| redis.completed(number, b"paid"));
 
+        // `unknown` gets the newest first, and `running` the oldest first, as the page must list
+        // them.
         for (key, minutes) in unknown
             .iter()
             .chain(&running)
@@ -55,6 +61,7 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
             make_older(&redis, key, minutes);
         }
 
+        // All records but one belong to the rule "payments".
         for key in unknown.iter().chain(&running).chain(&completed) {
             redis.set_fields(
                 key,
@@ -81,6 +88,7 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
             redis.command(&["SET", &key, "theirs"]);
         }
 
+        // These are the ten records and the unreadable key.
         let page = operator.overview().await.expect(200, "11 records");
         let totals = page.part("survey");
         assert!(
@@ -88,6 +96,7 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
             "{totals}"
         );
 
+        // Each group has a state, a reason if it has failed, a rule and a count.
         let groups = "failed reset payments 1 failed status payments 2 abandoned payments 1 running payments 2 \
             completed payments 3 completed refunds 1 unreadable 1";
         assert!(
@@ -105,8 +114,10 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
             "{}",
             page.part("running")
         );
+        // This console knows no proxy, so it shows no traffic.
         assert!(!page.html.contains("id=\"traffic\""));
 
+        // A released record leaves the list without a new count.
         operator
             .change(&unknown[0], &RELEASE)
             .await
@@ -116,6 +127,8 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
             unknown[1..]
         );
 
+        // Under another prefix, from the flag or the file, only the foreign key with that prefix
+        // counts.
         let store = json!({"redis": {"cluster": "redis-link", "key_prefix": "idem:eu:"}});
         let config =
             Config::whole(json!({"store": store, "rules": [{"name": "all", "scope": "shared"}]}));
@@ -144,6 +157,7 @@ async fn each_kind_of_search_lists_all_its_matches() {
             redis.in_flight(0xeb19_0000_0000_0000),
             redis.abandoned(0xaaaa_0000_0000_0000),
         ];
+        // The request ID and the trace ID of each. The last request ID looks like a short ID.
         let ids = [
             ("req-7", TRACE),
             ("req-8", ""),
@@ -159,15 +173,19 @@ async fn each_kind_of_search_lists_all_its_matches() {
         // Each text, and the indices in `keys` of its matches, in order.
         #[rustfmt::skip]
         let rows = [
+            // A refusal's `instance`, the whole refusal and log lines have the short ID.
             (instance, &[0, 1][..]),
             (&json!({"status": 424, "instance": instance}).to_string(), &[0, 1]),
             ("424 idempotency_failed failed rule=payments attempt=0 key=eb19260d /pay", &[0, 1]),
             ("POST /pay 424 failed 17ms rule=payments record=eb19260d request_id=req-9", &[0, 1]),
             ("record=eb19260d", &[0, 1]),
             ("key=eb19260d", &[0, 1]),
+            // Bare digits are the beginning of a store key, or a request ID.
             (" EB19 ", &[0, 1, 2]),
             ("eb19260d", &[3, 0, 1]),
+            // These are all digits of the key, without "idem:".
             (&keys[1][5..], &[1]),
+            // A request ID, a trace ID and a `traceparent` header.
             ("req-7", &[0, 2]),
             (TRACE, &[0, 3]),
             (&format!("00-{TRACE}-00f067aa0ba902b7-01"), &[0, 3]),
@@ -185,9 +203,12 @@ async fn each_kind_of_search_lists_all_its_matches() {
             );
         }
 
+        // A whole key leads straight to its record's page.
         let whole = operator.search(&keys[1]).await.expect(303, "");
         assert_eq!(whole.response.header("location"), Some(&*path_of(&keys[1])));
 
+        // Neither a part of a request ID nor a pattern matches, and the page repeats the text
+        // safely.
         for text in ["req", "*", "eb1?", "ffff", "key=ffff", "a<script>b"] {
             let page = operator
                 .search(text)
@@ -201,6 +222,7 @@ async fn each_kind_of_search_lists_all_its_matches() {
             .search("record=ffff")
             .await
             .expect(200, "No record matches");
+        // A log line with "key=-" names no record.
         for text in ["", "refused.missing-key rule=payments attempt=0 key=-"] {
             operator
                 .search(text)

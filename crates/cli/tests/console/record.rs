@@ -1,4 +1,9 @@
-//! The page of one record. `envoy` compares what it says of the next retry with a real one.
+//! The console's page of one record. `envoy.rs` compares what it says of the next retry with a real
+//! retry.
+//!
+//! `redis.failed(n)` and its siblings store record number `n`, which names no rule. `completed`
+//! stores a 201 with a location. `OnCall` is a console with its operator, and `expect` checks a
+//! page's status and text. The form `RESOLVE` stores a 201 with the body `{"id":"pay-7"}`.
 
 use std::time::Duration;
 
@@ -43,12 +48,15 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
         ];
         let operator = OnCall::start(&url, &arguments).await;
 
+        // Besides the four states: a foreign value, a response that is cut off, and one too long to
+        // show.
         let foreign = name(&claim_ref(9, 1));
         redis.command(&["SET", &foreign, "theirs"]);
         let (running, cut) = (redis.in_flight(1), complete(&redis, 6, vec![9]));
         let long = complete(&redis, 5, compress(response("ü".repeat(70_000).as_bytes())));
 
         let (unknown, forget) = (&["resolve", "release"][..], &["forget"][..]);
+        // Each record, a text of its page, what the next retry gets, and the page's buttons.
         #[rustfmt::skip]
         let rows = [
             (&running, "The lease ends", "409 in-flight", &[][..]),
@@ -74,6 +82,7 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
             assert_eq!(page.actions(), actions, "{says}");
         }
 
+        // A well-formed key without a record gets an explanation, and a malformed one doesn't.
         operator
             .record(&name(&claim_ref(10, 1)))
             .await
@@ -85,6 +94,7 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
                 .expect(404, "no such page");
         }
 
+        // Once the record names its rule, the page goes by that rule. The trace's link is escaped.
         redis.set_fields(
             &running,
             &[
@@ -118,6 +128,7 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
         .unwrap();
         operator.record(&running).await.expect(200, "not enforced");
 
+        // Without a readable configuration, a failed record can only be released.
         config.put("filter.json", b"{");
         let page = operator
             .record(&redis.failed(11))
@@ -133,6 +144,7 @@ async fn markup_in_a_record_or_a_form_is_shown_as_text() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
 
+        // The markup is in a stored response, in a record's fields, and in each field of a form.
         let bytes = MARKUP.as_bytes();
         let mut encoder = ResponseEncoder::begin(200, [(bytes, bytes)], None).unwrap();
         encoder.push(bytes);
@@ -178,6 +190,7 @@ async fn markup_in_a_record_or_a_form_is_shown_as_text() {
 async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
     const CARD: &str = "card 4111";
     for redis in RedisServer::of_each_format() {
+        // This configuration encrypts with the key 2026-12, which is in the variable `KEY_a`.
         let config = seal::protected();
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
         let protection = Protection::load(&loaded.protect.unwrap(), seal::key).unwrap();
@@ -188,7 +201,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             protection.seal(&claim_ref(1, 1), stored, Timestamp::default()),
         );
 
-        // Each variable of `keys` gets the key of the name beside it.
+        // In `("KEY_a", "a")` the variable gets its right key, and in `("KEY_a", "c")` a wrong one.
         let with_keys = async |keys: &[(&str, &str)]| {
             let mut command = console(&redis.url(), &["--config", &config.file()]);
             command.env_clear().envs(
@@ -202,6 +215,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             with_keys(&[("KEY_a", "c"), ("KEY_b", "b")]).await,
         );
 
+        // Without a configuration, without keys, or with a wrong key, the body stays hidden.
         for operator in [&OnCall::start(&redis.url(), &[]).await, &keyless, &other] {
             let page = operator
                 .record(&sealed)
@@ -210,6 +224,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             assert!(!page.html.contains(CARD));
         }
 
+        // Without the key, the console can't store a response, but can still release a record.
         let failed = redis.failed(2);
         let form = keyless.form(&failed, &RESOLVE).await;
         keyless
@@ -221,6 +236,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             .await
             .expect(200, "Released");
 
+        // With the right keys, it shows the body, and encrypts the operator's response.
         let operator = with_keys(&[("KEY_a", "a"), ("KEY_b", "b")]).await;
         operator.record(&sealed).await.expect(200, CARD);
 
@@ -237,6 +253,8 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             .record(&failed)
             .await
             .expect(200, "Status 201, encrypted with the key 2026-12");
+
+        // `LIFE` is the hour with which the record began.
         let life = Duration::from_millis(redis.command(&["PTTL", &failed]).parse().unwrap());
         assert!(life > LIFE, "it has the rule's record_ttl: {life:?}");
     }

@@ -1,4 +1,8 @@
-//! A Redis that is down, loses a reply or denies a change, and a cluster.
+//! The console with a Redis that is down, loses a reply or denies a change, and with a cluster.
+//!
+//! `failed(n)` stores a failed record whose key begins with `n` as 16 hexadecimal digits, so "0000"
+//! finds it. `OnCall` is a console with the operator ann. `preview` returns the form that makes a
+//! change, and `change` also submits it. `audited(member)` has that member of each audit line.
 
 use serde_json::json;
 use testkit::cli::Config;
@@ -17,11 +21,14 @@ async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
     let release = operator.preview(&key, &RELEASE).await;
     assert_eq!(operator.overview().await.records("unknown"), [&*key]);
 
+    // Redis hangs.
     redis.pause();
     let hasty = OnCall::start(&url, &["--timeout", "100ms"]).await;
     for page in [hasty.overview().await, hasty.record(&key).await] {
         page.expect(503, "no answer within 100ms");
     }
+
+    // Redis is gone. No page may look like an empty store.
     redis.kill();
     let started_meanwhile = OnCall::start(&url, &[]).await;
     for page in [
@@ -42,6 +49,7 @@ async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
     }
     assert!(operator.audited("done").is_empty());
 
+    // Redis returns empty, so the record is made again. The old form still works.
     redis.restart().await;
     redis.blocking().failed(1);
     for (path, list) in [("/?", "unknown"), ("/search?q=0000&", "matches")] {
@@ -70,6 +78,8 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
             .command(&["INFO", "clients"])
             .contains("blocked_clients:1")
     };
+
+    // Redis holds the release, and then cuts the connection: the audit line says "not confirmed".
     redis.command(&["CLIENT", "PAUSE", "60000", "WRITE"]);
     let (page, ()) = tokio::join!(operator.send(&release), async {
         eventually("the script waits", async || waits()).await;
@@ -79,6 +89,7 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
         .expect(503, "424 failed");
     assert_eq!(operator.audited("confirmed"), [false]);
 
+    // The console gets SIGTERM during a second release. It waits for Redis, and writes the line.
     let addr = operator.console.addr();
     let (page, ()) = tokio::join!(send_once(addr, Protocol::Http1, &release), async {
         eventually("the script waits", async || waits()).await;
@@ -116,7 +127,9 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
             &["--redis-user", "operator", "--config", &config.file()],
         );
         command.env("REDIS_PASSWORD", "s3cret");
+
         let operator = OnCall::of(command).await;
+        // The user doesn't exist yet.
         assert!(
             !operator
                 .overview()
@@ -126,6 +139,7 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
                 .contains("s3cret")
         );
 
+        // With the rights to read, all pages work.
         grant("on >s3cret ~idem:* +hmget +hexists +pttl +time +scan +dbsize +getrange");
         operator
             .overview()
@@ -133,6 +147,8 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
             .expect(200, "1 failed 0 abandoned 0 running 1 completed");
         assert_eq!(operator.search("0000").await.records("matches").len(), 2);
         operator.record(&completed).await.expect(200, "paid");
+
+        // The rights add up, and each set still lacks one that a change needs.
         for rights in ["-eval", "+eval", "+exists +strlen"] {
             grant(rights);
             for (key, fields) in [
@@ -154,6 +170,8 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
         let page = operator.change(&failed, &RESOLVE).await;
         page.expect(503, "the change may have been made")
             .expect(503, "Resolved by ann");
+
+        // With the last rights, a change is confirmed.
         grant("+del +pexpire");
         operator
             .change(&completed, &FORGET)
@@ -166,9 +184,12 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
 #[tokio::test]
 async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
     let (mut nodes, config) = (three_primaries(), Config::payments(json!({})));
+    // Each node gets the records of its slots, in both formats, with the request IDs req-1, req-2
+    // and so on.
     let mut keys: [Vec<String>; 3] = Default::default();
     for number in 0..30 {
         let slot = testkit::redis_cluster::slot_of(name(&claim_ref(number, 1)).as_bytes());
+        // The first two nodes end at these slots.
         let at = usize::from(slot > 5460) + usize::from(slot > 10922);
         nodes[at].format = FORMATS[keys[at].len() % 2];
         keys[at].push(nodes[at].failed(number));
@@ -177,6 +198,7 @@ async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
             &[("request", &format!("req-{}", keys[at].len()))],
         );
     }
+
     let url = nodes[0].url();
     let operator = OnCall::start(&url, &["--cluster", "--config", &config.file()]).await;
     assert_eq!(
@@ -188,7 +210,10 @@ async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
             .len(),
         30
     );
+    // Each of the three nodes has one "req-2".
     assert_eq!(operator.search("req-2").await.records("matches").len(), 3);
+
+    // On each node, two records are resolved and one is released: 30 - 9 stay failed.
     for (node, keys) in nodes.iter().zip(&keys) {
         for key in &keys[..2] {
             operator.change(key, &RESOLVE).await.expect(200, "Resolved");

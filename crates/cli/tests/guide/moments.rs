@@ -1,4 +1,10 @@
-//! Each order of an original, its charge, a crash and the question, forced with gates.
+//! Each order of a payment, its charge, a crash and the question, forced with gates.
+//!
+//! The shop is the service of examples/payments/. The *original* is a payment's first request: it
+//! writes a pending row, has the provider charge the card, and commits the row. A *gate* holds it
+//! at a `Point` until its record has failed. Then `settle` sends the *question*, for which the
+//! service cancels a pending charge at the provider, and answers with the truth: 201 for paid, 402
+//! for declined, or 410 for cancelled.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -19,6 +25,7 @@ const STEADY: usize = 0;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whenever_the_original_commits_or_crashes_the_client_is_told_what_the_provider_did() {
+    // The steady instance, and the instances 1 to 3 for the three crashes.
     let shop = Shop::open(4).await;
     tokio::join!(
         commits_before_the_question(&shop),
@@ -42,6 +49,7 @@ async fn commits_before_the_question(shop: &Shop) {
     payment.settles_as(201).await;
 }
 
+/// The question finds a pending row, but the charge is made before the cancellation arrives.
 async fn commits_during_the_question(shop: &Shop) {
     let payment = Stopped::at(shop, "commits-during", BeforeCharge).await;
     let cancel = payment.gate(BeforeCancel);
@@ -52,6 +60,7 @@ async fn commits_during_the_question(shop: &Shop) {
     payment.settles_as(201).await;
 }
 
+/// Either may win, so only the truth of the answer is checked.
 async fn races_with_the_question(shop: &Shop) {
     let payment = Stopped::at(shop, "races", BeforeRow).await;
     reached(&payment.question).await;
@@ -73,6 +82,7 @@ async fn is_about_to_charge_during_the_question(shop: &Shop) {
     assert!(shop.provider.refused().contains(&payment.order));
 }
 
+/// The service has closed the key, so the late original never calls the provider.
 async fn arrives_after_the_question(shop: &Shop) {
     let payment = Stopped::at(shop, "arrives-after", BeforeRow).await;
     payment.settles_as(410).await;
@@ -93,6 +103,8 @@ async fn crashes_just_after_the_charge(shop: &Shop, instance: usize) {
 async fn crashes_while_its_charge_is_on_the_way(shop: &Shop, instance: usize) {
     let payment = Stopped::by_a_crash(shop, "crashes-during", BeforeCharge, instance).await;
     let answer = payment.settles_as(410).await;
+
+    // The charge of the crashed instance now reaches the provider.
     payment.original.open();
     eventually("the charge is refused", async || {
         shop.provider.refused().contains(&payment.order)
@@ -110,6 +122,7 @@ async fn stays_open_until_the_provider_is_sure(shop: &Shop) {
         shop.gates.passed(&payment.order, BeforeCancel) >= 2
     })
     .await;
+    // The provider said "processing", so the record is still failed.
     assert_eq!(
         shop.running.ask(&payment.request).await.kind(),
         refusal(424, "failed")
@@ -150,6 +163,8 @@ async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop)
         .unwrap()
         .as_secs();
     let good = |key| question(key, "payments", now, SECRET);
+
+    // No signature, another body's signature, another secret, too old, too new, and another rule.
     for (request, status) in [
         (good("open").without("webhook-signature"), 401),
         (good("other").body(good("open").body), 401),
@@ -164,12 +179,15 @@ async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop)
             (status, None)
         );
     }
+
+    // Only this valid question closes its key.
     let answer = ask(good("closed")).await;
     assert_eq!(
         (answer.status, answer.header("x-idempotency-control")),
         (410, Some("outcome=complete"))
     );
 
+    // So a payment with the key "open" still runs, and one with "closed" is cancelled.
     for (order, status) in [("open", 201), ("closed", 410)] {
         let answer = ask(shop.payment(order, 100, STEADY).await).await;
         assert_eq!(answer.status, status);
@@ -177,6 +195,7 @@ async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop)
     }
 }
 
+/// A question about a key of alice, signed as `settle` signs it.
 fn question(key: &str, rule: &str, timestamp: u64, secret: &[u8]) -> Request {
     let body = json!({"data": {"rule": rule, "labels": {"key": key, "caller": "alice"}}});
     let signed = format!("id.{timestamp}.{body}");
@@ -204,6 +223,7 @@ struct Stopped<'a> {
 }
 
 impl<'a> Stopped<'a> {
+    /// The original stops at `point`, until the filter's time for it is over.
     async fn at(shop: &'a Shop, order: &str, point: Point) -> Self {
         Self::with(
             shop,
@@ -215,6 +235,7 @@ impl<'a> Stopped<'a> {
         .await
     }
 
+    /// The original stops at `point`, and its instance crashes.
     async fn by_a_crash(shop: &'a Shop, order: &str, point: Point, instance: usize) -> Self {
         Self::with(
             shop,
@@ -226,6 +247,7 @@ impl<'a> Stopped<'a> {
         .await
     }
 
+    /// Sends the request, crashes the instance `crash` if there is one, and waits for the 424.
     async fn with(
         shop: &'a Shop,
         order: &str,
@@ -255,6 +277,7 @@ impl<'a> Stopped<'a> {
         }
     }
 
+    /// Closes a further gate for this order.
     fn gate(&self, point: Point) -> Barrier {
         self.shop.gates.close(&self.order, point)
     }
@@ -269,6 +292,7 @@ impl<'a> Stopped<'a> {
         self.shop.provider.charges(&self.order).len()
     }
 
+    /// Lets the question pass. The client must get a true answer as a replay, after one execution.
     async fn settles(&self) -> Response {
         self.question.open();
         let answer = self.shop.final_answer(&self.request).await;

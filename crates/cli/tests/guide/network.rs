@@ -1,4 +1,8 @@
 //! The points at which a test stops a payment, and a load balancer in front of the service's instances.
+//!
+//! A payment's first request is the *original*. It writes a pending *row* into the service's
+//! database, has the provider charge the card, and makes the row final. If its record fails,
+//! `settle` sends the service a *question* about it. A closed *gate* holds either at a [`Point`].
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,6 +38,7 @@ pub struct Gates {
 }
 
 impl Gates {
+    /// Stops the order at this point, until the returned barrier is opened.
     pub fn close(&self, order: &str, point: Point) -> Barrier {
         self.closed
             .lock()
@@ -51,6 +56,7 @@ impl Gates {
             .retain(|(stopped, _), _| stopped != order);
     }
 
+    /// Waits while the order's gate at this point is closed, and counts the passage.
     pub async fn pass(&self, order: &str, point: Point) {
         let place = (order.to_owned(), point);
         let gate = self.closed.lock().unwrap().get(&place).cloned();
@@ -60,6 +66,7 @@ impl Gates {
         *self.passed.lock().unwrap().entry(place).or_default() += 1;
     }
 
+    /// How many requests of the order have passed this point.
     pub fn passed(&self, order: &str, point: Point) -> usize {
         self.passed
             .lock()
@@ -81,10 +88,12 @@ pub struct Backend {
 /// The instance that gets each order's requests and questions.
 pub type Routes = Arc<Mutex<BTreeMap<String, Backend>>>;
 
+/// Forwards each request to the instance of its order. If that crashes, the connection breaks.
 pub async fn load_balancer(gates: Gates, routes: Routes) -> Origin {
     let origin = Origin::start().await;
     let behaviour = Behaviour::func(move |seen, _| {
         let body: Value = serde_json::from_slice(&seen.body).unwrap();
+        // A payment has the order in its body, and a question among its labels.
         let order = body["order"]
             .as_str()
             .or(body["data"]["labels"]["order"].as_str())
@@ -105,6 +114,7 @@ pub async fn load_balancer(gates: Gates, routes: Routes) -> Origin {
     origin
 }
 
+/// Takes a payment or a question through its gates, to the instance and back.
 async fn forward(seen: Seen, order: String, addr: SocketAddr, gates: Gates) -> Reply {
     let is_question = seen.path == "/settle";
     gates

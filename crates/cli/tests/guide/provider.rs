@@ -1,4 +1,7 @@
 //! A payment provider that counts. It detects no repetition: it makes each charge whose reference is not cancelled.
+//!
+//! A *reference* is the service's name for one charge. `/charge` and `/cancel` answer with its
+//! state: paid, declined or cancelled. The gates let a test hold a call before or after its effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -20,6 +23,7 @@ pub struct Provider {
 struct Books {
     /// The order of each reference whose charge was asked for.
     orders: BTreeMap<String, String>,
+    /// The final state of each reference.
     states: BTreeMap<String, &'static str>,
     /// The order and the reference of each charge that was made.
     charges: Vec<(String, String)>,
@@ -81,6 +85,7 @@ impl Provider {
     }
 }
 
+/// Charges the card, unless the reference is cancelled or the amount is `TOO_MUCH`.
 async fn charge(call: &Value, books: &Mutex<Books>, gates: &Gates) -> &'static str {
     let [reference, order] =
         ["reference", "order"].map(|name| call[name].as_str().unwrap().to_owned());
@@ -108,6 +113,7 @@ async fn charge(call: &Value, books: &Mutex<Books>, gates: &Gates) -> &'static s
     state
 }
 
+/// Cancels a reference that has no state yet. Any other keeps its state, which is the answer.
 async fn cancel(call: &Value, books: &Mutex<Books>, gates: &Gates) -> &'static str {
     let reference = call["reference"].as_str().unwrap();
     let order = books

@@ -1,4 +1,8 @@
 //! Runs the files of examples/payments/ as they are: instances of the service on one database, behind `run --settle`.
+//!
+//! A request goes from the client through Envoy and the load balancer to an instance, which calls
+//! the provider. A *question* is the request by which `settle` asks the service what became of a
+//! failed payment. The example's rule is detached, and gives up on the service after 3 seconds.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -17,6 +21,7 @@ use tokio::sync::{Mutex, watch};
 use super::network::{Backend, Gates, Routes, load_balancer};
 use super::provider::Provider;
 
+/// With this, `settle` signs its questions and the service checks them.
 pub const SECRET: &[u8] = b"a secret of this test, and no more";
 /// The time in which each client must have its final answer.
 pub const FINAL_WITHIN: Duration = Duration::from_secs(120);
@@ -35,6 +40,7 @@ pub struct Shop {
 }
 
 struct Instance {
+    /// It is locked while the instance crashes and starts again.
     process: Mutex<Process>,
     backend: Backend,
     _port: Port,
@@ -110,6 +116,7 @@ impl Shop {
             process, backend, ..
         } = &self.instances[instance];
         let mut process = process.lock().await;
+        // `None` shows that it was still running, and had not ended by itself.
         assert_eq!(process.kill(), None, "{}", process.log_tail());
         backend.crashes.send_modify(|count| *count += 1);
         *process = serve(self.folder.path(), backend.addr, &self.provider).await;
@@ -157,6 +164,7 @@ impl Shop {
     }
 }
 
+/// Whether this is the service's own answer, and neither a 5xx nor a refusal of the filter.
 pub fn is_final(response: &Response) -> bool {
     response.status < 500 && response.header("x-idempotency-refusal").is_none()
 }
@@ -172,6 +180,7 @@ fn environment() -> [(&'static str, String); 3] {
     ]
 }
 
+/// Starts one instance of the service.
 async fn serve(folder: &Path, addr: SocketAddr, provider: &Provider) -> Process {
     let mut command = Command::new("python3");
     command

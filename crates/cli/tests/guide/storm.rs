@@ -1,4 +1,9 @@
 //! Many payments that time out or crash at random points, and nobody who helps. `PAYMENTS_SEED` repeats the choice of points.
+//!
+//! A *gate* holds each payment's first request, the *original*, at a `Point` until the client has
+//! got an error. The record is then completed by the service's late answer, or by the *question*
+//! with which `settle` asks the service. The final answer is 201 for paid, or 410 for cancelled.
+//! `assert_true` compares an answer with the charges that the provider has made.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -15,6 +20,7 @@ use super::shop::{FINAL_WITHIN, Shop, is_final};
 
 const PAYMENTS: usize = 200;
 const AMOUNT: u32 = 100;
+/// The instance of the service that never crashes.
 const STEADY: usize = 0;
 /// A crash also hits the other payments on this instance, wherever they are.
 const CRASHING: usize = 1;
@@ -22,6 +28,7 @@ const STARTS_WITHIN_MS: usize = 3000;
 /// Shorter stalls give late answers, and longer ones end before, during or after the question.
 const MAX_STALL_MS: usize = 8000;
 
+/// When one client starts, and what goes wrong with its payment.
 #[derive(Debug)]
 struct Plan {
     order: String,
@@ -35,10 +42,13 @@ struct Plan {
 /// What a client was told.
 struct Told {
     first: Response,
+    /// The final answer for the first key.
     settled: Response,
+    /// The time until that answer.
     after: Duration,
     /// The answer with which the order is paid, under a new key if the first was cancelled.
     receipt: Response,
+    /// How many keys the client has used.
     keys: usize,
 }
 
@@ -57,6 +67,7 @@ async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_an
     let (told, ()) = tokio::join!(clients, on_call(&shop));
     let took = start.elapsed();
 
+    // How many payments ended in each way, with each status.
     let mut endings = BTreeMap::<_, usize>::new();
     for (plan, told) in plans.iter().zip(&told) {
         assert!(!is_final(&told.first), "{plan:?}: {:?}", told.first);
@@ -79,6 +90,8 @@ async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_an
     let slowest = told.iter().map(|told| told.after).max().unwrap();
     println!("{took:.1?} in all, the slowest answer after {slowest:.1?}: {endings:?}");
     println!("{crashes} crashes, {refused} charges that came after their cancellation");
+
+    // The storm must have reached a crash, and each way in which a payment can end.
     assert!(crashes > 0);
     for ending in [("late answer", 201), ("question", 201), ("question", 410)] {
         assert!(endings.contains_key(&ending), "no {ending:?}");
@@ -98,6 +111,7 @@ fn plan(number: usize, rng: &mut Rng) -> Plan {
     }
 }
 
+/// Pays as the plan says, and retries until the order is paid.
 async fn client(shop: &Shop, plan: &Plan) -> Told {
     sleep(plan.start).await;
     let order = plan.order.as_str();
@@ -150,6 +164,7 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
     told
 }
 
+/// Sends the original. If `crashes`, its instance is killed once it has reached the gate.
 async fn first_attempt(shop: &Shop, request: &Request, gate: &Barrier, crashes: bool) -> Response {
     let mut answer = pin!(shop.running.ask(request));
     tokio::select! {
@@ -167,6 +182,7 @@ async fn on_call(shop: &Shop) {
         .without("idempotency-key")
         .key("known-to-nobody");
 
+    // The card is charged, but the answer and the question are held, so the record stays failed.
     let [_original, question] =
         [AfterCharge, BeforeQuestion].map(|point| shop.gates.close(order, point));
     let failed = async || {
@@ -196,6 +212,7 @@ async fn on_call(shop: &Shop) {
         Some(refused["request_id"].as_str().unwrap())
     );
 
+    // The question settles it without the person's help.
     question.open();
     shop.assert_true(order, &shop.final_answer(&request).await);
 }

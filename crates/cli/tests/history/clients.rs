@@ -1,4 +1,7 @@
 //! The clients, which retry each key until they have a final answer, and record its history.
+//!
+//! The *ledger* notes each attempt of a client and each execution by the service, for the audit. A
+//! `proxy` is 0 or 1, the index of one of the two addresses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
@@ -21,6 +24,7 @@ const HANDLER_TIME: Duration = Duration::from_millis(400);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// The rules, which differ in `on_abandoned`.
 pub const RULES: [Rule; 2] = [Rule::Retain, Rule::Takeover];
+/// The sizes of the responses in bytes, which the keys take in turn. Most are small.
 const SIZES: [usize; 7] = [100, 100, 100, 100, 100, 4_000, 40_000];
 
 pub struct Clients {
@@ -34,15 +38,18 @@ pub struct Clients {
     served: Cell<[Option<Instant>; 2]>,
 }
 
+/// What an attempt says about its key.
 #[derive(PartialEq)]
 enum End {
     Replay,
     /// 424, or 409 `response-not-kept`.
     Lost,
+    /// No final answer yet, so the client retries.
     Open,
 }
 
 impl Clients {
+    /// Also makes `origin` the service, which enters each execution in the ledger.
     pub fn new(origin: &Origin, addrs: [SocketAddr; 2]) -> Self {
         let ledger = Arc::new(Ledger::default());
         for rule in RULES {
@@ -111,6 +118,7 @@ impl Clients {
         }
         ends.extend(open.collect::<Vec<_>>().await);
 
+        // Each key that was replayed must still be replayed now, after all faults.
         stream::iter(ends.iter().enumerate())
             .for_each_concurrent(8, async |(number, (key, request, end))| {
                 if *end == End::Replay {
@@ -124,6 +132,8 @@ impl Clients {
     /// Sends a new key to both proxies in turn, until it is replayed or refused for good. Every fifth has two clients at once.
     async fn follow(&self, number: usize) -> (String, Request, End) {
         let key = unique_key();
+        // The first proxy changes with each key, and the rule with every second, so all four pairs
+        // occur.
         let rule = RULES[number / 2 % 2];
         self.ledger.register(&key, rule);
         let path = format!("/{}/{}", rule.name(), SIZES[number % SIZES.len()]);
@@ -148,6 +158,7 @@ impl Clients {
         self.open.borrow_mut().insert(key.clone(), Instant::now());
         let (end, ()) = tokio::join!(retries, twin);
         let began = self.open.borrow_mut().remove(&key).unwrap();
+        // A key is wedged if its client gave up without a final answer.
         let wedged = (end == End::Open).then(|| millis(began.elapsed()));
         self.ledger.key(&key, |it| it.wedged = wedged);
         for keys in self.unconfirmed.borrow_mut().iter_mut() {
@@ -159,6 +170,7 @@ impl Clients {
     async fn attempt(&self, key: &str, request: &Request, proxy: usize, is_first: bool) -> End {
         let began = Instant::now();
         self.unconfirmed.borrow_mut()[proxy].insert(key.to_owned());
+        // The 0 is the variant of the body, of which these clients have only one.
         let begun = self.ledger.begin_try(proxy, 0);
         let request = request.clone().header(TRY_HEADER, begun.id.to_string());
         let answer = send_once(self.addrs.get()[proxy], Protocol::Http1, &request);
@@ -168,6 +180,7 @@ impl Clients {
         };
         self.ledger.end_try(key, begun, received(&answer));
 
+        // `wait_served` reads this.
         if answer.ran() && is_first {
             let mut served = self.served.get();
             served[proxy] = served[proxy].max(Some(began));

@@ -1,6 +1,10 @@
-//! Clients retry their keys through the installed product while faults come in pairs. The store loses no acknowledged write in them.
+//! Clients retry their keys through two proxies while faults of the store and the proxies come in
+//! pairs. No fault makes the store lose an acknowledged write. Afterwards an audit reads the
+//! *history* of all attempts and executions, and reports each broken guarantee, such as a second
+//! run of a key without a *licence*: a reason that the guarantees allow.
 //!
-//! Without variables, a few fixed pairs run. `HISTORY_MINUTES` goes through all pairs for that long, in the order of `HISTORY_SEED`.
+//! This file has the check and its tests on Redis. Without variables, a few fixed pairs run.
+//! `HISTORY_MINUTES` goes through all pairs for that long, in the order of `HISTORY_SEED`.
 
 mod clients;
 mod postgres;
@@ -24,6 +28,7 @@ use self::store::Store;
 /// New keys must be served again this soon after a pair of faults has ended.
 const RECOVERY: Duration = Duration::from_secs(10);
 
+/// Each pair of two different faults, shuffled by the seed.
 fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
     let after = |at: usize| {
         faults[at + 1..]

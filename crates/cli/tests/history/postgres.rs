@@ -1,4 +1,8 @@
 //! The history check on PostgreSQL with a synchronous standby.
+//!
+//! `check` keeps clients retrying through two proxies while `strike` applies each pair of faults,
+//! and then audits that no guarantee was broken. The proxies are two instances of `run`, or Envoys
+//! in front of two store services.
 
 use testkit::{Postgres, Relay};
 
@@ -10,13 +14,21 @@ use super::store::{OVERLAP, Store};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
+    /// The primary refuses writes.
     ReadOnly,
+    /// Another session holds the locks of the records' rows.
     Lock,
+    /// The standby hangs, so no commit is acknowledged.
     StalledStandby,
+    /// The primary hangs.
     Stall,
+    /// The primary is killed, and starts again.
     Crash,
+    /// The primary is killed, and the standby takes its place.
     Failover,
+    /// Proxy 0 gets SIGTERM.
     Stop,
+    /// Proxy 1 gets SIGKILL.
     Kill,
 }
 
@@ -47,10 +59,12 @@ impl Servers {
         }
     }
 
+    /// Ends the database's faults of this pair.
     fn end(&mut self, pair: [Fault; 2]) {
         if pair.contains(&StalledStandby) {
             self.standby.resume();
         }
+        // A failover also ends a crash or a stall, and a restart ends a stall.
         if pair.contains(&Failover) {
             self.standby.sql("SELECT pg_promote()");
             std::mem::swap(&mut self.primary, &mut self.standby);
@@ -109,9 +123,12 @@ impl Store for Servers {
                 Kill => proxies.kill(1, clients).await,
             }
         }
+
         tokio::time::sleep(OVERLAP).await;
         self.end(pair);
         drop(holder);
+
+        // The stopped or killed proxies are replaced once the database works again.
         for (fault, number) in [(Kill, 1), (Stop, 0)] {
             if pair.contains(&fault) {
                 proxies.replace(number, self, clients).await;

@@ -15,9 +15,12 @@ use super::store::Store;
 /// Half the default, so that the keys of a killed Envoy end sooner. No fault lasts as long.
 pub const LEASE: Duration = Duration::from_secs(30);
 
+/// How the proxies reach the store.
 #[derive(Debug, Clone, Copy)]
 pub enum Way {
+    /// Each is an `idempotency run`, with its own Envoy.
     Run,
+    /// Each is a plain Envoy that uses both store services. A stop or a kill hits a service.
     Service,
 }
 
@@ -37,7 +40,8 @@ enum Instances {
     },
 }
 
-/// A reload is a longer life of the records.
+/// The rules `retain` and `takeover`, named after their `on_abandoned`. Each reload adds an hour to
+/// `record_ttl`, so that the configuration really changes.
 fn rules(reloads: u64) -> Value {
     let rule = |name: String| {
         json!({"name": name, "match": {"path": {"prefix": format!("/{name}")}}, "scope": "shared", "on_abandoned": name,
@@ -62,6 +66,7 @@ async fn service(store: &impl Store) -> StoreService {
 
 impl Proxies {
     pub async fn start<S: Store>(way: Way, origin: &Origin, store: &S) -> Self {
+        // `run` needs the other fields, so the instances are filled in below.
         let instances = Instances::Run(Vec::new());
         let mut proxies = Self {
             instances,
@@ -134,6 +139,7 @@ impl Proxies {
         })
     }
 
+    /// Changes the rules, and waits until each proxy has loaded them.
     pub async fn reload(&mut self) {
         self.reloads += 1;
         if let Instances::Service { envoys, .. } = &mut self.instances {
@@ -163,6 +169,7 @@ impl Proxies {
         }
     }
 
+    /// Sends SIGTERM, and doesn't wait for the end.
     pub fn stop(&mut self, number: usize) {
         match &mut self.instances {
             Instances::Run(instances) => instances[number].signal(libc::SIGTERM),
@@ -176,6 +183,7 @@ impl Proxies {
                 let envoy = instances[number].envoy();
                 instances[number].signal(libc::SIGKILL);
                 eventually("Envoy ends with the command", async || has_ended(&envoy)).await;
+                // Its keys are those of proxy `number`, or of both if one instance stands for both.
                 clients.excuse((number..2).step_by(instances.len()));
             }
             Instances::Service { services, .. } => drop(services[number].0.process.kill()),
@@ -186,6 +194,7 @@ impl Proxies {
     pub async fn replace(&mut self, number: usize, store: &impl Store, clients: &Clients) {
         match &mut self.instances {
             Instances::Run(instances) => {
+                // A killed process has no exit code, and a stopped one must have ended well.
                 assert!(matches!(
                     instances[number].exit_code().await,
                     None | Some(0)
@@ -199,6 +208,7 @@ impl Proxies {
             }
         }
 
+        // Only an instance of `run` gets here. Its successor has a new address.
         let next = self.run(store).await;
         if let Instances::Run(instances) = &mut self.instances {
             instances[number] = next;
@@ -206,7 +216,7 @@ impl Proxies {
         clients.move_to(self.addrs());
     }
 
-    /// The link needs a restart for that. A store service reads the file again.
+    /// `run` needs a restart to use a new password of Redis. A store service reads the file again.
     pub async fn take_new_password(&mut self, store: &impl Store, clients: &Clients) {
         if let Instances::Run(_) = self.instances {
             for number in 0..2 {

@@ -1,4 +1,6 @@
 //! The faults of Redis, and the primary and replica that most of them strike.
+//!
+//! The history check in `mod.rs` calls `strike` with two faults at a time, while clients retry.
 
 use testkit::scratch::Scratch;
 use testkit::{Redis, Relay};
@@ -12,14 +14,23 @@ const USER: &str = "idempotency";
 /// In the order in which they begin: the earlier ones need a Redis and proxies that answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
+    /// A new password is added, and the old one is withdrawn at the end.
     Password,
+    /// The replica becomes the primary, and the address follows only at the end.
     Failover,
+    /// The primary is out of memory.
     Full,
+    /// The primary refuses writes, because it wants more replicas than it has.
     ReadOnly,
+    /// The proxies get new rules.
     Reload,
+    /// The primary hangs.
     Stall,
+    /// The primary is killed, and starts again from its file.
     Crash,
+    /// Proxy 0 gets SIGTERM.
     Stop,
+    /// Proxy 1 gets SIGKILL.
     Kill,
 }
 
@@ -61,6 +72,7 @@ pub struct Servers {
 
 impl Servers {
     pub async fn start() -> Self {
+        // Each write is on disk before it is acknowledged, so a crash loses none.
         let arguments = [
             "--appendonly",
             "yes",
@@ -93,6 +105,7 @@ impl Servers {
         self.scratch.put("password", self.passwords.last().unwrap())
     }
 
+    /// Makes both servers accept exactly `passwords` for the proxies' user.
     async fn set_passwords(&self) {
         let passwords: Vec<String> = self
             .passwords
@@ -130,6 +143,7 @@ impl Store for Servers {
     }
 }
 
+/// Begins both faults, lets them last together, and ends them.
 async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, clients: &Clients) {
     for fault in Fault::ALL.into_iter().filter(|fault| pair.contains(fault)) {
         match fault {
@@ -167,6 +181,7 @@ async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, 
         match fault {
             Fault::Crash => {
                 servers.primary.restart().await;
+                // A restart forgets the user.
                 servers.set_passwords().await;
             }
             Fault::Stall => servers.primary.resume(),
@@ -177,6 +192,7 @@ async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, 
             Fault::Stop => proxies.replace(0, servers, clients).await,
             Fault::Password => {
                 proxies.take_new_password(servers, clients).await;
+                // The old password ends, and so do the connections that have used it.
                 servers.passwords.remove(0);
                 servers.set_passwords().await;
                 servers.primary.ask(&["CLIENT", "KILL", "USER", USER]).await;

@@ -1,4 +1,8 @@
-//! The faults of a file, and of the one `run` that serves it.
+//! The history check on an SQLite file, which a single `run` serves.
+//!
+//! `check` keeps clients retrying while `strike` applies each pair of faults, and then audits that
+//! no guarantee was broken. A *knob* of `Disk` makes the writes or the flushes of that process fail
+//! or hang, or moves its clock. The value 0 turns it off.
 
 use super::clients::Clients;
 use super::proxies::{Proxies, Way};
@@ -7,16 +11,25 @@ use super::store::{OVERLAP, Store};
 /// In the order in which they begin: the earlier ones need a store that commits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
+    /// The proxy gets new rules.
     Reload,
+    /// The clock jumps ahead by 400 days.
     Clock,
+    /// SIGKILL, while a write hangs.
     KillInWrite,
+    /// SIGKILL, while a flush hangs.
     KillInFlush,
+    /// Another connection holds the database's lock.
     Locked,
     Full,
     FailedFlush,
+    /// The file is renamed, and gets its name back at the end.
     Moved,
+    /// A flush hangs.
     Stall,
+    /// SIGTERM.
     Stop,
+    /// SIGKILL.
     Kill,
 }
 
@@ -47,6 +60,7 @@ impl Store for Disk {
     }
 
     fn environment(&self) -> Vec<(&'static str, String)> {
+        // This is the method of `Disk` itself, and no recursion.
         Self::environment(self)
     }
 

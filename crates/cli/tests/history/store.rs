@@ -1,4 +1,4 @@
-//! What the check needs to know of a store.
+//! What the history check in `mod.rs` needs to know of a store: how to reach it, and its faults.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -11,6 +11,7 @@ pub const OVERLAP: Duration = Duration::from_secs(3);
 
 pub trait Store {
     type Fault: Copy + Debug + 'static;
+    /// All faults, of which a long run tries each pair.
     const FAULTS: &[Self::Fault];
     /// How many instances of `run` share it: one or two.
     const INSTANCES: usize = 2;

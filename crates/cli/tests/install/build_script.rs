@@ -1,4 +1,5 @@
-//! build.rs, compiled alone and called as Cargo calls it.
+//! build.rs, which builds the Wasm module for the command, compiled alone and called as Cargo calls
+//! it. The stand-in for Cargo builds nothing, and prints its arguments and its environment.
 
 use std::ffi::OsStr;
 use std::process::Command;
@@ -16,6 +17,7 @@ fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
         .args(["--edition", "2024", "-o"])
         .arg(&script)
         .arg(project("crates/cli/build.rs")));
+    // Runs the script with these variables, and returns whether it succeeded and what it printed.
     let call = |variables: &[(&str, &OsStr)]| {
         let output = Command::new(&script)
             .env_remove("IDEMPOTENCY_MODULE")
@@ -32,6 +34,7 @@ fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
         )
     };
 
+    // Without the Wasm target, the error says how to add it.
     let (built, said) = call(&[("RUSTC", stand_in("rustc-without-targets").as_ref())]);
     let error = said
         .lines()
@@ -42,6 +45,7 @@ fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
         "{error}"
     );
 
+    // `IDEMPOTENCY_MODULE` names a finished module, and must be one.
     for (file, expected) in [
         ("Cargo.toml", "is not a Wasm module"),
         ("absent.wasm", "No such file"),
@@ -50,6 +54,7 @@ fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
         assert!(!built && said.contains(expected), "{file}");
     }
 
+    // No setting of the command's build reaches the module's build.
     let outer = [
         "CARGO_BUILD_BUILD_DIR",
         "CARGO_ENCODED_RUSTFLAGS",
@@ -60,6 +65,9 @@ fn the_build_names_a_missing_target_and_keeps_its_own_flags_from_the_module() {
     ];
     let (built, said) = call(&outer.map(|name| (name, "of-the-outer-build".as_ref())));
     assert!(built && !said.contains("of-the-outer-build"));
+
+    // That build runs in the workspace, writes only to `OUT_DIR`, and is repeated when src/
+    // changes.
     let workspace = project("").canonicalize().unwrap();
     assert!(said.contains(&format!(
         "--locked --target wasm32-wasip1 in {}\n",

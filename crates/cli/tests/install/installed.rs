@@ -1,4 +1,7 @@
 //! Release builds of the command, installed as users install them, protect a service.
+//!
+//! A `Machine` has an empty home and nothing on `PATH`. `assert_protects` starts `run` on it, and
+//! checks that a payment and its retry run once. `binary()` is the tests' own Envoy.
 
 #![allow(
     clippy::disallowed_names,
@@ -21,7 +24,8 @@ use testkit::provided::installed;
 
 use self::machine::Machine;
 
-/// Without `envoy`, the machine has no other than that of the installation, and can download none.
+/// Asserts that the command protects a service, and contains the module of `make build`. Without
+/// `envoy`, the machine has only the Envoy of the installation, and can download none.
 async fn assert_works(machine: &Machine, command: &Path, envoy: Option<PathBuf>) {
     machine.assert_protects(command, envoy).await;
 

@@ -1,4 +1,8 @@
-//! Which Envoy `run` starts. No registry has func-e, so a stand-in answers as its source does.
+//! Which Envoy `run` starts.
+//!
+//! A `Machine` has an empty home, only its folder `bin` on `PATH`, and a package index that doesn't
+//! answer. A stand-in for Envoy reports a version, and leaves a file `.started` beside it if it is
+//! started. func-e is a tool that installs Envoys. No registry has it, so it has a stand-in too.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -25,6 +29,7 @@ fn envoy(place: PathBuf, version: &str) -> PathBuf {
     place
 }
 
+/// Where func-e keeps the Envoy of this version.
 fn in_func_e(machine: &Machine, version: &str) -> PathBuf {
     machine.path(&format!(
         "home/.local/share/func-e/envoy-versions/{version}/bin/envoy"
@@ -50,6 +55,7 @@ fn installed_as_a_tool(machine: &Machine) -> PathBuf {
     on_path
 }
 
+/// The version of Envoy that the project is built for.
 fn pinned() -> String {
     read(".envoy-version").trim().to_owned()
 }
@@ -66,6 +72,8 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
     let (machine, origin, pinned) = (with_func_e(), Origin::start().await, pinned());
     let program = installed_as_a_tool(&machine);
 
+    // In the order of the test's name. `PATH` may have an older version, and func-e has that of
+    // `ENVOY_VERSION`.
     let places = [
         envoy(machine.path("named/envoy"), &pinned),
         envoy(
@@ -85,6 +93,7 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
             .env("ENVOY_PATH", if nth == 0 { "../named/envoy" } else { "" });
 
         let output = command.output().unwrap();
+        // The marks of the earlier rounds stay.
         let started = places
             .iter()
             .filter(|place| place.with_extension("started").exists());
@@ -102,6 +111,7 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
 async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_path() {
     let (machine, origin) = (Machine::new(), Origin::start().await);
     let program = installed_as_a_tool(&machine);
+    // Neither has the pinned version.
     let places = ["tool/envoy", "bin/envoy"].map(|place| envoy(machine.path(place), "1.39.3"));
     machine.run(&program, origin.addr()).output().unwrap();
     assert_eq!(
@@ -121,6 +131,7 @@ async fn the_envoy_beside_a_link_to_the_program_is_found() {
     link(Path::new("../environment/idempotency"), &on_path);
     let mark = envoy(machine.path("environment/envoy"), &pinned()).with_extension("started");
 
+    // The program is called by the first link, by the link to it, and through `PATH`.
     for program in [&installed, &on_path, Path::new("idempotency")] {
         let output = machine.run(program, origin.addr()).output().unwrap();
 
@@ -134,6 +145,8 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     let (machine, origin) = (with_func_e(), Origin::start().await);
     let old = envoy(machine.path("bin/envoy"), "1.35.9");
 
+    // Runs the command, which must fail, and returns what it printed. The index's URL has a
+    // password and a token, which must not be in that.
     let complaint = |variables: &[(&str, &str)]| {
         let output = machine
             .run(Cli::path(), origin.addr())
@@ -149,6 +162,7 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
         said
     };
 
+    // Each place that it has tried is named with the reason.
     let said = complaint(&[]);
     for part in [
         "it is Envoy 1.35, older than 1.36",
@@ -170,12 +184,14 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     );
     assert!(!old.with_extension("started").exists());
 
+    // A proxy in the environment changes nothing.
     assert_eq!(
         complaint(&[("ALL_PROXY", "socks5://127.0.0.1:1")]),
         said,
         "the index is asked directly"
     );
 
+    // A wrong variable gets a message of its own.
     assert!(
         complaint(&[("PIP_INDEX_URL", "ann:secret@127.0.0.1")])
             .contains("PIP_INDEX_URL is not an http")

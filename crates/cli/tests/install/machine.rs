@@ -69,6 +69,7 @@ impl Machine {
             .env("HOME", self.path("home"))
             .env("PATH", self.path("bin"))
             .env(
+                // The password and the token are there to show that no message repeats them.
                 "PIP_INDEX_URL",
                 format!("http://ann:secret@{}/token/simple", self.index.addr()),
             )
@@ -108,6 +109,7 @@ impl Machine {
         );
         assert_eq!(origin.executions_of(&key), 1);
 
+        // It stops cleanly, and leaves nothing in the working folder.
         running.process.terminate();
         assert_eq!(running.exit_code().await, Some(0));
         assert_eq!(

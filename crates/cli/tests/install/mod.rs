@@ -6,6 +6,7 @@ mod lookup;
 mod machine;
 mod module;
 
+/// A shell script that plays this program.
 fn stand_in(name: &str) -> std::path::PathBuf {
     testkit::files::project("crates/cli/tests/install/stand-ins").join(name)
 }

@@ -1,4 +1,9 @@
 //! The backstop refuses what the filter protects, and nothing else. A working filter is the judge.
+//!
+//! `Release::install` renders the chart, whose example covers POST and PATCH under `/payments`,
+//! into a model of the mesh. `pod()` starts a real Envoy from that model, and `pod_without` one
+//! that lacks a resource. A pod is *stale* if it has the backstop, but still the filter's settings
+//! for shadow mode.
 
 use serde_json::{Value, json};
 
@@ -9,6 +14,7 @@ use testkit::{Protocol, Request, ask, ask_until_decided, eventually, unique_key}
 
 use crate::release::{Release, render, route_patch};
 
+/// One rule for each way to cover a request or to let it pass. They precede the example's rule.
 const RULES: &str = r#"
 defaults: { scope: shared }
 rules:
@@ -22,6 +28,7 @@ rules:
 - { name: captures, match: { hosts: [ "*.shop.example" ], path: { regex: "/v[0-9]+/capture" } } }
 "#;
 
+/// Paths on both sides of each rule's edge.
 #[rustfmt::skip]
 const PATHS: [&str; 21] = [
     "/payments", "/PAYMENTS/1", "/payments-old", "/payment", "/other?next=/payments",
@@ -29,6 +36,7 @@ const PATHS: [&str; 21] = [
     "/payments/optional", "/orders", "/orders/", "/orders/1", "/refunds", "/refunds/1",
     "/refundsx", "/v1/capture", "/V1/capture/", "/v1/captured", "/other/a%20b", "/v1/.hidden",
 ];
+/// Paths that the filter and the backstop may read differently.
 #[rustfmt::skip]
 const UNCLEAR_PATHS: [&str; 9] = [
     "//payments", "/%70ayments", "/%2570ayments", "/other/..;/payments", "/orders;v=1",
@@ -39,6 +47,7 @@ const HOSTS: [&str; 6] = [
     HOST, "Payments.Example.com.:8080", "other.example.com", "eu.shop.example", "shop.example",
     "internal.example.com:81",
 ];
+/// The same as [`UNCLEAR_PATHS`], for hosts.
 const UNCLEAR_HOSTS: [&str; 2] = ["alice@payments.example.com", "other.example.com:x"];
 
 /// The status of a request, and how often it ran together with its retry.
@@ -48,6 +57,7 @@ const PASSED: Outcome = (200, 2);
 const REFUSED: Outcome = (503, 0);
 
 async fn send_twice(site: &Site, pod: &Proxy, request: &Request) -> Outcome {
+    // A header identifies the executions, because some requests have no key.
     let id = unique_key();
     let request = request.clone().header("x-case", &id);
 
@@ -60,6 +70,7 @@ async fn send_twice(site: &Site, pod: &Proxy, request: &Request) -> Outcome {
     (first.status, runs)
 }
 
+/// Each path with each host and with each method, and one path with and without gRPC.
 fn requests() -> Vec<Request> {
     let mut requests = Vec::new();
     for path in PATHS.into_iter().chain(UNCLEAR_PATHS) {
@@ -139,7 +150,10 @@ async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
             );
 
             let case = format!("{request:?}, has a key: {has_key}");
+            // Beside a working filter, the backstop changes nothing.
             assert_eq!(with_both, wanted, "{case}");
+            // Alone, it must agree with the filter. For an unclear request it may refuse too much
+            // if there is a key, and too little if there is none.
             if wanted != PASSED && (is_clear || has_key) {
                 assert_eq!(without_filter, REFUSED, "{case}");
                 if wanted == PROTECTED {
@@ -153,6 +167,7 @@ async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
             }
         }
     }
+    // The table must reach both branches often.
     assert!(refused > 100 && passed > 100, "{refused} and {passed}");
 }
 
@@ -160,6 +175,7 @@ async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
 async fn it_follows_the_metadata_of_a_route() {
     let mut release = gateway().await;
 
+    // A route's metadata turns the filter off, or chooses one of `RULES`, whatever the path is.
     for (metadata, path, wanted) in [
         (json!({"off": true}), "/payments", PASSED),
         (json!({"rule": "trial"}), "/payments", PASSED),
@@ -200,6 +216,7 @@ async fn a_sidecar_or_a_waypoint_that_is_still_in_shadow_mode_refuses_payments()
 async fn a_later_release_in_shadow_mode_stops_no_payment() {
     let release = Release::install(Role::Gateway, json!({})).await;
 
+    // A second release adds its filter in shadow mode, behind the first by its lower priority.
     let mut later = plugins_in_shadow_mode(&release);
     for plugin in &mut later {
         let name = plugin["metadata"]["name"].as_str().unwrap();
@@ -218,6 +235,7 @@ async fn a_later_release_in_shadow_mode_stops_no_payment() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_a_waypoint_it_spares_other_services() {
+    // The payment goes to the Service "payments", whose name is only a part of these.
     let values = json!({"services": ["orders", "old-payments", "payments-old"]});
     let release = Release::install(Role::Waypoint, values).await;
 
@@ -227,6 +245,7 @@ async fn on_a_waypoint_it_spares_other_services() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn on_envoy_gateway_it_has_only_the_routes_of_the_filter() {
+    // The payment's route is "payments", and an empty list means all routes.
     for (routes, with_filter, without_filter) in [
         (json!([]), PROTECTED, REFUSED),
         (json!(["orders", "payments"]), PROTECTED, REFUSED),
@@ -251,9 +270,11 @@ fn with_many_paths_it_stays_far_below_the_size_limit_of_a_resource() {
     let values = json!({"paths": paths, "filter": {"defaults": {"missing_key": "pass"}}});
 
     let size = render(Role::Gateway, &values).len();
+    // By default, etcd takes resources of up to 1.5 MB.
     assert!(size < 400_000, "{size} bytes");
 }
 
+/// The chart still renders, so that its Job can run `validate` and name the mistake.
 #[test]
 fn a_malformed_rule_is_left_to_validate() {
     for mistake in [
@@ -276,6 +297,7 @@ fn a_malformed_rule_is_left_to_validate() {
 
 #[test]
 fn only_a_release_that_enforces_has_one() {
+    // Only the backstop has a statistic of this name.
     let has_backstop = |role, values: &Value| render(role, values).contains("unseen.backstop");
     // Envoy would reject the listener for this regex.
     let beyond_re2 = json!({"name": "word", "match": {"path": {"regex": r"/\<pay"}}});
@@ -290,6 +312,7 @@ fn only_a_release_that_enforces_has_one() {
             assert_eq!(has_backstop(role, &values), is_wanted, "{role:?} {values}");
         }
 
+        // On Envoy Gateway, the values must also name the listeners.
         assert!(!has_backstop(Role::EnvoyGateway, &values), "{values}");
         values["envoyGateway"] = json!({"backstop": ["default/eg/http"]});
         assert_eq!(has_backstop(Role::EnvoyGateway, &values), is_wanted);

@@ -1,4 +1,8 @@
 //! The chart with a rule for gRPC calls.
+//!
+//! To replay a call's messages, the module needs a Lua filter behind it: a patch adds it on Istio,
+//! and a policy on Envoy Gateway. `Release::install` renders the chart into a model of the mesh,
+//! and `pod()` starts a real Envoy from that.
 
 use serde_json::{Value, json};
 
@@ -11,6 +15,7 @@ use crate::dry_run::helm::{self, assert_refused};
 use crate::release::{Release, render};
 use crate::targets::assert_valid;
 
+/// The values that protect gRPC calls in this role, with `more` laid over them.
 fn values(role: Role, more: &Value) -> Value {
     let mut values =
         json!({"filter": {"defaults": {"grpc": "protect"}}, "istio": {"hasSafeRetries": true}});
@@ -24,12 +29,17 @@ fn values(role: Role, more: &Value) -> Value {
     values
 }
 
+/// The values with which a gateway sends detached calls straight to the service.
 fn detached() -> Value {
     json!({"detachedDirect": [SERVICE], "istio": {"grpcServices": [SERVICE]}})
 }
 
+/// A call runs once and is replayed, but neither after its grant is revoked nor for another
+/// message.
 async fn replays_a_call(role: Role, more: Value) {
     let mut release = Release::install(role, values(role, &more)).await;
+
+    // The service's port speaks gRPC, and Envoy Gateway has a route to it.
     let rules = json!([{"backendRefs": [{"name": "payments", "port": 8080}]}]);
     release.site.cluster.apply([
         resource(
@@ -59,6 +69,7 @@ async fn replays_a_call(role: Role, more: Value) {
     let retry = call_until_decided(&pod, &request).await;
     assert!(retry.replays_call(&first), "{retry:?}");
 
+    // The mesh denies a request with this header. 7 is PERMISSION_DENIED.
     assert_eq!(
         call(&pod, &request.clone().header(REVOKED, "1"))
             .await
@@ -66,6 +77,7 @@ async fn replays_a_call(role: Role, more: Value) {
         Some(7)
     );
 
+    // 3 is INVALID_ARGUMENT.
     let other = request.body(grpc::frame(grpc::field(1, "amount=2")));
     assert_eq!(
         call(&pod, &other).await.grpc_kind(),
@@ -105,6 +117,7 @@ fn validate_finds_the_lua_filter_and_only_a_grpc_rule_gets_one() {
         );
     }
 
+    // Envoy Gateway may do without Lua, if the user accepts the warning.
     let without = values(Role::EnvoyGateway, &json!({"envoyGateway": {"lua": false}}));
     assert!(!render(Role::EnvoyGateway, &without).contains("needs-body"));
     assert_valid(Role::EnvoyGateway, &without, &["--allow", "grpc-lua"]);
@@ -112,6 +125,7 @@ fn validate_finds_the_lua_filter_and_only_a_grpc_rule_gets_one() {
 
 #[test]
 fn values_that_would_break_calls_or_run_them_twice_are_refused() {
+    // `values` says that Istio's default retries are safe for calls. These rows take that back.
     let unsafe_retries = json!({"istio": {"hasSafeRetries": false}});
     #[rustfmt::skip]
     let rows = [

@@ -1,4 +1,9 @@
 //! The pods of `helm test`: their place in the mesh, and what their containers do.
+//!
+//! `helm test` creates its resources, the *hooks*, in this order: on Istio an `EnvoyFilter` that
+//! makes the control plane *push* its settings; a Service that finds the proxies; a pod that
+//! *waits* until they have the filter; and the *test pod*, which runs `verify` with the request in
+//! the Secret `verify.secret`. `resources` renders a target's example with these values.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,6 +20,8 @@ use crate::release::Release;
 
 #[test]
 fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
+    // For Istio's gateway, sidecar and waypoint, and Envoy Gateway: whether the pod gets a sidecar,
+    // and its data plane mode.
     let places = [
         ("false", "none"),
         ("true", "none"),
@@ -43,6 +50,7 @@ fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
         );
         assert_eq!(pod["spec"]["restartPolicy"], "Never");
 
+        // Each selector of the release needs a label that the pod lacks.
         let places = [
             "/spec/selector/matchLabels",
             "/spec/podSelector/matchLabels",
@@ -96,6 +104,8 @@ fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
         };
         assert_eq!(verify, test_pod(&rendered));
 
+        // The Service is headless, so its name resolves to each proxy, ready or not. The port is
+        // that of the proxies' statistics.
         let name = service["metadata"]["name"].as_str().unwrap();
         let (namespace, port) = match target {
             "envoy-gateway" => ("envoy-gateway-system", 19001),
@@ -116,6 +126,7 @@ fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
             json!(["wait-for-proxies", "--timeout=240s", address])
         );
         assert_eq!(pod["metadata"]["name"], name);
+        // The waiting pod stays outside the mesh, whatever `podLabels` says.
         assert_eq!(
             pod["metadata"]["labels"]["sidecar.istio.io/inject"],
             "false"
@@ -127,6 +138,7 @@ fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
 #[test]
 fn on_istio_it_first_pushes_the_settings_to_the_proxies_of_the_release() {
     for target in ["istio-gateway", "istio-sidecar", "istio-waypoint"] {
+        // Without a wait, the Service and the waiting pod are left out.
         for (seconds, count) in [(240, 4), (0, 2)] {
             let values = json!({"verify": {"secret": "request", "waitSeconds": seconds}});
             let rendered = resources(target, &values.to_string());
@@ -136,6 +148,8 @@ fn on_istio_it_first_pushes_the_settings_to_the_proxies_of_the_release() {
             let push = hooks[0];
             assert_eq!(push["metadata"]["name"], hooks[1]["metadata"]["name"]);
 
+            // The push is the release's EnvoyFilter without patches: it selects the same proxies,
+            // and changes nothing.
             let installed = rendered.iter().find(|resource| {
                 resource["kind"] == push["kind"] && resource["metadata"]["name"] == "idempotency"
             });
@@ -168,6 +182,7 @@ fn each_hook_names_another_pod_and_is_deleted_when_the_test_has_passed() {
         let rendered = resources(target, values);
         let mut pods = test_hooks(&rendered);
         pods.retain(|hook| hook["kind"] == "Pod");
+        // Here the resources that Helm gets as one list still count as one hook.
         let documents = documents(target, values);
         let hooks = test_hooks(&documents);
 
@@ -226,6 +241,7 @@ fn nothing_waits_if_that_is_switched_off_or_the_test_can_only_fail() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_wait_understands_the_statistics_of_a_real_envoy() {
+    // Whether the release has the filter, and the command's exit code and message.
     for (enabled, code, says) in [(true, 0, "has the filter"), (false, 1, "no metrics")] {
         let release = Release::install(Role::Gateway, json!({"enabled": enabled})).await;
         let proxy = release.pod().await;
@@ -255,6 +271,9 @@ pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) 
         "--json",
     ];
     let values = json!({"verify": {"secret": "request", "args": arguments}});
+
+    // Runs the test pod's container against this address. Returns its exit code, how many
+    // executions repeated an operation, and its report.
     let test = async |addr: SocketAddr, path: &str| {
         let curl = format!(
             "curl http://{addr}{path} -H 'host: {HOST}' -H 'x-account-id: alice' --json '{{\"amount\":1}}'\n"

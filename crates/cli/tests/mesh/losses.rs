@@ -1,4 +1,8 @@
 //! No payment runs twice while one of the chart's resources for Istio's proxies is missing.
+//!
+//! `pod_without` starts a real Envoy from the rendered chart without one resource. Each outcome is
+//! the status of the first response, and how often the service ran for the request and its retry.
+//! The service always answers 500, and the route would try each request three times.
 
 use serde_json::{Value, json};
 
@@ -34,7 +38,7 @@ async fn retrying(role: Role, mut values: Value) -> Release {
     release
 }
 
-/// A callout can't carry a header that isn't UTF-8.
+/// A callout can't carry a header that isn't UTF-8, so this payment runs inline despite `detached`.
 fn inline_payment(key: &str) -> Request {
     payment(key).header("x-note", b"caf\xe9")
 }
@@ -49,14 +53,18 @@ async fn no_loss_repeats_a_payment(role: Role) {
     };
 
     for (kind, name, wanted) in [
+        // Without the filter, the backstop refuses the payment.
         ("WasmPlugin", "idempotency", (503, 0)),
+        // Without the body reader, the filter refuses it as misconfigured.
         ("WasmPlugin", "idempotency-body-reader", (500, 0)),
         ("EnvoyFilter", "idempotency", without_patches),
+        // Without the backstop, the filter works as usual, and the 500 is the service's.
         ("EnvoyFilter", "idempotency-backstop", (500, 1)),
     ] {
         let pod = release.pod_without(kind, name).await;
         let origin = &release.site.origin;
 
+        // Control: the route does retry a request that no rule covers.
         let key = unique_key();
         let uncovered = Request::get("/payments").authority(HOST).key(&key);
         ask(&pod, Protocol::Http1, &uncovered).await;
@@ -96,5 +104,6 @@ async fn a_rule_that_trusts_the_retries_of_a_sidecar_keeps_them() {
 
     let key = unique_key();
     ask(&pod, Protocol::Http1, &inline_payment(&key)).await;
+    // The route's first attempt and its two retries all reach the service.
     assert_eq!(release.site.origin.executions_of(&key), 3);
 }

@@ -1,4 +1,8 @@
 //! An installed release of the chart: its resources in the model of a mesh, and its store's pods as processes.
+//!
+//! No cluster runs. The model translates the resources into Envoy's configuration as Istio or Envoy
+//! Gateway would, and each proxy is a real Envoy. A `Role` is the kind of proxy. The chart's store
+//! is the store service, here in front of a real Redis.
 
 use std::process::Command;
 
@@ -13,6 +17,7 @@ use testkit::{Redis, Wasm, all_at_once, deep_merge, eventually};
 use crate::dry_run::helm::{helm, output};
 
 const PASSWORD: &str = "of-redis";
+/// The proxies present it to the store service.
 pub const TOKEN: &str = "the-token-that-the-proxies-present";
 /// The drain time lets the proxies learn that a pod is leaving. Here they know it before SIGTERM, so the pods that stop needn't wait.
 const SHORT_DRAIN: &str = "100ms";
@@ -42,6 +47,8 @@ pub fn render(role: Role, values: &Value) -> String {
 }
 
 impl Release {
+    /// Renders the role's example with `values`, adds the Secrets and the image that it names, and
+    /// starts the store's two pods.
     pub async fn install(role: Role, mut values: Value) -> Release {
         let (mut site, redis) = (Site::start().await, Redis::start().await);
         redis
@@ -83,6 +90,7 @@ impl Release {
         release
     }
 
+    /// Starts a proxy with all resources of the release.
     pub async fn pod(&self) -> Proxy {
         self.site.pod(&workload(self.role)).await
     }
@@ -103,6 +111,7 @@ impl Release {
 
     /// Replaces each pod of the store under load. A payment that began before must finish.
     pub async fn roll_out_store(&mut self, pods: [&Proxy; 2]) {
+        // A rollout starts a new pod before it stops an old one, and so does the loop below.
         assert_eq!(
             self.deployment()["spec"]["strategy"]["rollingUpdate"]["maxUnavailable"],
             0
@@ -126,6 +135,7 @@ impl Release {
     }
 
     /// Runs the Deployment's container with its arguments and environment, but on free ports of this machine.
+    /// Without `drain_time`, it keeps the chart's.
     async fn store_pod(&self, drain_time: Option<&str>) -> StoreService {
         let container = self.container();
         let arguments = container["args"]

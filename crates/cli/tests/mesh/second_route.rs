@@ -1,4 +1,10 @@
-//! A gateway's execution listener chooses the route a second time, and refuses another than the first.
+//! A gateway's execution listener chooses the route a second time, and refuses another than the
+//! first.
+//!
+//! The clients' listener chooses a route for a detached request, and the filter then sends it
+//! through the execution listener, which has the same routes. That answers 403 if it chooses a
+//! different one. If the routes are only changing, the client gets 503 instead, so that it retries.
+//! `Release` is the chart in a model of the mesh, and each pod is a real Envoy.
 
 use serde_json::{Value, json};
 
@@ -31,6 +37,7 @@ async fn a_route_that_has_just_changed_invites_a_retry() {
     let release = gateway(json!({"name": "first"})).await;
     let site = &release.site;
     let configuration = mesh::translate(&site.cluster, &workload(Role::Gateway));
+    // In the first proxy, a change of the route's name has reached only the clients' listener.
     let (changing, settled) = tokio::join!(
         Proxy::start(
             &site.cluster,
@@ -43,10 +50,12 @@ async fn a_route_that_has_just_changed_invites_a_retry() {
     assert_eq!(pay_twice(&changing, &key).await, [503, 503]);
     assert_eq!(site.origin.executions_of(&key), 0);
 
+    // The key was released, so the retry runs on a proxy whose listeners agree.
     assert_eq!(pay_twice(&settled, &key).await, [200, 200]);
     assert_eq!(site.origin.executions_of(&key), 1);
 }
 
+/// A 403 of the route's fault filter must not become the 503 of a changed route.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_routes_own_403_stays() {
     let fault = json!({
@@ -61,6 +70,8 @@ async fn a_routes_own_403_stays() {
     assert_eq!(release.site.origin.executions_of(&key), 0);
 }
 
+/// The service answers with a redirect, which Envoy follows by itself. The execution listener
+/// refuses that second pass. The payment has run by then, so its key must stay blocked.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redirected_payment_runs_once_under_any_header_prefix() {
     let policy = json!({"redirect_response_codes": [303]});
@@ -70,6 +81,7 @@ async fn a_redirected_payment_runs_once_under_any_header_prefix() {
     site.origin
         .respond("/", Reply::status(303).header("location", receipt));
 
+    // The prefix is that of Envoy's own headers, which a bootstrap can change.
     for prefix in ["x-envoy", "x-shop"] {
         let configuration = mesh::translate(&site.cluster, &workload(Role::Gateway));
         let pod = Proxy::start(&site.cluster, configuration.with_header_prefix(prefix)).await;

@@ -1,4 +1,9 @@
 //! The chart's Deployment of `settle`: what its container does, and which values are refused.
+//!
+//! `settle` sends the service a signed *question* about each failed record, and stores the answer.
+//! It stores one only if the record has the labels `key` and, unless the scope is shared, `caller`.
+//! `render` and `resources` lay values over a target's example, whose rule `payments` covers
+//! `/payments` with the scope `x-account-id`. `OPTIONAL` and `ON_POSTGRES` are further values.
 
 use std::process::Command;
 
@@ -21,13 +26,16 @@ use crate::targets::assert_valid;
 
 const SETTLE: &str = "idempotency-settle";
 const STORE: &str = "idempotency-store";
+/// It has the secret with which the questions are signed.
 const VARIABLE: &str = "IDEMPOTENCY_SETTLE_SECRET";
+/// The pod's annotation with the filter's configuration.
 const CONFIGURATION: &str = "envoy-idempotency/records";
 /// No test asks a question at this address.
 const URL: &str = "http://127.0.0.1:1/settle";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_payment_gets_the_answer_of_the_service_and_runs_once() {
+    // The endpoint answers each question with 201 and the body `PAID`.
     let endpoint = RawOrigin::start_with(|_, _| paid()).await;
     let url = format!("http://{}/settle", endpoint.addr());
     let role = Role::EnvoyGateway;
@@ -37,6 +45,7 @@ async fn a_blocked_payment_gets_the_answer_of_the_service_and_runs_once() {
     release.site.cluster.apply([signing]);
     let pod = release.pod().await;
 
+    // The client leaves while the service holds its payment, so the record fails.
     let (key, request) = release.site.running(&pod).await.leave();
     let (blocked, _) = ask_until_decided(&pod, Protocol::Http1, &request).await;
     assert_eq!(blocked.status, 424, "{blocked:?}");
@@ -61,6 +70,7 @@ async fn the_install_refuses_exactly_the_rules_whose_answers_settle_would_not_st
     let credential = Some("its caller is a credential");
     #[rustfmt::skip]
     let rows = [
+        // The settings of a rule, and the advice with which the chart refuses it, if it does.
         (json!({}), None),
         (json!({"labels": [order, "caller", "key"]}), None),
         (json!({"labels": []}), Some("add key and caller to the `labels` of the rule refunds")),
@@ -78,7 +88,8 @@ async fn the_install_refuses_exactly_the_rules_whose_answers_settle_would_not_st
         (json!({"scope": [{"property": ["request", "headers", "Cookie"]}]}), credential),
     ];
 
-    // One run of the command judges all rows, each as a rule of its own.
+    // The chart judges each row alone. Then one run of `settle` judges all, each as a rule of its
+    // own, and must warn of the same rows.
     let mut rules = vec![];
     for (number, (settings, advice)) in rows.iter().enumerate() {
         let mut rule =
@@ -136,6 +147,7 @@ fn the_pod_has_the_stores_configuration_volumes_and_hardening_but_not_its_token(
 
 #[test]
 fn the_keys_of_encrypted_records_come_from_its_secret() {
+    // `OPTIONAL` encrypts the records with the keys in `KEY_A` and `HASH_KEY`.
     let rendered = resources("istio-gateway", &with_settle(OPTIONAL));
     let variables = &pod_of(&rendered, SETTLE)["spec"]["containers"][0]["env"];
 
@@ -199,6 +211,7 @@ fn a_wrong_url_or_a_missing_secret_is_refused_without_showing_the_url() {
         (url(""), "set `settle.url`"),
         (url("payments/hunter2"), "begin `settle.url` with http://"),
         (url("http://shop:hunter2@payments/settle"), "without a user or a password"),
+        // A question on a covered path could be taken for a payment.
         (url("http://payments/payments?token=hunter2"), "the rule payments covers the path"),
         (url("http://payments/Payments/settle"), "the rule payments covers the path"),
         (json!({"paths": ["/"]}), "the rule all covers the path"),
@@ -238,6 +251,7 @@ pub fn with_settle(change: &str) -> String {
     values(&serde_json::from_str(change).unwrap()).to_string()
 }
 
+/// The pod template of the Deployment with this name.
 fn pod_of<'a>(resources: &'a [Value], name: &str) -> &'a Value {
     let is_it = |one: &&Value| one["kind"] == "Deployment" && one["metadata"]["name"] == name;
     &resources.iter().find(is_it).unwrap()["spec"]["template"]
@@ -248,6 +262,7 @@ fn arguments(pod: &Value) -> Vec<&str> {
     all.iter().filter_map(Value::as_str).collect()
 }
 
+/// The flags that say how to reach the database.
 fn database_arguments(pod: &Value) -> Vec<&str> {
     let flags = ["--redis-", "--sentinel", "--cluster", "--store-password"];
     let mut arguments = arguments(pod);

@@ -1,4 +1,8 @@
-//! A resource gets the findings of the JSON that kubectl makes of it.
+//! `validate` must read YAML as kubectl does: a resource gets the same findings as the JSON that
+//! kubectl makes of it.
+//!
+//! The cases are YAML's odd corners, such as merge keys (`<<`), repeated keys, tags and numbers.
+//! Each is a text, a part of a finding, and whether that finding is expected.
 
 use std::process::Command;
 
@@ -7,9 +11,11 @@ use testkit::cli::Cli;
 
 use crate::dry_run::helm::{output, tool};
 
+/// This setting gets the finding `fail-open`, and `RELOAD` doesn't.
 const OPEN: &str = "failStrategy: FAIL_OPEN";
 const RELOAD: &str = "failStrategy: FAIL_RELOAD";
 
+/// A `WasmPlugin` with further members of its `spec` and of its one rule.
 fn plugin(spec: &str, rule: &str) -> String {
     format!(
         "apiVersion: extensions.istio.io/v1alpha1\nkind: WasmPlugin\nmetadata: {{ name: idempotency }}\n\
@@ -44,6 +50,7 @@ fn findings(resource: &str) -> Vec<String> {
 #[test]
 fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
     let mut cases = Vec::new();
+    // Each spelling, and whether it ends up as FAIL_OPEN.
     for (spec, is_open) in [
         (format!("<<: {{ {OPEN} }}"), true),
         (format!("<<: {{ <<: {{ {OPEN} }} }}"), true),
@@ -56,12 +63,14 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
         (format!("{RELOAD}, {OPEN}"), true),
         (format!("{OPEN}, failStrategy: ~"), false),
         (format!("vmConfig: &open {{ {OPEN} }}, <<: *open"), true),
+        // This is FAIL_OPEN in Base64.
         ("failStrategy: !!binary RkFJTF9PUEVO".to_owned(), true),
         ("failStrategy: fail_open".to_owned(), true),
     ] {
         cases.push((plugin(&spec, ""), "fail-open", is_open));
     }
 
+    // In a rule, a merge key is no unknown field, but `off` is one.
     cases.push((
         plugin(RELOAD, "<<: { record_ttl: 24h }"),
         "unknown field",
@@ -92,6 +101,7 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
         .map(|(text, ..)| text.as_str())
         .collect::<Vec<_>>()
         .join("---\n");
+    // With `--local`, kubectl only adds a label and prints the JSON, without a cluster.
     let mut kubectl = tool("kubectl");
     kubectl
         .env("KUBECONFIG", "/dev/null")

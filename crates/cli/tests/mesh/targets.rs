@@ -1,4 +1,9 @@
 //! What one `helm install` must give on each target.
+//!
+//! A target, or `Role`, is a kind of proxy. `Release::install` renders the chart into a model of
+//! the mesh, and starts Redis and the store service. Each `pod()` is a real Envoy. `site` has the
+//! service, which counts executions, and the shared checks. `running` is a payment that the service
+//! holds, and `roll_out` stops a proxy under load, during which each payment must run once.
 
 use std::process::Command;
 
@@ -12,13 +17,14 @@ use testkit::{Protocol, ask, ask_until_decided, eventually, unique_key};
 use crate::helm_test;
 use crate::release::{Release, TOKEN, render};
 
+/// Replays, a race across two proxies, a client that leaves, and rollouts of proxies and store.
 async fn keeps_the_guarantee(role: Role) {
     let mut release = Release::install(role, json!({})).await;
     let (first, second, third) = tokio::join!(release.pod(), release.pod(), release.pod());
     let site = &release.site;
     site.assert_protects(&first).await;
     site.assert_race_runs_once([&first, &second]).await;
-    // The test's arguments are the same for all targets.
+    // `helm test` has the same arguments for all targets, so one of them is enough.
     if matches!(role, Role::Gateway) {
         helm_test::assert_passes_only_with_the_filter(site, [&first, &second]).await;
     }
@@ -32,6 +38,7 @@ async fn keeps_the_guarantee(role: Role) {
         "{retry:?}"
     );
 
+    // A proxy stops, then each pod of the store is replaced, and then another proxy stops.
     site.roll_out(first, &second).await;
     release.roll_out_store([&second, &third]).await;
     release.site.roll_out(second, &third).await;
@@ -63,6 +70,7 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
     let (site, (first, second)) = (&release.site, tokio::join!(release.pod(), release.pod()));
     site.assert_protects(&first).await;
 
+    // The service answers only after the client has left.
     let running = site.running(&first).await;
     let barrier = running.barrier.clone();
     let (key, _) = running.leave();
@@ -81,6 +89,8 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
         (200, true, 1),
         "{retry:?}"
     );
+
+    // The service doesn't take the filter's own request for an internal one.
     assert_eq!(
         site.origin
             .executions(|seen| seen.header("x-envoy-internal").is_some()),
@@ -90,6 +100,7 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
     site.roll_out(first, &second).await;
 }
 
+/// The sidecar doesn't normalize paths here, so the execution listener must not do so either.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_detached_request_keeps_the_path_that_the_policies_have_seen() {
     let release = Release::install(Role::Sidecar, json!({"detached": true})).await;
@@ -106,10 +117,12 @@ async fn a_detached_request_keeps_the_path_that_the_policies_have_seen() {
     let paths: Vec<_> = runs.iter().map(|seen| &seen.path).collect();
     assert_eq!(paths, [&request.path]);
 
+    // The request did go through the execution listener.
     let hops = "http.idempotency_execute.downstream_rq_total";
     assert_eq!(pod.stats(hops).await[hops], 1);
 }
 
+/// Asserts that `validate --strict`, with these further flags, accepts the rendered chart.
 pub fn assert_valid(role: Role, values: &Value, flags: &[&str]) {
     let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
     std::fs::write(&file, render(role, values)).unwrap();
@@ -152,11 +165,14 @@ async fn the_store_takes_the_previous_token_beside_a_new_one() {
     let mut release = Release::install(Role::EnvoyGateway, json!({})).await;
     let old = release.pod().await;
 
+    // The store's pods restart with both tokens, while the old proxy still presents the previous
+    // one.
     let mut of_store = secret("default", "idempotency-store", "token", NEW_TOKEN);
     of_store["stringData"]["previous-token"] = json!(TOKEN);
     release.site.cluster.apply([of_store]);
     release.roll_out_store([&old, &old]).await;
 
+    // A new proxy presents the new token, and both share the records.
     let of_proxies = secret(
         "envoy-gateway-system",
         "idempotency-store",

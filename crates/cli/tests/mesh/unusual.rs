@@ -1,4 +1,8 @@
 //! The table of unusual requests and responses, through the chart's execution listener.
+//!
+//! Each case of `testkit::unusual` is sent while another caller's payment is running. It must not
+//! harm that payment, and must end as it does in the same Envoy without the filter. The proxy is a
+//! real Envoy, configured from the rendered chart by a model of the mesh.
 
 use serde_json::{Value, json};
 
@@ -10,6 +14,7 @@ use testkit::unusual::{RULES, Service, assert_like_plain_envoy};
 
 use crate::release::Release;
 
+/// Installs the chart with the table's rules, in front of the table's service, and sends all cases.
 async fn assert_table(role: Role, mut values: Value) {
     values["filter"] = value_of(RULES);
     let service = Service::start(Protocol::Http1).await;

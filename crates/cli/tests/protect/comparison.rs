@@ -1,4 +1,9 @@
 //! `protect` compares with its last output, and a change that harms retries is not written.
+//!
+//! `protect` adds the filter to a user's `envoy.yaml`, by the settings in `idempotency.yaml`, and
+//! writes the *output* `protected.yaml` and the module. A `Folder` has both inputs, with the given
+//! lines under `envoy` and one rule with `scope: shared`. In `Folder::protected`, it has run once.
+//! `without_writing` fails if any file changes. `REDIS` and `POSTGRES` name stores on port 1.
 
 use testkit::exit;
 
@@ -19,6 +24,7 @@ fn a_missing_output_is_a_first_run_and_says_so() {
 #[test]
 fn a_change_that_would_charge_again_writes_neither_file_until_it_is_allowed() {
     let folder = Folder::protected(&[REDIS]);
+    // The module is out of date, so both files would change.
     folder
         .0
         .put("idempotency.wasm", "\0asm of an older version");
@@ -28,6 +34,7 @@ fn a_change_that_would_charge_again_writes_neither_file_until_it_is_allowed() {
         "scope: [{ authorization: true }]",
     );
 
+    // A refusal leaves nothing behind that would let the second run pass.
     for _ in 0..2 {
         without_writing(&folder, || folder.protect_offline())
             .expect(exit::FINDINGS, "[changed-scope]");
@@ -41,6 +48,7 @@ fn a_change_that_would_charge_again_writes_neither_file_until_it_is_allowed() {
 
 #[test]
 fn each_change_of_the_store_is_an_error() {
+    // Here Envoy's own address of the store stays the same, while the store behind it moves.
     let behind_service = "store: redis://127.0.0.1:1\n  store_service: 127.0.0.1:9000";
     let moved_behind_service = behind_service.replace(":1\n", ":2\n");
     let in_container = "store: redis://127.0.0.1:1\n  seen_by_envoy: { address: 127.0.0.2:6379 }";
@@ -69,6 +77,7 @@ fn each_change_of_the_store_is_an_error() {
     }
 }
 
+/// Only the flag can allow this change, and no `validate --allow` comment in either input.
 #[test]
 fn no_comment_accepts_another_store() {
     for file in ["envoy.yaml", "idempotency.yaml"] {
@@ -89,6 +98,7 @@ fn no_comment_accepts_another_store() {
 
 #[test]
 fn a_new_name_of_the_output_makes_no_first_run() {
+    // The last output is that of `protect`, or that of a user's script with `envoy-snippet`.
     let of_protect = Folder::protected(&[REDIS]);
     let of_script = Folder::new(&[REDIS]);
     let script = "envoy-snippet idempotency.yaml --into envoy.yaml --module idempotency.wasm --redis 127.0.0.1:1 \
@@ -99,6 +109,7 @@ fn a_new_name_of_the_output_makes_no_first_run() {
         let edited = "store: redis://127.0.0.1:2\n  output: new.yaml";
         folder.edit("idempotency.yaml", REDIS, edited);
 
+        // It finds the old output, and asks for a rename. After that, it sees the changed store.
         without_writing(&folder, || folder.protect_offline())
             .expect(exit::FINDINGS, "rename protected.yaml to new.yaml");
 
@@ -152,6 +163,7 @@ fn validate_sees_another_database_in_the_outputs_and_in_the_settings() {
     }
 }
 
+/// A user moves from a script with `envoy-snippet` to `protect`, with the same settings.
 #[test]
 fn a_file_of_envoy_snippet_gets_only_a_heading_and_notes() {
     let settings = "store: { redis: { cluster: own-link, key_prefix: 'shop:' } }\nexecute_cluster: idempotency-execute\n";
@@ -174,6 +186,7 @@ fn a_file_of_envoy_snippet_gets_only_a_heading_and_notes() {
     let report = folder.run("protect --offline --json").expect(0, "").json();
 
     assert_eq!(report["findings"], serde_json::json!([]));
+    // The heading is a comment, and the notes are the metadata of the last cluster.
     let mut of_protect = folder.output();
     let clusters = of_protect["static_resources"]["clusters"]
         .as_array_mut()

@@ -1,4 +1,8 @@
-//! The two files that `protect` writes: both, or neither.
+//! The two files that `protect` writes, `protected.yaml` and the module: both, or neither.
+//!
+//! A `Folder` has the user's `envoy.yaml`, which is `SHOP`, and an `idempotency.yaml` with the
+//! given lines under `envoy`. In `Folder::protected`, `protect` has run once. `without_writing`
+//! fails if any file changes. `\0asm` begins every Wasm module.
 
 use testkit::cli::run;
 use testkit::exit;
@@ -30,6 +34,7 @@ fn one_file_that_cannot_be_written_keeps_the_other_from_being_written() {
 fn a_module_of_the_user_is_not_replaced() {
     let folder = Folder::new(&[REDIS, "module: auth.wasm"]);
     folder.0.put("auth.wasm", "\0asm of their own");
+    // Any mention of the file in the user's bootstrap counts, even in a comment.
     folder.edit(
         "envoy.yaml",
         "# Searches",
@@ -42,6 +47,7 @@ fn a_module_of_the_user_is_not_replaced() {
 
 #[test]
 fn an_output_that_cannot_be_compared_is_not_replaced() {
+    // A bootstrap without the filter, broken YAML, and no bootstrap at all.
     for content in [SHOP, "static_resources: [", "rules: []"] {
         let folder = Folder::new(&[REDIS]);
         folder.0.put("protected.yaml", content);
@@ -53,6 +59,7 @@ fn an_output_that_cannot_be_compared_is_not_replaced() {
 
 #[test]
 fn a_module_of_another_version_is_replaced_and_the_store_service_must_go_first() {
+    // Only PostgreSQL is behind a store service.
     for (store, has_service) in [(REDIS, false), (POSTGRES, true)] {
         let folder = Folder::protected(&[store]);
         let protected = folder.snapshot();
@@ -65,6 +72,7 @@ fn a_module_of_another_version_is_replaced_and_the_store_service_must_go_first()
             .expect(0, "wrote idempotency.wasm: a new module");
         let next = folder.protect_offline().expect(0, "");
 
+        // The module is the current one again, and only the run that replaced it says so.
         assert!(folder.snapshot() == protected);
         assert_eq!(
             upgrade
@@ -81,6 +89,7 @@ fn the_output_is_the_same_from_any_folder() {
     let folder = Folder::protected(&[REDIS, "store_password_file: password"]);
     let settings = folder.0.path().join("idempotency.yaml");
 
+    // This run starts in another folder, and writes the same bytes again.
     without_writing(&folder, || {
         run(&["protect", "--offline", settings.to_str().unwrap()])
     })
@@ -96,6 +105,8 @@ fn a_bootstrap_in_json_gives_json_that_is_compared_as_well() {
     folder.protect_offline().expect(0, "wrote protected.json");
 
     serde_json::from_str::<serde_json::Value>(&folder.text("protected.json")).unwrap();
+
+    // Another database is noticed in the comparison with that JSON.
     folder.edit("idempotency.yaml", "1/payments", "1/other");
     folder
         .protect_offline()

@@ -1,4 +1,7 @@
 //! `idempotency protect`, and the commands that go by its last output.
+//!
+//! `protect` adds the filter to a user's `envoy.yaml`, by the settings in `idempotency.yaml`. It
+//! writes the *output* `protected.yaml`, and the module `idempotency.wasm`.
 
 mod comparison;
 mod files;
@@ -17,6 +20,7 @@ use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::{Envoy, Origin, move_cluster};
 
+/// A user's bootstrap: the listener `ingress`, whose routes retry twice, and the cluster `shop`.
 const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
 const RULES: &str = "rules:
 - name: payments
@@ -52,6 +56,7 @@ impl Folder {
         folder
     }
 
+    /// Runs the command in this folder, with arguments that are quoted as in a shell.
     fn run(&self, line: &str) -> Ended {
         let arguments = shlex::split(line).unwrap();
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();

@@ -1,4 +1,9 @@
 //! In the folder of `protect`, the commands of an operator need no flags, and go by the last output.
+//!
+//! The *output* is `protected.yaml`, which `protect` makes of the user's `envoy.yaml` and the
+//! *settings* in `idempotency.yaml`. A `Folder` has both inputs, with the given lines under `envoy`
+//! and the rule `payments` with `scope: shared`. In `Folder::protected`, `protect` has run once.
+//! Nothing listens at `REDIS`.
 
 use testkit::cli::run;
 use testkit::{Origin, Protocol, Redis, RedisServer, Reply, ask, eventually, exit, new_payment};
@@ -27,6 +32,7 @@ fn before_the_first_run_they_ask_for_it() {
             .expect(exit::USAGE, "run `idempotency protect` first");
     }
 
+    // These two can work with the rules alone.
     folder
         .run("validate")
         .expect(0, "only the rules are checked");
@@ -35,6 +41,7 @@ fn before_the_first_run_they_ask_for_it() {
         .expect(0, "payments");
 }
 
+/// Only a dry run takes the admin address from the output.
 #[test]
 fn a_real_drain_needs_its_url() {
     let folder = Folder::protected(&[REDIS, "admin: 127.0.0.1:1"]);
@@ -63,6 +70,8 @@ fn edits_that_nobody_has_applied_are_named_and_not_followed() {
         redis.addr()
     );
 
+    // Another store, a typo, broken YAML and another output: each time, `list` uses the applied
+    // Redis.
     for edited in [
         REDIS,
         "stoer: a typo",
@@ -75,6 +84,7 @@ fn edits_that_nobody_has_applied_are_named_and_not_followed() {
         folder.run("list").expect(0, UNAPPLIED).expect(0, &applied);
     }
 
+    // A new comment gets no warning, but an edit of the user's bootstrap does.
     let folder = Folder::protected(&[&store]);
     folder.edit(
         "idempotency.yaml",
@@ -100,6 +110,7 @@ fn explain_goes_by_the_output_unless_the_settings_are_named() {
     );
     let request = "--path /payments --header 'idempotency-key: order-1'";
 
+    // The request has no `x-account-id`, which only the edited scope needs.
     folder
         .run(&format!("explain {request}"))
         .expect(0, UNAPPLIED);
@@ -118,6 +129,7 @@ fn an_output_in_another_folder_leads_to_the_password_beside_the_settings() {
         "output: generated/envoy.yaml",
     ]);
     folder.0.put("password", "s3cret");
+    // This creates the folder. An empty output counts as none.
     folder.0.put("generated/envoy.yaml", "");
     folder.run("protect").expect(0, "");
 
@@ -146,6 +158,7 @@ async fn a_blocked_payment_is_found_and_resolved_without_flags() {
     let redis = Redis::start().await;
     let service = Origin::start().await;
     service.respond("/payments/failing", Reply::status(500));
+
     let folder = Folder::new(&[&format!("store: redis://{}", redis.addr())]);
     folder.edit(
         "idempotency.yaml",
@@ -155,13 +168,14 @@ async fn a_blocked_payment_is_found_and_resolved_without_flags() {
     folder.run("protect").expect(0, "");
     let envoy = folder.start_envoy(&service).await;
 
+    // The service's 500 blocks the key.
     let (key, payment) = new_payment("/payments/failing");
     assert_eq!(ask(&envoy, Protocol::Http1, &payment).await.status, 500);
     let list = || folder.run("list --state failed").expect(0, "").out;
     eventually("the record has failed", async || list().contains("shop:")).await;
     assert_eq!(ask(&envoy, Protocol::Http1, &payment).await.status, 424);
 
-    // Under these rules, the commands would look for other records.
+    // The edit isn't applied. If the commands followed it, they would look for other records.
     folder.edit("idempotency.yaml", "'shop:'", "'other:'");
     let listed = list();
     let record = listed
@@ -178,6 +192,7 @@ async fn a_blocked_payment_is_found_and_resolved_without_flags() {
     assert_eq!((retry.status, retry.text().as_str()), (201, "paid"));
     assert_eq!(service.executions_of(&key), 1);
 
+    // `verify` goes by the output too.
     let curl = format!("curl http://{}/payments -d amount=1", envoy.addr());
     folder
         .run(&format!("verify --dry-run --rule payments --curl '{curl}'"))

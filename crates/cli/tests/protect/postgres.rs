@@ -1,4 +1,9 @@
 //! `protect` and `serve-store` with PostgreSQL.
+//!
+//! `protect` writes the *output* `protected.yaml` from the settings in `idempotency.yaml`. In the
+//! same folder, `serve-store` takes its database from that output. A `Folder` has the settings,
+//! with the given lines under `envoy`. In `Folder::protected`, `protect` has run once. `POSTGRES`
+//! names the database `payments`.
 
 use testkit::cli::{Cli, command};
 use testkit::{
@@ -8,6 +13,7 @@ use testkit::{
 
 use super::{Folder, POSTGRES, RULES, without_writing};
 
+/// Starts the store service in the folder, without a flag that names a store.
 async fn serve_store(folder: &Folder) -> StoreService {
     let mut command = command(&[
         "serve-store",
@@ -47,6 +53,7 @@ async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
     let is_stored = || folder.run("list --state completed").out.contains("shop:");
     eventually("the response is stored", async || is_stored()).await;
 
+    // The settings now name an empty database, which `protect` refuses.
     folder.edit("idempotency.yaml", &applied, &empty);
     folder
         .run("protect")
@@ -54,6 +61,7 @@ async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
     store_service.stop().await;
     let store_service = serve_store(&folder).await;
 
+    // The new service still serves the applied database, so the retry is replayed.
     assert!(
         store_service
             .log_text()
@@ -83,6 +91,8 @@ fn the_store_service_refuses_what_contradicts_the_last_output() {
         .expect(exit::USAGE, "the Envoy of protected.yaml sends no token");
 }
 
+/// The output of `envoy-snippet` doesn't say which database is behind the store service. So
+/// `protect` has nothing to compare, and asks the database whether it has ever been served.
 #[tokio::test]
 async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served() {
     let postgres = Postgres::start();
@@ -90,6 +100,7 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
     let empty = postgres.create_database("empty");
     let _store_service = StoreService::ready(StoreService::command_on(&served)).await;
 
+    // The user's script has written the output so far.
     let folder = Folder::new(&[]);
     let rules = RULES.replace("  execution: detached\n", "");
     let settings =
@@ -99,6 +110,7 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
                   --store-service 127.0.0.1:9000 --output protected.yaml";
     folder.run(script).expect(0, "");
 
+    // The user moves to `protect`, and names the wrong database.
     let section = format!("envoy: {{ file: envoy.yaml, store: '{empty}' }}\n");
     folder
         .0
@@ -112,6 +124,7 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
         .protect_offline()
         .expect(exit::FINDINGS, "run this once without --offline");
 
+    // An empty Redis is refused as well. The text goes between the quotes of `store`.
     let redis = Redis::start().await;
     let behind_service = format!("redis://{}', store_service: '127.0.0.1:9000", redis.addr());
     folder.edit("idempotency.yaml", &empty, &behind_service);
@@ -119,6 +132,7 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
         .run("protect")
         .expect(exit::FINDINGS, "envoy.store has no records");
 
+    // The database that the service has used is accepted.
     folder.edit("idempotency.yaml", &behind_service, &served);
     let report = folder
         .run("protect --json")

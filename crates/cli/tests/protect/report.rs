@@ -1,4 +1,9 @@
 //! What `protect` prints.
+//!
+//! A `Folder` has a user's `envoy.yaml`, whose routes retry, and an `idempotency.yaml` with the
+//! given lines under `envoy` and one rule with `scope: shared` and `mode: enforce`. In
+//! `Folder::protected`, `protect` has run once. `expect` checks the exit code and a part of what
+//! was printed.
 
 use serde_json::json;
 use testkit::cli::Ended;
@@ -6,6 +11,7 @@ use testkit::exit;
 
 use super::{Folder, POSTGRES, REDIS};
 
+/// The lines that say how the output differs from the user's bootstrap.
 fn changes(ended: &Ended) -> Vec<&str> {
     let lines = ended.err.lines();
     lines
@@ -16,6 +22,7 @@ fn changes(ended: &Ended) -> Vec<&str> {
 #[test]
 fn a_later_run_prints_the_new_differences_and_all_warnings() {
     let folder = Folder::new(&[REDIS]);
+    // A client could forge this header, so each run has a warning.
     folder.edit(
         "idempotency.yaml",
         "scope: shared",
@@ -24,7 +31,7 @@ fn a_later_run_prints_the_new_differences_and_all_warnings() {
     let first = folder.protect_offline().expect(0, "[scope-forgeable]");
     assert!(changes(&first).len() > 3, "{first:?}");
 
-    // Every line of the user's file moves.
+    // Every line of the user's file moves, but that is no new difference.
     folder.edit(
         "envoy.yaml",
         "static_resources:",
@@ -33,6 +40,7 @@ fn a_later_run_prints_the_new_differences_and_all_warnings() {
     let second = folder.protect_offline().expect(0, "[scope-forgeable]");
     assert_eq!(changes(&second), [""; 0]);
 
+    // One new setting gives one new line.
     folder.edit(
         "idempotency.yaml",
         REDIS,
@@ -43,6 +51,7 @@ fn a_later_run_prints_the_new_differences_and_all_warnings() {
         .expect(0, "the admin interface is at");
     assert_eq!(changes(&third).len(), 1, "{third:?}");
 
+    // On request, it prints the first run's lines again, and the new one.
     let asked = folder.run("protect --offline --all-changes").expect(0, "");
     assert_eq!(changes(&asked).len(), changes(&first).len() + 1);
 }
@@ -64,7 +73,8 @@ fn the_run_that_enforces_says_what_becomes_of_the_routers_retries() {
 
 #[test]
 fn it_says_what_the_store_sustains() {
-    // Ten keys a second for a day and a tenth, with responses of 1 KiB and their headers.
+    // Ten keys a second for a day and a tenth, which equals eleven for a day. Each has 1,280 bytes:
+    // a response of 1 KiB and its headers.
     const BYTES: u64 = 11 * 24 * 60 * 60 * 1280;
 
     let redis = Folder::new(&[REDIS]);
@@ -122,6 +132,7 @@ fn json_says_what_was_written_or_why_not() {
         [&json!(true); 2]
     );
 
+    // Shadow mode would end the protection, so this change is refused.
     folder.edit("idempotency.yaml", "mode: enforce", "mode: shadow");
     let refused = folder
         .run("protect --offline --json")

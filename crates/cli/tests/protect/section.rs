@@ -1,4 +1,10 @@
 //! The settings under `envoy`: what they put into the output, and their errors.
+//!
+//! `protect` writes the *output* `protected.yaml` from the user's bootstrap `SHOP`, which has the
+//! listener `ingress` and no admin interface. `Folder::new` puts its lines under `envoy` in
+//! `idempotency.yaml`, from line 3 on, and `Folder::protected` also runs `protect`.
+//! `without_writing` fails if any file changes. An *admin layer* lets the admin interface change
+//! runtime values.
 
 use serde_json::{Value, json};
 use testkit::exit;
@@ -6,6 +12,7 @@ use testkit::merge::value_of;
 
 use super::{Folder, POSTGRES, REDIS, SHOP, without_writing};
 
+/// An admin interface that the user's bootstrap already has.
 const OWN_ADMIN: &str = "admin:
   address: { socket_address: { address: 127.0.0.1, port_value: 8001 } }
   allow_paths: [{ prefix: /stats }]
@@ -63,6 +70,7 @@ fn a_password_in_a_url_is_refused_and_not_repeated() {
 
 #[test]
 fn a_file_is_for_run_or_for_protect() {
+    // The file has only the section `envoy`, then both sections, and at last only `run`.
     let folder = Folder::new(&[REDIS]);
     folder
         .run("run")
@@ -107,6 +115,7 @@ fn the_module_gets_nothing_of_the_section() {
     let settings = filter_settings(&folder);
 
     assert_eq!(settings.get("envoy"), None);
+    // The filter knows only that it talks to a store service.
     assert_eq!(settings["store"]["redis"]["service"], json!({}));
     assert!(!settings.to_string().contains("postgres"), "{settings}");
 }
@@ -132,6 +141,7 @@ fn a_store_service_that_other_machines_reach_gets_a_token_by_the_name_of_its_var
     );
 }
 
+/// `seen_by_envoy` is for an Envoy in a container, which has other paths than the commands.
 #[test]
 fn envoy_gets_the_paths_and_the_address_that_it_sees() {
     let folder = Folder::protected(&[
@@ -144,6 +154,7 @@ fn envoy_gets_the_paths_and_the_address_that_it_sees() {
         "  address: 127.0.0.2:6380",
     ]);
 
+    // The last cluster's metadata has the notes for the commands. All the rest is for Envoy.
     let mut output = folder.output();
     let clusters = output["static_resources"]["clusters"]
         .as_array_mut()
@@ -161,6 +172,7 @@ fn envoy_gets_the_paths_and_the_address_that_it_sees() {
         assert!(for_envoy.contains(seen) && !notes.contains(seen), "{seen}");
     }
     assert!(notes.contains("rediss://shop@127.0.0.1:1"), "{notes}");
+    // The module is still written into this folder.
     assert!(folder.0.path().join("idempotency.wasm").is_file());
 }
 
@@ -198,6 +210,8 @@ fn an_admin_interface_of_the_user_stays_as_it_is() {
 
 #[test]
 fn an_admin_layer_of_the_user_is_not_doubled_and_no_name_is_taken_twice() {
+    // The user's layer, and the names of all layers in the output. "idempotency" is the filter's
+    // own.
     for (layer, expected) in [
         (
             "{ name: mine, admin_layer: {} }",

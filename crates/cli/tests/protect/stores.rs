@@ -1,4 +1,8 @@
-//! `protect` asks Redis what Envoy would otherwise find out with payments.
+//! `protect` connects to the store, and so finds the mistakes that Envoy would find only with
+//! payments.
+//!
+//! A `Folder` has a user's `envoy.yaml`, and an `idempotency.yaml` with the given lines under
+//! `envoy`. `without_writing` fails if any file changes.
 
 use testkit::cli::Cli;
 use testkit::{Port, RedisCluster, RedisServer, exit};
@@ -20,6 +24,7 @@ fn a_store_that_does_not_answer_is_an_error_whose_remedy_works() {
         let ended = without_writing(&folder, || folder.run("protect"))
             .expect(exit::UNREACHABLE, "pass --offline");
 
+        // The message names no flag that `protect` doesn't have.
         assert!(!ended.err.contains("--redis"), "{ended:?}");
         folder.protect_offline().expect(0, "wrote protected.yaml");
     }
@@ -41,6 +46,7 @@ fn it_logs_in_with_no_more_than_envoy_has() {
             "name its file as envoy.store_password_file",
         );
 
+    // The file is missing, then wrong, then has a line break, and at last is right.
     folder.edit(
         "idempotency.yaml",
         &store,
@@ -60,6 +66,7 @@ fn it_logs_in_with_no_more_than_envoy_has() {
         .expect(exit::USAGE, "password ends with a line break");
 
     folder.0.put("password", "s3cret");
+    // It could only learn the limit by logging in.
     folder.run("protect").expect(0, "(maxmemory of Redis)");
     assert!(!folder.text("protected.yaml").contains("s3cret"));
 }
@@ -80,6 +87,7 @@ async fn a_redis_cluster_must_be_called_one() {
         &format!("{store}\n  cluster: true"),
     );
     folder.run("protect").expect(0, "");
+    // This is Envoy's type for a Redis Cluster.
     assert!(
         folder
             .text("protected.yaml")

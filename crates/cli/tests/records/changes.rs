@@ -1,4 +1,9 @@
-//! Tests how the filter treats forgotten and resolved records.
+//! `forget` and `resolve`: what they change, what they refuse, and what the filter then finds.
+//!
+//! `redis.failed(n)` and its siblings store record number `n` for the owner 1, and return its key.
+//! `claim_ref(n, 2)` is a retry of it by the owner 2. `redis.record(key)` is the record's content,
+//! and empty if there is none. `Config::payments` has one rule, `payments`, with the given
+//! settings.
 
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
@@ -48,6 +53,7 @@ fn nothing_is_changed_unless_somebody_confirms() {
     let config = Config::payments(json!({}));
     let (url, file) = (redis.url(), config.file());
 
+    // Without a terminal, not even a "yes" on standard input confirms.
     forget(&redis, &key, &[]).expect(exit::UNCONFIRMED, "--yes");
     let resolve = [
         "resolve",
@@ -64,6 +70,7 @@ fn nothing_is_changed_unless_somebody_confirms() {
         .run()
         .expect(exit::UNCONFIRMED, "--yes");
 
+    // On a terminal, only the whole word does.
     for (answer, code) in [("no", 5), ("y", 5), ("", 5)] {
         let asking = Cli::new(&["forget", "--redis", &url, "--redis-key", &key]).ask();
         asking.answer(answer).expect(code, "not confirmed");
@@ -84,6 +91,7 @@ fn several_records_are_changed_after_one_question() {
         let made = [redis.failed(1), redis.failed(2), redis.in_flight(3)];
         let listed = run(&["list", "--json", "--redis", &url]).expect(0, "").out;
 
+        // With "-", the records come from standard input, here as `list --json` prints them.
         let resolve = [
             "resolve",
             "--release",
@@ -109,6 +117,7 @@ fn several_records_are_changed_after_one_question() {
             }
         };
 
+        // Nobody can be asked, so it needs `--yes`, unless it is a dry run.
         Cli::new(&resolve)
             .input(listed.as_bytes())
             .with(without_terminal)
@@ -123,6 +132,7 @@ fn several_records_are_changed_after_one_question() {
             .expect(0, "nothing was changed");
         assert!(made.iter().all(|key| !redis.record(key).is_empty()));
 
+        // The two failed records are released, and the one in flight is left.
         let done = Cli::new(&[&resolve[..], &["--yes", "--json"]].concat())
             .input(listed.as_bytes())
             .run();
@@ -177,6 +187,7 @@ fn a_lease_that_holds_is_let_be() {
 fn what_this_version_cannot_read_it_does_not_touch() {
     let redis = RedisServer::start();
     let key = redis.failed(1);
+    // The field `v` is the format's version, and a hash has only version 1.
     redis.command(&["HSET", &key, "v", "2"]);
     let before = redis.record(&key);
     forget(&redis, &key, &["--yes", "--force"]).expect(exit::REFUSED, "unreadable");
@@ -197,7 +208,8 @@ fn release_at(url: &str, key: &str) -> Ended {
     ])
 }
 
-/// Resolves with status 201 and a body under one rule, `payments`.
+/// Resolves the record with a JSON body of 14 bytes, under the rule `payments` with the settings of
+/// `patch`. `more` must have the status.
 fn resolve(redis: &RedisServer, key: &str, patch: Value, more: &[&str]) -> Ended {
     let config = Config::payments(patch);
     let (url, file) = (redis.url(), config.file());
@@ -261,6 +273,7 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
             ];
             assert_eq!(response.headers, lines);
 
+            // The record lives for the rule's two hours, and keeps nothing of its failure.
             let left: u64 = redis.command(&["PTTL", key]).parse().unwrap();
             assert!((7_100_000..=7_200_000).contains(&left), "{left}");
             assert_eq!(
@@ -286,7 +299,7 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
     }
 }
 
-// A suspended Envoy resumes, and its pending writes are stale.
+/// A suspended Envoy resumes after an operator has resolved its record.
 #[test]
 fn what_the_old_owner_still_writes_is_stale() {
     for redis in RedisServer::of_each_format() {
@@ -325,6 +338,7 @@ fn a_released_record_lets_the_retry_run() {
             assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
         }
 
+        // A completed record can't be released.
         let key = redis.completed(2, b"");
         release_at(&url, &key).expect(exit::REFUSED, "the service's own response");
     }
@@ -340,9 +354,11 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
         resolve(&redis, &key, patch, more).expect(code, says);
     };
 
+    // The rule would not replay these statuses.
     for status in ["100", "429", "500", "503", "600"] {
         refuse(json!({}), &["--status", status], 2, "replay_statuses");
     }
+    // The body of 14 bytes fits neither a 204 nor a limit of 13.
     refuse(json!({}), &["--status", "204"], 2, "has none");
     refuse(
         json!({"max_response_body_bytes": 13}),
@@ -352,6 +368,7 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
     );
     refuse(json!({"mode": "shadow"}), &["--status", "201"], 4, "shadow");
 
+    // Malformed header lines.
     for line in ["no colon", ": x", "a b: x", "x: a\nb"] {
         refuse(
             json!({}),
@@ -361,6 +378,7 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
         );
     }
 
+    // A response needs the rule's configuration, and `resolve` needs a status or `--release`.
     let url = redis.url();
     run(&[
         "resolve",
@@ -414,6 +432,7 @@ fn lines_that_the_filter_does_not_keep_are_left_out_and_named() {
         "access-control-allow-origin",
         "x-secret",
     ];
+
     let shown = run(&[
         "inspect",
         "--json",
@@ -423,6 +442,7 @@ fn lines_that_the_filter_does_not_keep_are_left_out_and_named() {
         &key,
     ])
     .json();
+    // The content type is added, because the body is JSON.
     assert_eq!(
         shown["response"]["headers"],
         json!([
@@ -459,6 +479,7 @@ fn a_body_comes_from_standard_input_too() {
             "-",
         ];
 
+        // Standard input has the body, so it can't also confirm.
         Cli::new(&arguments)
             .input(b"paid")
             .run()
@@ -484,6 +505,7 @@ fn a_body_comes_from_standard_input_too() {
 fn a_resolved_record_keeps_nothing_of_a_pending_response() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
     let key = redis.abandoned(1);
+    // A large response is written in parts, and a grace extends a lease after an outage of Redis.
     let fields = [
         "response_until",
         "part:0",
@@ -533,6 +555,7 @@ fn the_instance_of_a_refusal_selects_its_record() {
     for redis in RedisServer::of_each_format() {
         let url = redis.url();
         let (key, instance) = failed_under(&redis, 1, "payments");
+        // This is how it looks when it is copied out of the refusal's JSON.
         let quoted = format!("\"{instance}\",");
 
         for how in [
@@ -569,6 +592,7 @@ fn failed_at(redis: &RedisServer, digits: &str) -> String {
 fn a_number_in_a_table_on_standard_input_selects_no_record() {
     let redis = RedisServer::start();
     let key = failed_at(&redis, "12345678");
+    // The first column is a count or an order number that happens to begin the record's key.
     let lines = b"1234  3 h  failed\n12345678  3 h  failed\n1234567\n";
     Cli::new(&["forget", "-", "--yes", "--redis", &redis.url()])
         .input(lines)
@@ -583,6 +607,7 @@ fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
         let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"]
             .map(|digits| failed_at(&redis, digits));
         let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
+        // The lines match two records, one, one, and none.
         let lines = b"aaaaaaaa\nbbbbbbbb\nurn:envoy-idempotency:records/cccccccc0\ndddddddd\n";
 
         Cli::new(&forget)
@@ -650,6 +675,7 @@ fn a_record_is_resolved_by_the_rule_that_it_names() {
                 .run()
         };
 
+        // The second record names a rule that the configuration doesn't have.
         let (key, instance) = failed_under(&redis, 1, "payments");
         let (renamed, _) = failed_under(&redis, 2, "renamed");
         let before = [&key, &renamed].map(|key| redis.record(key));
@@ -662,8 +688,10 @@ fn a_record_is_resolved_by_the_rule_that_it_names() {
 
         resolve(&instance, &["--data", "{\"id\":7}"], "").expect(0, "Resolved");
         resolve(&renamed, &["--rule", "orders", "--data", "paid"], "").expect(0, "Resolved");
+        // It has the two days of "payments", and not the hour of "orders".
         assert!(redis.command(&["TTL", &key]).parse::<u64>().unwrap() > 86_400);
 
+        // Only a body that is JSON gets a content type.
         for (key, body, headers) in [
             (
                 &key,

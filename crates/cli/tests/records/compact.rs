@@ -1,4 +1,8 @@
 //! What is particular to compact records: compressed responses, reading only heads, rights, and foreign strings.
+//!
+//! In Redis, a record is a hash, or a *compact* record: one string, whose *head* is all that comes
+//! before the response. `redis.failed(n)` and its siblings store record number `n` in the format
+//! `redis.format`.
 
 use idempotency::config::RecordFormat;
 use idempotency::record::compression::compress;
@@ -14,6 +18,7 @@ fn redis() -> RedisServer {
     RedisServer::start().writing(RecordFormat::Compact)
 }
 
+/// Runs the command on this Redis.
 fn on(redis: &RedisServer, arguments: &[&str]) -> Ended {
     run(&[arguments, &["--redis", &redis.url()]].concat())
 }
@@ -24,6 +29,7 @@ fn a_compressed_response_is_shown_inflated() {
     let compressed = compress(response(body.as_bytes()));
     assert!(compressed.len() < body.len());
 
+    // The second record lacks the end of the compressed response.
     let [whole, cut] = [
         (1, &compressed[..]),
         (2, &compressed[..compressed.len() - 4]),
@@ -70,6 +76,7 @@ fn a_listing_reads_only_heads_in_one_more_round_trip() {
     redis.command(&["CONFIG", "RESETSTAT"]);
     on(&redis, &["list", "--state", "completed"]).expect(0, "10 of 11 records");
 
+    // Redis has sent the ten heads and a little more, but none of the 2 MB of responses.
     let stats = redis.command(&["INFO", "stats", "commandstats"]);
     let sent = stats
         .lines()
@@ -94,6 +101,7 @@ fn a_listing_has_all_that_an_operator_wrote() {
     let resolve = [
         "resolve", &key, "--yes", "--config", &file, "--status", "201", "--data", "paid",
     ];
+    // The name and the note share the limit, so "ann" just fits, and "anne" doesn't.
     let note = "n".repeat(MAX_NOTE_BYTES - "ann".len());
 
     on(
@@ -109,6 +117,7 @@ fn a_listing_has_all_that_an_operator_wrote() {
     .expect(0, "Resolved");
     assert_eq!(redis.command(&["TYPE", &key]), "string");
 
+    // The listing reads only the head, and still has the whole note.
     let resolved = on(&redis, &["list", "--json"]).json()["resolved"].take();
     assert_eq!(
         [&resolved["from"], &resolved["by"], &resolved["note"]],
@@ -147,6 +156,7 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
         ])
     };
 
+    // These rights are enough for hashes.
     grant(
         "on >pass ~idem:* +hmget +hexists +pttl +time +scan +dbsize +eval +hset +hdel +del +exists +pexpire",
     );
@@ -164,6 +174,7 @@ fn a_missing_right_is_named_and_hashes_need_none_of_the_new_ones() {
     operate(&["forget", &compact, "--yes"]).expect(exit::REFUSED, "+getrange");
     resolve(&hash).expect(0, "Resolved");
 
+    // A compact record needs three more, and each error names the next.
     grant("+getrange");
     operate(&["inspect", &compact]).expect(0, "failed (status 500)");
     resolve(&compact).expect(exit::UNREACHABLE, "+strlen");

@@ -1,4 +1,7 @@
-//! Counts upstream executions through a real Envoy after `idempotency` has changed a record.
+//! An operator changes a record with the command, and real Envoys answer the retries accordingly.
+//!
+//! The rule is `payments`, and each request comes from the caller alice. `origin` is the service,
+//! which counts the executions of each key. `ask` sends a request through an Envoy.
 
 use serde_json::{Value, json};
 use testkit::cli::{self, Config, Ended};
@@ -46,6 +49,7 @@ impl Operator {
         }
     }
 
+    /// Runs a subcommand on the record of alice's request with this Idempotency-Key.
     fn run(&self, verb: &str, key: &str, more: &[&str]) -> Ended {
         let file = self.config.file();
         let request = [
@@ -117,11 +121,16 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
     let plugin = plugin(json!({}));
     let (one, two) = envoys(&redis, &origin, &plugin).await;
     let operator = Operator::of(&redis, &plugin);
+
+    // For each key, the service fails the first time, and succeeds afterwards.
     origin.on(
         "/fails",
         Behaviour::Sequence(vec![Reply::status(500), Reply::echo(200)]),
     );
+
+    // Each Envoy in turn runs the requests. Format 2 is a compact record, and 1 a hash.
     for (one, two, format) in [(&one, &two, "2"), (&two, &one, "1")] {
+        // Two payments fail, and both Envoys refuse their retries.
         let keys = [unique_key(), unique_key()];
         for key in &keys {
             let request = Request::post("/fails").key(key).body("amount=1");
@@ -143,15 +152,18 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
                 (&json!("payments"), true)
             );
             assert_eq!(shown["format"], format);
+            // The record doesn't have the client's key.
             assert!(!shown.to_string().contains(key.as_str()), "{shown}");
         }
         assert_eq!(operator.list("failed").len(), 2);
 
+        // The first has been made, so the operator stores its response.
         let [done, not_done] = &keys;
         let request = Request::post("/fails").key(done).body("amount=1");
         operator.resolve(done).expect(0, "resolved");
         assert_resolved(&[one, two], &origin, done, &request).await;
 
+        // Once that record is forgotten, the same request runs again.
         operator.run("forget", done, &["--yes"]).expect(0, "");
         assert_eq!(operator.run("inspect", done, &[]).code, 1);
         assert!(
@@ -160,6 +172,7 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
         );
         assert_eq!(origin.executions_of(done), 2);
 
+        // The second has not been made, so the operator releases it, and its retry runs.
         let request = Request::post("/fails").key(not_done).body("amount=1");
         operator
             .run("resolve", not_done, &["--yes", "--release"])
@@ -177,6 +190,7 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     let plugin = plugin(json!({"lock_ttl": "4800ms", "on_abandoned": "retain"}));
     let (mut doomed, other) = envoys(&redis, &origin, &plugin).await;
     let operator = Operator::of(&redis, &plugin);
+
     let (key, barrier) = (unique_key(), Barrier::new());
     origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
     let request = Request::post("/held").key(&key).body("amount=1");
@@ -186,6 +200,7 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
         .await
         .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
+
     // While it runs nobody may say how it ended.
     operator
         .resolve(&key)
@@ -193,6 +208,8 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     operator
         .run("forget", &key, &["--yes"])
         .expect(4, "--force");
+
+    // Its Envoy crashes. Retries get 409 until the lease ends, and then 424.
     doomed.kill9();
     assert!(pending.finish().await.is_err());
     barrier.open();

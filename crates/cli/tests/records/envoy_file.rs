@@ -1,4 +1,8 @@
 //! With `--config` alone, the record commands connect to the Redis of an Envoy file, as Envoy does.
+//!
+//! `redis.failed(n)` stores a failed record, and returns its key. `shipped` reads a bootstrap of
+//! `envoy/`, and gives its clusters these addresses. `expect` checks the exit code and a part of
+//! what was printed.
 
 use serde_json::{Value, json};
 use testkit::cli::{Cli, Ended, run, run_in};
@@ -26,6 +30,7 @@ fn generate(flags: &[&str]) -> (Scratch, String) {
     (scratch, file)
 }
 
+/// The same for this Redis, with the user `shop` and its password file.
 fn generate_with_login(redis: &RedisServer) -> (Scratch, String) {
     let login = ["--user", "shop", "--password-file", "password"];
     generate(&[&["--redis", &redis.url()], &login[..]].concat())
@@ -57,12 +62,14 @@ fn each_command_uses_the_server_and_the_login_of_the_file_and_first_names_it() {
         &["resolve", &keys[2], "--status=201", "--yes"],
     ] {
         let arguments = [arguments, &["--config", &file]].concat();
+        // The variable is not used, because the file names a password.
         let ended = run_with_variable(&arguments, "REDIS_PASSWORD", "of another Redis");
         assert!(ended.err.starts_with(&announcement), "{ended:?}");
         assert!(!format!("{ended:?}").contains(PASSWORD));
         ended.expect(0, "idem:");
     }
 
+    // Two records were removed, and the third was resolved.
     let left = run(&["list", "--json", "--config", &file]).lines();
     assert_eq!((left.len(), &left[0]["state"]), (1, &json!("completed")));
 }
@@ -74,6 +81,7 @@ fn the_password_of_the_file_goes_to_no_other_server_and_no_other_user() {
     require_user(&of_file);
     let (scratch, file) = generate_with_login(&of_file);
 
+    // A flag or a variable that names another Redis wins over the file.
     let (list, url) = (["list", "--config", &file], other.url());
     run(&[&list[..], &["--redis", &url]].concat()).expect(0, &key);
     run(&[&list[..], &["--store", &url]].concat()).expect(0, &key);
@@ -83,12 +91,15 @@ fn the_password_of_the_file_goes_to_no_other_server_and_no_other_user() {
     run(&["forget", &key, "--yes", "--config", &file, "--redis", &url])
         .expect(0, &format!("using Redis at {}\n", other.addr()));
 
+    // No other topology or user is combined with the file's login.
     run(&[&list[..], &["--sentinel", "main"]].concat()).expect(2, "--redis URL");
     run(&[&list[..], &["--cluster"]].concat()).expect(2, "--redis URL");
     run(&[&list[..], &["--redis-user", "admin"]].concat()).expect(3, "");
+    // A file that is only found in the folder names no server.
     std::fs::copy(&file, scratch.path().join("idempotency.yaml")).unwrap();
     run_in(scratch.path(), &["list"]).expect(2, "--redis URL is missing");
 
+    // Neither server has seen a login.
     for redis in [&of_file, &other] {
         let calls = format!("{:?}", redis.command(&["INFO", "commandstats"]));
         assert!(!calls.contains("cmdstat_auth"), "{calls}");
@@ -111,7 +122,9 @@ fn the_tls_of_the_file_is_used_with_its_ca_and_its_certificate() {
         "+@all",
     ]);
 
+    // The shipped file logs in as "idempotency", with the password in `REDIS_PASSWORD`.
     let scratch = Scratch::new();
+    // Writes that file with this CA, and with the client's certificate.
     let write = |ca: Value| {
         let mut bootstrap = shipped("envoy/redis-tls.yaml", &[]);
         move_cluster(&mut bootstrap, "redis", ours.addr());
@@ -137,6 +150,7 @@ fn the_tls_of_the_file_is_used_with_its_ca_and_its_certificate() {
 
 #[test]
 fn a_redis_cluster_and_the_native_modules_url_are_followed() {
+    // The file names only the first node, but the second is scanned too.
     let nodes = three_primaries();
     let (_scratch, file) = generate(&["--topology=redis-cluster", "--redis", &nodes[0].url()]);
     let before = nodes[1].command(&["INFO", "commandstats"]);
@@ -144,6 +158,7 @@ fn a_redis_cluster_and_the_native_modules_url_are_followed() {
     let after = nodes[1].command(&["INFO", "commandstats"]);
     assert!(!before.contains("cmdstat_scan") && after.contains("cmdstat_scan"));
 
+    // The native module's configuration has a URL, and the name of the password's variable.
     let redis = RedisServer::start();
     let key = redis.failed(1);
     require_user(&redis);
@@ -165,6 +180,7 @@ fn a_way_that_cannot_be_followed_exactly_is_an_error() {
         run(&["list", "--config", &file])
     };
 
+    // Two endpoints, an unknown transport, and a store that is no Redis.
     let sharded = shipped("envoy/redis.yaml", &[("redis", &[redis.addr(); 2])]);
     list(sharded).expect(2, "neither one endpoint");
 

@@ -1,4 +1,8 @@
 //! `inspect` and `resolve` for gRPC calls and for responses with trailers.
+//!
+//! In the body of a call, each message has a *frame* of five bytes in front: whether it is
+//! compressed, and its length. `field(1, text)` is a protobuf message. The gRPC statuses here are 0
+//! (OK), 5 (`NOT_FOUND`), 9 (`FAILED_PRECONDITION`) and 13 (INTERNAL).
 
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::store::Write;
@@ -25,6 +29,7 @@ fn inspect(redis: &RedisServer, record: &str, flag: &str) -> Ended {
     run(&["inspect", "--redis", &redis.url(), record, flag]).expect(0, "")
 }
 
+/// The stored response, as `inspect --json` shows it.
 fn response(redis: &RedisServer, record: &str) -> Value {
     inspect(redis, record, "--json").json()["response"].take()
 }
@@ -37,6 +42,7 @@ fn a_stored_call_is_shown_with_its_status_its_trailers_and_the_sizes_of_its_mess
     let mut encoder =
         ResponseEncoder::begin(200, [line("content-type", "application/grpc+proto")], None)
             .unwrap();
+    // The messages are "card", and a compressed one with the bytes 7 and 7.
     encoder.push(&[frame("card"), vec![1, 0, 0, 0, 2, 7, 7]].concat());
     let stored = encoder.finish_with_trailers([
         line("grpc-status", "5"),
@@ -62,6 +68,9 @@ fn a_stored_call_is_shown_with_its_status_its_trailers_and_the_sizes_of_its_mess
         shown["grpc"],
         json!({"status": 5, "name": "NOT_FOUND", "message": "café\u{1b}", "messages": messages})
     );
+
+    // As text, the escape character is replaced. Only `--show-body` shows the messages, in
+    // hexadecimal.
     let text = inspect(&redis, &record, "--color=never").expect(0, "NOT_FOUND: café\u{fffd}\n");
     assert!(
         !text
@@ -86,6 +95,7 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
     let before = redis.record(&record);
     #[rustfmt::skip]
     let rows = [
+        // Each answer of an operator, and why it is refused.
         (&["--status", "201"][..], "Use --grpc-status, or add --plain-http"),
         (&["--grpc-status", "OK"], "OK needs the response's message"),
         (&["--grpc-status", "OK", "--data", "{\"id\":7}"], "not binary protobuf"),
@@ -106,12 +116,15 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
     for (answer, says) in rows {
         resolve(&redis, &calls, &record, answer).expect(2, says);
     }
+
+    // The rule must protect calls, and be enforced.
     resolve(&redis, &plain, &record, &["--grpc-status", "5"])
         .expect(2, "doesn't protect gRPC calls");
     let shadow = Config::payments(json!({"grpc": "protect", "mode": "shadow"}));
     resolve(&redis, &shadow, &record, &["--status", "201"]).expect(4, "shadow mode");
     assert_eq!(redis.record(&record), before);
 
+    // Control: with `--plain-http`, an answer that is no call is stored with its trailer.
     let http = [
         "--status",
         "201",
@@ -142,6 +155,9 @@ async fn the_retry_of_a_resolved_call_gets_the_operators_answer_and_does_not_run
     let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
     origin.respond("/", Reply::trailers_only(13, "broken"));
     let (config, url) = (Config::whole(plugin), format!("redis://{}", redis.addr()));
+
+    // Lets a new call fail, resolves its record with this answer, and returns the replay to its
+    // retry.
     let resolved = async |answer: &[&str]| {
         let (key, request) = grpc::new_call("/shop.Payments/Create");
         assert_eq!(grpc::call(&envoy, &request).await.grpc_status(), Some(13));
@@ -182,11 +198,14 @@ async fn the_retry_of_a_resolved_call_gets_the_operators_answer_and_does_not_run
         (ok.grpc_status(), ok.messages(), ok.trailer("x-cost")),
         (Some(0), vec![&message[..]], Some("1"))
     );
+
     let empty = resolved(&["--grpc-status", "OK", "--data", ""]).await;
     assert_eq!(
         (empty.grpc_status(), empty.messages()),
         (Some(0), vec![&[][..]])
     );
+
+    // `grpc-message` is percent-encoded.
     let error = resolved(&[
         "--grpc-status",
         "NotFound",

@@ -1,4 +1,8 @@
-//! Finds a record from a request's values and shows it.
+//! `inspect` finds a record by its key in Redis or by a request's values, and shows it.
+//!
+//! `redis.failed(n)` and its siblings store record number `n`, with a lease of a minute and a life
+//! of an hour. Each byte of its owner and its fingerprint is 1. `claim_ref(n, 2)` is a retry by
+//! another owner. `Config::payments` has one rule, `payments`, with the scope `x-account-id`.
 
 use std::time::Duration;
 
@@ -46,6 +50,7 @@ fn each_state_is_shown_as_it_is() {
             (&json!("01".repeat(16)), &json!("01".repeat(32)))
         );
 
+        // The lease has up to a minute left, and the record nearly its hour.
         let left = in_flight["lease_remaining_ms"].as_i64().unwrap();
         assert!((1..=60_000).contains(&left), "{left}");
         let left = in_flight["expires_in_ms"].as_i64().unwrap();
@@ -124,6 +129,7 @@ fn a_body_is_shown_only_where_it_is_asked_for() {
 fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
     let redis = RedisServer::start();
 
+    // Each command damages a failed record, whose key takes the place of KEY.
     let spoil: [&[&str]; 12] = [
         &["HSET", "KEY", "v", "2"],
         &["HDEL", "KEY", "v"],
@@ -192,7 +198,7 @@ fn place(redis: &RedisServer, config: &Config, more: &[&str]) -> String {
         .to_owned()
 }
 
-// The expected keys come from a real filter. Store key derivation must not change.
+/// Each spelling of a request leads to the same key in Redis, and each other request to another.
 #[test]
 fn rule_scope_and_key_lead_to_one_place_each() {
     let redis = RedisServer::start();
@@ -217,6 +223,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
         assert_eq!(place(&redis, &plain, arguments), alice);
     }
 
+    // Another caller, key, namespace or mode gives another place.
     let mut places = vec![alice];
     let mut other =
         |config: &Config, arguments: &[&str]| places.push(place(&redis, config, arguments));
@@ -229,6 +236,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
     other(&Config::payments(json!({"namespace": "orders"})), &account);
     other(&Config::payments(json!({"mode": "shadow"})), &account);
 
+    // So does each type of a claim, in a scope with a part of each kind.
     let several = Config::payments(json!({"scope": [
         {"jwt_claim": "sub", "metadata_key": "payload"}, {"peer_certificate": "uri_san"},
         {"property": ["request", "host"]}, {"constant": "tenant"}, {"authorization": true}]}));
@@ -251,6 +259,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
         &["--key", "order-1"],
     );
 
+    // No two of these places are the same.
     let count = places.len();
     places.sort();
     places.dedup();
@@ -261,6 +270,7 @@ fn rule_scope_and_key_lead_to_one_place_each() {
 fn a_mistake_is_named_without_what_was_typed() {
     let redis = RedisServer::start();
     let config = Config::payments(json!({"key": {"max_length": 20}}));
+    // No message may repeat "s3cret", which stands for a key or a credential.
     let refuse = |more: &[&str], says: &str| {
         let (url, file) = (redis.url(), config.file());
         let ended =
@@ -303,6 +313,7 @@ fn a_mistake_is_named_without_what_was_typed() {
     );
     refuse(&["--redis-key", "other:1"], "key_prefix \"idem:\"");
 
+    // The configuration has no Redis, or an unknown field.
     let embedded = testkit::files::project("envoy/embedded.yaml")
         .display()
         .to_string();
@@ -342,6 +353,7 @@ fn a_record_that_never_expires_says_so() {
             run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(0, "never");
         assert!(ended.out.contains("201, a body of 0 bytes"), "{ended:?}");
 
+        // Control: with an expiry, the record disappears.
         let shortly = Duration::from_millis(1);
         redis.command(&["PEXPIRE", &key, &shortly.as_millis().to_string()]);
         wait_until(PATIENCE, "it is gone", || {
@@ -351,6 +363,7 @@ fn a_record_that_never_expires_says_so() {
     }
 }
 
+/// A large response is written in parts after its record is completed, until `response_until`.
 #[test]
 fn a_response_that_is_on_its_way_is_named_and_its_parts_are_not_shown() {
     let redis = RedisServer::start();
@@ -390,6 +403,7 @@ fn a_response_that_is_on_its_way_is_named_and_its_parts_are_not_shown() {
         "{pending}{text}"
     );
 
+    // Once that time has passed, the response is no longer expected.
     redis.command(&["HSET", &key, "response_until", "1"]);
     assert_eq!(inspect(&redis, &key)["response_pending_ms"], Value::Null);
     assert!(!show().contains("on its way"));

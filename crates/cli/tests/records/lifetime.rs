@@ -1,4 +1,9 @@
 //! An outcome that is stored from outside the request never shortens its record's life.
+//!
+//! `resolve`, the console and `settle` each keep the later of two expiries: the record's own, and
+//! that of the rule's `record_ttl`. Each record begins with `LIFE`, one hour. A `Stock` is a store
+//! of any kind, and `Record::new(n)` a failed record with the name `name_of(n)`. In a test's name,
+//! "the question" is the command's prompt for a confirmation.
 
 use std::time::{Duration, SystemTime};
 
@@ -24,6 +29,7 @@ fn config(record_ttl: &str) -> Config {
     Config::payments(json!({"record_ttl": record_ttl, "labels": ["key", "caller"]}))
 }
 
+/// Resolves with status 201, under a rule with this `record_ttl`.
 fn resolve(stock: &Stock, record_ttl: &str, more: &[&str], input: &str) -> Ended {
     let config = config(record_ttl);
     let (address, file) = (stock.address(), config.file());
@@ -43,6 +49,7 @@ fn stated_in(message: &str) -> SystemTime {
     humantime::parse_rfc3339(rest.split_inclusive('Z').next().unwrap()).unwrap()
 }
 
+/// The expiry that an audit line names.
 fn stated_by(audit: &Value) -> SystemTime {
     humantime::parse_rfc3339(audit["expires"].as_str().unwrap()).unwrap()
 }
@@ -61,6 +68,7 @@ fn assert_life(stock: &Stock, number: u64, life: Duration, stated: SystemTime) {
 }
 
 async fn each_tool_keeps_the_later_expiry(stock: Stock) {
+    // The records 0 to 4 have failed, and 5 is abandoned.
     let abandoned = Record {
         is: Is::Abandoned,
         ..Record::new(5)
@@ -68,6 +76,7 @@ async fn each_tool_keeps_the_later_expiry(stock: Stock) {
     stock.add([abandoned]);
     stock.add((0..5).map(Record::new));
 
+    // The command keeps the hour, although the rule has only ten minutes.
     let done = resolve(&stock, SHORT, &[&name_of(0)], "");
     assert_life(&stock, 0, LIFE, stated_in(&done.out));
 
@@ -78,12 +87,14 @@ async fn each_tool_keeps_the_later_expiry(stock: Stock) {
     let since_1970 = Duration::from_millis(done["expires_ms"].as_u64().unwrap());
     assert_life(&stock, 1, DAY, SystemTime::UNIX_EPOCH + since_1970);
 
+    // So does a batch from standard input.
     let batch = format!("{}\n{}\n", name_of(2), name_of(5));
     let done = resolve(&stock, SHORT, &["-"], &batch);
     for number in [2, 5] {
         assert_life(&stock, number, LIFE, stated_in(&done.err));
     }
 
+    // So does the console.
     let short = config(SHORT);
     let (address, file) = (stock.address(), short.file());
     let operator = OnCall::of(command(&[
@@ -91,7 +102,7 @@ async fn each_tool_keeps_the_later_expiry(stock: Stock) {
     ]))
     .await;
     let form = operator.form(&name_of(3), &RESOLVE).await;
-    // Nearly an hour, in minutes.
+    // The preview says "For 5…": nearly an hour, in minutes.
     let preview = operator.submit(&form).await.expect(200, "For 5");
     let page = operator.submit(&preview.form()).await.expect(200, "Done");
     assert_life(&stock, 3, LIFE, stated_in(&page.html));
@@ -102,6 +113,7 @@ async fn each_tool_keeps_the_later_expiry(stock: Stock) {
         stated_by(&operator.console.audit_lines()[0]),
     );
 
+    // So does `settle`, which finds the last open record, and hears that it was paid.
     let service = Service::start(|_, _| paid()).await;
     let settling = Settling::start(&address, &short, &service).await;
     eventually("the audit line", async || {
@@ -140,12 +152,14 @@ fn an_expiry_that_changes_during_the_question_is_kept_and_so_is_none() {
             "resolve", "--status", "201", "--store", &address, "--config", &file,
         ];
 
+        // While the command waits for "yes", the record's life grows to 25 hours.
         let key = redis.failed(1);
         let asking = Cli::new(&[&resolve[..], &[&key]].concat()).ask();
         redis.command(&["EXPIRE", &key, "90000"]);
         asking.answer("yes").expect(0, "Resolved");
         assert!(redis.command(&["TTL", &key]).parse::<u64>().unwrap() > DAY.as_secs());
 
+        // A record without an expiry gets none. Redis reports that as -1.
         let key = redis.failed(2);
         redis.command(&["PERSIST", &key]);
         run(&[&resolve[..], &["--yes", &key]].concat()).expect(0, "never expires");
@@ -161,6 +175,7 @@ fn a_row_keeps_what_its_owner_has_renewed_during_the_question() {
 
     let resolve = ["resolve", &name, "--status", "201", "--config", &file];
     let asking = Cli::new(&database.arguments(&resolve)).ask();
+    // The owner extends the record's life to a day, but not its lease, so it stays abandoned.
     let renewal = Request::Renew {
         writer: writer(),
         lock_ttl: Duration::ZERO,
@@ -180,6 +195,7 @@ fn a_row_keeps_its_expiry_whatever_life_the_write_names() {
     let database = Database::create(scratch.path().join("records.db").to_str().unwrap());
     let name = database.failed(1);
 
+    // The write goes straight to the database, and asks for only five minutes.
     let resolve = Request::Resolve {
         shown: row::Shown {
             state: "failed",
@@ -216,6 +232,7 @@ async fn a_resolved_payment_does_not_run_again_after_record_ttl() {
     let file = scratch.put("idempotency.yaml", &config.to_string());
     let running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
 
+    // The failed record lives for 14 days, and the resolved one must keep them.
     let (key, payment) = new_payment("/fails");
     assert_eq!(running.ask(&payment).await.status, 500);
     let problem: Value = serde_json::from_str(&running.ask(&payment).await.text()).unwrap();

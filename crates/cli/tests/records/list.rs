@@ -1,4 +1,8 @@
-//! Records found by scanning.
+//! `list`, which finds records by scanning Redis.
+//!
+//! `redis.failed(n)` and its siblings store a record, and return its key: `idem:`, then `n` as 16
+//! hexadecimal digits, and zeros up to 64. A failed one has the reason "status". `expect` checks
+//! the exit code and a part of what was printed.
 
 use serde_json::json;
 use testkit::cli::{Cli, Config, Ended, run};
@@ -6,11 +10,13 @@ use testkit::cli::{Cli, Config, Ended, run};
 use testkit::RedisServer;
 use testkit::record::{FORMATS, claim_ref, name};
 
+/// Runs `list --json`, which must succeed.
 fn list(redis: &RedisServer, more: &[&str]) -> Ended {
     let url = redis.url();
     run(&[&["list", "--redis", &url, "--json"], more].concat()).expect(0, "")
 }
 
+/// The keys of the listed records, in their order.
 fn keys(ended: &Ended) -> Vec<String> {
     let records = ended.lines();
     records
@@ -29,8 +35,10 @@ fn each_state_is_found_and_nothing_else() {
             ("completed", redis.completed(4, b"paid")),
             ("unreadable", name(&claim_ref(5, 1))),
         ];
+        // No version knows the format 9.
         redis.command(&["HSET", &by_state[4].1, "v", "9"]);
 
+        // These keys don't have the form of a record's, so they aren't even counted.
         for foreign in [
             "idem:",
             "idem:short",
@@ -55,6 +63,7 @@ fn each_state_is_found_and_nothing_else() {
             "oldest first"
         );
 
+        // The list has no response's body.
         let all = list(&redis, &[])
             .expect(0, "5 of 5 records")
             .expect(0, "1 unreadable");
@@ -75,10 +84,12 @@ fn each_state_is_found_and_nothing_else() {
 fn age_limit_and_prefix_narrow_it() {
     let redis = RedisServer::start();
     let old = redis.failed(1);
+    // It was claimed in 1970.
     redis.command(&["HSET", &old, "created", "1000"]);
     let young = redis.failed(2);
 
     assert_eq!(keys(&list(&redis, &["--older-than", "1h"])), [old.as_str()]);
+    // A prefix may end within the digits.
     assert_eq!(
         keys(&list(
             &redis,
@@ -165,6 +176,7 @@ const FAILED_OF_MANY: usize = MANY / 1000 + 1;
 #[test]
 fn the_first_digits_of_a_key_find_its_record() {
     for redis in RedisServer::of_each_format() {
+        // The keys begin with 00000001, 00000002 and 00000003.
         let keys_made: Vec<String> = (1..=3).map(|number| redis.failed(number << 32)).collect();
         let digits = &keys_made[0]["idem:".len()..][..8];
         assert_eq!(digits, "00000001");
@@ -175,6 +187,7 @@ fn the_first_digits_of_a_key_find_its_record() {
         run(&["list", "--redis", &url, "00000009"]).expect(1, "no record's key begins with");
         run(&["list", "--redis", &url, "order-1"]).expect(2, "hexadecimal");
 
+        // `inspect` takes the first digits too, if only one record has them.
         let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", digits])
             .expect(0, "")
             .json();
@@ -213,6 +226,7 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
     );
     run(&["list", "--redis", &redis.url(), "--reason", "tired"]).expect(2, "client_gone");
 
+    // The summary has one line for each state and reason.
     let counted = list(&redis, &["--summary", "--rule", "payments"]).lines();
     let counted: Vec<_> = counted
         .iter()
@@ -225,6 +239,7 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
         [(&status, &payments, &one), (&timeout, &payments, &one)]
     );
 
+    // The table and `inspect` show the rule, and `inspect` also the trace.
     let url = redis.url();
     let table = run(&["list", "--redis", &url]).expect(0, "payments").out;
     assert!(table.lines().next().unwrap().contains("EXPIRES"), "{table}");
@@ -261,6 +276,8 @@ mod longest {
     fn a_hundred_thousand_records_are_scanned_in_small_steps() {
         let redis = RedisServer::start();
         let template = redis.failed(0);
+        // The script copies the failed record, and marks all but every thousandth copy as
+        // completed.
         let fill = "for i = 1, tonumber(ARGV[1]) do
         local key = string.format('idem:%064x', i)
         redis.call('HSET', key, unpack(redis.call('HGETALL', KEYS[1])))
@@ -282,6 +299,7 @@ mod longest {
             .iter()
             .find(|line| line.starts_with("scan:"))
             .expect("SCAN");
+        // Reads a number of the line "scan:calls=…,usec_per_call=…".
         let number = |name: &str| -> f64 {
             scan.split([':', ','])
                 .find_map(|part| part.strip_prefix(name))
@@ -295,6 +313,7 @@ mod longest {
             "{scan}"
         );
 
+        // It has only read. The list also has the commands of the test itself.
         let read_only = [
             "scan",
             "dbsize",
@@ -316,6 +335,7 @@ mod longest {
         let watched = Cli::new(&["list", "--redis", &redis.url(), "--state", "failed"])
             .run_watched()
             .expect(0, "of about 100001 keys");
+        // The table has a heading.
         assert_eq!(watched.out.lines().count(), 1 + FAILED_OF_MANY);
         assert!(!found.err.contains('\r'), "{}", found.err);
     }
@@ -330,6 +350,7 @@ fn a_summary_leads_to_the_page_on_restarts_only_after_a_lost_connection() {
     redis.set_fields(&redis.failed(1), &[("reason", "timeout")]);
     assert!(!summary().expect(0, "timeout").err.contains(PAGE));
 
+    // Both reasons mean that the connection to the service was lost.
     redis.set_fields(&redis.failed(2), &[("reason", "reset")]);
     redis.set_fields(&redis.failed(3), &[("reason", "intermediary")]);
     summary().expect(0, "2 failed by a reset").expect(0, PAGE);

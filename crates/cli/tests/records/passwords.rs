@@ -1,10 +1,14 @@
 //! A refused login names the flaw of the password file, and never the password.
+//!
+//! Each test's name says where the password is used. `expect` checks the exit code and a part of
+//! what was printed.
 
 use testkit::cli::{Cli, run};
 use testkit::scratch::Scratch;
 use testkit::{Postgres, RedisServer, StoreService, eventually};
 
 const PASSWORD: &str = "s3cret";
+/// The content of a password file, and what the message says about it.
 const FLAWS: [(&str, &str); 5] = [
     ("\n", "is empty"),
     ("s3cret \n", "ends in a space"),
@@ -44,6 +48,7 @@ fn assert_names_flaws(command: &[&str]) {
 async fn assert_service_names_flaws(store: &str) {
     let scratch = Scratch::new();
 
+    // Each flaw needs a service of its own, so only the first two are tried.
     for (content, flaw) in &FLAWS[..2] {
         let file = scratch.put("password", content);
         let mut command = StoreService::command_on(store);
@@ -69,6 +74,7 @@ async fn with_redis() {
 async fn with_postgres() {
     let mut postgres = Postgres::start();
     postgres.sql(&format!("CREATE USER shop PASSWORD '{PASSWORD}'"));
+    // By default, the test's server asks for no password.
     postgres.put(
         "pg_hba.conf",
         "host all postgres 127.0.0.1/32 trust\nhost all shop 127.0.0.1/32 scram-sha-256\n",
@@ -90,6 +96,7 @@ fn before_run_starts_envoy() {
         redis.url()
     );
 
+    // No Envoy is at this path, so the error shows that the password is checked first.
     let ended = Cli::new(&Vec::from_iter(line.split(' ')))
         .env("ENVOY_PATH", "/nowhere/envoy")
         .run();
@@ -97,6 +104,7 @@ fn before_run_starts_envoy() {
     ended.expect(3, "the password ends in a space");
 }
 
+/// `envoy-snippet` doesn't log in, so it only warns.
 #[test]
 fn in_a_file_that_envoy_will_read() {
     let scratch = Scratch::new();

@@ -1,4 +1,8 @@
-//! Changes a record while the command waits at its confirmation prompt.
+//! A record changes while `forget` or `resolve` waits at its confirmation prompt. The command must
+//! then change nothing. Each test's name says what happens meanwhile.
+//!
+//! A record is made by the owner 1, whose token is 16 bytes of 01. `claim_ref(n, 1)` is that
+//! owner's claim on record number `n`, and `claim_ref(n, 2)` that of a retry.
 
 use std::time::Duration;
 
@@ -92,6 +96,7 @@ fn its_own_worker_ended_it() {
 
 #[test]
 fn somebody_else_released_it_and_it_runs_again() {
+    // The second execution is still running, has failed too, or is completed.
     for end in [None, Some(failure()), Some(completion(b"theirs"))] {
         changed_meanwhile(
             RedisServer::failed,
@@ -128,6 +133,7 @@ fn a_newer_version_wrote_it() {
     });
 }
 
+/// A script has no prompt. With `--owner`, it changes only the record that it has inspected.
 #[test]
 fn a_script_is_held_to_the_owner_it_was_shown() {
     for redis in RedisServer::of_each_format() {
@@ -178,6 +184,7 @@ fn nothing_happened() {
                 .answer("yes")
                 .expect(0, "");
 
+            // The key is free, or has the operator's response.
             let claimed = redis.claim(&claim_for(
                 &claim_ref(number as u64, 2),
                 Duration::from_secs(1),

@@ -1,4 +1,8 @@
-//! The record commands with the files that `--into` makes of the manual's samples, and with those of `envoy/`.
+//! The configurations that the manual recommends, as the commands read them: the output of
+//! `envoy-snippet --into` for the manual's samples, and the files of `envoy/`.
+//!
+//! The sample bootstrap has one listener, `ingress` on port 10000, which retries on 5xx. The rule
+//! for payments has the scope `x-account-id`, and one line of labels.
 
 use serde_json::Value;
 use testkit::cli::{run, run_in};
@@ -21,6 +25,7 @@ fn settings() -> String {
 /// The output of `--into` for the guide's listener and a copy of it with this retry policy.
 fn with_two_listeners(retries: &str) -> String {
     let source = sample_bootstrap();
+    // The listener's text reaches up to the clusters.
     let first =
         &source[source.find("  - name: ingress").unwrap()..source.find("  clusters:").unwrap()];
     let second = first
@@ -57,14 +62,17 @@ async fn a_generated_file_with_two_listeners_is_one_configuration() {
         .concat())
     };
 
+    // "no record" shows that the command has accepted the file, and has looked in Redis.
     let alike = with_two_listeners("retry_on: 5xx");
     inspect(&alike).expect(1, "no record");
 
+    // Listeners with different routes each get an execution listener, but share the records.
     let apart = with_two_listeners("retry_on: connect-failure");
     assert_eq!(apart.matches("- name: idempotency-execute-").count(), 2);
     inspect(&apart).expect(1, "no record");
 
-    // These two have other records, so neither may stand for both.
+    // With another scope in one listener, the two have different records, so neither may stand for
+    // both.
     inspect(&alike.replacen("\"x-account-id\"", "\"x-user\"", 1)).expect(2, "several filters");
 }
 
@@ -79,6 +87,7 @@ fn claim(text: &str) -> Value {
 
 #[test]
 fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
+    // The guide's rule, and each shipped file that keeps its records in Redis.
     let mut labelled = vec![(GUIDE.to_owned(), settings())];
     for path in ["envoy", "deploy/envoy.yaml"]
         .map(|path| files(path, "yaml"))
@@ -92,6 +101,7 @@ fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
     }
     assert!(labelled.len() >= 10, "{}", labelled.len());
 
+    // Each file must give the same claim with and without its line of labels.
     for (name, text) in labelled {
         let is_labels = |line: &&str| {
             let bare = line.replace([' ', '"'], "");

@@ -1,5 +1,13 @@
-//! The readers of the ring of open records: `list`, the console and `settle`. The tests write the
-//! ring themselves. Where SCAN is denied, only the ring or a direct read can have found a record.
+//! How `list`, `inspect`, the console and `settle` find a record in Redis without waiting for a
+//! scan.
+//!
+//! The *ring* is one hash in Redis, in which the filter *notes* the keys of the newest failed
+//! records. It is only a hint: the record stays the truth. Here the tests write the ring
+//! themselves. Where SCAN is denied, only the ring or a record's full name can have led to it.
+//!
+//! Failed record number `n` has the label `secret-key-n`, and all have the request ID `req-7`.
+//! `settle` asks the `Service` about each record that it finds. The answer `paid()` completes the
+//! record, and `noticed()` leaves it open. `OnCall` is a console with its operator.
 
 use idempotency::store::redis::ring::CAPACITY;
 use serde_json::{Value, json};
@@ -14,13 +22,14 @@ use testkit::record::{PREFIX, claim_ref, name};
 use testkit::redis_cluster::three_primaries;
 use testkit::{RedisServer, eventually};
 
-/// Enough keys for early matches in the CLI.
+/// From 10,000 keys on, the commands print the ring's matches as "so far", before they scan.
 const LARGE: u32 = 12_000;
 
 /// One Redis, or the primaries of a cluster.
 struct Servers(Vec<RedisServer>);
 
 impl Servers {
+    /// Starts a single Redis, and then a cluster of three.
     fn one_and_cluster() -> impl Iterator<Item = Self> {
         let one = || vec![RedisServer::start()];
         [one, three_primaries]
@@ -57,7 +66,10 @@ impl Servers {
     /// Gives each server this many keys that are no records.
     fn fill(&self, keys: u32) {
         let script = "for n = 1, ARGV[1] do redis.call('SET', KEYS[1] .. n, '') end";
+
         for redis in &self.0 {
+            // A cluster keeps all keys with the same `{tag}` on one server. This tag belongs to
+            // `redis`.
             let tag = (0..)
                 .map(|number| format!("other{number}"))
                 .find(|tag| std::ptr::eq(owner_of(&self.all(), tag), redis))
@@ -72,19 +84,21 @@ impl Servers {
         }
     }
 
-    /// Stores a failed record without noting it, and returns its key.
+    /// Stores a failed record that the ring doesn't name, and returns its key.
     fn fail(&self, number: u64) -> String {
         let record = Record::new(number);
         record.put(owner_of(&self.all(), &record.name()));
         record.name()
     }
 
+    /// Stores a failed record, appends its key to the ring, and returns the key.
     fn fail_and_note(&self, number: u64) -> String {
         let key = self.fail(number);
         append(&self.all(), std::slice::from_ref(&key));
         key
     }
 
+    /// Runs a command of Redis on the ring's own key.
     fn on_ring(&self, command: &str, arguments: &[&str]) {
         let ring = ring_name();
         owner_of(&self.all(), &ring).command(&[&[command, &ring], arguments].concat());
@@ -94,6 +108,7 @@ impl Servers {
         run(&[arguments, &["--redis", &self.url()], self.flags()].concat())
     }
 
+    /// Starts `settle`, which sends its questions to `service`.
     async fn settle(&self, config: &Config, service: &Service) -> Settling {
         Settling::start_with(&self.url(), config, service, |command| {
             command.args(self.flags());
@@ -102,6 +117,7 @@ impl Servers {
     }
 }
 
+/// The 64 digits of a key, without the prefix `idem:`.
 fn digits(key: &str) -> &str {
     &key[PREFIX.len()..]
 }
@@ -109,6 +125,7 @@ fn digits(key: &str) -> &str {
 #[tokio::test(flavor = "multi_thread")]
 async fn settle_asks_about_what_only_the_ring_names() {
     for servers in Servers::one_and_cluster() {
+        // Two records fail before `settle` starts, and the ring names only the first.
         servers.deny_scans();
         servers.fail_and_note(1);
         servers.fail(2);
@@ -117,6 +134,7 @@ async fn settle_asks_about_what_only_the_ring_names() {
         let settling = servers.settle(&config, &service).await;
         service.wait_asked(1, 1).await;
 
+        // It also finds the records that are noted while it runs.
         for number in 3..9 {
             servers.fail_and_note(number);
         }
@@ -124,9 +142,13 @@ async fn settle_asks_about_what_only_the_ring_names() {
             service.wait_asked(number, 1).await;
         }
 
+        // As after a restart of Redis, the ring is gone and the connections break. The new ring
+        // counts from 0 again, and `settle` must not wait at its old position.
         servers.on_ring("DEL", &[]);
         servers.on_each(&["CLIENT", "KILL", "TYPE", "normal"]);
         servers.fail_and_note(9);
+
+        // Each completed record has one audit line: 1, 3 to 8, and 9. Nothing leads to record 2.
         eventually("all are completed", async || {
             settling.events("audit").len() == 8
         })
@@ -138,14 +160,17 @@ async fn settle_asks_about_what_only_the_ring_names() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failure_is_found_while_the_scans_are_under_way() {
     let servers = Servers(vec![RedisServer::start()]);
+    // With so many keys, the scans of `settle` and of the console outlast the test.
     servers.fill(600_000);
     let config = Config::payments(json!({}));
     let service = Service::start(|_, _| noticed()).await;
     let settling = servers.settle(&config, &service).await;
     let operator = OnCall::start(&servers.url(), &[]).await;
     let search = format!("/search?q={}&poll", encoded("req-7"));
+
     operator.get(&search).await.expect(200, "Nothing so far");
 
+    // The records fail after both scans have begun. The search lists them, and still says "so far".
     for number in 0..20 {
         servers.fail_and_note(number);
     }
@@ -158,6 +183,8 @@ async fn a_failure_is_found_while_the_scans_are_under_way() {
         .await
         .expect(200, "The matches so far");
 
+    // `settle` asks about each, although its first scan hasn't ended: only then would it have this
+    // metric.
     for number in 0..20 {
         service.wait_asked(number, 1).await;
     }
@@ -176,7 +203,8 @@ async fn the_console_and_the_cli_show_what_only_the_ring_names() {
             let label = format!("secret-key-{number}");
             assert_eq!(operator.find(&label).await, *key);
 
-            // The exit code is the scan's.
+            // The commands print the match on standard error, without its labels. Then the denied
+            // scan fails, and gives the exit code.
             for command in ["list", "inspect"] {
                 let ended = servers.run(&[command, "--find", &label]);
                 let ended = ended.expect(3, &format!("so far: {key}"));
@@ -185,6 +213,7 @@ async fn the_console_and_the_cli_show_what_only_the_ring_names() {
             }
         }
 
+        // The matches from the ring obey `--state` too.
         for (state, shown) in [("failed", keys.len()), ("completed", 0)] {
             let ended = servers.run(&["list", "--state", state]);
             assert_eq!(ended.err.matches("so far").count(), shown);
@@ -192,37 +221,45 @@ async fn the_console_and_the_cli_show_what_only_the_ring_names() {
     }
 }
 
+/// With scans allowed, a ring that is misleading, damaged or forbidden changes no result.
 #[tokio::test(flavor = "multi_thread")]
 async fn results_are_the_same_whatever_the_ring_is() {
     for servers in Servers::one_and_cluster() {
         servers.fill(LARGE);
+        // Five failed records and a completed one. Without a ring, the readers give the expected
+        // results.
         let mut entries: Vec<String> = (0..5).map(|number| servers.fail(number)).collect();
         let completed = name(&claim_ref(50, 1));
         owner_of(&servers.all(), &completed).completed(50, b"paid");
         let expected = results(&servers).await;
         assert_eq!(expected["overview"].as_array().unwrap().len(), 5);
 
-        // It lacks one failure, and has the others twice, between entries that name nothing.
+        // The ring names the completed record in place of one failure, and has entries that name
+        // nothing.
         entries[0] = completed;
         entries.extend(["", "open", "\u{e9}", &"0".repeat(64), &"z".repeat(64)].map(str::to_owned));
+        // It is full, and has these entries twice: among its oldest, and as its newest.
         let mut full = vec!["x".to_owned(); CAPACITY as usize];
         full.splice(100..100, entries.clone());
         full.extend(entries);
         append(&servers.all(), &full);
         assert_eq!(results(&servers).await, expected, "full");
 
+        // The field `n` counts the ring's entries, and is now no number.
         servers.on_ring("HSET", &["n", "many"]);
         assert_eq!(results(&servers).await, expected, "without a count");
 
+        // The ring is a string instead of a hash.
         servers.on_ring("SET", &["text"]);
         assert_eq!(results(&servers).await, expected, "of another type");
 
+        // The user may read only the keys of records, and not the ring.
         servers.on_each(&["ACL", "SETUSER", "default", "resetkeys", "~idem:[0-9a-f]*"]);
         assert_eq!(results(&servers).await, expected, "denied");
     }
 }
 
-/// What each reader makes of the five failed records.
+/// What `list` and the console show of the five failed records. `settle` must ask about each.
 async fn results(servers: &Servers) -> Value {
     let config = Config::payments(json!({}));
     let service = Service::start(|_, _| noticed()).await;
@@ -238,6 +275,8 @@ async fn results(servers: &Servers) -> Value {
         let ended = servers.run(&[&["list"], &filter[..]].concat());
         let words = ended.out.split_whitespace();
         let keys: Vec<&str> = words.filter(|word| word.starts_with(PREFIX)).collect();
+        // The progress line, "… of about N keys", is left out, because it counts the ring's key
+        // too.
         let totals: Vec<&str> = ended
             .err
             .lines()
@@ -264,6 +303,7 @@ async fn results(servers: &Servers) -> Value {
     })
 }
 
+/// The ring names none of these records, so each is found only by its 64 digits.
 #[tokio::test]
 async fn all_digits_of_a_record_need_no_scan() {
     for servers in Servers::one_and_cluster() {
@@ -272,6 +312,8 @@ async fn all_digits_of_a_record_need_no_scan() {
         let (key, bare) = (&keys[0], digits(&keys[0]));
         let config = Config::payments(json!({}));
 
+        // The console leads straight to the record: from a 424's body on one line or several, or
+        // from the bare digits.
         let operator = OnCall::start(&servers.url(), servers.flags()).await;
         let instance = format!("urn:envoy-idempotency:records/{}", &bare[..8]);
         let refusal = json!({"status": 424, "instance": instance, "record": bare});
@@ -282,6 +324,7 @@ async fn all_digits_of_a_record_need_no_scan() {
             assert_eq!(page.response.header("location"), Some(&*path_of(key)));
         }
 
+        // The commands take the same, and also the digits as they are copied out of the JSON.
         for pasted in [refusal.to_string(), format!("{refusal:#}")] {
             servers.run(&["inspect", &pasted]).expect(0, key);
         }
@@ -303,6 +346,7 @@ async fn all_digits_of_a_record_need_no_scan() {
             ])
             .expect(0, "Released");
 
+        // So does a batch on standard input, with the two other records.
         let lines = format!("{} {}\n", digits(&keys[1]), digits(&keys[2]));
         let url = servers.url();
         let forget = [&["forget", "-", "--yes", "--redis", &url], servers.flags()].concat();
@@ -313,6 +357,7 @@ async fn all_digits_of_a_record_need_no_scan() {
     }
 }
 
+/// A key that is just the digits wins over the same digits with the default prefix.
 #[test]
 fn all_digits_still_name_a_record_under_an_empty_prefix() {
     let redis = RedisServer::start();
@@ -323,6 +368,8 @@ fn all_digits_still_name_a_record_under_an_empty_prefix() {
     assert_eq!(ended.json()["redis_key"], digits(&key));
 }
 
+/// The reason `forgotten` says that the key is older than the store's memory. After a release, a
+/// retry with that key is refused again, so the command and the console must say so.
 #[tokio::test]
 async fn the_release_of_a_forgotten_key_asks_for_a_new_one() {
     const ADVICE: &str = "the client needs a new key";

@@ -1,11 +1,14 @@
 //! The names of records on standard input, as people, programs and spreadsheets write them.
+//!
+//! `forget -` reads one record from each line. In a template, KEY stands for the record's key in
+//! Redis, DIGITS for its 64 digits without the prefix, and SHORT for the first eight of them.
 
 use testkit::RedisServer;
 use testkit::cli::{Cli, Ended, run};
 
 const SHORT_ID: &str = "eb19260d";
 
-/// Makes the one failed record, and returns its key.
+/// Makes the one failed record, whose digits are `SHORT_ID` filled up with "a". Returns its key.
 fn fail(redis: &RedisServer, prefix: &str) -> String {
     let key = format!("{prefix}{SHORT_ID:a<64}");
     redis.command(&["RENAME", &redis.failed(1), &key]);
@@ -19,6 +22,7 @@ fn fill_in(template: &str, key: &str) -> String {
         .replace("SHORT", SHORT_ID)
 }
 
+/// Runs `forget -`. It must never take another column for the name of a missing record.
 fn forget(redis: &RedisServer, input: &[u8]) -> Ended {
     let arguments = ["forget", "-", "--yes", "--redis", &redis.url()];
     let ended = Cli::new(&arguments).input(input).run();
@@ -57,6 +61,7 @@ fn a_quoted_name_and_a_row_with_more_columns_select_their_record() {
         assert_eq!(redis.record(&key), "", "{template}");
     }
 
+    // A row need not be UTF-8.
     let key = fail(&redis, "idem:");
     let in_windows_1252 = [key.as_bytes(), b";M\xfcller"].concat();
     forget(&redis, &in_windows_1252).expect(0, "1 of 1 records changed");
@@ -76,6 +81,7 @@ fn a_line_that_is_not_understood_is_named_and_changes_nothing() {
     let redis = RedisServer::start();
     let key = fail(&redis, "idem:");
     for (template, code, says) in [
+        // The name is not in the first column, or a second column could be a name too.
         ("ORD-42,KEY", 2, "line 2 has what may be a record's name"),
         ("# KEY", 2, "line 2 has what may be a record's name"),
         ("KEY,0badcafe", 2, "line 2 has what may be a record's name"),
@@ -84,16 +90,19 @@ fn a_line_that_is_not_understood_is_named_and_changes_nothing() {
             2,
             "line 2 has what may be a record's name",
         ),
+        // No line names a record. The last is a short ID that a spreadsheet has made a number of.
         ("", 4, "standard input is empty"),
         ("key=DIGITS", 4, "line 2 is skipped"),
         ("20261231,paid", 4, "line 2 is skipped"),
         ("1.23457E+07", 4, "line 2 is skipped"),
     ] {
+        // The empty first line makes the template line 2.
         let input = format!("\r\n{}\r\n", fill_in(template, &key));
         forget(&redis, input.as_bytes()).expect(code, says);
         assert_ne!(redis.record(&key), "", "{template}");
     }
 
+    // A heading is skipped, and the row below it is still changed.
     forget(&redis, format!("record,note\n{key},paid\n").as_bytes())
         .expect(4, "line 1 is skipped")
         .expect(4, "1 of 2 records changed");

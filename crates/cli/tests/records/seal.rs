@@ -1,4 +1,7 @@
 //! Sealed responses stay hidden unless the keys are in the command's environment.
+//!
+//! *Sealed* means encrypted. The configuration `protected()` seals with the key 2026-12, which is
+//! in the variable `KEY_a`, and has its key for hashes in `KEY_b`.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{self, RecordFormat};
@@ -12,6 +15,7 @@ use testkit::record::{LIFE, claim_ref, response};
 
 const CARD: &str = "card 4111";
 
+/// Runs the command with only these of the two variables.
 fn with_keys(arguments: &[&str], keys: &[&str]) -> Ended {
     Cli::new(arguments)
         .env_remove("KEY_a")
@@ -23,6 +27,7 @@ fn with_keys(arguments: &[&str], keys: &[&str]) -> Ended {
 #[test]
 fn a_sealed_response_is_shown_only_with_its_key() {
     for redis in RedisServer::of_each_format() {
+        // The record is completed with a sealed response, as the filter would write it.
         let config = protected();
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
         let protection = Protection::load(&loaded.protect.unwrap(), key).unwrap();
@@ -39,6 +44,7 @@ fn a_sealed_response_is_shown_only_with_its_key() {
             )
             .unwrap();
 
+        // Without `--reveal`, only the status and the key's name are shown.
         let (url, file) = (redis.url(), config.file());
         let inspect = [
             "inspect",
@@ -56,6 +62,7 @@ fn a_sealed_response_is_shown_only_with_its_key() {
             json!({"format": 1, "status": 200, "sealed_with": "2026-12"})
         );
 
+        // `--reveal` needs the configuration and the key.
         let reveal = [&inspect[..], &["--reveal", "--config", &file]].concat();
         with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, CARD);
         with_keys(&reveal, &["KEY_b"]).expect(2, "the environment variable KEY_a has no key");
@@ -79,11 +86,17 @@ fn a_response_given_by_an_operator_is_sealed_as_the_filters_own() {
             &record[..],
         ]
         .concat();
+
         with_keys(&resolve, &[]).expect(2, "KEY_a");
         with_keys(&resolve, &["KEY_a", "KEY_b"]).expect(0, "Resolved");
+
+        // The stored response hides the card. Only a compact record is compressed before it is
+        // sealed.
         assert!(!redis.record(&name).contains(CARD));
         let is_compressed = redis.fields(&name)["response"].len() < long.len();
         assert_eq!(is_compressed, redis.format == RecordFormat::Compact);
+
+        // The body has 300 times the 9 bytes of `CARD`.
         run(&[&["inspect"], &record[..]].concat()).expect(0, "201, encrypted with the key 2026-12");
         let reveal = [&["inspect", "--reveal", "--show-body"], &record[..]].concat();
         with_keys(&reveal, &["KEY_a", "KEY_b"])

@@ -1,4 +1,9 @@
 //! Labels in the output, and `--find`. The cases of [`check_all`] run on every store.
+//!
+//! A *label* is a value of the request, such as its order number, that an unresolved record keeps.
+//! A completed record has none. A *clue* is an argument of `--find`, and a *blind spot* is a group
+//! of records that a search could not look into, which it must report. `seal::protected()` encrypts
+//! labels with the key 2026-12, which is in the variable `KEY_a`.
 
 use std::rc::Rc;
 
@@ -34,6 +39,7 @@ pub enum Store<'a> {
     Database(&'a Database),
 }
 
+/// The state in which [`Store::put`] leaves a record.
 enum End<'a> {
     Running,
     /// With the status 502, and this error as it is stored.
@@ -69,7 +75,8 @@ impl Store<'_> {
                     0,
                     u64::MAX,
                 );
-                // The labels are the last of the script's optional arguments.
+                // The labels are the last of the script's optional arguments. The others are filled
+                // with values that don't matter here.
                 let optional = [
                     "4096",
                     "0",
@@ -160,6 +167,7 @@ impl Store<'_> {
     }
 }
 
+/// The sorted keys of the records in the output of `list --object`.
 fn names(listing: &Value) -> Vec<&str> {
     let records = listing["records"].as_array().unwrap();
     let mut names: Vec<_> = records
@@ -179,7 +187,7 @@ fn blind_spots(json: &Value) -> Value {
         .collect()
 }
 
-/// The store must be empty.
+/// The store must be empty. Each case sees the records of the earlier ones.
 pub fn check_all(store: &Store<'_>) {
     labels_are_shown_and_found(store);
     a_key_with_its_caller_needs_no_labels(store);
@@ -188,6 +196,7 @@ pub fn check_all(store: &Store<'_>) {
 }
 
 fn labels_are_shown_and_found(store: &Store<'_>) {
+    // Four records: failed, running, failed without an order or a request ID, and completed.
     let labels = json!({ "method": "POST", "path": "/pay", "key": "k-1", "caller": "alice", "order": "ORD-1" });
     let first = store.put(
         claim_ref(1, 1).key,
@@ -205,6 +214,7 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         End::Completed,
     );
 
+    // `inspect`, `list` and the previews of changes show the labels.
     let shown = store
         .run(&["inspect", "--find", "ORD-1"])
         .expect(0, &first)
@@ -236,6 +246,8 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         (&json!("no funds"), &Value::Null)
     );
 
+    // The clues, and the records that they find. All clues must fit, each as a whole value in the
+    // same case.
     let cases: [(&[&str], &[&str]); 17] = [
         (&["key=k-1 caller=alice"], &[&first]),
         (&["alice ORD-1"], &[&first]),
@@ -264,6 +276,7 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         [&first]
     );
 
+    // If several records fit, `inspect` lists them.
     store
         .run(&["inspect", "--find", "alice"])
         .expect(2, "2 records fit")
@@ -273,6 +286,8 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         [&first, &second]
     );
 
+    // The order ORD-4 is gone with its completed record. The search names what it could not see:
+    // the one record without an order and a request ID, and all completed ones.
     let completed = json!(["completed", null, null]);
     let (order, id) = (
         json!(["unlabelled", "order", 1]),
@@ -282,6 +297,7 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         blind_spots(&store.search(&["ORD-4"], &[])),
         json!([order, id, completed])
     );
+    // With this caller, bob's record is ruled out, and so is no blind spot.
     assert_eq!(
         blind_spots(&store.search(&["order=ORD-4", "caller=alice"], &[])),
         json!([completed])
@@ -292,6 +308,7 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         .json();
     assert_eq!(blind_spots(&line), json!([order, completed]));
 
+    // Both commands say so when they find nothing, and refuse an empty or a second way to search.
     for command in ["list", "inspect"] {
         store
             .run(&[command, "--find", "order=ORD-4"])
@@ -314,11 +331,13 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
             .expect(2, "cannot be used with");
     }
 
+    // An order number in the place of a record's name leads to `--find`.
     store.run(&["list", "ORD-1"]).expect(2, "--find");
     store.run(&["inspect", "ORD-1"]).expect(1, "--find");
     store.run(&["inspect", "12345678"]).expect(1, "--find");
 }
 
+/// With the configuration, the command computes the store key from the key and the caller.
 fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
     let rule = |name: &str, scope: Value| json!({ "name": name, "match": { "methods": ["POST"], "path": { "prefix": format!("/{name}") } }, "scope": scope });
     let config = Config::of(json!([
@@ -333,6 +352,7 @@ fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
         rule("hooks", json!("shared")),
     ]));
 
+    // Stores a record without labels for the key "k-9", under the rule and the scope in `request`.
     let put = |request: &[&str], end| {
         store.put(
             store.key_of(&config, &[&["--key", "k-9", "--rule"], request].concat()),
@@ -370,6 +390,7 @@ fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
         names(&store.search(&["key=k-9", "caller=carol", "order=ORD-1"], &with_config)).is_empty()
     );
 
+    // Without the configuration, it can't compute the store key, and says so.
     store
         .run(&["list", "--find", "key=k-9", "--find", "caller=carol"])
         .expect(1, "With --config");
@@ -393,6 +414,7 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
     );
     let name = store.put(key, "req-5", &labels, End::Failed(&error));
 
+    // Each command shows the labels with the right key, and names the key without it.
     let commands: [&[&str]; 6] = [
         &["list"],
         &["list", "--key-prefix", "idem:"],
@@ -419,6 +441,7 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
         (&json!({}), &json!("2026-12"))
     );
 
+    // Without the key, the record is a blind spot of a search.
     let find = ["inspect", "--find", "ORD-5", "--config", &file];
     store.run_with_keys(&find, &["KEY_a"]).expect(0, &name);
     store.run(&find).expect(
@@ -436,6 +459,7 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
     );
 }
 
+/// No label can steer the terminal, or pose as another label.
 fn labels_stay_text(store: &Store<'_>) {
     let order = format!("a{}\nb caller=root", String::from_iter(HIDDEN));
     let name = store.failed(6, "req-6", &json!({ "order": order, "key": "x\u{202e}y" }));
@@ -461,6 +485,7 @@ fn labels_stay_text(store: &Store<'_>) {
     let table = store
         .run(commands[0])
         .expect(0, r#"key=x\u{202e}y order="a\u001b\r\u{7f}"#);
+    // The table has its heading and one row, although the order has a line break.
     assert_eq!(
         table
             .expect(0, r#"\nb caller=root" request_id=req-6"#)
@@ -470,6 +495,7 @@ fn labels_stay_text(store: &Store<'_>) {
         2
     );
 
+    // JSON escapes the characters, and loses none.
     let forgotten = store.run(&["forget", &name, "--yes", "--json"]);
     assert!(!forgotten.out.contains(HIDDEN), "{forgotten:#?}");
     assert_eq!(forgotten.json()["was"]["labels"]["order"], order);
@@ -490,6 +516,7 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
         let name = store.put(key, "", r#"{"order":"ORD-1"}"#, End::Failed(""));
         let restrict = |right| redis.command(&["ACL", "SETUSER", "default", "+@all", right]);
 
+        // Without SCAN, a key with its caller is still found, but an order isn't.
         restrict("-scan");
         for (caller, expected) in [("caller=alice", vec![&*name]), ("caller=bob", vec![])] {
             assert_eq!(
@@ -501,6 +528,7 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
             .run(&["list", "--find", "ORD-1"])
             .expect(3, "the user may not do this");
 
+        // A foreign value is a blind spot.
         restrict("+scan");
         redis.command(&["SET", &record::name(&claim_ref(2, 1)), "foreign"]);
         let spots = |why, records| json!([[why, null, records], ["completed", null, null]]);
@@ -509,6 +537,8 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
             spots("unreadable", 1)
         );
 
+        // Without GETRANGE, no string can be read: the foreign one, and the record if it is
+        // compact.
         restrict("-getrange");
         let strings = 1 + usize::from(redis.format == config::RecordFormat::Compact);
         assert_eq!(

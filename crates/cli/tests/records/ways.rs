@@ -1,4 +1,8 @@
-//! Connects to Redis with a password, TLS, Sentinels or a cluster, and to an unresponsive server.
+//! The ways in which the record commands reach Redis: with a password, TLS, Sentinels or a cluster,
+//! and what they say if it doesn't answer.
+//!
+//! `redis.failed(n)` stores failed record number `n`, and returns its key. `expect` checks the exit
+//! code and a part of what was printed. Nothing listens on a new `Port`.
 
 use std::time::{Duration, Instant};
 
@@ -50,6 +54,7 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
     }
 }
 
+/// Redis dies while the command waits at its prompt, so it can't know whether the change was made.
 #[test]
 fn redis_killed_before_the_write_is_no_success() {
     let mut redis = RedisServer::start();
@@ -81,9 +86,12 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
     with(None, &[]).expect(3, "REDIS_PASSWORD");
     with(Some("wrong"), &[]).expect(3, "check --redis-user");
     with(Some("s3cret"), &[]).expect(0, "0 of 0");
+
+    // The file wins over the variable.
     let file = config.put("password", b"s3cret\n");
     with(Some("wrong"), &["--redis-password-file", &file]).expect(0, "0 of 0");
 
+    // A password in the URL works with a warning, and no error repeats a wrong URL.
     let shown = run(&[
         "list",
         "--redis",
@@ -100,6 +108,7 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
 
 #[test]
 fn tls_trusts_the_given_authority_alone() {
+    // Each certificate is its own authority. Ours serves for the server and for the client.
     let (ours, stranger) = (Tls::new("IP:127.0.0.1"), Tls::new("IP:127.0.0.1"));
     let redis =
         RedisServer::start_with(&[&ours.arguments()[..], &["--tls-auth-clients", "yes"]].concat());
@@ -124,10 +133,12 @@ fn tls_trusts_the_given_authority_alone() {
         "--redis-ca",
     ];
 
+    // The right authority, a stranger's, and the right one without a client's certificate.
     run(&[&inspect[..], &[&certificate], &own[..]].concat()).expect(0, "failed (status 500)");
     run(&[&inspect[..], &[&stranger.certificate()], &own[..]].concat()).expect(3, "--redis-ca");
     run(&[&inspect[..], &[&certificate]].concat()).expect(3, "--redis-client-cert");
 
+    // TLS to a plain port, a CA without TLS, and a CA's file that is missing.
     let plain = format!("rediss://{}", redis.addr());
     run(&["list", "--redis", &plain, "--timeout", "500ms"]).expect(3, "does not speak TLS");
     run(&["list", "--redis", &redis.url(), "--redis-ca", &certificate]).expect(2, "rediss://");
@@ -152,6 +163,8 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
     ])
     .expect(0, "1 of 1");
 
+    // Each mistake is named: another primary, no Sentinel that is up, a cluster, mixed schemes, and
+    // no `--sentinel`.
     run(&["list", "--sentinel", "other", "--redis", &up]).expect(3, "No such master");
     run(&["list", "--sentinel", PRIMARY, "--redis", &down])
         .expect(3, "nothing accepts connections there");
@@ -171,6 +184,7 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
     ])
     .expect(3, "several URLs without --sentinel");
 
+    // A change goes through the Sentinels too, here with the URLs in a variable.
     Cli::new(&[
         "forget",
         "--yes",
@@ -190,6 +204,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     const RELEASED: usize = 12;
 
     let mut nodes = three_primaries();
+    // Sixty failed records in both formats, each on the node that has its slot.
     let mut made = Vec::new();
     for number in 0..60 {
         let claim_ref = claim_ref(number, 1);
@@ -215,6 +230,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         "all have some"
     );
 
+    // The command gets the address of one node, and finds the records of all.
     let url = nodes[1].url();
     let list = || {
         run(&["list", "--json", "--cluster", "--redis", &url])
@@ -245,6 +261,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     }
     assert_eq!(list().len(), made.len() - RELEASED);
 
+    // Several URLs mean a cluster, and one that answers is enough. 60 - 12 records are left.
     let nobody = Port::new();
     run(&[
         "list",
@@ -261,6 +278,8 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         .find(|(_, node)| node.addr() != nodes[1].addr())
         .unwrap();
     run(&["inspect", "--redis", &url, "--redis-key", elsewhere]).expect(3, "--cluster");
+
+    // A cluster has only database 0, and a single Redis is no cluster.
     run(&["list", "--cluster", "--redis", &format!("{url}/1")]).expect(2, "database");
     let alone = RedisServer::start();
     run(&["list", "--cluster", "--redis", &alone.url()]).expect(3, "cluster support disabled");
@@ -275,6 +294,7 @@ fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
             .parse()
             .unwrap()
     };
+    // One record on the first node, and one on the third, which is killed.
     let (here, gone) = (
         (0..).find(|number| slot(*number) <= LAST_SLOT_OF_FIRST),
         (0..).find(|number| slot(*number) > LAST_SLOT_OF_SECOND),
@@ -309,6 +329,7 @@ fn every_subcommand_reads_an_address_and_a_password_file_alike() {
     );
     let (address, file) = (
         redis.addr().to_string(),
+        // As an editor on Windows writes it: with a byte order mark and CRLF.
         config.put("password", "\u{feff}sesame\r\n".as_bytes()),
     );
 
@@ -348,6 +369,7 @@ fn connections_received(redis: &RedisServer) -> u64 {
 #[test]
 fn a_batch_of_bare_digits_needs_no_connection_for_each_name() {
     let redis = RedisServer::start();
+    // None of these fifty records exists.
     let names: Vec<String> = (0..50).map(|number| format!("{number:064x}")).collect();
     let before = connections_received(&redis);
 

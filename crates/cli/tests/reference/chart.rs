@@ -1,4 +1,5 @@
-//! The linter's lists in the Helm chart.
+//! The chart's checks read the lists of `validate` from a file in the chart. That file must be
+//! current, and `make reference` writes it.
 
 use idempotency_model::meaning::chart_lists;
 

@@ -1,4 +1,7 @@
-//! docs/reference/cli.md, from the command's help.
+//! Generates docs/reference/cli.md from the command's `--help` and its manual pages.
+//!
+//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
+//! `make reference` writes the page instead.
 
 use std::path::Path;
 use std::process::Command;
@@ -29,11 +32,14 @@ fn the_page_is_current() {
     let manuals = tempfile::tempdir().unwrap();
     output(&["man", manuals.path().to_str().unwrap()]);
     let help = output(&["--help"]);
+    // The flags of the command itself apply to all subcommands, and are listed only once.
     let global: Vec<Flag> = groups(&help)
         .into_iter()
         .flat_map(|group| group.flags)
         .collect();
 
+    // Each subcommand gets a line of the index, and a section. `shown` has the groups of flags so
+    // far.
     let (mut index, mut sections, mut shown) = (String::new(), String::new(), Vec::new());
     for name in subcommands(&help) {
         let help = output(&[name, "--help"]);
@@ -43,6 +49,7 @@ fn the_page_is_current() {
 
         sections += &format!("## {name}\n\n");
         sections.extend(about.iter().map(|text| paragraph(text)));
+        // The usage is the first paragraph after the description.
         sections += &format!("```text\n{}\n```\n\n", rest.split("\n\n").next().unwrap());
 
         for mut group in groups(&help) {
@@ -83,6 +90,7 @@ fn output(arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// The names under "Commands:", without `help`.
 fn subcommands(help: &str) -> impl Iterator<Item = &str> {
     let lines = help
         .split_once("Commands:\n")
@@ -95,6 +103,8 @@ fn subcommands(help: &str) -> impl Iterator<Item = &str> {
         .filter(|name| !["", "help"].contains(name))
 }
 
+/// Parses the flags of a help text. A title isn't indented, a flag a little, and its description by
+/// [`INDENT`].
 fn groups(help: &str) -> Vec<Group> {
     let lines = help
         .lines()
@@ -144,6 +154,7 @@ impl Group {
 }
 
 impl Flag {
+    /// The long flag, or the whole usage of an argument.
     fn name(&self) -> &str {
         self.usage
             .split(' ')
@@ -162,6 +173,7 @@ impl Flag {
             None => vec![one_line(&self.help)],
         };
 
+        // clap's notes in brackets become sentences.
         let (mut help, mut notes) = (lines.join("\n"), String::new());
         if let Some(values) = take_note(&mut help, "possible values") {
             notes += &format!(" One of {}.", code_list(values.split(", ")));
@@ -201,6 +213,8 @@ fn take_note(help: &mut String, label: &str) -> Option<String> {
 /// The text after the flags. It comes from the manual page, because `--help` breaks long commands.
 fn epilogue(manual: &Path) -> String {
     let roff = std::fs::read_to_string(manual).unwrap();
+
+    // In roff, that text is the section EXTRA, with escaped hyphens, quotes and backslashes.
     let section = roff
         .split("\n.SH ")
         .find_map(|section| section.strip_prefix("EXTRA\n"));
@@ -211,6 +225,7 @@ fn epilogue(manual: &Path) -> String {
         .replace(r"\\", r"\")
 }
 
+/// The epilogue as Markdown: examples as code, and the rest as paragraphs.
 fn examples(epilogue: &str) -> String {
     let render = |part: &str| match part
         .strip_prefix("Examples:\n")
@@ -228,6 +243,7 @@ fn examples(epilogue: &str) -> String {
     epilogue.split_terminator("\n\n").map(render).collect()
 }
 
+/// The table of exit codes. In the epilogue, two spaces separate a code from its meaning.
 fn exit_codes(epilogue: &str) -> String {
     let rows: Vec<_> = epilogue
         .lines()

@@ -1,4 +1,9 @@
-//! docs/reference/settings.md, from the loader's table of settings and from `examples.txt`.
+//! Generates docs/reference/settings.md from the loader's table of settings and from
+//! `examples.txt`.
+//!
+//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
+//! `make reference` writes the page instead. In `examples.txt`, a line `== PATH PATH …` begins the
+//! YAML that is the example of those settings.
 
 use idempotency::config::{Kind, Members, Setting, settings};
 use idempotency::http::header_names::{TABLE, Trait};
@@ -52,6 +57,7 @@ fn each_setting_has_an_example_that_loads_and_sets_it() {
     );
 }
 
+/// All settings that get a heading: those of the top level, and then those of a rule.
 fn documented(top: &[Setting]) -> Vec<Documented<'_>> {
     let mut found = Vec::new();
     for setting in top {
@@ -74,6 +80,7 @@ fn documented(top: &[Setting]) -> Vec<Documented<'_>> {
     found
 }
 
+/// Adds a setting and its fields, unless those have their headings elsewhere.
 fn collect<'a>(
     setting: &'a Setting,
     path: String,
@@ -118,6 +125,7 @@ fn example(path: &str) -> (&'static str, &'static str) {
     (paths[0], yaml)
 }
 
+/// Completes a setting's example to a whole configuration, which must load and have the setting.
 fn load_example(
     Documented {
         path, is_of_rule, ..
@@ -149,6 +157,7 @@ fn load_example(
     }
 }
 
+/// Puts each of these members in front of the YAML, unless that has it already.
 fn with_required(yaml: &str, members: [(&str, &str); 2]) -> String {
     let missing = members
         .iter()
@@ -158,6 +167,7 @@ fn with_required(yaml: &str, members: [(&str, &str); 2]) -> String {
     })
 }
 
+/// Whether the value has this dotted path. In a list, one item is enough.
 fn sets(value: &Value, path: &str) -> bool {
     match (value.as_array(), path.split_once('.')) {
         (Some(items), _) => items.iter().any(|item| sets(item, path)),
@@ -166,6 +176,7 @@ fn sets(value: &Value, path: &str) -> bool {
     }
 }
 
+/// A setting's heading, description, allowed values, default and example.
 fn section(Documented { path, setting, .. }: &Documented<'_>) -> Entry {
     let level = if path.contains('.') { "####" } else { "###" };
     // The description may refer to its own section.
@@ -265,6 +276,7 @@ fn allowed(kind: &Kind, path: &str, details: &mut String) -> String {
     }
 }
 
+/// Describes an object by its fields, and by how many of them it may have.
 fn object(fields: &[Setting], members: Members, path: &str) -> String {
     let names = fields.iter().map(|field| field.name);
     let fields = match members {
@@ -281,6 +293,7 @@ fn object(fields: &[Setting], members: Members, path: &str) -> String {
     }
 }
 
+/// The bytes in the largest unit that divides them.
 fn size(bytes: u64) -> String {
     let units = [(30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = units
@@ -292,6 +305,7 @@ fn size(bytes: u64) -> String {
     )
 }
 
+/// The table of the headers that the filter treats specially.
 fn headers() -> String {
     let mut table = "| header | treatment | defined in |\n|---|---|---|\n".to_owned();
     for row in TABLE {

@@ -1,4 +1,8 @@
-//! docs/reference/metrics.md, from the filter's table and from what the store service and `settle` expose.
+//! Generates docs/reference/metrics.md from the filter's table, and from what the store service and
+//! `settle` expose.
+//!
+//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
+//! `make reference` writes the page instead.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -22,6 +26,7 @@ async fn the_page_is_current() {
     page::check("docs/reference/metrics.md", entries.concat());
 }
 
+/// Each metric of the filter, with its doc comment in the source as its meaning.
 fn of_the_filter() -> Vec<Entry> {
     let source = read("src/metrics.rs");
     let counters = Counter::ALL.iter().map(|each| (each.name(), "counter"));
@@ -44,6 +49,7 @@ fn of_the_filter() -> Vec<Entry> {
 
 /// The comment above the line that ends like this.
 fn doc_comment(source: &str, end: &str) -> String {
+    // The lines before it, from the bottom up, without the beginning of the line itself.
     let above = source.split_once(end).unwrap().0.lines().rev().skip(1);
     let mut lines: Vec<&str> = above
         .map_while(|line| line.trim().strip_prefix("/// "))
@@ -53,6 +59,7 @@ fn doc_comment(source: &str, end: &str) -> String {
     lines.join(" ")
 }
 
+/// The outcomes that `metrics.per_rule` counts. Each is the second part of a metric's name.
 fn by_rule() -> Entry {
     let config = br#"{
         "store": {"shared_data": {}},
@@ -88,9 +95,11 @@ fn of_settle() -> Vec<Entry> {
 /// Reads the text format of Prometheus, or of OpenMetrics.
 fn exposed(text: &str) -> Vec<Entry> {
     let family = |family: &str| {
+        // A family has the line "NAME HELP", the line "# TYPE NAME KIND", and its samples.
         let mut lines = family.lines();
         let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
         let kind = lines.next().unwrap().rsplit(' ').next().unwrap();
+        // A sample has at most one label, as in `name{label="value"}`. `le` only names a bucket.
         let labels = lines.filter_map(|line| line.split(['{', '}']).nth(1)?.split_once('='));
         let labels: BTreeSet<_> = labels.filter(|(label, _)| *label != "le").collect();
         let mut meaning = format!("{}.", help.trim_end_matches('.'));
@@ -98,6 +107,7 @@ fn exposed(text: &str) -> Vec<Entry> {
             let values = code_list(labels.iter().map(|(_, value)| value.trim_matches('"')));
             meaning += &format!(" The label `{label}` is one of {values}.");
         }
+        // OpenMetrics leaves this suffix out of a counter's family.
         let suffix = if kind == "counter" && !name.ends_with("_total") {
             "_total"
         } else {

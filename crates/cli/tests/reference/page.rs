@@ -34,6 +34,7 @@ pub fn check_file(path: &str, after: &str) {
     }
 }
 
+/// The page with each block filled anew. Each entry must go into exactly one block.
 fn fill(page: &str, mut entries: Vec<Entry>) -> Result<String, String> {
     let mut parts = page.split(BEGIN);
     let mut filled = parts.next().unwrap().to_owned();
@@ -113,6 +114,7 @@ pub fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(is_gap).filter(|word| !word.is_empty())
 }
 
+/// Breaks the text into lines of about `WIDTH`, which are indented to follow the bullet.
 fn wrap(bullet: &str, text: &str) -> String {
     let mut lines: Vec<String> = Vec::new();
     for word in words(text) {
@@ -141,6 +143,7 @@ fn a_page_must_name_each_entry_once() {
         Ok(page("b.* a", "- b.c\n- a"))
     );
 
+    // One entry is left out, one is named twice, and one name is unknown.
     for wrong in ["a", "* a", "* z"] {
         assert!(
             fill(&page(wrong, "old"), entries.to_vec()).is_err(),

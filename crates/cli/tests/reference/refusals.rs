@@ -1,4 +1,8 @@
-//! docs/reference/errors.md, from the replies that the filter builds.
+//! Generates docs/reference/errors.md from the replies that the filter builds. A `Problem` is a
+//! refusal.
+//!
+//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
+//! `make reference` writes the page instead.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,9 +29,11 @@ fn the_page_is_current() {
     page::check("docs/reference/errors.md", entries);
 }
 
+/// Keeps the list in [`problems`] complete.
 #[test]
 fn there_is_a_problem_of_each_kind() {
     let source = read("src/response/refusal.rs");
+    // The kinds are the quoted texts in the body of `Problem::kind`.
     let kinds = source
         .split("fn kind(")
         .nth(1)
@@ -45,6 +51,7 @@ fn there_is_a_problem_of_each_kind() {
     );
 }
 
+/// One refusal of each kind, in the page's order.
 fn problems() -> Vec<Problem> {
     vec![
         Problem::MissingKey {
@@ -79,6 +86,7 @@ fn problems() -> Vec<Problem> {
     ]
 }
 
+/// The filter's reply under the default settings.
 fn reply(problem: &Problem, context: &RefusalContext) -> LocalReply {
     let minimal = br#"{"store": {"shared_data": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     context.reply(problem, &config::load(minimal).unwrap(), None)
@@ -106,6 +114,7 @@ fn index() -> String {
     table
 }
 
+/// A refusal's title, and its status and advice to wait, over HTTP and over gRPC.
 fn section(problem: &Problem) -> Entry {
     let http = reply(problem, &RefusalContext::default());
     let grpc = reply(
@@ -113,6 +122,7 @@ fn section(problem: &Problem) -> Entry {
         &RefusalContext::default().with_content_type(b"application/grpc"),
     );
 
+    // Describes the header with the wait. `one_second` is the shortest wait, in the header's unit.
     let wait = |reply: &LocalReply, name: &str, one_second: u32| match header(reply, name) {
         Some(most) if matches!(problem, Problem::InFlight { .. }) => {
             format!("with `{name}` from {one_second} to {most}")

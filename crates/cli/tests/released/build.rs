@@ -1,4 +1,6 @@
 //! The module and the shipped files of a release or of today, and an Envoy that runs them.
+//!
+//! A *plugin configuration* is the filter's JSON. A `Pace` sets the timeouts on the way to Redis.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -24,6 +26,7 @@ pub const SECRETS: [(&str, &str); 2] = [
     ),
 ];
 
+/// The working tree, or the release of this version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Build {
     Today,
@@ -128,7 +131,7 @@ pub fn with_http2(build: Build, origin: &Origin) -> Value {
     bootstrap
 }
 
-/// Starts an `envoy/redis.yaml` with another plugin configuration.
+/// Starts an `envoy/redis.yaml` with another plugin configuration, and with [`SECRETS`].
 pub async fn start_linked(
     mut bootstrap: Value,
     plugin: &Value,
@@ -137,9 +140,12 @@ pub async fn start_linked(
 ) -> Envoy {
     const OLD_SOCKET: &str = "@idempotency-redis";
     move_cluster(&mut bootstrap, "redis", redis);
+    // Old files reach the link through a socket with a fixed name, which two Envoys can't share.
     if bootstrap.to_string().contains(OLD_SOCKET) {
         replace_text(&mut bootstrap, OLD_SOCKET, &format!("@{}", unique_key()));
     }
+
+    // The listener "ingress" has the filter first. Another one is the link, which has the timeout.
     for listener in bootstrap["static_resources"]["listeners"]
         .as_array_mut()
         .unwrap()

@@ -1,4 +1,8 @@
 //! The chart has each released value, with its default. `make test-mesh` also renders `chart-values.txt`.
+//!
+//! A *fact* is a line such as `.store.replicas is 2`. `assert_kept` checks that each fact that was
+//! recorded from a release still holds today, and returns their number. The chart exists since
+//! 0.3.0, which is `VERSIONS[2]`.
 
 use serde_json::Value;
 use testkit::{deep_merge, documents_of};
@@ -6,6 +10,7 @@ use testkit::{deep_merge, documents_of};
 use crate::build::{Build, VERSIONS};
 use crate::fixture::{Facts, assert_kept, fixture};
 
+/// A file of the build's chart, parsed.
 fn values(build: Build, file: &str) -> Value {
     let path = build
         .source()
@@ -28,6 +33,7 @@ fn targets(build: Build) -> Vec<String> {
         .collect()
 }
 
+/// Adds one fact for each leaf of the values, with its path and its default.
 fn add_defaults(path: &str, values: &Value, facts: &mut Facts) {
     match values.as_object().filter(|members| !members.is_empty()) {
         Some(members) => members
@@ -56,6 +62,7 @@ async fn the_chart_has_an_example_for_every_released_target() {
         deep_merge(&mut all, &values(build, &format!("examples/{target}.yaml")));
         all
     };
+    // The fixture has one line for each target: its name, and all values of its example.
     let record = async |build| {
         targets(build)
             .iter()
@@ -64,6 +71,7 @@ async fn the_chart_has_an_example_for_every_released_target() {
     };
     for version in &VERSIONS[2..] {
         let released = fixture(version, "chart-values", record).await;
+        // Istio's gateway, sidecar and waypoint, and Envoy Gateway.
         assert_eq!(released.lines().count(), 4);
         for (target, _) in released.lines().map(|line| line.split_once(' ').unwrap()) {
             assert_eq!(with_example(Build::Today, target)["target"], target);

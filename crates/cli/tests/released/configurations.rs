@@ -1,4 +1,7 @@
 //! Each configuration that a release shipped, or accepted in its tests, is still valid.
+//!
+//! `fixture` reads `VERSION/configurations.txt` beside this file, which has all those files in one
+//! text. `collect` runs only when that is recorded, under `make released-fixtures`.
 
 use std::fmt::Write as _;
 
@@ -62,6 +65,8 @@ fn collect(version: &'static str) -> String {
 async fn every_released_configuration_is_valid() {
     for version in VERSIONS {
         let all = fixture(version, "configurations", async |_| collect(version)).await;
+
+        // The files are unpacked again, so that today's `validate` can read them.
         let folder = tempfile::tempdir().unwrap();
         let mut names = Vec::new();
         for (name, text) in all
@@ -93,6 +98,7 @@ async fn every_released_configuration_is_valid() {
                 .filter(|finding| finding["severity"] == "error");
             errors.extend(own.map(|finding| format!("{}: {finding}", file["file"])));
 
+            // Only the link of 0.1.0 has two filters, and gets a warning that it is old.
             if file["file"] == "envoy/redis.yaml" {
                 let warns = findings
                     .iter()
@@ -110,9 +116,11 @@ async fn every_released_configuration_is_valid() {
             }
         }
 
-        // Istio never inserted these two, so "ok" was a wrong result.
+        // These two files are the only exception. Istio never inserted their filter, so "ok" was a
+        // wrong result.
         let never_inserted =
             errors.extract_if(.., |error| error.contains(r#""code":"not-inserted""#));
+        // Each error begins with its file's name in quotes.
         let never_inserted: Vec<_> = never_inserted
             .map(|error| error.split('"').nth(1).unwrap().to_owned())
             .collect();
@@ -125,6 +133,7 @@ async fn every_released_configuration_is_valid() {
         };
         assert_eq!(never_inserted, expected, "{version}");
 
+        // No other error is left, and only those two make the exit code 1.
         assert!(
             output.code == i32::from(!expected.is_empty()) && errors.is_empty(),
             "{version}:\n{}",

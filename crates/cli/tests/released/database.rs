@@ -1,4 +1,8 @@
-//! Two modules share a database behind the store service. `make compat` makes one of them that of a release.
+//! A released module and today's share SQLite or PostgreSQL behind today's store service.
+//!
+//! `ON_A_DATABASE` has the releases from 0.3.0 on. *Sealed* means encrypted. `origin` is the
+//! service, which counts the executions of each key, and `settled` waits until an Envoy has written
+//! all its records.
 
 use idempotency_sql_store::{Location, Purpose};
 use serde_json::json;
@@ -46,6 +50,7 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
         .respond("/large", Reply::ok(Rng::new(1).bytes(700_000)))
         .respond("/fail", Reply::status(500));
 
+    // Each replays what the other has run, and refuses another body.
     for (first, second) in [(&one, &other), (&other, &one)] {
         for path in ["/pay", "/large"] {
             let (_, request) = new_payment(path);
@@ -57,7 +62,7 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
         }
     }
 
-    // Duplicates race through both modules.
+    // Eight duplicates race through both modules, three times for each path.
     for (path, status) in [("/pay", 200), ("/fail", 424)].repeat(3) {
         let (key, request) = new_payment(path);
         all_at_once(
@@ -78,6 +83,7 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
     assert_has_shares(&one, &origin).await;
 }
 
+/// A caller that has used up its share of the records is refused, and another is still served.
 async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
     let pay = async |account| {
         let (key, request) = new_payment("/pay");
@@ -109,6 +115,7 @@ async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
 async fn sealed_and_large_responses_races_and_quotas_work_on_a_file() {
     for build in ON_A_DATABASE {
         let folder = tempfile::tempdir().unwrap();
+        // The file is made a store first, as `run` would make it.
         let file = Location::parse("records.db", folder.path()).unwrap();
         file.serve(Purpose::Run, None)
             .unwrap()

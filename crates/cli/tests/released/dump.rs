@@ -6,9 +6,11 @@ use std::path::Path;
 
 use testkit::Redis;
 
-/// The ring of open records.
+/// The key of the ring, in which the filter notes the newest failed records for the record
+/// commands.
 pub const RING: &str = "idem:open";
 
+/// Lua that returns the sorted lines of the keys that match `ARGV[1]`.
 const DUMP: &str = "local lines = {}
     for _, key in ipairs(redis.call('KEYS', ARGV[1])) do
         local is_hash = redis.call('TYPE', key).ok == 'hash'
@@ -21,7 +23,10 @@ const DUMP: &str = "local lines = {}
     table.sort(lines)
     return table.concat(lines, '\\n') .. '\\n'";
 
-/// In a compact record in flight, the lease follows 70 fixed bytes and the texts, whose length ends those bytes.
+/// Lua that writes the dump `ARGV[1]` back, with a life of an hour. Each lease ends in ten minutes,
+/// except that of the record `ARGV[2]`, which ended ten minutes ago. A compact record is in flight
+/// if its third byte is `i`. Its lease follows 70 fixed bytes and the texts, whose length ends
+/// those bytes.
 const RESTORE: &str = "redis.call('FLUSHALL')
     for key, field, digits in string.gmatch(ARGV[1], '(%S+) (%S+) (%x*)') do
         local value = string.gsub(digits, '..', function(pair) return string.char(tonumber(pair, 16)) end)
@@ -38,6 +43,7 @@ const RESTORE: &str = "redis.call('FLUSHALL')
     end
     return 'restored'";
 
+/// Dumps the records alone.
 pub async fn take(redis: &Redis) -> String {
     redis.ask(&["EVAL", DUMP, "0", "idem:[0-9a-f]*"]).await
 }
@@ -53,7 +59,8 @@ pub async fn restore(redis: &Redis, dump: &str, abandoned: Option<&str>) {
         .await;
 }
 
-/// Copies an SQLite file. On the machine that has recorded it, too, no time has passed in the copy.
+/// Copies an SQLite file. The copy seems to come from another boot, so no time has passed in it,
+/// even on the machine that has recorded it.
 pub fn restore_sqlite(released: &Path, copy: &Path) {
     std::fs::copy(released, copy).unwrap();
     rusqlite::Connection::open(copy)

@@ -1,4 +1,7 @@
 //! Records fixtures with a release, and compares today's behaviour with them.
+//!
+//! A *fixture* is a file in a release's folder beside this one, such as `0.5.0/flags.txt`. It is
+//! recorded once with the built release, and committed, so the usual tests need no old build.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;
@@ -78,12 +81,14 @@ pub async fn assert_kept(
         observe(Build::Today).await,
     );
 
+    // A member that was null may now have any value.
     let holds = |fact: &str| match fact.strip_suffix(PRESENT) {
         Some(member) => today.iter().any(|own| own.starts_with(member)),
         None => today.contains(fact),
     };
     let mut lost: Vec<&str> = recorded.lines().filter(|fact| !holds(fact)).collect();
 
+    // Each excused change must really have happened, so that the list has no needless entry.
     for beginning in changed.iter().filter(|_| version == "0.1.0") {
         let before = lost.len();
         lost.retain(|fact| !fact.starts_with(beginning));
@@ -102,6 +107,7 @@ pub async fn assert_kept(
 }
 
 /// Adds the type of each member below `path`, or its value if `exact` has its name.
+/// A fact reads like `.files[].valid is a boolean`.
 pub fn describe(path: &str, json: &Value, exact: &[&str], facts: &mut Facts) {
     let is_exact = path
         .rsplit_once('.')

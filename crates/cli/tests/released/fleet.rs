@@ -1,4 +1,9 @@
 //! A released Envoy and today's share one Redis. Each in turn runs the request, and the other gets the retries.
+//!
+//! `origin` is the service, which counts the executions of each key. A `HeldRequest` has reached
+//! the service, which holds it until `finish`. `ask_until_decided` retries while the key is in
+//! flight. `sealing` adds encryption, which exists since 0.2.0, and `compact` the record format of
+//! 0.3.0.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -28,6 +33,7 @@ impl Fleet {
         }
     }
 
+    /// The Envoy that runs a request and the one that gets its retries, both ways round.
     fn directions(&self) -> [(&Envoy, &Envoy); 2] {
         [
             (&self.envoys[0], &self.envoys[1]),
@@ -58,6 +64,8 @@ async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
                     .respond(&path, Reply::status(201).wait(&barrier).chunk(body.clone()));
                 let (key, request) = new_payment(&path);
 
+                // The first retry comes while the service holds the request. The others race with
+                // its end.
                 let retries = async {
                     barrier.wait_arrived(1, PATIENCE).await;
                     assert_eq!(
@@ -111,6 +119,7 @@ async fn duplicates_that_race_on_both_versions_run_once() {
             .respond("/fail", Reply::status(500))
             .respond("/reset", Reply::hang_up());
 
+        // Eight duplicates at once, ten times for each path. After a failure, retries get 424.
         for (path, status) in [("/pay", 200), ("/fail", 424), ("/reset", 424)].repeat(10) {
             let (key, request) = new_payment(path);
             all_at_once(
@@ -139,6 +148,8 @@ async fn duplicates_that_race_on_both_versions_run_once() {
 async fn after_a_crash_the_other_version_does_what_the_rule_says() {
     let rule = |name| rule_for(name, json!({"lock_ttl": "5s", "on_abandoned": name}));
     let plugin = json!({"rules": [rule("retain"), rule("takeover")]});
+
+    // The released Envoy (0) crashes, and then today's (1).
     for (version, crashing) in VERSIONS
         .into_iter()
         .flat_map(|version| [(version, 0), (version, 1)])
@@ -154,6 +165,7 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
         envoys[crashing].kill9();
         let other = &envoys[1 - crashing];
 
+        // After the lease, one rule keeps the key blocked, and the other runs a second attempt.
         assert_eq!(
             ask_until_decided(other, H1, &retained.request)
                 .await
@@ -173,6 +185,7 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
             Some("2")
         );
 
+        // The restarted Envoy agrees with both results.
         envoys[crashing].restart().await;
         assert_eq!(
             ask(&envoys[crashing], H1, &retained.request).await.status,
@@ -194,6 +207,7 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
     for version in BEFORE_0_3_0 {
+        // The response of 1,000 bytes is above this limit, so the completed record has no body.
         let fleet = Fleet::start(
             version,
             &plugin_with(json!({"max_response_body_bytes": 100})),
@@ -209,6 +223,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
         assert_eq!(ask(today, H1, &request).await.status, 201);
         today.settled().await;
 
+        // The parts are expected until far in the future, or were until long ago.
         for until in ["99999999999999", "1"] {
             fleet
                 .set(&["response_until", until, "part:0", "xx", "part:1", "xx"])
@@ -224,6 +239,8 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
     }
 }
 
+/// After an outage of Redis, today's module gives an owner a *grace* beyond its lease, and notes
+/// that in two fields of the record. A release must not stumble over those.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {

@@ -1,4 +1,8 @@
-//! The steps of "Change the record format" in docs/operate/upgrade.md#change-the-configuration, with Envoys of each release left on the same Redis.
+//! The steps of "Change the record format" in docs/operate/upgrade.md#change-the-configuration,
+//! with Envoys of 0.1.0 and 0.2.0 left on the same Redis.
+//!
+//! A record is a hash, or a *compact* string, which those releases can't read. They must then
+//! refuse the retry, and never run it. A `HeldRequest` waits in the service until `finish`.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -32,6 +36,7 @@ async fn execute_each(envoy: &Envoy) -> Vec<Executed> {
     executed
 }
 
+/// Asserts that this Envoy answers each retry from its record: with a replay, or 424 after a 500.
 async fn assert_read(envoy: &Envoy, origin: &Origin, executed: &[Executed]) {
     for Executed {
         key,
@@ -55,6 +60,7 @@ async fn assert_read(envoy: &Envoy, origin: &Origin, executed: &[Executed]) {
     }
 }
 
+/// Asserts that each release refuses the retry, even one with `on_store_error: allow`.
 async fn assert_refused(releases: &[Envoy], origin: &Origin, key: &str, request: &Request) {
     for (number, release) in releases.iter().enumerate() {
         let retry = ask(release, H1, request).await;
@@ -95,6 +101,7 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     origin.respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]));
     origin.respond("/fail", Reply::status(500));
     let releases = start_releases(&redis, &origin).await;
+    // `hashes` and `compact` collect the requests whose records have that format.
     let mut hashes = Vec::new();
     for release in &releases {
         hashes.extend(execute_each(release).await);
@@ -113,6 +120,7 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     }
 
     println!("the setting");
+    // A request that is claimed before the change keeps its hash.
     let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
     today.reload_listener(with_format("compact")).await.unwrap();
     let (key, request, response) = running.finish().await;
@@ -124,11 +132,13 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     let mut compact = execute_each(&today).await;
     assert_read(&today, &origin, &hashes).await;
     assert_read(&today, &origin, &compact).await;
+    // The releases can't read a compact record in flight either.
     let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
     assert_refused(&releases, &origin, &running.key, &running.request).await;
 
     println!("back to hashes");
     today.reload_listener(with_format("hash")).await.unwrap();
+    // The request that is still running keeps its compact record.
     assert_eq!(
         ask(&today, H1, &running.request).await.kind(),
         refusal(409, "in-flight")

@@ -1,4 +1,8 @@
 //! The module of 0.5.0 runs in a file with today's retry guard, as during a rollout.
+//!
+//! `RetryingShop` has a bootstrap whose routes retry in many ways, its rules, and the services
+//! behind it. `assert_all` sends payments over those routes, and counts their executions. `Guards`
+//! chooses a variant of the routes and rules, and thereby which listeners need the guard.
 
 use std::process::Command;
 
@@ -24,6 +28,7 @@ async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
             ("envoy.json", &shop.bootstrap()),
         ]);
 
+        // Today's command writes the file, with the path of the old module.
         let output = Command::new(Cli::path())
             .args([
                 "envoy-snippet",

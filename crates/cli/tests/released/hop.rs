@@ -1,4 +1,7 @@
 //! The module of 0.5.0 with today's execution listener, as during a rollout.
+//!
+//! Each case of `testkit::unusual` is sent while another caller's payment is running. It must
+//! neither harm that payment nor run twice.
 
 use testkit::unusual::{Cases, Service, assert_harmless, relax_listener, widen_shipped_rules};
 use testkit::{Envoy, Protocol, replace_text, shipped};
@@ -15,6 +18,8 @@ async fn no_unusual_request_or_response_harms_another_payment() {
         "dist/idempotency.wasm",
         module.to_str().unwrap(),
     );
+
+    // The rules and the listener must admit the cases, such as large headers and other methods.
     widen_shipped_rules(&mut bootstrap);
     relax_listener(&mut bootstrap);
 

@@ -1,4 +1,9 @@
 //! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the releases.
+//!
+//! Each test has a function `observe`, which describes a build as *facts*, one line of text each.
+//! `assert_kept` checks that each fact that was recorded from a release still holds today, except
+//! the listed changes since 0.1.0. It returns the number of facts, and the tests' lower bounds show
+//! that a recording isn't nearly empty.
 
 use serde_json::{Value, json};
 use testkit::files::{files, make_targets, project, read};
@@ -20,6 +25,7 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
         read("crates/cli/tests/released/requests.txt"),
         tempfile::tempdir().unwrap(),
     );
+    // Each line has a name, the settings of the rule, and the arguments of `explain`.
     let cases: Vec<Vec<&str>> = cases
         .lines()
         .filter(|line| !line.starts_with('#'))
@@ -54,6 +60,7 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
         facts
     };
 
+    // Each case gives two facts. Version 0.1.0 knows only some of the cases.
     let changed = ["host with a final dot: fingerprint"];
     assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
     for version in &VERSIONS[1..] {
@@ -70,6 +77,7 @@ fn flags(help: &str) -> Vec<String> {
     let words: Vec<&str> = help.split_whitespace().collect();
     let mut flags: Vec<String> = Vec::new();
 
+    // A line such as "  -H, --header <NAME>" gives "-H VALUE" and "--header VALUE".
     for line in help
         .lines()
         .filter(|line| line.starts_with("  -") || line.starts_with("      --"))
@@ -81,6 +89,7 @@ fn flags(help: &str) -> Vec<String> {
         flags.extend(names.split(", ").map(|name| format!("{name}{value}")));
     }
 
+    // "[possible values: a, b]" gives "--flag a" and "--flag b", for the last flag before it.
     for (at, _) in words
         .windows(2)
         .enumerate()
@@ -97,6 +106,7 @@ fn flags(help: &str) -> Vec<String> {
     }
     flags.extend(described_values(help));
 
+    // "[env: NAME=]" gives "$NAME".
     let variables = words.windows(2).filter(|pair| pair[0] == "[env:");
     flags.extend(variables.map(|pair| format!("${}", pair[1].trim_end_matches(['=', ']']))));
     flags
@@ -124,6 +134,7 @@ async fn the_command_has_every_released_flag() {
         let help =
             |subcommand: &str| command(build, &project(""), &format!("{subcommand} --help")).text;
         let top = help("");
+        // The subcommands are the first words of the paragraph "Commands:".
         let listed = top
             .split("Commands:\n")
             .nth(1)
@@ -180,6 +191,7 @@ async fn the_command_prints_the_released_members_about_configurations() {
             "envoy-snippet wrong.json",
         ] {
             let output = command(build, folder.path(), &format!("--json {line}"));
+            // These members must keep their values, and the others only their types.
             output.describe(
                 line,
                 &["severity", "code", "kind", "status", "valid"],
@@ -212,6 +224,7 @@ async fn the_filter_has_every_released_metric() {
         let envoy = build
             .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
             .await;
+        // The payment shows that the filter has started.
         first_payment(&envoy).await;
 
         let mut facts = Facts::new();
@@ -265,10 +278,12 @@ async fn every_released_make_target_and_shipped_path_exists() {
     };
 
     for version in VERSIONS {
+        // `make simulate` of 0.1.0 is gone.
         assert!(assert_kept(version, "project", &["make simulate"], &observe).await > 40);
     }
 }
 
+/// program.rs uses the library's stable paths, which exist since 0.2.0.
 #[tokio::test]
 async fn a_program_against_the_library_prints_what_it_printed_with_the_release() {
     for version in &VERSIONS[1..] {

@@ -1,4 +1,8 @@
 //! The file that a released `envoy-snippet --into` made of a user's bootstrap is still valid, and today's module runs in it.
+//!
+//! The folder of each release from 0.5.0 on, which is `VERSIONS[4]`, has the user's bootstrap, the
+//! rules, and the recorded output `into.yaml`. The bootstrap's routes lead to the cluster `shop`,
+//! and retry a 5xx twice. The records are in the embedded store.
 
 use std::path::{Path, PathBuf};
 
@@ -82,6 +86,8 @@ async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once()
     }
 }
 
+/// A route's ID shows the execution listener which route the first listener chose. These releases
+/// computed the IDs in other ways, which `validate` must recognize.
 #[tokio::test]
 async fn the_route_ids_of_earlier_releases_get_a_note_and_no_warning() {
     for (version, says) in [("0.6.0", "their positions"), ("0.7.0", "leave out")] {
@@ -117,6 +123,7 @@ fn use_redis_store(part: &mut Value) {
 async fn start_on_redis(mut bootstrap: Value, redis: &Redis, origin: &Origin) -> Envoy {
     use_redis_store(&mut bootstrap);
 
+    // The link's listener and clusters come from the shipped file.
     let with_link = shipped("envoy/redis.yaml", &[("redis", &[redis.addr()])]);
     for list in ["listeners", "clusters"] {
         let entries = with_link["static_resources"][list].as_array().unwrap();

@@ -1,4 +1,8 @@
 //! Each release answers a record with labels as it answers one without.
+//!
+//! Today's Envoy writes the records, with labels: values of the request for an operator's search. A
+//! released Envoy on the same Redis gets the retries. Compact records exist since 0.3.0, which is
+//! `VERSIONS[2]`. A `HeldRequest` waits in the service until `finish`.
 
 use serde_json::json;
 use testkit::*;
@@ -19,10 +23,13 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
             .origin_addr(origin.addr())
             .plugin(plugin);
         let today = linked(builder, redis.addr(), Pace::PATIENT).start().await;
+
         for version in versions {
             let release = Build::Released(version)
                 .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
                 .await;
+
+            // The release refuses a retry while the request runs, and replays it afterwards.
             let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
             assert_eq!(
                 ask(&release, H1, &running.request).await.kind(),
@@ -38,6 +45,7 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
                 "{version}"
             );
 
+            // It also reads a failed record, which has the service's error as a label.
             let (failed, request) = new_payment("/fail");
             assert_eq!(ask(&today, H1, &request).await.status, 500);
             assert_eq!(

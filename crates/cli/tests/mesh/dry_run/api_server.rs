@@ -1,4 +1,7 @@
 //! A Kubernetes API server with its etcd on loopback. No controller runs, so nothing that it stores is started.
+//!
+//! A `target` names one of the chart's examples, such as `istio-gateway`, and `values` are laid
+//! over it. Each command returns what it printed, or its error.
 
 use std::ffi::OsString;
 use std::fs;
@@ -41,8 +44,10 @@ const KINDS: [(&str, &str, &[&str]); 6] = [
 ];
 
 pub struct ApiServer {
+    /// etcd and the API server.
     processes: [Process; 2],
     _ports: [Port; 3],
+    /// The folder with the real definitions of the custom resources, from `MESH_CRDS`.
     crds: Option<OsString>,
     folder: TempDir,
 }
@@ -53,6 +58,8 @@ impl ApiServer {
         let at = |name: &str| folder.path().join(name);
         let ports = [Port::new(), Port::new(), Port::new()];
         let [clients, peers, api] = ports.each_ref().map(Port::addr);
+
+        // kubectl and Helm log in as an administrator with this token.
         let token = unique_key();
         fs::write(
             at("tokens.csv"),
@@ -99,12 +106,15 @@ impl ApiServer {
             .unwrap();
         let processes = [etcd, start("kube-apiserver", server)];
         let crds = std::env::var_os("MESH_CRDS").filter(|path| !path.is_empty());
+
         let mut server = ApiServer {
             processes,
             _ports: ports,
             crds,
             folder,
         };
+
+        // The server is ready once it has its default namespace.
         let mut probe = server.connected(tool("kubectl"));
         probe.args(["get", "--raw", "/api/v1/namespaces/default"]);
         let is_ready = || {
@@ -116,6 +126,7 @@ impl ApiServer {
         server
     }
 
+    /// Creates the definitions of the custom resources, and the namespaces.
     fn prepare(&self) {
         match &self.crds {
             Some(folder) => {
@@ -125,6 +136,7 @@ impl ApiServer {
             }
             None => self.apply(&stand_ins()),
         }
+
         self.kubectl(
             &[
                 "wait",
@@ -136,6 +148,7 @@ impl ApiServer {
             "",
         )
         .unwrap();
+
         let namespace = |name: &str| {
             let labels = json!({"pod-security.kubernetes.io/warn": "restricted"});
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
@@ -216,6 +229,7 @@ impl ApiServer {
         output(self.connected(helm(action, target)).args(arguments), values)
     }
 
+    /// Points a command at this server.
     fn connected(&self, mut command: Command) -> Command {
         command
             .env("HOME", self.folder.path())
@@ -224,8 +238,10 @@ impl ApiServer {
     }
 }
 
+/// A definition for each of [`KINDS`] that accepts any fields.
 fn stand_ins() -> Vec<Value> {
     let definition = |group: &str, version: &str, kind: &str| {
+        // "policys" becomes "policies", and "classs" becomes "classes".
         let plural = format!("{}s", kind.to_lowercase())
             .replace("ys", "ies")
             .replace("sss", "sses");

@@ -1,4 +1,9 @@
-//! The checks and the notes of `envoyGateway.backstop`.
+//! The checks and the notes of `envoyGateway.backstop`, the list of listeners that get a backstop.
+//!
+//! The notes are what Helm prints after an install. The server has a release, and the Gateway `eg`
+//! with the listeners `http` on port 80 and `https` on port 443. Envoy Gateway calls a listener
+//! `default/eg/http`, or `tcp-80` under its newer scheme. `install` upgrades the release, and
+//! `render` only runs the checks of a first install.
 
 use std::process::Command;
 
@@ -12,11 +17,13 @@ use super::routes::{POLICIES, server_with_release};
 const TARGET: &str = "envoy-gateway";
 const HTTP: &str = "default/eg/http";
 
+/// The chart's values with a backstop on these listeners.
 fn values(listeners: &[&str]) -> String {
     json!({"detached": true, "routeTable": HTTP, "envoyGateway": {"backstop": listeners}})
         .to_string()
 }
 
+/// Writes the settings of Envoy Gateway's controller, which the chart reads.
 fn configure_controller(server: &ApiServer, settings: &Value) {
     server.apply(&[json!({
         "apiVersion": "v1", "kind": "ConfigMap",
@@ -25,6 +32,7 @@ fn configure_controller(server: &ApiServer, settings: &Value) {
     })]);
 }
 
+/// The steps share one server, and each sees what the earlier ones have left.
 #[test]
 fn a_backstop_that_would_not_apply_is_refused_and_the_notes_name_its_gaps() {
     let server = server_with_release();
@@ -43,6 +51,7 @@ fn the_notes_name_the_gaps(server: &ApiServer) {
         assert!(notes.contains("WARNING: there is no backstop"), "{notes}");
     }
 
+    // The notes name the listener that is left out.
     let notes = server.install(TARGET, &values(&[HTTP])).unwrap();
     assert!(
         notes.contains("add to `envoyGateway.backstop`:\n- default/eg/https\n"),
@@ -64,6 +73,7 @@ fn the_notes_name_the_gaps(server: &ApiServer) {
     .unwrap();
 }
 
+/// HTTP/3 gives the HTTPS port a second listener, which needs a backstop too.
 fn the_notes_name_a_listener_for_quic(server: &ApiServer) {
     let policy = json!({
         "apiVersion": POLICIES, "kind": "ClientTrafficPolicy", "metadata": {"name": "quic"},
@@ -89,6 +99,7 @@ fn the_notes_name_a_listener_for_quic(server: &ApiServer) {
 }
 
 fn the_controller_decides_on_patches_and_names(server: &ApiServer) {
+    // The backstop is a patch, so it needs a controller that allows patches.
     configure_controller(server, &json!({"extensionApis": null}));
     assert_refused(
         server.render(TARGET, &values(&[HTTP])),
@@ -96,6 +107,7 @@ fn the_controller_decides_on_patches_and_names(server: &ApiServer) {
     );
     server.render(TARGET, &values(&[])).unwrap();
 
+    // The controller's flags decide which name of the listener is right.
     for (flags, right, wrong) in [
         (json!(null), HTTP, "tcp-80"),
         (json!({"disabled": ["XDSNameSchemeV2"]}), HTTP, "tcp-80"),
@@ -118,6 +130,7 @@ fn the_controller_decides_on_patches_and_names(server: &ApiServer) {
 fn the_notes_tell_shadow_mode_from_protection(server: &ApiServer) {
     let trial = json!({"name": "trial", "mode": "shadow", "match": {"path": {"prefix": "/trial"}}});
 
+    // The filter's settings, the rule that is in shadow mode, and whether another rule protects.
     for (filter, in_shadow, is_protected) in [
         (json!({"defaults": {"mode": "shadow"}}), "payments", false),
         (json!({"rules": [trial]}), "trial", true),
@@ -139,6 +152,8 @@ fn any_listener_of_a_port_may_give_it_its_name(server: &ApiServer) {
         server,
         &json!({"extensionApis": {"enableEnvoyPatchPolicy": true}}),
     );
+
+    // The new listener comes first on port 80, so the port may be named after it.
     let front =
         json!({"name": "front", "port": 80, "protocol": "HTTP", "hostname": "front.example.com"});
     let patch = json!([{"op": "add", "path": "/spec/listeners/0", "value": front}]).to_string();
@@ -158,6 +173,7 @@ fn any_listener_of_a_port_may_give_it_its_name(server: &ApiServer) {
     );
 }
 
+/// An `EnvoyProxy` that merges the Gateways of a class can't have a backstop.
 fn merged_gateways_take_none(server: &ApiServer) {
     let reference = json!({
         "group": "gateway.envoyproxy.io", "kind": "EnvoyProxy",

@@ -1,4 +1,10 @@
 //! The chart refuses an install that would protect nothing in the cluster at hand, and says what to change.
+//!
+//! `mod.rs` calls both functions on one API server, and each step sees what the earlier ones have
+//! left. `render(target, values)` runs a first install's checks with the target's example. The
+//! examples select the pods `istio: ingressgateway` or `app: payments`, the waypoint of the Service
+//! `payments`, or the Gateway `eg`. They need the Secret `redis`, and for Envoy Gateway also
+//! `idempotency-store`.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -22,6 +28,7 @@ pub fn istio(server: &ApiServer) {
         )
     };
 
+    // The cluster has what the examples need, except that the Service doesn't use the waypoint.
     server.apply(&[
         pod(
             "ingress",
@@ -50,6 +57,7 @@ pub fn istio(server: &ApiServer) {
 
     #[rustfmt::skip]
     let rows = [
+        // Each target, values that don't fit this cluster, and the advice.
         ("istio-gateway", r#"{"selector": {"istio": "ingress"}}"#, "nothing would be protected"),
         ("istio-gateway", r#"{"serviceAccounts": ["other"]}"#, "add istio-ingressgateway-service-account to"),
         ("istio-sidecar", r#"{"target": "istio-gateway", "hosts": ["*"]}"#, "set `target` to istio-sidecar"),
@@ -82,6 +90,7 @@ pub fn istio(server: &ApiServer) {
         )
     };
 
+    // The Service now uses the waypoint, but that takes only traffic to workloads.
     server.apply(&[
         service(json!({"istio.io/use-waypoint": "waypoint"})),
         waypoint_for("workload"),
@@ -91,12 +100,15 @@ pub fn istio(server: &ApiServer) {
         "takes no requests to Services",
     );
 
+    // With that mended, each example installs. `the_install_refuses` runs the cases of
+    // detached.txt.
     server.apply(&[waypoint_for("all")]);
     for target in ["istio-gateway", "istio-sidecar", "istio-waypoint"] {
         server.render(target, "{}").unwrap();
         the_install_refuses(server, target);
     }
 
+    // The notes warn of the example's weak points. Five seconds is Istio's default.
     let notes = server.install("istio-waypoint", "{}").unwrap();
     assert!(
         notes.contains("The store asks for no token") && !notes.contains("not compared"),
@@ -110,6 +122,7 @@ pub fn istio(server: &ApiServer) {
     a_selector_of_the_root_namespace_reaches_all_others(server);
 }
 
+/// Istio applies a resource of `istio-system` to the matching pods of all namespaces.
 fn a_selector_of_the_root_namespace_reaches_all_others(server: &ApiServer) {
     let labels = json!({"istio": "ingressgateway", "app": "public"});
     let mut own = pod(
@@ -130,6 +143,7 @@ fn a_selector_of_the_root_namespace_reaches_all_others(server: &ApiServer) {
     server.render("istio-gateway", "{}").unwrap();
 }
 
+/// Follows a user who mends one refusal after the other.
 pub fn envoy_gateway(server: &ApiServer) {
     let refuses = |values: &str, advice: &str| {
         assert_refused(server.render("envoy-gateway", &with_routes(values)), advice);
@@ -163,6 +177,7 @@ pub fn envoy_gateway(server: &ApiServer) {
     let mut retrying = route("retrying", "eg");
     retrying["spec"]["rules"] = json!([{"retry": {"attempts": 2}}]);
 
+    // The Gateway has an EnvoyProxy of the user, and the route "refunds" has a policy with Lua.
     server.apply(&[
         gateway(Some("own")),
         retrying,
@@ -177,6 +192,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         secret("default", "idempotency-store", "token"),
     ]);
 
+    // The values name a Gateway or a route that is missing, or that the filter can't protect.
     refuses(r#"{"gateway": "public"}"#, "has no Gateway public");
     refuses(r#"{"routes": ["pay"]}"#, "has no HTTPRoute pay");
     refuses(
@@ -202,12 +218,14 @@ pub fn envoy_gateway(server: &ApiServer) {
         "the Lua of the EnvoyExtensionPolicy audit",
     );
 
+    // The user's EnvoyProxy can't be replaced, and lacks the way to the store.
     refuses("{}", "the Gateway has the EnvoyProxy own");
     refuses(
         r#"{"envoyGateway": {"createEnvoyProxy": false}}"#,
         "lacks idempotency-store.default in `bootstrap`",
     );
 
+    // Without it, the first install must be disabled, and needs its Secrets beside the proxies.
     server.apply(&[gateway(None)]);
     refuses("{}", "install with `--set enabled=false` first");
     let disabled = r#"{"enabled": false}"#;
@@ -227,6 +245,7 @@ pub fn envoy_gateway(server: &ApiServer) {
     );
     assert!(!notes.contains("\n- "), "the limits come twice: {notes}");
 
+    // The Gateway now has the chart's EnvoyProxy. Its pods must exist, and all must have the token.
     server.apply(&[gateway(Some("idempotency"))]);
     refuses("{}", "correct `envoyGateway.proxyNamespace`");
     server.apply(&[
@@ -269,6 +288,8 @@ pub fn envoy_gateway(server: &ApiServer) {
         )
     };
 
+    // The user adds a Wasm extension and a policy with too small a window, both for the whole
+    // Gateway.
     server.apply(&[
         policy(
             "EnvoyExtensionPolicy",
@@ -286,6 +307,7 @@ pub fn envoy_gateway(server: &ApiServer) {
         .to_string();
     refuses(&values, "the Gateway has the ClientTrafficPolicy own");
 
+    // With a larger window it installs, and the user's extension comes before the chart's.
     server.apply(&[buffers("2Mi")]);
     let rendered = server
         .render("envoy-gateway", &with_routes(&values))
@@ -320,6 +342,7 @@ fn with_routes(values: &str) -> String {
     all.to_string()
 }
 
+/// The pod lacks the key's variable. The chart can add it to its own `EnvoyProxy`, but to no other.
 fn only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server: &ApiServer) {
     server.apply(&[secret("envoy-gateway-system", "keys", "KEY")]);
     let render = |creates: bool| {
@@ -360,6 +383,7 @@ fn pod(name: &str, labels: Value, account: &str, proxy: Option<&str>) -> Value {
     )
 }
 
+/// A pod of the Gateway `eg`, whose Envoy has these variables.
 fn gateway_pod(name: &str, env: Value) -> Value {
     let labels = json!({
         "gateway.envoyproxy.io/owning-gateway-name": "eg",

@@ -1,4 +1,8 @@
-//! `detached: true`: the install and `validate` refuse the same resources. `make cluster-test` runs it.
+//! The chart with `detached: true`. Above all, the install and `validate` must refuse the same
+//! resources: those whose settings a detached request would lose.
+//!
+//! The cases are in detached.txt. `render` and `resources` lay values over a target's example. A
+//! *route table* is the set of routes by which the execution listener forwards a request.
 
 use std::process::Command;
 
@@ -17,6 +21,7 @@ const TARGETS: [&str; 4] = [
     "envoy-gateway",
 ];
 
+/// The least values with which this target detaches requests.
 fn values(target: &str) -> Value {
     match target {
         "istio-gateway" => json!({"detached": true, "routeTable": "http.8080"}),
@@ -29,6 +34,8 @@ fn values(target: &str) -> Value {
 }
 
 /// The resources of each case, and the kind and the name of the one to refuse.
+/// In the file, a case begins with `=== TARGET KIND NAME` or `=== TARGET passes`. The first of a
+/// target is its base, which all the others include.
 fn cases(target: &str) -> Vec<(String, Option<(&'static str, &'static str)>)> {
     let all = include_str!("detached.txt")
         .split("=== ")
@@ -58,6 +65,8 @@ pub fn validate(manifests: &str, allowed: &[&str]) -> (bool, String) {
     )
 }
 
+/// Creates each case in the cluster, and checks the install's verdict. `cluster_checks.rs` calls
+/// it.
 pub fn the_install_refuses(server: &ApiServer, target: &str) {
     for (manifests, refused) in cases(target) {
         server
@@ -74,6 +83,8 @@ pub fn the_install_refuses(server: &ApiServer, target: &str) {
             );
         } else {
             rendered.unwrap();
+            // A route table that the gateway doesn't have is refused, with the name of the right
+            // one.
             if let Some(table) = values(target)["routeTable"].as_str() {
                 let mut wrong = values(target);
                 wrong["routeTable"] = json!("http.80");
@@ -98,6 +109,7 @@ fn validate_names_each_resource_that_a_detached_request_would_lose() {
                 said.lines()
                     .any(|line| line.starts_with("error[execute-") && line.contains(&title))
             };
+            // A case either passes, or an error names its resource.
             assert!(
                 refused.map_or(passes, names),
                 "{target}, {refused:?}: {said}"
@@ -109,6 +121,7 @@ fn validate_names_each_resource_that_a_detached_request_would_lose() {
 #[test]
 fn validate_finds_a_rate_limit_behind_the_filter() {
     let chart = render("envoy-gateway", &values("envoy-gateway").to_string()).unwrap();
+    // The filter moves in front of the rate limit, which the first case's policy "limit" sets.
     let changed = chart.replace(
         "after: envoy.filters.http.local_ratelimit",
         "after: envoy.filters.http.rbac",
@@ -123,6 +136,7 @@ fn validate_finds_a_rate_limit_behind_the_filter() {
     );
 }
 
+/// The Job is the chart's run of `validate`. `execute_if` must name the execution listener.
 #[test]
 fn the_job_accepts_a_filter_that_detaches_only_where_the_listener_is() {
     for target in TARGETS {
@@ -170,6 +184,7 @@ fn values_that_would_detach_nothing_or_load_no_module_are_refused() {
 
 #[test]
 fn the_record_commands_take_the_stores_credentials_from_the_file_in_its_pods() {
+    // Nothing listens at these addresses, and the command fails before it connects.
     let redis = json!({"redis": {"url": "rediss://127.0.0.1:1", "user": "u", "caSecret": "ca", "clientSecret": "c"}});
     let postgres = ON_POSTGRES.replace("db.example:5432", "127.0.0.1:1");
 
@@ -177,6 +192,8 @@ fn the_record_commands_take_the_stores_credentials_from_the_file_in_its_pods() {
         (redis.to_string(), "/etc/redis/"),
         (postgres, "/etc/postgres/"),
     ] {
+        // The command gets what it would have in the store's pod: its first variable, and the file
+        // that the pod's annotation holds.
         let rendered = resources("istio-sidecar", &values);
         let pod = &rendered
             .iter()

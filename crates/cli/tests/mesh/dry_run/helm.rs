@@ -1,4 +1,7 @@
 //! Runs Helm on the chart.
+//!
+//! A *target* is a kind of proxy that the chart protects. Each has a file of values in the chart's
+//! `examples/`, which covers `/payments` and keeps the records in Redis.
 
 use std::io::{Seek, Write};
 use std::path::PathBuf;
@@ -83,6 +86,7 @@ pub fn output(command: &mut Command, input: &str) -> Result<String, String> {
     }
 }
 
+/// Asserts that a command has failed, and that its error has this advice.
 #[track_caller]
 pub fn assert_refused(result: Result<String, String>, advice: &str) {
     let error = result

@@ -1,4 +1,7 @@
-//! The values that the chart's page in the manual shows.
+//! The values that docs/reference/chart.md shows must work as they are.
+//!
+//! `resources` and `render` lay values over a target's example. `validated` does what the chart's
+//! Job does: it runs `validate`, and returns the filter's configuration.
 
 use std::process::Command;
 
@@ -39,6 +42,7 @@ fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
     let recipe = value_of(&file)["rules"][0].take();
     assert_eq!(recipe["on_abandoned"], "takeover");
 
+    // The manual's rule is the one that `init` writes, and the other rules still take nothing over.
     let filter = validated(&resources("envoy-gateway", &values_in_manual("Webhooks"))).unwrap();
     assert_eq!(filter["rules"][0], recipe);
     assert_eq!(filter["defaults"]["on_abandoned"], "retain");
@@ -68,9 +72,11 @@ fn the_gitops_pipeline_passes_without_the_filter_unless_that_was_lost() {
     };
 
     for target in TARGETS {
+        // A release that is disabled on purpose passes.
         let said = validate(&render(target, r#"{"enabled": false}"#).unwrap()).unwrap();
         assert!(said.contains("nothing is protected yet"), "{said}");
 
+        // An enabled release fails if the resources with the filter are missing.
         let enabled = render(target, "{}").unwrap();
         let mut documents: Vec<_> = enabled.split("\n---\n").collect();
         // `--no-hooks` leaves out the Job.
@@ -81,6 +87,7 @@ fn the_gitops_pipeline_passes_without_the_filter_unless_that_was_lost() {
     }
 }
 
+/// The first block of YAML under this heading.
 fn values_in_manual(heading: &str) -> String {
     let page = read("docs/reference/chart.md");
     let (_, section) = page.split_once(&format!("### {heading}\n")).unwrap();

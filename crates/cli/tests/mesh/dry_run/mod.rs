@@ -1,4 +1,9 @@
 //! What Helm and a real Kubernetes API server make of the chart and of the shipped manifests.
+//!
+//! A *target* is a kind of proxy that the chart protects, and `render` lays values over its
+//! example. A dry run lets the server validate resources without storing them. The definitions
+//! (CRDs) of Istio's and Envoy Gateway's kinds accept any field, unless `MESH_CRDS` names the real
+//! ones.
 
 mod api_server;
 mod backstop;
@@ -67,10 +72,13 @@ fn an_api_server_accepts_the_chart_and_the_chart_checks_the_cluster() {
 }
 
 fn accepts_each_target(server: &ApiServer) {
+    // `OPTIONAL` names this class.
     server
         .kubectl(&["create", "priorityclass", "high", "--value=1000"], "")
         .unwrap();
+
     let direct = r#"{"gateway": "public", "selector": null, "detachedDirect": ["payments.default.svc.cluster.local"]}"#;
+    // The module comes from an address. Only Envoy Gateway can take a CA for that.
     let module = json!({"url": "https://files.example/idempotency.wasm", "sha256": "0".repeat(64)});
     let mut at_address = json!({"module": module});
     let of_istio = at_address.to_string();
@@ -99,6 +107,8 @@ fn accepts_each_target(server: &ApiServer) {
         .collect();
     let rendered = rendered.concat();
 
+    // The server prints one line for each resource, and for each item of a list in place of the
+    // list.
     let accepted = server.dry_run(&rendered).unwrap();
     let count = |text| rendered.matches(text).count();
     let items_of_lists = count("\n  apiVersion: ");
@@ -116,6 +126,7 @@ fn accepts_the_shipped_manifests(server: &ApiServer) {
     let texts = paths.iter().map(read);
     // A file without a kind is a patch for the gateway's Deployment.
     let (manifests, patches): (Vec<_>, Vec<_>) = texts.partition(|text| text.contains("\nkind: "));
+    // Older definitions lack the field `backends`, so those manifests are tried apart.
     let (with_backends, others): (Vec<_>, Vec<_>) = manifests
         .into_iter()
         .partition(|text| text.contains("\n  backends:\n"));
@@ -132,6 +143,7 @@ fn accepts_the_shipped_manifests(server: &ApiServer) {
         notice("`backends` of an EnvoyExtensionPolicy, which these CRDs lack");
     }
 
+    // The patches need a Deployment to apply to.
     server
         .kubectl(
             &["create", "deployment", "gateway", "--image=istio-proxy"],
@@ -154,6 +166,7 @@ fn accepts_the_shipped_manifests(server: &ApiServer) {
     }
 }
 
+/// Control: the dry run does find a wrong field.
 fn refuses_a_misspelled_field(server: &ApiServer) {
     let mut cases = vec![(
         "istio-gateway",

@@ -1,4 +1,8 @@
 //! Two releases in a row must not share their records: the inner one would wait for the outer one's claim.
+//!
+//! The chart looks for other releases with the same store and key prefix, and names them in the
+//! notes that Helm prints. All releases here have the examples' Redis and the default prefix,
+//! unless their values say otherwise.
 
 use serde_json::{Value, json};
 
@@ -16,6 +20,7 @@ fn of_other_release(kind: &str, name: &str, values: &Value) -> Value {
     serde_json::from_str(&text.replace("idempotency-store", "other-store")).unwrap()
 }
 
+/// A pod of the other release's store service.
 fn store_pod(name: &str, values: &Value) -> Value {
     let mut pod =
         of_other_release("Deployment", "idempotency-store", values)["spec"]["template"].take();
@@ -38,6 +43,7 @@ fn the_notes_name_another_release_with_the_same_records() {
             .unwrap()
     };
 
+    // One other release has its own prefix, and one its own Redis, so neither shares the records.
     server.apply(&[
         store_pod("prefixed", &json!({"filter": own_prefix})),
         store_pod(
@@ -48,6 +54,7 @@ fn the_notes_name_another_release_with_the_same_records() {
     let apart = notes(&json!({}));
     assert!(!apart.contains("same-prefix"), "{apart}");
 
+    // A third has the defaults. Each prefix now collides with exactly one other release.
     let mut plugin = of_other_release("WasmPlugin", "idempotency", &json!({}));
     plugin["metadata"] = json!({"name": "outer", "namespace": "istio-system"});
     server.apply(&[plugin]);

@@ -1,4 +1,7 @@
-//! The checks need no rights beyond the namespaces that they look at.
+//! The chart's checks need no rights beyond the namespaces that they look at.
+//!
+//! The server has a release, a gateway's pod `ingress`, and the Gateway `eg`. The user `team` owns
+//! two namespaces, and may read the classes of Gateways, but nothing else of the cluster.
 
 use serde_json::json;
 
@@ -23,6 +26,7 @@ fn the_owner_of_the_namespaces_installs_sidecars_and_upgrades_any_target() {
         "metadata": {"name": "payments"}, "spec": {"parentRefs": [{"name": "eg"}], "rules": [{}]},
     })]);
 
+    // An upgrade leaves out the checks that need more rights, and says so.
     let detached = r#"{"routes": ["payments"], "detached": true, "routeTable": "default/eg/http"}"#;
     for (target, values) in [
         ("istio-gateway", "{}"),
@@ -35,10 +39,12 @@ fn the_owner_of_the_namespaces_installs_sidecars_and_upgrades_any_target() {
         assert!(notes.contains("Not checked, because an upgrade"), "{notes}");
     }
 
+    // A first install finds no Service of its own, and must still be able to run its checks.
     server
         .kubectl(&["delete", "service", "idempotency-store"], "")
         .unwrap();
     let install = |values| server.dry_run_as("team", "template", "istio-sidecar", values);
+    // The sidecar's example selects `app: payments`, which no pod has yet.
     assert_refused(install("{}"), "nothing would be protected");
 
     let pod = ["label", "pod", "ingress", "app=payments"];

@@ -1,4 +1,8 @@
 //! The templates read the filter's settings as the filter does, on the cases of its own tests.
+//!
+//! The chart needs some of the filter's settings, such as timeouts and paths, so its templates
+//! parse them a second time. `evaluate` runs one template on many inputs, and the filter's own
+//! loader is the judge.
 
 use std::fs;
 
@@ -40,6 +44,7 @@ fn durations_and_sizes_have_the_filters_values() {
         ]
     });
 
+    // Only the texts that the filter accepts become cases.
     let mut durations = Vec::new();
     let mut sizes = Vec::new();
     for text in texts {
@@ -77,6 +82,8 @@ fn an_unreadable_duration_or_size_is_an_error() {
 
 #[test]
 fn a_pod_has_gos_durations_and_an_unreadable_one_counts_as_short() {
+    // Each pod has one of these drain times. "90" has no unit, and counts as Istio's default of 5
+    // s.
     let pods = ["1m30s", "'45.5s'", "1m0s500us", "0s", "90"].map(|drain| {
         let annotations = json!({"proxy.istio.io/config": format!("terminationDrainDuration: {drain}")});
         json!({"metadata": {"annotations": annotations}, "spec": {"terminationGracePeriodSeconds": 600}})
@@ -95,6 +102,8 @@ fn rules_have_the_filters_values() {
         .filter(|input| !has_camel_case(input))
         .collect();
     assert!(inputs.len() > 30);
+
+    // One more configuration has what those lack, such as `mode: false` and escapes in a path.
     inputs.push(json!({
         "store": {"shared_data": {}},
         "defaults": {"scope": [{"header": "x-account-id"}], "trust_route_retries": true, "key": {"from": [{"query": "id"}]}},
@@ -115,6 +124,7 @@ fn rules_have_the_filters_values() {
 
 #[test]
 fn a_name_in_camel_case_is_read_or_refused() {
+    // In a rule it is refused, and under `protect` it is read.
     let rule = r#"{"filter": {"defaults": {"missingKey": "pass"}}}"#;
     assert_refused(render("istio-sidecar", rule), "missingKey");
 
@@ -125,6 +135,7 @@ fn a_name_in_camel_case_is_read_or_refused() {
     );
 }
 
+/// YAML makes `false` of the unquoted `off`.
 #[test]
 fn grpc_routes_can_be_switched_off() {
     let values = "{ grpcRoutes: [ calls ], filter: { defaults: { grpc: protect, mode: off } } }";
@@ -141,6 +152,7 @@ fn has_camel_case(config: &Value) -> bool {
         .any(|name| name.contains(char::is_uppercase))
 }
 
+/// `got` is what [`READ_CONFIG`] has printed for this configuration.
 fn assert_same_config(got: &Value, config: &Config) {
     let longest = config
         .active_rules()
@@ -192,6 +204,8 @@ fn assert_same_rule(got: &Value, rule: &Rule) {
         PathMatcher::Regex(_) => assert!(got["path"]["regex"].is_string(), "{got}"),
     }
 
+    // The templates list the headers that can hold the key. A request without them passes only if
+    // the rule lets it, and the key has no other source.
     let mut headers = Vec::new();
     let mut passes = rule.missing_key == MissingKey::Pass;
     for part in rule.key_from.iter().flat_map(|source| &source.0) {
@@ -214,6 +228,7 @@ fn assert_same_rule(got: &Value, rule: &Rule) {
     assert_eq!(got["passesWithoutHeader"], passes, "{got}");
 }
 
+/// A template that calls the chart's definition of this name.
 fn call(name: &str) -> String {
     format!(r#"{{{{ include "idempotency.{name}" . }}}}"#)
 }
@@ -227,6 +242,7 @@ fn evaluate(template: &str, inputs: Vec<Value>) -> Result<Vec<Value>, String> {
         fs::copy(project(CHART).join(name), chart.path().join(name)).unwrap();
     }
 
+    // The temporary chart has only the definitions, and a template that prints one result a line.
     let definitions: String = files(project(CHART).join("templates"), "tpl")
         .iter()
         .map(read)

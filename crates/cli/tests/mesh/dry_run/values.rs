@@ -1,4 +1,9 @@
 //! The chart's values: what they give the filter, and which are refused.
+//!
+//! `render` and `resources` lay values over a target's example, which covers `/payments` with the
+//! scope `x-account-id` and keeps the records in Redis. That of `istio-gateway` also has the host
+//! `payments.example.com`. The chart has a Job that runs `validate` on the filter's configuration,
+//! and a Deployment for the store service. `validated` does what that Job does.
 
 use std::process::Command;
 
@@ -24,6 +29,7 @@ fn fifteen_lines_give_a_valid_filter_that_runs_nothing_twice_after_a_rollout() {
     for target in TARGETS {
         assert!(read(example(target)).lines().count() <= 15, "{target}");
         let filter = validated(&resources(target, "{}")).unwrap();
+        // With `retain`, a request that a stopped proxy has abandoned never runs again.
         assert_eq!(filter["defaults"]["on_abandoned"], "retain", "{target}");
         assert_eq!(filter["store"]["redis"]["format"], "compact", "{target}");
     }
@@ -87,6 +93,7 @@ fn assert_released_values_hold(version: &str) {
             json!({"prefix": "/payments"}),
             "{target}"
         );
+        // The chart sets no timeout of its own for Redis.
         assert_eq!(filter["store"]["redis"].get("timeout"), None, "{target}");
     }
 }
@@ -102,6 +109,7 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
     let rendered = resources("istio-gateway", &values.to_string());
     let filter = validated(&rendered).unwrap();
 
+    // The user's rule comes before the example's, and both get the example's host.
     let hosts = json!(["payments.example.com"]);
     assert_eq!(filter["route_metadata"], false);
     assert_eq!(filter["store"]["redis"]["format"], "hash");
@@ -116,6 +124,7 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
         json!({"path": {"prefix": "/payments"}, "hosts": hosts})
     );
 
+    // The proxies get the configuration that the Job has checked, and the store gets the prefix.
     assert!(
         rendered
             .iter()
@@ -130,6 +139,7 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
         "{store}"
     );
 
+    // `lock_tll` is a typo.
     assert!(
         validated(&resources(
             "istio-gateway",
@@ -141,6 +151,7 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
 
 #[test]
 fn a_warning_fails_the_job_unless_it_is_allowed() {
+    // The prefix looks like a pattern, which gets the warning `rule-path`.
     let mut values =
         json!({"filter": {"rules": [{"name": "a", "match": {"path": {"prefix": "/a/:id"}}}]}});
     assert!(validated(&resources("istio-gateway", &values.to_string())).is_err());
@@ -150,6 +161,7 @@ fn a_warning_fails_the_job_unless_it_is_allowed() {
 
 #[test]
 fn the_scope_takes_each_part_that_the_filter_knows() {
+    // The names of the parts that a scope may have in this schema.
     let parts = |schema: &str, parent: &str| -> Vec<String> {
         let schema: Value = serde_json::from_str(schema).unwrap();
         let parts = schema
@@ -177,6 +189,7 @@ fn a_module_with_a_digest_is_pulled_without_a_tag() {
     let values = json!({"module": {"digest": digest()}}).to_string();
     let image = format!("registry.example/envoy-idempotency@{}", digest());
     for target in ["istio-gateway", "envoy-gateway"] {
+        // The filter and the body reader each load the module.
         assert_eq!(
             render(target, &values).unwrap().matches(&image).count(),
             2,
@@ -196,12 +209,14 @@ fn a_module_at_an_address_needs_no_registry_password() {
             .collect()
     };
 
+    // On Istio, both plugins get the address and the checksum, and no pull secret.
     let plugins = specs("istio-gateway", "WasmPlugin", &values);
     let sources = plugins
         .iter()
         .map(|it| json!([it["url"], it["sha256"], it["imagePullSecret"]]));
     assert_eq!(Vec::from_iter(sources), vec![json!([url, sum, null]); 2]);
 
+    // Only Envoy Gateway can take a CA, for an address or for a registry.
     values["module"]["caSecret"] = json!("ca");
     assert_refused(
         render("istio-gateway", &values.to_string()),
@@ -220,6 +235,7 @@ fn a_module_at_an_address_needs_no_registry_password() {
     );
     assert_eq!(pulled[0]["wasm"][1]["code"]["image"]["tls"], tls);
 
+    // Each incomplete or contradictory `module` is refused with advice.
     #[rustfmt::skip]
     let rows = [
         (json!({"url": url}), "set `module.sha256`"),
@@ -241,6 +257,7 @@ fn a_module_at_an_address_needs_no_registry_password() {
 fn no_pod_names_its_user() {
     for target in TARGETS {
         let rendered = render(target, "{}").unwrap();
+        // The three pods are those of the store, the Job and `helm test`.
         assert_eq!(
             rendered.matches("runAsNonRoot: true").count(),
             3,
@@ -314,6 +331,7 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
         assert_refused(render(target, values), advice);
     }
 
+    // The error doesn't repeat a password.
     let error = render(gateway, r#"{"redis": {"url": "redis://:hunter2@redis"}}"#).unwrap_err();
     assert!(
         error.contains("set `redis.passwordSecret.name`") && !error.contains("hunter2"),
@@ -354,6 +372,7 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
             );
         }
 
+        // Each Secret of `ON_POSTGRES` is mounted in a folder of its own.
         for (index, (name, secret)) in [("ca", "ca"), ("client", "client"), ("password", "db")]
             .iter()
             .enumerate()
@@ -367,6 +386,7 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
         }
     }
 
+    // A timeout and the URL's parameters of the user are kept.
     let own = json!({
         "postgres": {"url": "postgresql://db/payments?sslmode=verify-ca", "clientSecret": ""},
         "filter": {"store": {"redis": {"timeout": "2s"}}},
@@ -416,6 +436,7 @@ fn digest() -> String {
     format!("sha256:{}", "0".repeat(64))
 }
 
+/// The pod template of the first resource of this kind.
 fn pod_of<'a>(resources: &'a [Value], kind: &str) -> &'a Value {
     &resources
         .iter()
@@ -426,6 +447,7 @@ fn pod_of<'a>(resources: &'a [Value], kind: &str) -> &'a Value {
 /// Does what the chart's Job does, and returns the configuration that passed.
 pub fn validated(resources: &[Value]) -> Result<Value, String> {
     let job = pod_of(resources, "Job");
+    // The last argument is the file. Here the configuration comes from standard input.
     let (_file, arguments) = job["spec"]["containers"][0]["args"]
         .as_array()
         .unwrap()

@@ -1,4 +1,10 @@
-//! What must hold on each database. Each case takes the address of one that is no store yet.
+//! What the record commands and the console must do on SQLite and on PostgreSQL. Each case takes
+//! the address of a database that is no store yet.
+//!
+//! `database.failed(n)` and its siblings store a record of the rule `payments` with the request ID
+//! `req-7`. Its store key begins with `n` as 16 hexadecimal digits, so that of `3 << 60` begins
+//! with 3000. `execute` applies one of the filter's operations, and `claim(2, …)` is a retry's
+//! claim by a second owner.
 
 use std::time::{Duration, SystemTime};
 
@@ -15,6 +21,7 @@ use testkit::{Operator, Origin, RedisServer, exit, new_payment, refusal};
 
 use crate::records::search;
 
+/// The sorted keys in the output of `list --json`.
 fn keys(ended: &Ended) -> Vec<String> {
     let mut keys: Vec<_> = ended
         .lines()
@@ -39,6 +46,7 @@ fn timeless(mut record: Value) -> Value {
 }
 
 pub fn records_look_as_in_redis(address: &str) {
+    // No command makes a store of the database.
     for arguments in [
         &["list"][..],
         &["inspect", "eb19260d"],
@@ -46,6 +54,8 @@ pub fn records_look_as_in_redis(address: &str) {
     ] {
         run(&[arguments, &["--store", address]].concat()).expect(exit::UNREACHABLE, "");
     }
+
+    // The same four records are in both stores, and `inspect` shows them alike but for the times.
     let (database, redis) = (
         Database::create(address),
         RedisServer::of_each_format().next().unwrap(),
@@ -70,10 +80,13 @@ pub fn records_look_as_in_redis(address: &str) {
         .unwrap();
     for name in &names {
         redis.set_fields(name, &[("rule", "payments"), ("request", "req-7")]);
+        // These are the eight digits after "idem:".
         let inspect = ["inspect", "--json", "--show-body", &name[5..13]];
         let in_redis = run(&[&inspect[..], &["--redis", &redis.url()]].concat()).json();
         assert_eq!(timeless(database.run(&inspect).json()), timeless(in_redis));
     }
+
+    // The times count from 1970, as in Redis.
     let claimed = database.run(&["inspect", "--json", &names[0]]).json()["created_ms"]
         .as_u64()
         .unwrap();
@@ -84,6 +97,7 @@ pub fn records_look_as_in_redis(address: &str) {
             < LIFE
     );
 
+    // `list` and `inspect` see neither an expired record nor one of another prefix.
     let expired = database.make(5 << 60, [claim(1, LEASE), fail(Duration::ZERO)]);
     let other = expired.replace("idem:", "idem:eu:");
     database.execute(&other, fail(LIFE));
@@ -95,6 +109,7 @@ pub fn records_look_as_in_redis(address: &str) {
         ),
         names
     );
+    // These are the abandoned and the failed record.
     assert_eq!(
         keys(
             &database
@@ -123,6 +138,7 @@ pub fn records_look_as_in_redis(address: &str) {
         .run(&["inspect", "probe"])
         .expect(exit::FINDINGS, "no record");
 
+    // A record of a newer version is not touched.
     let newer = Request::Fail {
         error: String::new(),
         writer: Writer {
@@ -135,6 +151,8 @@ pub fn records_look_as_in_redis(address: &str) {
     database
         .run(&["forget", "--yes", "--force", &database.make(6, [newer])])
         .expect(exit::REFUSED, "unreadable");
+
+    // A response of a megabyte is shown whole.
     let large = "0123456789".repeat(100_000);
     let shown = database
         .run(&[
@@ -168,6 +186,7 @@ pub fn records_are_found_by_what_people_know(address: &str) {
         .expect(0, "request_id=req-paid");
 }
 
+/// A change is *fenced* if it applies only to the record as the operator saw it.
 pub fn changes_are_fenced(address: &str) {
     let (database, config) = (Database::create(address), Config::payments(json!({})));
     let (file, running, completed) = (
@@ -175,6 +194,8 @@ pub fn changes_are_fenced(address: &str) {
         database.in_flight(1),
         database.completed(2, b"paid"),
     );
+
+    // A running or completed record can't be released, and only `--force` removes a running one.
     for (name, why) in [
         (&running, "its lease holds"),
         (&completed, "it is completed"),
@@ -204,6 +225,8 @@ pub fn changes_are_fenced(address: &str) {
     };
     #[rustfmt::skip]
     let rows = [
+        // The record's number, what happens to it while the command waits for "yes", and the
+        // message.
         (3, renew, "its lease was renewed"),
         (4, claim(2, Duration::ZERO), "no longer the one that was shown"),
         (5, complete(b"late"), "no longer the one that was shown"),
@@ -220,6 +243,7 @@ pub fn changes_are_fenced(address: &str) {
         );
     }
 
+    // Too long a note is refused. Once the record is resolved, its old owner can't write any more.
     let name = database.abandoned(7);
     database
         .run(
@@ -239,6 +263,7 @@ pub fn changes_are_fenced(address: &str) {
         .expect(0, "by ada; it was: abandoned")
         .expect(0, "booked");
 
+    // A batch of short IDs releases the two that have a record.
     let failed = [0xaaaa_aaaa << 32, 0xbbbb_bbbb << 32].map(|number| database.failed(number));
     let release = database.arguments(&["resolve", "--yes", "--release", "-"]);
     Cli::new(&release)
@@ -252,6 +277,7 @@ pub fn changes_are_fenced(address: &str) {
         );
     }
 
+    // Under a configuration that encrypts, the operator's response is encrypted too.
     let (config, name) = (seal::protected(), database.failed(8));
     let with_keys = |arguments: &[&str]| {
         Cli::new(&database.arguments(&[arguments, &["--config", &config.file(), &name]].concat()))
@@ -278,6 +304,7 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
         &config.file(),
     ]))
     .await;
+    // The console starts before the database is a store, and needs no restart afterwards.
     operator
         .overview()
         .await
@@ -297,6 +324,8 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
     })
     .join()
     .unwrap();
+
+    // A summary reads all 4,500 + 3 records, and a list of failed ones only the three open ones.
     database
         .run(&["list", "--summary"])
         .expect(0, "4503 of 4503 records");
@@ -314,8 +343,10 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
         (2, vec![running])
     );
     assert_eq!(operator.find("key=eb19260d").await, failed);
+    // The three open records have this request ID.
     assert_eq!(operator.search("req-7").await.records("matches").len(), 3);
 
+    // The second change submits a preview from before the first. No page speaks of Redis.
     let stale = operator.preview(&failed, &RELEASE).await;
     let completed = name(&claim_ref(10, 1));
     #[rustfmt::skip]
@@ -343,6 +374,7 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
         .expect(exit::FINDINGS, "no record");
 }
 
+/// Under `run`, a payment fails and is resolved: once with the command, and once in the console.
 pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", testkit::Reply::status(500));
@@ -364,6 +396,8 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
         assert_eq!(running.ask(&payment).await.status, 500);
         let refused = running.ask(&payment).await;
         assert_eq!(refused.kind(), refusal(424, "failed"));
+
+        // The record is found by the pasted refusal, its state, its order and its request ID.
         let record = operator.find(&refused.text()).await;
         assert_eq!(
             keys(&run_in(folder, &["list", "--state", "failed", "--json"])),
@@ -384,6 +418,7 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
             keys(&run_in(folder, &["list", "--find", request_id, "--json"])),
             [&*record]
         );
+
         if in_console {
             operator.change(&record, &RESOLVE).await.expect(200, "Done");
             assert_eq!(running.events("audit")[0]["redis_key"], record);
@@ -402,9 +437,12 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
             )
             .expect(0, "Resolved");
         }
+
         let retry = running.ask(&payment).await;
         assert_eq!((retry.status, retry.text().as_str()), (201, RESOLVE[3].1));
         assert_eq!(origin.executions_of(&key), 1);
+
+        // The completed record has no labels, but its key and its caller still lead to it.
         let completed = run_in(
             folder,
             &["inspect", "--find", &key, "--find", "alice", "--json"],

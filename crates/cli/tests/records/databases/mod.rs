@@ -1,4 +1,7 @@
 //! The record commands and the console on an SQLite file, and on PostgreSQL.
+//!
+//! The shared cases are in `cases.rs`. `Database::create` makes a store of an empty database, which
+//! has the tables `records` and `clock`.
 
 mod cases;
 
@@ -7,6 +10,7 @@ mod sqlite {
 
     use super::cases;
 
+    /// The path of a new database. The file lasts as long as the returned folder.
     fn file() -> (TempDir, String) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder
@@ -82,6 +86,7 @@ mod postgres {
         let url = format!("postgres://shop@{}/postgres", server.addr());
         let list = || run(&["list", "--store", &url]);
 
+        // Security without a policy hides all rows. The message ends with the SQL that mends that.
         for table in ["clock", "records"] {
             server.sql(&format!(
                 "ALTER TABLE idempotency_v1.{table} ENABLE ROW LEVEL SECURITY"
@@ -94,6 +99,8 @@ mod postgres {
             list().expect(0, "failed");
         }
 
+        // With a policy that shows all rows the command works, but the store still reports the
+        // risk.
         for table in ["clock", "records"] {
             server.sql(&format!(
                 "ALTER TABLE idempotency_v1.{table} ENABLE ROW LEVEL SECURITY;
@@ -120,6 +127,8 @@ mod postgres {
         database
             .run(&["list", "--state", "failed"])
             .expect(0, "failed");
+
+        // `auto_explain` logs each plan. This SQL reads the expected rows of the query for a page.
         let rows =
             r"substring(pg_read_file(pg_current_logfile()) FROM 'ORDER BY key\n[^\n]* rows=(\d+)')";
         server.wait_for(&format!("{rows} IS NOT NULL"));
