@@ -23,6 +23,11 @@ use super::shop::{SECRET, Shop, is_final};
 /// The instance that never crashes. Each crash has one of its own.
 const STEADY: usize = 0;
 
+// The statuses of the service's final answers.
+const PAID: u16 = 201;
+const DECLINED: u16 = 402;
+const CANCELLED: u16 = 410;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn whenever_the_original_commits_or_crashes_the_client_is_told_what_the_provider_did() {
     // The steady instance, and the instances 1 to 3 for the three crashes.
@@ -46,7 +51,7 @@ async fn whenever_the_original_commits_or_crashes_the_client_is_told_what_the_pr
 
 async fn commits_before_the_question(shop: &Shop) {
     let payment = Stopped::at(shop, "commits-before", AfterCommit).await;
-    payment.settles_as(201).await;
+    payment.settles_as(PAID).await;
 }
 
 /// The question finds a pending row, but the charge is made before the cancellation arrives.
@@ -55,9 +60,10 @@ async fn commits_during_the_question(shop: &Shop) {
     let cancel = payment.gate(BeforeCancel);
     payment.question.open();
     reached(&cancel).await;
-    assert_eq!(payment.go_on().await, 1);
+    let charges = payment.finish_original().await;
+    assert_eq!(charges, 1);
     cancel.open();
-    payment.settles_as(201).await;
+    payment.settles_as(PAID).await;
 }
 
 /// Either may win, so only the truth of the answer is checked.
@@ -65,44 +71,47 @@ async fn races_with_the_question(shop: &Shop) {
     let payment = Stopped::at(shop, "races", BeforeRow).await;
     reached(&payment.question).await;
     payment.question.open();
-    payment.go_on().await;
+    payment.finish_original().await;
     payment.settles().await;
 }
 
 async fn charged_before_the_question_and_commits_after_it(shop: &Shop) {
     let payment = Stopped::at(shop, "commits-after", AfterCharge).await;
-    payment.settles_as(201).await;
-    assert_eq!(payment.go_on().await, 1);
+    payment.settles_as(PAID).await;
+    let charges = payment.finish_original().await;
+    assert_eq!(charges, 1);
 }
 
 async fn is_about_to_charge_during_the_question(shop: &Shop) {
     let payment = Stopped::at(shop, "charges-after", BeforeCharge).await;
-    payment.settles_as(410).await;
-    assert_eq!(payment.go_on().await, 0);
+    payment.settles_as(CANCELLED).await;
+    let charges = payment.finish_original().await;
+    assert_eq!(charges, 0);
     assert!(shop.provider.refused().contains(&payment.order));
 }
 
 /// The service has closed the key, so the late original never calls the provider.
 async fn arrives_after_the_question(shop: &Shop) {
     let payment = Stopped::at(shop, "arrives-after", BeforeRow).await;
-    payment.settles_as(410).await;
-    assert_eq!(payment.go_on().await, 0);
+    payment.settles_as(CANCELLED).await;
+    let charges = payment.finish_original().await;
+    assert_eq!(charges, 0);
     assert_eq!(shop.gates.passed(&payment.order, BeforeCharge), 0);
 }
 
 async fn crashes_just_before_the_charge(shop: &Shop, instance: usize) {
     let payment = Stopped::by_a_crash(shop, "crashes-before", BeforeCharge, instance).await;
-    payment.settles_as(410).await;
+    payment.settles_as(CANCELLED).await;
 }
 
 async fn crashes_just_after_the_charge(shop: &Shop, instance: usize) {
     let payment = Stopped::by_a_crash(shop, "crashes-after", AfterCharge, instance).await;
-    payment.settles_as(201).await;
+    payment.settles_as(PAID).await;
 }
 
 async fn crashes_while_its_charge_is_on_the_way(shop: &Shop, instance: usize) {
     let payment = Stopped::by_a_crash(shop, "crashes-during", BeforeCharge, instance).await;
-    let answer = payment.settles_as(410).await;
+    let answer = payment.settles_as(CANCELLED).await;
 
     // The charge of the crashed instance now reaches the provider.
     payment.original.open();
@@ -127,15 +136,16 @@ async fn stays_open_until_the_provider_is_sure(shop: &Shop) {
         shop.running.ask(&payment.request).await.kind(),
         refusal(424, "failed")
     );
-    assert_eq!(payment.go_on().await, 1);
-    payment.settles_as(201).await;
+    let charges = payment.finish_original().await;
+    assert_eq!(charges, 1);
+    payment.settles_as(PAID).await;
 }
 
 async fn is_declined(shop: &Shop) {
     let request = shop.payment("declined", TOO_MUCH, STEADY).await;
     Stopped::with(shop, "declined", request, AfterCharge, None)
         .await
-        .settles_as(402)
+        .settles_as(DECLINED)
         .await;
 }
 
@@ -148,7 +158,7 @@ async fn has_a_key_in_quotes(shop: &Shop) {
         .key("\"quoted\"");
     Stopped::with(shop, "quoted", request, AfterCharge, None)
         .await
-        .settles_as(201)
+        .settles_as(PAID)
         .await;
 }
 
@@ -184,11 +194,11 @@ async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop)
     let answer = ask(good("closed")).await;
     assert_eq!(
         (answer.status, answer.header("x-idempotency-control")),
-        (410, Some("outcome=complete"))
+        (CANCELLED, Some("outcome=complete"))
     );
 
     // So a payment with the key "open" still runs, and one with "closed" is cancelled.
-    for (order, status) in [("open", 201), ("closed", 410)] {
+    for (order, status) in [("open", PAID), ("closed", CANCELLED)] {
         let answer = ask(shop.payment(order, 100, STEADY).await).await;
         assert_eq!(answer.status, status);
         shop.assert_true(order, &answer);
@@ -283,7 +293,7 @@ impl<'a> Stopped<'a> {
     }
 
     /// Lets the original run to its end, and returns how often the order has been charged then.
-    async fn go_on(&self) -> usize {
+    async fn finish_original(&self) -> usize {
         self.original.open();
         eventually("the original has ended", async || {
             self.shop.gates.passed(&self.order, AfterCommit) == 1

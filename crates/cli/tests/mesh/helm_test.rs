@@ -51,7 +51,7 @@ fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
         assert_eq!(pod["spec"]["restartPolicy"], "Never");
 
         // Each selector of the release needs a label that the pod lacks.
-        let places = [
+        let selector_paths = [
             "/spec/selector/matchLabels",
             "/spec/podSelector/matchLabels",
             "/spec/workloadSelector/labels",
@@ -59,7 +59,7 @@ fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
         ];
         let selectors: Vec<_> = rendered
             .iter()
-            .flat_map(|resource| places.map(|place| resource.pointer(place)))
+            .flat_map(|resource| selector_paths.map(|path| resource.pointer(path)))
             .flatten()
             .collect();
         assert!(selectors.len() >= 4, "{target}: {selectors:?}");

@@ -12,6 +12,9 @@ use testkit::{Protocol, Reply, Request, ask, ask_until_decided, unique_key};
 
 use crate::release::{Release, route_patch};
 
+/// The route's first attempt and its two retries.
+const ALL_ATTEMPTS: usize = 3;
+
 /// A release with `detached`, in front of a service that fails, on a route that retries that.
 async fn retrying(role: Role, mut values: Value) -> Release {
     values["detached"] = json!(true);
@@ -68,7 +71,11 @@ async fn no_loss_repeats_a_payment(role: Role) {
         let key = unique_key();
         let uncovered = Request::get("/payments").authority(HOST).key(&key);
         ask(&pod, Protocol::Http1, &uncovered).await;
-        assert_eq!(origin.executions_of(&key), 3, "without {kind} {name}");
+        assert_eq!(
+            origin.executions_of(&key),
+            ALL_ATTEMPTS,
+            "without {kind} {name}"
+        );
 
         for request in [payment, inline_payment] {
             let key = unique_key();
@@ -104,6 +111,5 @@ async fn a_rule_that_trusts_the_retries_of_a_sidecar_keeps_them() {
 
     let key = unique_key();
     ask(&pod, Protocol::Http1, &inline_payment(&key)).await;
-    // The route's first attempt and its two retries all reach the service.
-    assert_eq!(release.site.origin.executions_of(&key), 3);
+    assert_eq!(release.site.origin.executions_of(&key), ALL_ATTEMPTS);
 }

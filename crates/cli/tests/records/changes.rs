@@ -71,9 +71,11 @@ fn nothing_is_changed_unless_somebody_confirms() {
         .expect(exit::UNCONFIRMED, "--yes");
 
     // On a terminal, only the whole word does.
-    for (answer, code) in [("no", 5), ("y", 5), ("", 5)] {
+    for answer in ["no", "y", ""] {
         let asking = Cli::new(&["forget", "--redis", &url, "--redis-key", &key]).ask();
-        asking.answer(answer).expect(code, "not confirmed");
+        asking
+            .answer(answer)
+            .expect(exit::UNCONFIRMED, "not confirmed");
     }
     assert_eq!(redis.record(&key), before);
 
@@ -356,24 +358,34 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
 
     // The rule would not replay these statuses.
     for status in ["100", "429", "500", "503", "600"] {
-        refuse(json!({}), &["--status", status], 2, "replay_statuses");
+        refuse(
+            json!({}),
+            &["--status", status],
+            exit::USAGE,
+            "replay_statuses",
+        );
     }
     // The body of 14 bytes fits neither a 204 nor a limit of 13.
-    refuse(json!({}), &["--status", "204"], 2, "has none");
+    refuse(json!({}), &["--status", "204"], exit::USAGE, "has none");
     refuse(
         json!({"max_response_body_bytes": 13}),
         &["--status", "201"],
-        2,
+        exit::USAGE,
         "max_response_body_bytes",
     );
-    refuse(json!({"mode": "shadow"}), &["--status", "201"], 4, "shadow");
+    refuse(
+        json!({"mode": "shadow"}),
+        &["--status", "201"],
+        exit::REFUSED,
+        "shadow",
+    );
 
     // Malformed header lines.
     for line in ["no colon", ": x", "a b: x", "x: a\nb"] {
         refuse(
             json!({}),
             &["--status", "201", "--header", line],
-            2,
+            exit::USAGE,
             "name: value",
         );
     }

@@ -129,13 +129,13 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
     );
 
     // Each Envoy in turn runs the requests. Format 2 is a compact record, and 1 a hash.
-    for (one, two, format) in [(&one, &two, "2"), (&two, &one, "1")] {
+    for (writer, other, format) in [(&one, &two, "2"), (&two, &one, "1")] {
         // Two payments fail, and both Envoys refuse their retries.
         let keys = [unique_key(), unique_key()];
         for key in &keys {
             let request = Request::post("/fails").key(key).body("amount=1");
-            assert_eq!(ask(one, Protocol::Http1, &request).await.status, 500);
-            for envoy in [one, two] {
+            assert_eq!(ask(writer, Protocol::Http1, &request).await.status, 500);
+            for envoy in [writer, other] {
                 assert_eq!(
                     ask(envoy, Protocol::Http1, &request).await.kind(),
                     refusal(424, "failed")
@@ -161,13 +161,13 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
         let [done, not_done] = &keys;
         let request = Request::post("/fails").key(done).body("amount=1");
         operator.resolve(done).expect(0, "resolved");
-        assert_resolved(&[one, two], &origin, done, &request).await;
+        assert_resolved(&[writer, other], &origin, done, &request).await;
 
         // Once that record is forgotten, the same request runs again.
         operator.run("forget", done, &["--yes"]).expect(0, "");
-        assert_eq!(operator.run("inspect", done, &[]).code, 1);
+        assert_eq!(operator.run("inspect", done, &[]).code, exit::FINDINGS);
         assert!(
-            !ask(one, Protocol::Http1, &request).await.is_replay(),
+            !ask(writer, Protocol::Http1, &request).await.is_replay(),
             "it is a new key"
         );
         assert_eq!(origin.executions_of(done), 2);
@@ -177,9 +177,9 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
         operator
             .run("resolve", not_done, &["--yes", "--release"])
             .expect(0, "released");
-        let second = ask(two, Protocol::Http2, &request).await;
+        let second = ask(other, Protocol::Http2, &request).await;
         assert_eq!((second.status, second.is_replay()), (200, false));
-        assert!(ask(one, Protocol::Http1, &request).await.is_replay());
+        assert!(ask(writer, Protocol::Http1, &request).await.is_replay());
         assert_eq!(origin.executions_of(not_done), 2);
     }
 }
@@ -204,10 +204,10 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     // While it runs nobody may say how it ended.
     operator
         .resolve(&key)
-        .expect(4, "the request may still be running");
+        .expect(exit::REFUSED, "the request may still be running");
     operator
         .run("forget", &key, &["--yes"])
-        .expect(4, "--force");
+        .expect(exit::REFUSED, "--force");
 
     // Its Envoy crashes. Retries get 409 until the lease ends, and then 424.
     doomed.kill9();

@@ -6,6 +6,7 @@
 
 use serde_json::{Value, json};
 use testkit::cli::{Cli, Ended, run, run_in};
+use testkit::exit;
 use testkit::redis_cluster::three_primaries;
 use testkit::scratch::Scratch;
 use testkit::{RedisServer, Tls, move_cluster, shipped};
@@ -92,12 +93,12 @@ fn the_password_of_the_file_goes_to_no_other_server_and_no_other_user() {
         .expect(0, &format!("using Redis at {}\n", other.addr()));
 
     // No other topology or user is combined with the file's login.
-    run(&[&list[..], &["--sentinel", "main"]].concat()).expect(2, "--redis URL");
-    run(&[&list[..], &["--cluster"]].concat()).expect(2, "--redis URL");
-    run(&[&list[..], &["--redis-user", "admin"]].concat()).expect(3, "");
+    run(&[&list[..], &["--sentinel", "main"]].concat()).expect(exit::USAGE, "--redis URL");
+    run(&[&list[..], &["--cluster"]].concat()).expect(exit::USAGE, "--redis URL");
+    run(&[&list[..], &["--redis-user", "admin"]].concat()).expect(exit::UNREACHABLE, "");
     // A file that is only found in the folder names no server.
     std::fs::copy(&file, scratch.path().join("idempotency.yaml")).unwrap();
-    run_in(scratch.path(), &["list"]).expect(2, "--redis URL is missing");
+    run_in(scratch.path(), &["list"]).expect(exit::USAGE, "--redis URL is missing");
 
     // Neither server has seen a login.
     for redis in [&of_file, &other] {
@@ -143,9 +144,10 @@ fn the_tls_of_the_file_is_used_with_its_ca_and_its_certificate() {
 
     let file = write(json!({"filename": ours.certificate()}));
     list(&file).expect(0, &key);
-    run(&["list", "--config", &file]).expect(2, "the variable REDIS_PASSWORD is not set");
-    list(&write(json!({"filename": stranger.certificate()}))).expect(3, "--redis-ca");
-    list(&write(json!({"inline_string": "…"}))).expect(2, "the CA of Redis is no file");
+    run(&["list", "--config", &file]).expect(exit::USAGE, "the variable REDIS_PASSWORD is not set");
+    list(&write(json!({"filename": stranger.certificate()})))
+        .expect(exit::UNREACHABLE, "--redis-ca");
+    list(&write(json!({"inline_string": "…"}))).expect(exit::USAGE, "the CA of Redis is no file");
 }
 
 #[test]
@@ -182,11 +184,11 @@ fn a_way_that_cannot_be_followed_exactly_is_an_error() {
 
     // Two endpoints, an unknown transport, and a store that is no Redis.
     let sharded = shipped("envoy/redis.yaml", &[("redis", &[redis.addr(); 2])]);
-    list(sharded).expect(2, "neither one endpoint");
+    list(sharded).expect(exit::USAGE, "neither one endpoint");
 
     let mut wrapped = shipped("envoy/redis.yaml", &[("redis", &[redis.addr()])]);
     redis_cluster_of(&mut wrapped)["transport_socket"] = json!({"name": "unknown"});
-    list(wrapped).expect(2, "is not plain TLS");
+    list(wrapped).expect(exit::USAGE, "is not plain TLS");
 
-    list(shipped("envoy/embedded.yaml", &[])).expect(2, "Envoy's memory");
+    list(shipped("envoy/embedded.yaml", &[])).expect(exit::USAGE, "Envoy's memory");
 }

@@ -8,6 +8,7 @@ use idempotency::record::codec::ResponseEncoder;
 use idempotency::store::Write;
 use serde_json::{Value, json};
 use testkit::cli::{Config, Ended, run};
+use testkit::exit;
 use testkit::grpc::{self, field, frame};
 use testkit::record::{LIFE, claim_ref};
 use testkit::{Envoy, Origin, Pace, Redis, RedisServer, Reply, linked, plugin_with};
@@ -114,14 +115,14 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
         (&["--status", "404", "--plain-http", "--grpc-message", "gone"], "cannot be used with"),
     ];
     for (answer, says) in rows {
-        resolve(&redis, &calls, &record, answer).expect(2, says);
+        resolve(&redis, &calls, &record, answer).expect(exit::USAGE, says);
     }
 
     // The rule must protect calls, and be enforced.
     resolve(&redis, &plain, &record, &["--grpc-status", "5"])
-        .expect(2, "doesn't protect gRPC calls");
+        .expect(exit::USAGE, "doesn't protect gRPC calls");
     let shadow = Config::payments(json!({"grpc": "protect", "mode": "shadow"}));
-    resolve(&redis, &shadow, &record, &["--status", "201"]).expect(4, "shadow mode");
+    resolve(&redis, &shadow, &record, &["--status", "201"]).expect(exit::REFUSED, "shadow mode");
     assert_eq!(redis.record(&record), before);
 
     // Control: with `--plain-http`, an answer that is no call is stored with its trailer.

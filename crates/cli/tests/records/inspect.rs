@@ -11,6 +11,7 @@ use idempotency::store::ClaimReply;
 use idempotency::store::redis::Fault;
 use serde_json::{Value, json};
 use testkit::cli::{Config, run};
+use testkit::exit;
 
 use testkit::record::{LEASE, claim_for, claim_ref, name};
 use testkit::{PATIENCE, RedisServer, wait_until};
@@ -89,7 +90,7 @@ fn each_state_is_shown_as_it_is() {
             "idem:none",
         ]);
         assert_eq!(
-            absent.expect(1, "").json(),
+            absent.expect(exit::FINDINGS, "").json(),
             json!({"redis_key": "idem:none", "state": "absent"})
         );
     }
@@ -192,7 +193,7 @@ fn place(redis: &RedisServer, config: &Config, more: &[&str]) -> String {
         more,
     ]
     .concat();
-    run(&arguments).expect(1, "absent").json()["redis_key"]
+    run(&arguments).expect(exit::FINDINGS, "absent").json()["redis_key"]
         .as_str()
         .unwrap()
         .to_owned()
@@ -273,8 +274,8 @@ fn a_mistake_is_named_without_what_was_typed() {
     // No message may repeat "s3cret", which stands for a key or a credential.
     let refuse = |more: &[&str], says: &str| {
         let (url, file) = (redis.url(), config.file());
-        let ended =
-            run(&[&["inspect", "--redis", &url, "--config", &file], more].concat()).expect(2, says);
+        let ended = run(&[&["inspect", "--redis", &url, "--config", &file], more].concat())
+            .expect(exit::USAGE, says);
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
     };
 
@@ -326,7 +327,7 @@ fn a_mistake_is_named_without_what_was_typed() {
         "--key",
         "a",
     ])
-    .expect(2, "in the memory of the Envoy process");
+    .expect(exit::USAGE, "in the memory of the Envoy process");
 
     let wrong =
         Config::whole(json!({"store": {"redis": {"cluster": "c"}}, "rules": [], "rulez": []}));
@@ -339,7 +340,7 @@ fn a_mistake_is_named_without_what_was_typed() {
         "--key",
         "a",
     ])
-    .expect(2, "rulez");
+    .expect(exit::USAGE, "rulez");
 }
 
 #[test]
@@ -359,7 +360,8 @@ fn a_record_that_never_expires_says_so() {
         wait_until(PATIENCE, "it is gone", || {
             (redis.command(&["EXISTS", &key]) == "0").then_some(())
         });
-        run(&["inspect", "--redis", &redis.url(), "--redis-key", &key]).expect(1, "no record");
+        run(&["inspect", "--redis", &redis.url(), "--redis-key", &key])
+            .expect(exit::FINDINGS, "no record");
     }
 }
 

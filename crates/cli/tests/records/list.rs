@@ -6,6 +6,7 @@
 
 use serde_json::json;
 use testkit::cli::{Cli, Config, Ended, run};
+use testkit::exit;
 
 use testkit::RedisServer;
 use testkit::record::{FORMATS, claim_ref, name};
@@ -35,8 +36,9 @@ fn each_state_is_found_and_nothing_else() {
             ("completed", redis.completed(4, b"paid")),
             ("unreadable", name(&claim_ref(5, 1))),
         ];
+        let [_, (_, abandoned), (_, failed), _, (_, unreadable)] = &by_state;
         // No version knows the format 9.
-        redis.command(&["HSET", &by_state[4].1, "v", "9"]);
+        redis.command(&["HSET", unreadable, "v", "9"]);
 
         // These keys don't have the form of a record's, so they aren't even counted.
         for foreign in [
@@ -59,7 +61,7 @@ fn each_state_is_found_and_nothing_else() {
         let two = list(&redis, &["--state", "failed,abandoned"]);
         assert_eq!(
             keys(&two),
-            [by_state[1].1.as_str(), by_state[2].1.as_str()],
+            [abandoned.as_str(), failed.as_str()],
             "oldest first"
         );
 
@@ -121,7 +123,9 @@ fn age_limit_and_prefix_narrow_it() {
         [format!("a*[b]?:{hash}")]
     );
 
-    run(&["list", "--redis", &redis.url(), "--older-than", "soon"]).expect(2, "such as 60s");
+    // An age must be a duration.
+    run(&["list", "--redis", &redis.url(), "--older-than", "soon"])
+        .expect(exit::USAGE, "such as 60s");
 }
 
 #[test]
@@ -155,7 +159,8 @@ fn a_user_of_an_acl_needs_the_rights_that_are_documented_and_no_more() {
     as_reader(&["inspect", "--redis-key", &key]).expect(0, "failed");
 
     let before = redis.record(&key);
-    as_reader(&["forget", "--yes", "--redis-key", &key]).expect(3, "may not do this");
+    as_reader(&["forget", "--yes", "--redis-key", &key])
+        .expect(exit::UNREACHABLE, "may not do this");
     assert_eq!(redis.record(&key), before);
 
     // These extra permissions let the user change records.
@@ -184,16 +189,18 @@ fn the_first_digits_of_a_key_find_its_record() {
         assert_eq!(keys(&list(&redis, &[digits])), [keys_made[0].as_str()]);
         assert_eq!(keys(&list(&redis, &["0000000"])).len(), 3);
         let url = redis.url();
-        run(&["list", "--redis", &url, "00000009"]).expect(1, "no record's key begins with");
-        run(&["list", "--redis", &url, "order-1"]).expect(2, "hexadecimal");
+        run(&["list", "--redis", &url, "00000009"])
+            .expect(exit::FINDINGS, "no record's key begins with");
+        run(&["list", "--redis", &url, "order-1"]).expect(exit::USAGE, "hexadecimal");
 
         // `inspect` takes the first digits too, if only one record has them.
         let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", digits])
             .expect(0, "")
             .json();
         assert_eq!(shown["redis_key"], keys_made[0].as_str());
-        run(&["inspect", "--redis", &url, "--redis-key", "0000000"]).expect(2, "several");
-        run(&["inspect", "--redis", &url, "--redis-key", "00000009"]).expect(1, "no record's key");
+        run(&["inspect", "--redis", &url, "--redis-key", "0000000"]).expect(exit::USAGE, "several");
+        run(&["inspect", "--redis", &url, "--redis-key", "00000009"])
+            .expect(exit::FINDINGS, "no record's key");
     }
 }
 
@@ -224,7 +231,7 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
         keys(&list(&redis, &["--reason", "timeout,status"])).len(),
         3
     );
-    run(&["list", "--redis", &redis.url(), "--reason", "tired"]).expect(2, "client_gone");
+    run(&["list", "--redis", &redis.url(), "--reason", "tired"]).expect(exit::USAGE, "client_gone");
 
     // The summary has one line for each state and reason.
     let counted = list(&redis, &["--summary", "--rule", "payments"]).lines();

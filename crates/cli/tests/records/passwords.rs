@@ -4,6 +4,7 @@
 //! what was printed.
 
 use testkit::cli::{Cli, run};
+use testkit::exit;
 use testkit::scratch::Scratch;
 use testkit::{Postgres, RedisServer, StoreService, eventually};
 
@@ -34,13 +35,13 @@ fn assert_names_flaws(command: &[&str]) {
         let (file, ended) = with_password(content);
 
         let said = ended
-            .expect(3, &format!("the password in {file} {flaw}"))
+            .expect(exit::UNREACHABLE, &format!("the password in {file} {flaw}"))
             .err;
         assert!(!said.contains(PASSWORD), "{said}");
     }
 
     let (_, ended) = with_password("other\n");
-    let said = ended.expect(3, "check").err;
+    let said = ended.expect(exit::UNREACHABLE, "check").err;
     assert!(!said.contains("the password in"), "{said}");
 }
 
@@ -101,7 +102,7 @@ fn before_run_starts_envoy() {
         .env("ENVOY_PATH", "/nowhere/envoy")
         .run();
 
-    ended.expect(3, "the password ends in a space");
+    ended.expect(exit::UNREACHABLE, "the password ends in a space");
 }
 
 /// `envoy-snippet` doesn't log in, so it only warns.

@@ -10,6 +10,7 @@ use idempotency::config::RecordFormat;
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use serde_json::json;
 use testkit::cli::{Cli, Config, run};
+use testkit::exit;
 
 use testkit::RedisServer;
 use testkit::record::{LEASE, LIFE, claim_for, claim_ref, completion, failure};
@@ -38,7 +39,7 @@ fn changed_meanwhile(
             meanwhile(&redis, number as u64, &key);
             let (left, ttl) = (redis.record(&key), redis.command(&["PEXPIRETIME", &key]));
 
-            asking.answer("yes").expect(6, says);
+            asking.answer("yes").expect(exit::CHANGED, says);
             assert_eq!(
                 (redis.record(&key), redis.command(&["PEXPIRETIME", &key])),
                 (left, ttl),
@@ -142,7 +143,7 @@ fn a_script_is_held_to_the_owner_it_was_shown() {
 
         for verb in [&["forget"][..], &["resolve", "--release"]] {
             let place = ["--yes", "--redis", &url, "--redis-key", &key, "--owner"];
-            run(&[verb, &place[..], &["02"]].concat()).expect(6, "another owner");
+            run(&[verb, &place[..], &["02"]].concat()).expect(exit::CHANGED, "another owner");
             assert_eq!(redis.record(&key), before);
         }
 

@@ -64,16 +64,17 @@ async fn a_generated_file_with_two_listeners_is_one_configuration() {
 
     // "no record" shows that the command has accepted the file, and has looked in Redis.
     let alike = with_two_listeners("retry_on: 5xx");
-    inspect(&alike).expect(1, "no record");
+    inspect(&alike).expect(exit::FINDINGS, "no record");
 
     // Listeners with different routes each get an execution listener, but share the records.
     let apart = with_two_listeners("retry_on: connect-failure");
     assert_eq!(apart.matches("- name: idempotency-execute-").count(), 2);
-    inspect(&apart).expect(1, "no record");
+    inspect(&apart).expect(exit::FINDINGS, "no record");
 
     // With another scope in one listener, the two have different records, so neither may stand for
     // both.
-    inspect(&alike.replacen("\"x-account-id\"", "\"x-user\"", 1)).expect(2, "several filters");
+    inspect(&alike.replacen("\"x-account-id\"", "\"x-user\"", 1))
+        .expect(exit::USAGE, "several filters");
 }
 
 /// The store key and the fingerprint of a payment under this configuration.

@@ -16,6 +16,7 @@ use testkit::cli::settle::service::{Service, noticed, paid};
 use testkit::cli::settle::settling::Settling;
 use testkit::cli::settle::stock::Record;
 use testkit::cli::{Cli, Config, Ended, run};
+use testkit::exit;
 use testkit::hints::{append, owner_of, ring_name};
 use testkit::operator::{encoded, path_of};
 use testkit::record::{PREFIX, claim_ref, name};
@@ -24,6 +25,9 @@ use testkit::{RedisServer, eventually};
 
 /// From 10,000 keys on, the commands print the ring's matches as "so far", before they scan.
 const LARGE: u32 = 12_000;
+
+/// The request ID of each failed record.
+const REQUEST_ID: &str = "req-7";
 
 /// One Redis, or the primaries of a cluster.
 struct Servers(Vec<RedisServer>);
@@ -85,7 +89,7 @@ impl Servers {
     }
 
     /// Stores a failed record that the ring doesn't name, and returns its key.
-    fn fail(&self, number: u64) -> String {
+    fn fail_without_note(&self, number: u64) -> String {
         let record = Record::new(number);
         record.put(owner_of(&self.all(), &record.name()));
         record.name()
@@ -93,7 +97,7 @@ impl Servers {
 
     /// Stores a failed record, appends its key to the ring, and returns the key.
     fn fail_and_note(&self, number: u64) -> String {
-        let key = self.fail(number);
+        let key = self.fail_without_note(number);
         append(&self.all(), std::slice::from_ref(&key));
         key
     }
@@ -122,25 +126,30 @@ fn digits(key: &str) -> &str {
     &key[PREFIX.len()..]
 }
 
+/// Waits until `settle` has asked the service about each of the records with these numbers.
+async fn wait_asked_about(service: &Service, numbers: impl IntoIterator<Item = u64>) {
+    for number in numbers {
+        service.wait_asked(number, 1).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn settle_asks_about_what_only_the_ring_names() {
     for servers in Servers::one_and_cluster() {
         // Two records fail before `settle` starts, and the ring names only the first.
         servers.deny_scans();
         servers.fail_and_note(1);
-        servers.fail(2);
+        servers.fail_without_note(2);
         let config = Config::payments(json!({}));
         let service = Service::start(|_, _| paid()).await;
         let settling = servers.settle(&config, &service).await;
-        service.wait_asked(1, 1).await;
+        wait_asked_about(&service, [1]).await;
 
         // It also finds the records that are noted while it runs.
         for number in 3..9 {
             servers.fail_and_note(number);
         }
-        for number in 3..9 {
-            service.wait_asked(number, 1).await;
-        }
+        wait_asked_about(&service, 3..9).await;
 
         // As after a restart of Redis, the ring is gone and the connections break. The new ring
         // counts from 0 again, and `settle` must not wait at its old position.
@@ -166,7 +175,7 @@ async fn a_failure_is_found_while_the_scans_are_under_way() {
     let service = Service::start(|_, _| noticed()).await;
     let settling = servers.settle(&config, &service).await;
     let operator = OnCall::start(&servers.url(), &[]).await;
-    let search = format!("/search?q={}&poll", encoded("req-7"));
+    let search = format!("/search?q={}&poll", encoded(REQUEST_ID));
 
     operator.get(&search).await.expect(200, "Nothing so far");
 
@@ -185,9 +194,7 @@ async fn a_failure_is_found_while_the_scans_are_under_way() {
 
     // `settle` asks about each, although its first scan hasn't ended: only then would it have this
     // metric.
-    for number in 0..20 {
-        service.wait_asked(number, 1).await;
-    }
+    wait_asked_about(&service, 0..20).await;
     assert_eq!(settling.metric("open_records").await, None);
 }
 
@@ -207,7 +214,7 @@ async fn the_console_and_the_cli_show_what_only_the_ring_names() {
             // scan fails, and gives the exit code.
             for command in ["list", "inspect"] {
                 let ended = servers.run(&[command, "--find", &label]);
-                let ended = ended.expect(3, &format!("so far: {key}"));
+                let ended = ended.expect(exit::UNREACHABLE, &format!("so far: {key}"));
                 assert_eq!(ended.err.matches("so far").count(), 1);
                 assert!(ended.out.is_empty() && !ended.err.contains("secret"));
             }
@@ -228,21 +235,15 @@ async fn results_are_the_same_whatever_the_ring_is() {
         servers.fill(LARGE);
         // Five failed records and a completed one. Without a ring, the readers give the expected
         // results.
-        let mut entries: Vec<String> = (0..5).map(|number| servers.fail(number)).collect();
+        let failed: Vec<String> = (0..5)
+            .map(|number| servers.fail_without_note(number))
+            .collect();
         let completed = name(&claim_ref(50, 1));
         owner_of(&servers.all(), &completed).completed(50, b"paid");
         let expected = results(&servers).await;
         assert_eq!(expected["overview"].as_array().unwrap().len(), 5);
 
-        // The ring names the completed record in place of one failure, and has entries that name
-        // nothing.
-        entries[0] = completed;
-        entries.extend(["", "open", "\u{e9}", &"0".repeat(64), &"z".repeat(64)].map(str::to_owned));
-        // It is full, and has these entries twice: among its oldest, and as its newest.
-        let mut full = vec!["x".to_owned(); CAPACITY as usize];
-        full.splice(100..100, entries.clone());
-        full.extend(entries);
-        append(&servers.all(), &full);
+        append(&servers.all(), &misleading_entries(failed, completed));
         assert_eq!(results(&servers).await, expected, "full");
 
         // The field `n` counts the ring's entries, and is now no number.
@@ -259,6 +260,20 @@ async fn results_are_the_same_whatever_the_ring_is() {
     }
 }
 
+/// More entries than the ring has room for. They name the completed record in place of the first
+/// failed one, and the other failed ones twice: among the oldest entries that the ring keeps, and
+/// among its newest. All the rest name no record.
+fn misleading_entries(failed: Vec<String>, completed: String) -> Vec<String> {
+    let mut entries = failed;
+    entries[0] = completed;
+    entries.extend(["", "open", "\u{e9}", &"0".repeat(64), &"z".repeat(64)].map(str::to_owned));
+
+    let mut full = vec!["x".to_owned(); CAPACITY as usize];
+    full.splice(100..100, entries.clone());
+    full.extend(entries);
+    full
+}
+
 /// What `list` and the console show of the five failed records. `settle` must ask about each.
 async fn results(servers: &Servers) -> Value {
     let config = Config::payments(json!({}));
@@ -269,7 +284,7 @@ async fn results(servers: &Servers) -> Value {
     let mut lists = Vec::new();
     for filter in [
         ["--state", "failed"],
-        ["--find", "req-7"],
+        ["--find", REQUEST_ID],
         ["--find", "none"],
     ] {
         let ended = servers.run(&[&["list"], &filter[..]].concat());
@@ -287,13 +302,11 @@ async fn results(servers: &Servers) -> Value {
 
     let overview = operator.overview().await;
     let overview = overview.expect(200, "5 failed 0 abandoned 0 running 1 completed");
-    let found = operator.search("req-7").await;
+    let found = operator.search(REQUEST_ID).await;
     let missing = operator.search("order=none").await;
 
     settling.wait_metric("open_records", 5).await;
-    for number in 0..5 {
-        service.wait_asked(number, 1).await;
-    }
+    wait_asked_about(&service, 0..5).await;
 
     json!({
         "lists": lists,
@@ -308,14 +321,15 @@ async fn results(servers: &Servers) -> Value {
 async fn all_digits_of_a_record_need_no_scan() {
     for servers in Servers::one_and_cluster() {
         servers.deny_scans();
-        let keys: Vec<String> = (0..3).map(|number| servers.fail(number)).collect();
-        let (key, bare) = (&keys[0], digits(&keys[0]));
+        let [key, second, third] = &[0, 1, 2].map(|number| servers.fail_without_note(number));
+        let bare = digits(key);
         let config = Config::payments(json!({}));
 
         // The console leads straight to the record: from a 424's body on one line or several, or
         // from the bare digits.
         let operator = OnCall::start(&servers.url(), servers.flags()).await;
-        let instance = format!("urn:envoy-idempotency:records/{}", &bare[..8]);
+        let short_id = &bare[..8];
+        let instance = format!("urn:envoy-idempotency:records/{short_id}");
         let refusal = json!({"status": 424, "instance": instance, "record": bare});
         for pasted in [refusal.to_string(), format!("{refusal:#}"), bare.to_owned()] {
             let page = operator
@@ -331,7 +345,7 @@ async fn all_digits_of_a_record_need_no_scan() {
         servers.run(&["list", bare]).expect(0, key);
         servers
             .run(&["list", &"0".repeat(64)])
-            .expect(1, "no record");
+            .expect(exit::FINDINGS, "no record");
         servers
             .run(&["inspect", &format!("\"{bare}\",")])
             .expect(0, key);
@@ -347,7 +361,7 @@ async fn all_digits_of_a_record_need_no_scan() {
             .expect(0, "Released");
 
         // So does a batch on standard input, with the two other records.
-        let lines = format!("{} {}\n", digits(&keys[1]), digits(&keys[2]));
+        let lines = format!("{} {}\n", digits(second), digits(third));
         let url = servers.url();
         let forget = [&["forget", "-", "--yes", "--redis", &url], servers.flags()].concat();
         Cli::new(&forget)
@@ -389,10 +403,13 @@ async fn the_release_of_a_forgotten_key_asks_for_a_new_one() {
             key,
         ])
     };
+
+    // Only the forgotten key gets the advice.
     let ended = release(&in_cli);
     assert!(ended.out.contains(ADVICE) && ended.err.contains(ADVICE));
     assert!(!release(&usual).expect(0, "runs").err.contains(ADVICE));
 
+    // The console warns on the record's page, in the preview, and after the release.
     let operator = OnCall::start(&redis.url(), &[]).await;
     let page = operator.get(&path_of(&in_console)).await;
     page.expect(200, "by its key")

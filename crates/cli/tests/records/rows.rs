@@ -5,6 +5,7 @@
 
 use testkit::RedisServer;
 use testkit::cli::{Cli, Ended, run};
+use testkit::exit;
 
 const SHORT_ID: &str = "eb19260d";
 
@@ -82,19 +83,31 @@ fn a_line_that_is_not_understood_is_named_and_changes_nothing() {
     let key = fail(&redis, "idem:");
     for (template, code, says) in [
         // The name is not in the first column, or a second column could be a name too.
-        ("ORD-42,KEY", 2, "line 2 has what may be a record's name"),
-        ("# KEY", 2, "line 2 has what may be a record's name"),
-        ("KEY,0badcafe", 2, "line 2 has what may be a record's name"),
+        (
+            "ORD-42,KEY",
+            exit::USAGE,
+            "line 2 has what may be a record's name",
+        ),
+        (
+            "# KEY",
+            exit::USAGE,
+            "line 2 has what may be a record's name",
+        ),
+        (
+            "KEY,0badcafe",
+            exit::USAGE,
+            "line 2 has what may be a record's name",
+        ),
         (
             "SHORT,20261231",
-            2,
+            exit::USAGE,
             "line 2 has what may be a record's name",
         ),
         // No line names a record. The last is a short ID that a spreadsheet has made a number of.
-        ("", 4, "standard input is empty"),
-        ("key=DIGITS", 4, "line 2 is skipped"),
-        ("20261231,paid", 4, "line 2 is skipped"),
-        ("1.23457E+07", 4, "line 2 is skipped"),
+        ("", exit::REFUSED, "standard input is empty"),
+        ("key=DIGITS", exit::REFUSED, "line 2 is skipped"),
+        ("20261231,paid", exit::REFUSED, "line 2 is skipped"),
+        ("1.23457E+07", exit::REFUSED, "line 2 is skipped"),
     ] {
         // The empty first line makes the template line 2.
         let input = format!("\r\n{}\r\n", fill_in(template, &key));
@@ -104,6 +117,6 @@ fn a_line_that_is_not_understood_is_named_and_changes_nothing() {
 
     // A heading is skipped, and the row below it is still changed.
     forget(&redis, format!("record,note\n{key},paid\n").as_bytes())
-        .expect(4, "line 1 is skipped")
-        .expect(4, "1 of 2 records changed");
+        .expect(exit::REFUSED, "line 1 is skipped")
+        .expect(exit::REFUSED, "1 of 2 records changed");
 }

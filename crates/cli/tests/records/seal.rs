@@ -11,6 +11,7 @@ use serde_json::json;
 use testkit::RedisServer;
 use testkit::cli::seal::{key, protected};
 use testkit::cli::{Cli, Ended, run};
+use testkit::exit;
 use testkit::record::{LIFE, claim_ref, response};
 
 const CARD: &str = "card 4111";
@@ -65,8 +66,9 @@ fn a_sealed_response_is_shown_only_with_its_key() {
         // `--reveal` needs the configuration and the key.
         let reveal = [&inspect[..], &["--reveal", "--config", &file]].concat();
         with_keys(&reveal, &["KEY_a", "KEY_b"]).expect(0, CARD);
-        with_keys(&reveal, &["KEY_b"]).expect(2, "the environment variable KEY_a has no key");
-        run(&[&inspect[..], &["--reveal"]].concat()).expect(2, "--config");
+        with_keys(&reveal, &["KEY_b"])
+            .expect(exit::USAGE, "the environment variable KEY_a has no key");
+        run(&[&inspect[..], &["--reveal"]].concat()).expect(exit::USAGE, "--config");
     }
 }
 
@@ -87,7 +89,7 @@ fn a_response_given_by_an_operator_is_sealed_as_the_filters_own() {
         ]
         .concat();
 
-        with_keys(&resolve, &[]).expect(2, "KEY_a");
+        with_keys(&resolve, &[]).expect(exit::USAGE, "KEY_a");
         with_keys(&resolve, &["KEY_a", "KEY_b"]).expect(0, "Resolved");
 
         // The stored response hides the card. Only a compact record is compressed before it is

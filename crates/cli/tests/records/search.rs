@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use testkit::RedisServer;
 use testkit::cli::database::{self, Database};
 use testkit::cli::{Cli, Config, Ended, seal};
+use testkit::exit;
 use testkit::record::{self, LEASE, LIFE, PREFIX, claim_ref, name};
 
 /// What could steer a terminal, or turn the text around.
@@ -279,8 +280,8 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
     // If several records fit, `inspect` lists them.
     store
         .run(&["inspect", "--find", "alice"])
-        .expect(2, "2 records fit")
-        .expect(2, "order=-2");
+        .expect(exit::USAGE, "2 records fit")
+        .expect(exit::USAGE, "order=-2");
     assert_eq!(
         names(&store.run(&["inspect", "--json", "--find", "alice"]).json()),
         [&first, &second]
@@ -313,28 +314,32 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         store
             .run(&[command, "--find", "order=ORD-4"])
             .expect(
-                1,
+                exit::FINDINGS,
                 "not searched: the order of 1 unresolved record, where none is stored",
             )
-            .expect(1, "not searched: completed records")
-            .expect(1, "it may be among the others");
+            .expect(exit::FINDINGS, "not searched: completed records")
+            .expect(exit::FINDINGS, "it may be among the others");
         let json = store
             .run(&[command, "--json", "--find", "order=ORD-4"])
-            .expect(1, "error")
+            .expect(exit::FINDINGS, "error")
             .json();
         assert_eq!(blind_spots(&json), json!([order, completed]));
         store
             .run(&[command, "--find", " "])
-            .expect(2, "expected a value");
+            .expect(exit::USAGE, "expected a value");
         store
             .run(&[command, "--find", "ORD-1", "eb19260d"])
-            .expect(2, "cannot be used with");
+            .expect(exit::USAGE, "cannot be used with");
     }
 
     // An order number in the place of a record's name leads to `--find`.
-    store.run(&["list", "ORD-1"]).expect(2, "--find");
-    store.run(&["inspect", "ORD-1"]).expect(1, "--find");
-    store.run(&["inspect", "12345678"]).expect(1, "--find");
+    store.run(&["list", "ORD-1"]).expect(exit::USAGE, "--find");
+    store
+        .run(&["inspect", "ORD-1"])
+        .expect(exit::FINDINGS, "--find");
+    store
+        .run(&["inspect", "12345678"])
+        .expect(exit::FINDINGS, "--find");
 }
 
 /// With the configuration, the command computes the store key from the key and the caller.
@@ -393,7 +398,7 @@ fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
     // Without the configuration, it can't compute the store key, and says so.
     store
         .run(&["list", "--find", "key=k-9", "--find", "caller=carol"])
-        .expect(1, "With --config");
+        .expect(exit::FINDINGS, "With --config");
     #[rustfmt::skip]
     let inspect = [
         &["inspect", "--show-body", "--find", "key=k-9", "--find", "caller=carol"],
@@ -445,7 +450,7 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
     let find = ["inspect", "--find", "ORD-5", "--config", &file];
     store.run_with_keys(&find, &["KEY_a"]).expect(0, &name);
     store.run(&find).expect(
-        1,
+        exit::FINDINGS,
         "not searched: the labels of 1 unresolved record, encrypted with the key 2026-12",
     );
 
@@ -526,7 +531,7 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
         }
         store
             .run(&["list", "--find", "ORD-1"])
-            .expect(3, "the user may not do this");
+            .expect(exit::UNREACHABLE, "the user may not do this");
 
         // A foreign value is a blind spot.
         restrict("+scan");
@@ -547,6 +552,6 @@ fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
         );
         store
             .run(&["inspect", "--find", "ORD-2"])
-            .expect(1, "+getrange");
+            .expect(exit::FINDINGS, "+getrange");
     }
 }

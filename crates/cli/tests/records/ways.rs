@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use testkit::cli::{Cli, Config, run};
+use testkit::exit;
 use testkit::redis_cluster::three_primaries;
 
 use testkit::record::{FORMATS, LEASE, claim_for, claim_ref, failure, name};
@@ -33,7 +34,7 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
     ];
     for arguments in commands {
         let arguments = [arguments, &["--redis", &url, "--timeout", "200ms"]].concat();
-        run(&arguments).expect(3, "no answer within 200ms");
+        run(&arguments).expect(exit::UNREACHABLE, "no answer within 200ms");
     }
     assert!(
         began.elapsed() < Duration::from_secs(20),
@@ -45,7 +46,7 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
     for arguments in commands {
         let arguments = [arguments, &["--redis", &url]].concat();
         run(&arguments).expect(
-            3,
+            exit::UNREACHABLE,
             &format!(
                 "Redis at {}: nothing accepts connections there",
                 redis.addr()
@@ -61,7 +62,9 @@ fn redis_killed_before_the_write_is_no_success() {
     let key = redis.failed(1);
     let asking = Cli::new(&["forget", "--redis", &redis.url(), "--redis-key", &key]).ask();
     redis.kill();
-    asking.answer("yes").expect(3, "inspect the record again");
+    asking
+        .answer("yes")
+        .expect(exit::UNREACHABLE, "inspect the record again");
 }
 
 #[test]
@@ -83,8 +86,8 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
         ended
     };
 
-    with(None, &[]).expect(3, "REDIS_PASSWORD");
-    with(Some("wrong"), &[]).expect(3, "check --redis-user");
+    with(None, &[]).expect(exit::UNREACHABLE, "REDIS_PASSWORD");
+    with(Some("wrong"), &[]).expect(exit::UNREACHABLE, "check --redis-user");
     with(Some("s3cret"), &[]).expect(0, "0 of 0");
 
     // The file wins over the variable.
@@ -101,7 +104,7 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
     shown.expect(0, "every user can read");
 
     for url in ["s3cret", "http://a:s3cret@b", "redis://:s3cret@127.0.0.1:x"] {
-        let ended = run(&["list", "--redis", url]).expect(2, "--redis");
+        let ended = run(&["list", "--redis", url]).expect(exit::USAGE, "--redis");
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
     }
 }
@@ -135,14 +138,17 @@ fn tls_trusts_the_given_authority_alone() {
 
     // The right authority, a stranger's, and the right one without a client's certificate.
     run(&[&inspect[..], &[&certificate], &own[..]].concat()).expect(0, "failed (status 500)");
-    run(&[&inspect[..], &[&stranger.certificate()], &own[..]].concat()).expect(3, "--redis-ca");
-    run(&[&inspect[..], &[&certificate]].concat()).expect(3, "--redis-client-cert");
+    run(&[&inspect[..], &[&stranger.certificate()], &own[..]].concat())
+        .expect(exit::UNREACHABLE, "--redis-ca");
+    run(&[&inspect[..], &[&certificate]].concat()).expect(exit::UNREACHABLE, "--redis-client-cert");
 
     // TLS to a plain port, a CA without TLS, and a CA's file that is missing.
     let plain = format!("rediss://{}", redis.addr());
-    run(&["list", "--redis", &plain, "--timeout", "500ms"]).expect(3, "does not speak TLS");
-    run(&["list", "--redis", &redis.url(), "--redis-ca", &certificate]).expect(2, "rediss://");
-    run(&[&inspect[..], &["none.crt"]].concat()).expect(2, "none.crt");
+    run(&["list", "--redis", &plain, "--timeout", "500ms"])
+        .expect(exit::UNREACHABLE, "does not speak TLS");
+    run(&["list", "--redis", &redis.url(), "--redis-ca", &certificate])
+        .expect(exit::USAGE, "rediss://");
+    run(&[&inspect[..], &["none.crt"]].concat()).expect(exit::USAGE, "none.crt");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,10 +171,12 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
 
     // Each mistake is named: another primary, no Sentinel that is up, a cluster, mixed schemes, and
     // no `--sentinel`.
-    run(&["list", "--sentinel", "other", "--redis", &up]).expect(3, "No such master");
+    run(&["list", "--sentinel", "other", "--redis", &up])
+        .expect(exit::UNREACHABLE, "No such master");
     run(&["list", "--sentinel", PRIMARY, "--redis", &down])
-        .expect(3, "nothing accepts connections there");
-    run(&["list", "--sentinel", PRIMARY, "--redis", &up, "--cluster"]).expect(2, "--cluster");
+        .expect(exit::UNREACHABLE, "nothing accepts connections there");
+    run(&["list", "--sentinel", PRIMARY, "--redis", &up, "--cluster"])
+        .expect(exit::USAGE, "--cluster");
     run(&[
         "list",
         "--sentinel",
@@ -176,13 +184,13 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
         "--redis",
         &format!("{up},rediss://{}", nobody.addr()),
     ])
-    .expect(2, "rediss://");
+    .expect(exit::USAGE, "rediss://");
     run(&[
         "list",
         "--redis",
         &format!("{down},redis://{}", redis.addr()),
     ])
-    .expect(3, "several URLs without --sentinel");
+    .expect(exit::UNREACHABLE, "several URLs without --sentinel");
 
     // A change goes through the Sentinels too, here with the URLs in a variable.
     Cli::new(&[
@@ -271,18 +279,20 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     .expect(0, "48 of 48");
 
     // A single node is never mistaken for the whole cluster.
-    run(&["list", "--redis", &url]).expect(2, "--cluster");
+    run(&["list", "--redis", &url]).expect(exit::USAGE, "--cluster");
     let (elsewhere, _) = made
         .iter()
         .skip(RELEASED)
         .find(|(_, node)| node.addr() != nodes[1].addr())
         .unwrap();
-    run(&["inspect", "--redis", &url, "--redis-key", elsewhere]).expect(3, "--cluster");
+    run(&["inspect", "--redis", &url, "--redis-key", elsewhere])
+        .expect(exit::UNREACHABLE, "--cluster");
 
     // A cluster has only database 0, and a single Redis is no cluster.
-    run(&["list", "--cluster", "--redis", &format!("{url}/1")]).expect(2, "database");
+    run(&["list", "--cluster", "--redis", &format!("{url}/1")]).expect(exit::USAGE, "database");
     let alone = RedisServer::start();
-    run(&["list", "--cluster", "--redis", &alone.url()]).expect(3, "cluster support disabled");
+    run(&["list", "--cluster", "--redis", &alone.url()])
+        .expect(exit::UNREACHABLE, "cluster support disabled");
 }
 
 #[test]
@@ -317,8 +327,8 @@ fn a_cluster_with_a_primary_that_is_gone_is_no_list() {
     };
 
     inspect(&here).expect(0, "failed");
-    inspect(&gone).expect(3, "Redis at");
-    run(&["list", "--cluster", "--redis", &nodes[0].url()]).expect(3, "Redis at");
+    inspect(&gone).expect(exit::UNREACHABLE, "Redis at");
+    run(&["list", "--cluster", "--redis", &nodes[0].url()]).expect(exit::UNREACHABLE, "Redis at");
 }
 
 #[test]
@@ -354,7 +364,7 @@ fn every_subcommand_reads_an_address_and_a_password_file_alike() {
         Cli::new(&[&start[..], &options].concat())
             .env("ENVOY_PATH", "/nowhere/envoy")
             .run()
-            .expect(2, "ENVOY_PATH is /nowhere/envoy");
+            .expect(exit::USAGE, "ENVOY_PATH is /nowhere/envoy");
     }
 }
 
@@ -377,7 +387,7 @@ fn a_batch_of_bare_digits_needs_no_connection_for_each_name() {
     Cli::new(&forget)
         .input(names.join("\n").as_bytes())
         .run()
-        .expect(4, "no record");
+        .expect(exit::REFUSED, "no record");
 
     assert!(connections_received(&redis) - before < 10);
 }

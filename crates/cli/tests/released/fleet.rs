@@ -104,6 +104,7 @@ async fn each_version_replays_the_responses_of_the_other() {
         assert_each_replays_the_other(version, &default_plugin()).await;
     }
     assert_each_replays_the_other("0.2.0", &sealing(default_plugin())).await;
+    // Compact records exist since 0.3.0.
     for version in &VERSIONS[2..] {
         assert_each_replays_the_other(version, &compact(default_plugin())).await;
         assert_each_replays_the_other(version, &compact(sealing(default_plugin()))).await;
@@ -245,14 +246,15 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
 async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
-        let running = HeldRequest::start(&fleet.envoys[0], &fleet.origin, H1, "/pay").await;
+        let [released, _] = &fleet.envoys;
+        let running = HeldRequest::start(released, &fleet.origin, H1, "/pay").await;
 
         fleet
             .set(&["grace_lease", "1", "grace_until", "99999999999999"])
             .await;
 
         assert_eq!(
-            ask(&fleet.envoys[0], H1, &running.request).await.kind(),
+            ask(released, H1, &running.request).await.kind(),
             refusal(409, "in-flight")
         );
 

@@ -139,6 +139,11 @@ fn change(name: &str, target: &str) -> Value {
     }
 }
 
+/// The part of the file that begins with `=== cluster`, without the three signs.
+fn cluster_part() -> &'static str {
+    CASES.split("=== ").nth(1).unwrap()
+}
+
 fn cases() -> impl Iterator<Item = Case> {
     // The first two parts are the file's introduction and the cluster.
     CASES.split("=== ").skip(2).map(Case::parse)
@@ -284,7 +289,7 @@ fn on_envoy_gateway_a_first_install_refuses_a_route_that_runs_twice_and_an_upgra
 /// An API server with the cluster of routes.txt, and a release for Istio's gateway.
 pub fn server_with_release() -> ApiServer {
     let server = ApiServer::start();
-    let cluster = CASES.split("=== ").nth(1).unwrap();
+    let cluster = cluster_part();
     server
         .kubectl(&CREATE, cluster.strip_prefix("cluster").unwrap())
         .unwrap();
@@ -539,7 +544,7 @@ fn a_missing_definition_is_no_error(server: &ApiServer) {
 
 #[test]
 fn validate_decides_the_same_about_those_routes() {
-    let cluster = CASES.split("=== ").nth(1).unwrap();
+    let cluster = cluster_part();
     // `validate` sees no cluster, so it gets the Gateway `eg` among its files.
     let envoy_gateway = cluster
         .split("---\n")

@@ -97,7 +97,12 @@ pub fn records_look_as_in_redis(address: &str) {
             < LIFE
     );
 
-    // `list` and `inspect` see neither an expired record nor one of another prefix.
+    expired_and_foreign_records_are_not_listed(&database, &names);
+    a_newer_record_stays_and_a_large_one_is_shown(&database);
+}
+
+/// `names` are the records in flight, abandoned, failed and completed, which begin with 1 to 4.
+fn expired_and_foreign_records_are_not_listed(database: &Database, names: &[String; 4]) {
     let expired = database.make(5 << 60, [claim(1, LEASE), fail(Duration::ZERO)]);
     let other = expired.replace("idem:", "idem:eu:");
     database.execute(&other, fail(LIFE));
@@ -107,7 +112,7 @@ pub fn records_look_as_in_redis(address: &str) {
                 .run(&["list", "--json"])
                 .expect(0, "4 of 4 records")
         ),
-        names
+        *names
     );
     // These are the abandoned and the failed record.
     assert_eq!(
@@ -137,8 +142,9 @@ pub fn records_look_as_in_redis(address: &str) {
     database
         .run(&["inspect", "probe"])
         .expect(exit::FINDINGS, "no record");
+}
 
-    // A record of a newer version is not touched.
+fn a_newer_record_stays_and_a_large_one_is_shown(database: &Database) {
     let newer = Request::Fail {
         error: String::new(),
         writer: Writer {
@@ -263,7 +269,11 @@ pub fn changes_are_fenced(address: &str) {
         .expect(0, "by ada; it was: abandoned")
         .expect(0, "booked");
 
-    // A batch of short IDs releases the two that have a record.
+    a_batch_releases_the_short_ids_that_have_a_record(&database);
+    an_operators_response_is_encrypted(&database);
+}
+
+fn a_batch_releases_the_short_ids_that_have_a_record(database: &Database) {
     let failed = [0xaaaa_aaaa << 32, 0xbbbb_bbbb << 32].map(|number| database.failed(number));
     let release = database.arguments(&["resolve", "--yes", "--release", "-"]);
     Cli::new(&release)
@@ -276,8 +286,10 @@ pub fn changes_are_fenced(address: &str) {
             Reply::Claimed { attempt: 1 }
         );
     }
+}
 
-    // Under a configuration that encrypts, the operator's response is encrypted too.
+/// The configuration encrypts with the key 2026-12, which is in the variable `KEY_a`.
+fn an_operators_response_is_encrypted(database: &Database) {
     let (config, name) = (seal::protected(), database.failed(8));
     let with_keys = |arguments: &[&str]| {
         Cli::new(&database.arguments(&[arguments, &["--config", &config.file(), &name]].concat()))
@@ -376,6 +388,7 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
 
 /// Under `run`, a payment fails and is resolved: once with the command, and once in the console.
 pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
+    let (_, body_of_form) = RESOLVE[3];
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", testkit::Reply::status(500));
     let config = json!({
@@ -432,14 +445,14 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
                     "--status",
                     "201",
                     "--data",
-                    RESOLVE[3].1,
+                    body_of_form,
                 ],
             )
             .expect(0, "Resolved");
         }
 
         let retry = running.ask(&payment).await;
-        assert_eq!((retry.status, retry.text().as_str()), (201, RESOLVE[3].1));
+        assert_eq!((retry.status, retry.text().as_str()), (201, body_of_form));
         assert_eq!(origin.executions_of(&key), 1);
 
         // The completed record has no labels, but its key and its caller still lead to it.

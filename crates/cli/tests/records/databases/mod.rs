@@ -7,6 +7,7 @@ mod cases;
 
 mod sqlite {
     use tempfile::TempDir;
+    use testkit::exit;
 
     use super::cases;
 
@@ -34,7 +35,9 @@ mod sqlite {
         let connection = rusqlite::Connection::open(&path).unwrap();
         connection.execute_batch("DELETE FROM clock").unwrap();
 
-        database.run(&["list"]).expect(3, "clock lacks its row");
+        database
+            .run(&["list"])
+            .expect(exit::UNREACHABLE, "clock lacks its row");
     }
 
     #[test]
@@ -60,7 +63,7 @@ mod sqlite {
 
 mod postgres {
     use idempotency_sql_store::Location;
-    use testkit::{PATIENCE, Postgres};
+    use testkit::{PATIENCE, Postgres, exit};
 
     use super::cases;
     use testkit::cli::database::Database;
@@ -92,7 +95,9 @@ mod postgres {
                 "ALTER TABLE idempotency_v1.{table} ENABLE ROW LEVEL SECURITY"
             ));
 
-            let message = list().expect(3, "row-level security hides").err;
+            let message = list()
+                .expect(exit::UNREACHABLE, "row-level security hides")
+                .err;
 
             let (_, remedy) = message.rsplit_once(": ").unwrap();
             server.sql(remedy);
