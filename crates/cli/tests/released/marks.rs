@@ -1,5 +1,9 @@
 //! What 0.6.0 was the first to store: the mark of shadow mode, the reason `forgotten`, and the ring
-//! of open records.
+//! of open records, a hash in Redis that lists the latest records that have failed or got a 424.
+//!
+//! `fixture` returns what a release has stored, and records it only if its file is missing.
+//! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
+//! today's build too. It returns their number, whose lower bound catches an incomplete fixture.
 
 use std::convert::identity;
 use std::net::SocketAddr;
@@ -18,8 +22,10 @@ use crate::{dump, serving};
 const OLD_KEY: &str = "017f22e2-79b0-7cc3-98c4-dc0c0c07398f";
 /// The path and the key of each request. The first segment of a path is the name of its rule.
 const CASES: [(&str, &str); 4] = [
+    // These two leave records of shadow mode.
     ("/trial/paid", "trial-paid"),
     ("/trial/fail", "trial-fail"),
+    // These two leave failed records: one by the service's 500, one as `forgotten`.
     ("/plain/fail", "plain-fail"),
     ("/dated/paid", OLD_KEY),
 ];
@@ -82,6 +88,7 @@ async fn wait_until_stored(build: Build, folder: &Path, store: &str) {
     .await;
 }
 
+/// The ring counts its entries in the field `n`.
 async fn count_ring_entries(setup: &Setup) -> u64 {
     let count = setup.redis.ask(&["HGET", dump::RING, "n"]).await;
     count.parse().unwrap_or_default()
@@ -94,6 +101,8 @@ async fn record_in_redis(setup: &Setup, build: Build) -> String {
     send_each(envoy.addr(), &origin).await;
 
     wait_until_stored(build, setup.folder(), &setup.arguments("")).await;
+
+    // All cases but `/trial/paid` fail.
     eventually(
         "the ring has all failures, also that of shadow mode",
         async || count_ring_entries(setup).await >= 3,
@@ -116,6 +125,7 @@ async fn describe_ring(setup: &Setup, build: Build, facts: &mut Facts) {
         .filter_map(|line| line.strip_prefix("so far: ")?.split(' ').next())
         .collect();
 
+    // The two are the failed records of the enforced rules, `plain` and `dated`.
     assert_eq!(hints.len(), 2, "{messages}");
     facts.extend(hints.iter().map(|key| format!("the ring names {key}")));
 }
@@ -127,6 +137,7 @@ async fn observe_in_redis(setup: &Setup, build: Build, records: &str) -> Facts {
     describe_ring(setup, build, &mut facts).await;
     let released_entries = count_ring_entries(setup).await;
 
+    // The build answers retries from the release's records.
     let origin = start_origin().await;
     let envoy = setup.envoy(build, &origin).await;
     facts.extend(send_each(envoy.addr(), &origin).await);
@@ -144,6 +155,7 @@ async fn observe_in_redis(setup: &Setup, build: Build, records: &str) -> Facts {
     facts
 }
 
+/// `name` is that of the fixture, and `change` gives the configuration its format of records.
 async fn assert_marks_open(name: &str, change: fn(Value) -> Value) {
     for version in &VERSIONS[5..] {
         let setup = Setup::new(&change(plugin())).await;

@@ -1,4 +1,8 @@
 //! Opens the embedded table and the spilled outbox that `record_memory.rs` wrote with each release.
+//!
+//! The *spilled* outbox is the copy that a VM leaves in Envoy's shared data for its successor.
+//! There are 36 records. The number of each, modulo 6, says how its request has ended: 0 completed,
+//! 1 completed as a tombstone, 2 and 3 failed, 4 released, and 5 is still in flight.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -19,11 +23,14 @@ use crate::fixture::{fixture, report_of, unhex};
 
 /// Ten seconds after the recording.
 const NOW: Timestamp = Timestamp::from_millis(1_010_000);
+/// The records that were written to the table alone.
 const IN_TABLE: std::ops::Range<u8> = 0..24;
+/// The records that are in flight in the table, and whose ends wait in the outbox.
 const IN_OUTBOX: std::ops::Range<u8> = 24..36;
 
 type Table = SharedDataStore<FakeCas>;
 
+/// Envoy's shared data as the release has left it.
 async fn shared_data(version: &'static str) -> FakeCas {
     let values = fixture(version, "memory", async |_| {
         report_of(version, "record_memory.rs")
@@ -46,6 +53,7 @@ fn open(cas: &FakeCas, namespace: &str) -> Result<Table, OpenError> {
     SharedDataStore::open(cas.another_worker(), namespace, &settings, [9; 16])
 }
 
+/// Claims record `number` with the key and the fingerprint that the release gave it.
 fn claim(table: &mut Table, number: u8, owner: u8) -> ClaimReply {
     let terms = ClaimTerms {
         owner: Owner::from_bytes([owner; 16]),
@@ -76,6 +84,8 @@ fn stored_reason(version: &str, number: u8) -> Reason {
 fn assert_whole(table: &mut Table, number: u8, version: &str) {
     let reply = claim(table, number, 1);
     let own = Fingerprint::from_bytes([number + 100; 32]);
+
+    // A released key is claimed anew, so the reply has no earlier fingerprint.
     assert_eq!(
         reply.fingerprint(),
         (number % 6 != 4).then_some(own),
@@ -101,6 +111,7 @@ fn assert_whole(table: &mut Table, number: u8, version: &str) {
     }
 }
 
+/// Takes over the spilled outbox, five seconds after the recording, and writes it to the table.
 fn adopt_outbox(cas: &FakeCas, table: &mut Table) {
     let mut outbox = Outbox::new(1 << 20);
     outbox.adopt(
@@ -108,6 +119,7 @@ fn adopt_outbox(cas: &FakeCas, table: &mut Table) {
         Timestamp::from_millis(1_005_000),
         &mut |_| {},
     );
+    // Two of the twelve records of `IN_OUTBOX` are still in flight, and have nothing to write.
     assert_eq!(outbox.len(), 10);
     outbox.flush(table, NOW, &mut |_| {});
     assert!(outbox.is_empty());
@@ -150,6 +162,7 @@ async fn the_table_and_the_outbox_of_0_8_0_open_whole_with_their_trailers() {
 
 async fn open_whole_with_trailers(version: &'static str) {
     let mut table = open_whole(version).await;
+    // The release gave trailers to every second completed record that has a body.
     for number in [6, 18, 30] {
         let ClaimReply::Completed { response, .. } = claim(&mut table, number, 1) else {
             panic!("{number}")
@@ -184,6 +197,9 @@ async fn the_table_of_0_1_0_is_refused_and_its_outbox_opens_whole() {
         open(&cas, "payments"),
         Err(OpenError::Unreadable { .. })
     ));
+
+    // A new namespace has an empty table. The outbox's writes need the claims of their owners,
+    // which the release derived as `!number`.
     let mut table = open(&cas, "new").unwrap();
     for number in IN_OUTBOX {
         assert_eq!(

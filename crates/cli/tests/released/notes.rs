@@ -3,6 +3,9 @@
 //!
 //! A recorded store has two of them. They differ only in the name of their rule, which says how
 //! their instance has ended, and which a warning repeats.
+//!
+//! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
+//! today's build too. It returns their number, whose lower bound catches an incomplete fixture.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -102,6 +105,8 @@ impl Site {
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis();
         let written = u64::try_from(now).unwrap() - NOTE_AGE_MS;
         let recorded = entries[0]["since"].as_u64().unwrap();
+        // The first entry gets the age `NOTE_AGE_MS`, and all other times keep their distance from
+        // it.
         let shift = |time: &mut Value| match time.as_u64().unwrap() {
             0 => {}
             millis => *time = json!(millis - recorded + written),
@@ -159,6 +164,7 @@ impl Site {
     async fn observe_shared(&self, build: Build, store: &str) -> Facts {
         let other = Self::new().await;
 
+        // The first start shares only the upstream with the note, and the second only the file.
         let mut facts = other.observe_slip(build, store, &self.origin).await;
         facts.extend(self.observe_slip(build, store, &other.origin).await);
         facts.extend(self.observe_restart(build, store).await);
@@ -234,6 +240,7 @@ mod postgres {
     const REVIVE: &str =
         "UPDATE idempotency_v1.records SET expires = extract(epoch FROM now() + '1h') * 1000";
 
+    /// Rewrites the note, which is a row among the records, with `Site::adopt`.
     fn adopt_note(server: &Postgres, site: &Site) {
         let recorded = server.sql(
             "SELECT convert_from(response, 'UTF8') FROM idempotency_v1.records WHERE key = 'run-configurations'",

@@ -1,4 +1,6 @@
 //! A user's program against the library. It must compile unchanged with 0.2.0 and with every later version.
+//!
+//! It is no test itself: `interface.rs` compares today's `report()` with that of each release.
 
 use idempotency::config::{Config, ConfigErrors, StoreConfig, load};
 use idempotency::fingerprint::{FINGERPRINT_VERSION, Fingerprint, FingerprintHasher};
@@ -17,6 +19,7 @@ const CONFIGURATION: &str = r#"{
     ]
 }"#;
 
+/// Stands for Envoy's attributes, of which the scope reads one.
 struct Tenant;
 
 impl Attributes for Tenant {
@@ -25,6 +28,7 @@ impl Attributes for Tenant {
     }
 }
 
+/// Describes what the library makes of a wrong configuration, four requests and a response.
 pub fn report() -> String {
     let config: Config = load(CONFIGURATION.as_bytes()).unwrap();
     let errors: ConfigErrors = load(br#"{"store": {"shared_data": {}}}"#).unwrap_err();
@@ -55,6 +59,7 @@ pub fn report() -> String {
     lines.join("\n") + "\n"
 }
 
+/// Describes the rule, the store key and the fingerprint of a request, or why no rule covers it.
 fn identify(config: &Config, method: &str, path: &str) -> String {
     let headers = HeaderBlock::from_pairs([
         (":method", method),

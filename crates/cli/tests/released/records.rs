@@ -1,4 +1,8 @@
 //! The records that a released filter left in Redis get the same responses, and the same output of the command.
+//!
+//! `fixture` returns a release's dump of Redis, which `Setup::record` produces if it is missing.
+//! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
+//! today's build too. Records are hashes unless they are *compact*, and *sealed* means encrypted.
 
 use std::convert::identity;
 use std::path::Path;
@@ -118,6 +122,7 @@ impl Setup {
         origin.respond("/binary", created().chunk(Vec::from_iter(0..=255_u8)));
         origin.respond("/empty", Reply::status(204));
         origin.respond("/redirect", Reply::status(307).header("location", "/other"));
+        // The body is larger than the rule's `max_response_body_bytes`, 1000.
         origin.respond("/tombstone", created().chunk(vec![b'x'; 2000]));
         origin
             .respond("/status", Reply::status(500))
@@ -144,6 +149,7 @@ impl Setup {
         dump::take(&self.redis).await
     }
 
+    /// Loads the dump into Redis, and ends the lease of the record `abandoned`.
     async fn restore(&self, dump: &str) {
         let found = command(
             Build::Today,
@@ -177,6 +183,8 @@ impl Setup {
                 _ => ask(&envoy, Protocol::Http1, &request(case)).await,
             };
             let runs = origin.executions_of(case) - before;
+
+            // Only the abandoned record is taken over, so only its retry runs.
             assert_eq!(
                 runs,
                 usize::from(case == "abandoned"),
@@ -249,6 +257,7 @@ impl Setup {
         }
 
         for line in lines {
+            // What `list` printed in 0.1.0 needs `--object` today.
             let needs_flag =
                 build == Build::Today && version == "0.1.0" && line.starts_with("list");
             let arguments = self.arguments(&line) + if needs_flag { " --object" } else { "" };
@@ -265,6 +274,7 @@ impl Setup {
     }
 }
 
+/// `name` is that of the fixture, and `change` gives the configuration what that name says.
 async fn assert_records_open(version: &'static str, name: &str, change: fn(Value) -> Value) {
     let setup = Setup::new(&change(plugin_with(
         json!({"max_response_body_bytes": 1000}),
@@ -303,6 +313,8 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
         .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
         .await;
 
+    // Each row has a path, the status of its retry, and the runs. A 500 blocks the key, and a 429
+    // releases it.
     for (path, status, runs) in [
         ("/pay", 200, 1),
         ("/large", 200, 1),

@@ -1,4 +1,8 @@
 //! The kinds of response that 0.3.0 was the first to store are replayed whole: with trailers, of gRPC calls, and compressed.
+//!
+//! `fixture` returns a release's dump of Redis, which `record` produces if it is missing.
+//! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
+//! today's build too. Records are hashes unless they are *compact*, and *sealed* means encrypted.
 
 use std::convert::identity;
 
@@ -50,6 +54,7 @@ fn cases() -> [(&'static str, Request, Reply); 5] {
     ]
 }
 
+/// Starts the build's `envoy/redis.yaml`, with HTTP/2 to the service and the Lua filter for gRPC.
 async fn envoy(setup: &Setup, build: Build, origin: &Origin) -> Envoy {
     const FILTERS: &str =
         "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters";
@@ -63,6 +68,7 @@ async fn envoy(setup: &Setup, build: Build, origin: &Origin) -> Envoy {
     start_linked(bootstrap, &setup.plugin, Pace::PATIENT, setup.redis.addr()).await
 }
 
+/// Sends each request to a release, and dumps its records.
 async fn record(setup: &Setup, build: Build) -> String {
     let origin = Origin::start().await;
     let envoy = envoy(setup, build, &origin).await;
@@ -75,6 +81,7 @@ async fn record(setup: &Setup, build: Build) -> String {
     dump::take(&setup.redis).await
 }
 
+/// Describes what retries get from the dumped records, and what the command prints of them.
 async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
     dump::restore(&setup.redis, records, None).await;
     let (origin, mut facts) = (Origin::start().await, Facts::new());
@@ -82,6 +89,7 @@ async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
 
     for (case, request, _) in cases() {
         let retry = ask(&envoy, H2, &request).await;
+        // INTERNAL leaves a failed record, so that retry is refused. None runs again.
         assert_eq!(
             (retry.is_replay(), origin.executions_of(case)),
             (case != "internal", 0),
@@ -113,6 +121,7 @@ async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
     facts
 }
 
+/// `name` is that of the fixture, and `change` gives the configuration its format of records.
 async fn assert_responses_open(version: &'static str, name: &str, change: fn(Value) -> Value) {
     let setup = Setup::new(&change(plugin_with(json!({"grpc": "protect"})))).await;
     let records = fixture(version, name, async |build| record(&setup, build).await).await;

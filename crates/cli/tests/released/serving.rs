@@ -11,10 +11,12 @@ use crate::fixture::{Facts, describe, prepared};
 
 const SETTLE_SECRET: &str = "whsec_c2VjcmV0LW9mLXRoZS10ZXN0cy13aXRoLTMyLWJ5dGU=";
 
+/// Starts the subcommand `line` with `--json`. Its output goes to a new file in `folder`.
 pub fn start(build: Build, folder: &Path, line: &str) -> Process {
     Process::start(with_json(build, folder, line), folder.join(unique_key()))
 }
 
+/// Starts `run` with `--json`, and waits until it listens.
 pub async fn start_run(build: Build, folder: &Path, line: &str) -> Running {
     Running::spawn(with_json(build, folder, line)).await
 }

@@ -1,4 +1,7 @@
 //! Today's module in a file of 0.5.0, whose detached requests share one HTTP/2 connection.
+//!
+//! A request that made Envoy close that connection would harm the other payments on it. The test
+//! kit sends each of its unusual requests beside another caller's running payment.
 
 use testkit::unusual::{Cases, Service, assert_harmless, relax_listener};
 use testkit::{Envoy, Protocol, replace_text, shipped};
@@ -17,6 +20,9 @@ async fn no_unusual_request_closes_the_shared_connection() {
         "dist/idempotency.wasm",
         Build::Today.module().to_str().unwrap(),
     );
+
+    // The rule must also cover a method that Envoy doesn't know, and the listener must let the
+    // unusual requests in.
     replace_text(&mut bootstrap, r#""PATCH""#, r#""PATCH", "SETTLE""#);
     relax_listener(&mut bootstrap);
 

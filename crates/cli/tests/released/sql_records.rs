@@ -1,5 +1,10 @@
 //! The SQLite file and the PostgreSQL database that a released `idempotency run` left give the same responses, and the same output
 //! of the command. The configuration is the one that the release's `init` wrote.
+//!
+//! `fixture_file` returns what a release has stored, which `Site::record` produces if it is
+//! missing. `assert_kept` checks that each *fact*, a line that `observe` wrote about the release,
+//! holds for today's build too. It returns their number, whose lower bound catches an incomplete
+//! fixture.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -94,10 +99,13 @@ impl Site {
         origin
             .respond("/status", Reply::status(500).chunk("no ledger"))
             .respond("/resolved", Reply::status(500));
+
+        // All cases but the last, `abandoned`, run to their end.
         let (mut run, addr) = self.run(build, &origin).await;
         for case in &CASES[..5] {
             send(addr, &request(case)).await;
         }
+        // The replay shows that all parts of the large response are stored.
         assert!(send(addr, &request("large")).await.is_replay());
         assert_eq!(
             self.command(
@@ -107,6 +115,8 @@ impl Site {
             .code,
             0
         );
+
+        // The kill leaves this record in flight.
         let barrier = origin.hold("/abandoned");
         let _pending = Client::connect(addr, Protocol::Http1)
             .await
@@ -125,6 +135,7 @@ impl Site {
         serving::stop(&mut run.process, "run", &mut Facts::new()).await;
     }
 
+    /// Describes what retries get from the records, and what the commands print of them.
     async fn observe(&self, build: Build) -> Facts {
         let origin = Origin::start().await;
         let (mut run, addr) = self.run(build, &origin).await;
@@ -135,6 +146,7 @@ impl Site {
             })
             .await;
             let other = send(addr, &request(case).body("amount=2")).await;
+            // Only the released key has no record, so only its retry runs.
             assert_eq!(
                 origin.executions_of(case),
                 usize::from(case == "released"),

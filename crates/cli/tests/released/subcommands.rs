@@ -1,4 +1,7 @@
 //! The JSON members, exit codes, codes of findings and metrics that the command has had since 0.3.0.
+//!
+//! `assert_kept` checks that each *fact*, a line that `observe` wrote about a release, holds for
+//! today's build too. It returns their number, whose lower bound catches an incomplete fixture.
 
 use serde_json::json;
 use testkit::files::read;
@@ -70,6 +73,7 @@ async fn the_subcommands_on_files_print_the_released_members() {
 
 /// The codes in a release's source, one a line.
 fn codes(build: Build) -> String {
+    // The file with the table of codes, and the text on either side of a code in it.
     let (file, before, after) = match build {
         Build::Released("0.3.0") => ("crates/cli/src/validate/codes.rs", "    \"", "\","),
         Build::Released(_) | Build::Today => ("crates/lint/src/codes.rs", " = \"", "\" {"),
@@ -114,9 +118,12 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
         assert_eq!(allowing(&codes)["allow_mistakes"], json!([]));
     }
 
+    // An unknown code is a mistake, so the check above can fail.
     assert_ne!(allowing("no-such-code")["allow_mistakes"], json!([]));
 }
 
+/// Makes each subcommand print every kind of event once. `serving::stop` turns the events into
+/// facts.
 #[tokio::test(flavor = "multi_thread")]
 async fn run_verify_and_the_console_print_the_released_members() {
     let observe = async |build| {
@@ -126,6 +133,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
             tempfile::tempdir().unwrap(),
         );
         let (folder, mut facts) = (folder.path(), Facts::new());
+        // The rename keeps `run` from reading half a file.
         let rules = |text: &str| {
             std::fs::write(folder.join("draft"), text).unwrap();
             std::fs::rename(folder.join("draft"), folder.join("rules.yaml")).unwrap();
@@ -152,6 +160,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
         let url = listening["url"].as_str().unwrap();
         let addr = run.addr;
 
+        // A payment fails, and an operator resolves it in the console, which prints an audit line.
         let (key, failing) = new_payment("/pay/fail");
         send_once(addr, Protocol::Http1, &failing).await.unwrap();
         let refused = send_once(addr, Protocol::Http1, &failing).await.unwrap();
@@ -170,6 +179,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
             .await;
         run.process.wait_event("audit").await;
 
+        // A gRPC call has further members.
         send_once(
             addr,
             Protocol::Http2,
@@ -202,6 +212,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
             &mut facts,
         );
 
+        // Another scope is refused as a reload. Shadow mode is accepted with a warning.
         rules(&RULES.replace("x-account-id", "x-tenant"));
         run.process.wait_event("reload_failed").await;
         rules(&RULES.replace("name: pay,", "name: pay, mode: shadow,"));
@@ -217,6 +228,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
         console.wait_event("console").await;
         serving::stop(&mut console, "console", &mut facts).await;
 
+        // A start that fails prints an error.
         let nowhere = Port::new();
         let line = format!(
             "run {places} --scope shared --redis redis://{} --password-file password",

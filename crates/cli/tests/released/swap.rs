@@ -26,6 +26,7 @@ fn with_module_of(version: &'static str) -> envoy::Builder {
     Envoy::builder().native(false).wasm(Wasm::File(path))
 }
 
+/// Updates the listener to today's module. The error is Envoy's reason to reject it.
 async fn swap(envoy: &mut Envoy) -> Result<(), String> {
     envoy
         .reload(|listener| listener.filter_mut().wasm = Wasm::Dist)
@@ -90,6 +91,7 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     assert_eq!(ask(&envoy, H1, &failed).await.status, 500);
     let running = HeldRequest::start(&envoy, &origin, H1, "/pay").await;
 
+    // Today's module finds each of those records in its state.
     swap(&mut envoy).await.unwrap();
     assert_eq!(
         ask(&envoy, H1, &running.request).await.kind(),
@@ -152,6 +154,7 @@ fn with_old_link(
     );
     replace_text(&mut bootstrap, "0.1s", Pace::STEADY.op_timeout);
     move_cluster(&mut bootstrap, "redis", redis);
+    // The first listener and the first cluster are those of the clients and the service.
     let of_link =
         |kind: &str| bootstrap["static_resources"][kind].as_array().unwrap()[1..].to_vec();
 
@@ -164,6 +167,8 @@ fn with_old_link(
         .internal_listeners()
 }
 
+/// The release still has a result in its outbox at the swap. Its VM *spills* that into Envoy's
+/// shared data, and today's module writes it to Redis.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_a_release_owes_is_made_after_the_swap() {
     for (version, size) in VERSIONS
@@ -197,6 +202,7 @@ async fn a_write_that_a_release_owes_is_made_after_the_swap() {
         let (response, ()) = tokio::join!(ask(&envoy, H1, &request), outage);
         envoy.wait_metric("outbox", 1, PATIENCE).await;
 
+        // The link of 0.1.0 loads the module too, so it must be swapped as well.
         if version == "0.1.0" {
             std::fs::copy(Build::Today.module(), &link_module).unwrap();
             envoy.replace_link().await;
@@ -204,6 +210,7 @@ async fn a_write_that_a_release_owes_is_made_after_the_swap() {
         swap(&mut envoy).await.unwrap();
         envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
 
+        // Redis is back.
         relay.lead_to(redis.addr());
         eventually("a replay", async || {
             ask(&envoy, H1, &request).await.is_replay()

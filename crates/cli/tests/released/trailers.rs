@@ -1,4 +1,6 @@
 //! A release that can't read a response with trailers neither replays it without them nor runs its request again.
+//!
+//! Trailers are stored since 0.3.0. An earlier release answers the retry of such a record with 503.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -8,6 +10,7 @@ use crate::build::{Build, VERSIONS, sealing, start_linked, with_http2};
 
 const H2: Protocol = Protocol::Http2;
 
+/// A response with the trailer `x-sum: 7`.
 fn summed() -> Reply {
     Reply::status(201).chunk("paid").trailer("x-sum", "7")
 }
@@ -28,6 +31,7 @@ async fn assert_replayed_whole(envoy: &Envoy, request: &Request) {
     );
 }
 
+/// Replaces the module of the running Envoy.
 async fn load(envoy: &mut Envoy, build: Build) {
     envoy
         .reload(|listener| listener.filter_mut().wasm = Wasm::File(build.module()))
@@ -37,6 +41,7 @@ async fn load(envoy: &mut Envoy, build: Build) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_on_the_same_redis_refuses_the_retry() {
+    // The last case has encrypted records, which 0.1.0 lacks.
     let plain = BEFORE_0_3_0.map(|version| (version, permissive_plugin()));
     for (version, plugin) in plain
         .into_iter()
@@ -77,6 +82,8 @@ async fn after_a_rollback_the_embedded_table_keeps_the_record() {
     let (key, request) = new_payment("/pay");
     assert_eq!(ask(&envoy, H2, &request).await.status, 201);
     assert_replayed_whole(&envoy, &request).await;
+
+    // After the rollback the retry is refused, and after the next upgrade it is replayed again.
     load(&mut envoy, Build::Released("0.2.0")).await;
     assert_eq!(
         ask(&envoy, H2, &request).await.kind(),
@@ -87,6 +94,7 @@ async fn after_a_rollback_the_embedded_table_keeps_the_record() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
+/// A VM that is replaced *spills* its outbox into Envoy's shared data, for the next one to write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_writes_a_spilled_response_whole() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -99,6 +107,9 @@ async fn a_release_writes_a_spilled_response_whole() {
         .origin_addr(origin.addr())
         .start()
         .await;
+
+    // Redis is cut off while the service works, so the result stays in the outbox of today's
+    // module.
     let barrier = Barrier::new();
     origin.respond(
         "/pay",
@@ -116,6 +127,7 @@ async fn a_release_writes_a_spilled_response_whole() {
     tokio::join!(ask(&envoy, H2, &request), outage);
     envoy.wait_metric("outbox", 1, PATIENCE).await;
 
+    // The release takes the outbox over and writes it, but can't replay what it has written.
     load(&mut envoy, Build::Released("0.2.0")).await;
     envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
     relay.lead_to(redis.addr());
@@ -127,6 +139,8 @@ async fn a_release_writes_a_spilled_response_whole() {
         ask(&envoy, H2, &request).await.kind(),
         refusal(503, "store-unavailable")
     );
+
+    // Today's module finds the trailers in that record.
     load(&mut envoy, Build::Today).await;
     eventually("a replay", async || {
         ask(&envoy, H2, &request).await.is_replay()

@@ -1,4 +1,7 @@
 //! What `run` says when a request shows that the set-up has a flaw.
+//!
+//! `run` prints a line for each covered request. Requests of the test kit come from the account
+//! `alice`, and `Running::init` writes a file with `init` and runs that.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -7,6 +10,7 @@ use testkit::envoy::binary;
 use testkit::scratch::Scratch;
 use testkit::{End, Origin, RawOrigin, RawReply, Redis, Reply, Request, eventually, new_payment};
 
+/// How often `text` is in the output.
 fn times(running: &Running, text: &str) -> usize {
     running.output().matches(text).count()
 }
@@ -26,6 +30,8 @@ rules:
 - { name: api, scope: [{ authorization: true }] }
 ";
     let (origin, scratch) = (Origin::start().await, Scratch::new());
+
+    // The scope's cookie gets its own value again at one path, and a new value at the other.
     origin.respond(
         "/form/steady",
         Reply::ok("").header("set-cookie", "session=s3cret; Max-Age=60"),
@@ -78,6 +84,7 @@ rules:
         );
     }
 
+    // The advice comes once, and no credential is printed.
     settle(&running).await;
     assert_eq!(
         (
@@ -88,6 +95,8 @@ rules:
     );
 }
 
+/// Two things that a browser sees: the `server` header is the service's, also in a replay, and a
+/// refused request from another origin gets advice on CORS, once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_services() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -117,9 +126,11 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     settle(&running).await;
     assert_eq!(times(&running, "cors: { origins"), 0);
 
+    // These lack a key, so they are refused.
     for _ in 0..2 {
         assert_eq!(running.ask(&from("https://shop.test")).await.status, 400);
     }
+    // Two payments, two requests without advice, the one of `settle`, and these two.
     eventually("each request has its line", async || {
         running.events("request").len() == 7
     })
@@ -150,6 +161,7 @@ async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
         (424, 1)
     );
 
+    // Envoy's own reason appears for a further request.
     assert_eq!(running.ask(&new_payment("/pay").1).await.status, 502);
     running
         .wait_output("content length not allowed in 1xx or 204")
@@ -193,6 +205,7 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
     })
     .await;
 
+    // A client that sends the mark of `run` itself is not taken for a proxy.
     running
         .ask(
             &new_payment("/pay")

@@ -12,6 +12,7 @@ use testkit::{
     Origin, Port, Protocol, Reply, Request, deep_merge, eventually, new_payment, refusal, send_once,
 };
 
+/// The options for tokens of `Issuer`. The last two are the audience.
 const CLAIMS: [&str; 6] = [
     "--scope",
     "jwt:sub",
@@ -31,7 +32,9 @@ impl Issuer {
         Self(EcdsaKeyPair::from_pkcs8(&ES256, document.as_ref(), &random).unwrap())
     }
 
+    /// The public key as a JSON Web Key Set.
     fn key_set(&self) -> String {
+        // The key is one byte for its format, and then two coordinates.
         let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
         json!({ "keys": [{ "kty": "EC", "crv": "P-256", "alg": "ES256", "x": BASE64.encode(x), "y": BASE64.encode(y) }] }).to_string()
     }
@@ -64,6 +67,7 @@ fn now() -> u64 {
         .as_secs()
 }
 
+/// A copy of `request` with this `Authorization` header.
 fn with(request: &Request, credentials: &str) -> Request {
     request.clone().header("authorization", credentials)
 }
@@ -71,6 +75,7 @@ fn with(request: &Request, credentials: &str) -> Request {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without_a_valid_one() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
+    // The file has a byte order mark and a Windows line break, which must not matter.
     scratch.put("keys.json", &format!("\u{feff}{}\r\n", issuer.key_set()));
     let options = [
         &CLAIMS[..],
@@ -83,6 +88,9 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     let token = issuer.bearer(&json!({}));
     let first = running.ask(&with(&payment, &token)).await;
     assert_eq!(origin.requests()[0].header("authorization"), Some(&*token));
+
+    // Neither a new token, nor the case of the scheme, nor another `x-account-id` changes the
+    // caller.
     let renewed = issuer
         .bearer(&json!({ "exp": now() + 900 }))
         .replace("Bearer", "bearer");
@@ -116,6 +124,8 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     );
 
     let payload = token.split('.').nth(1).unwrap();
+    // In turn: another signer, expired, another issuer, another audience, no subject, no signature,
+    // and no token.
     let refused = [
         Issuer::new().bearer(&json!({})),
         issuer.bearer(&json!({ "exp": now() - 60 })),
@@ -171,6 +181,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
             .ran()
     );
 
+    // A request that no rule covers needs no token, and a wrong one reaches the service as it is.
     for uncovered in [
         Request::get("/pay/x"),
         Request::post("/login"),
@@ -183,6 +194,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
         Some(&*refused[0])
     );
 
+    // The output names the reason of a refusal, but has no token.
     let says_why = |event: &Value| event["token_failure"] == "Jwt is expired";
     eventually("the reason is printed", async || {
         running.events("request").iter().any(says_why)
@@ -194,6 +206,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_a_server_gives_later_are_used() {
     let (origin, port, issuer) = (Origin::start().await, Port::new(), Issuer::new());
+    // Nothing listens on this port yet.
     let keys = format!("http://{}/.well-known/jwks.json?v=1", port.addr());
     let options = [
         &CLAIMS[..],
@@ -256,6 +269,8 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
         running.ask(&with(&payment, &issuer.bearer(&claims))).await
     };
 
+    // No client, another client in `client_id`, which counts before `azp`, and a list in place of a
+    // name.
     for claims in [
         json!({}),
         json!({"client_id": "other", "azp": "web"}),
@@ -273,6 +288,7 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
         "{first:?}"
     );
 
+    // The right client doesn't excuse another issuer.
     assert_eq!(
         (
             ask(json!({"client_id": "web", "iss": "other"}))
@@ -295,6 +311,7 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
     running.wait_output("a replay outlives a logout").await;
 
     let (key, payment) = new_payment("/pay");
+    // Sends the payment with these `Cookie` lines, and a body of just the size of `--max-body`.
     let ask = async |protocol, lines: &[&str]| {
         let request = lines
             .iter()
@@ -311,6 +328,7 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
                 .await
                 .replays(&first)
         );
+        // Two sessions are refused, and so is none.
         for lines in [&["koa:sess=s3cret", "koa:sess=other"][..], &["theme=dark"]] {
             assert_eq!(
                 ask(protocol, lines).await.kind(),
@@ -321,6 +339,7 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
     }
     assert_eq!(origin.executions_of(&key), 1);
 
+    // Another session is another caller.
     assert!(ask(Protocol::Http1, &["koa:sess=other"]).await.ran());
     assert!(
         !running.output().contains("s3cret") && !running.output().contains("per_connection_buffer")

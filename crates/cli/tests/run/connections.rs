@@ -19,6 +19,8 @@ async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
         "--scope",
         "shared",
     ];
+
+    // `run` keeps 256 files for itself, and counts two for each client: (456 - 256) / 2 = 100.
     let running =
         Running::from_command(after_script(scratch.path(), "ulimit -n 456", &arguments)).await;
     let idle: Vec<_> = (0..120)
@@ -27,6 +29,8 @@ async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
     running
         .wait_output("100 connections are open, which is the limit")
         .await;
+
+    // Once those connections are gone, there is room again.
     drop(idle);
     let (key, payment) = new_payment("/pay");
     eventually("a new client is served", async || {
@@ -40,6 +44,8 @@ async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
+    // The first instance has TLS, and a client that never begins its handshake. It is checked last,
+    // so that its time limit runs meanwhile.
     let (origin, tls) = (Origin::start().await, Tls::new("DNS:localhost"));
     let options = [
         "--scope",
@@ -52,6 +58,8 @@ async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
     let secure = Running::start(&url(&origin), &options).await;
     let mut silent = TcpStream::connect(secure.addr).unwrap();
 
+    // The second has a client that sends half a head. A stop that waited for it would take 10
+    // minutes.
     let mut running =
         Running::start(&url(&origin), &["--scope", "shared", "--timeout", "10m"]).await;
     let mut slow = TcpStream::connect(running.addr).unwrap();
@@ -63,6 +71,7 @@ async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
         (Some(0), 1)
     );
 
+    // The first instance has closed the silent connection.
     silent.set_read_timeout(Some(PATIENCE)).unwrap();
     assert_eq!(silent.read(&mut [0]).map_err(|error| error.kind()), Ok(0));
 }

@@ -33,6 +33,8 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
     let operator =
         Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
 
+    // The rule `refund` comes with a reload, with a `record_ttl` of 2 days. The edit to 9 days is
+    // refused, because it also changes the scope.
     // Envoy has the rule neither at its start, nor as the file has it in the end.
     let second = format!("{FIRST}- {{ name: refund, record_ttl: 2d }}\n");
     std::fs::write(&file, &second).unwrap();
@@ -50,6 +52,8 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
     assert_eq!(running.ask(&refund).await.status, 500);
     let refused = running.ask(&refund).await;
     assert_eq!(refused.kind(), refusal(424, "failed"));
+
+    // The operator pastes the 424 into the console, and resolves its record.
     let record = operator.find(&refused.text()).await;
     let answer = [
         ("action", "resolve"),
@@ -59,11 +63,15 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
         ("body", "refunded"),
     ];
     operator.change(&record, &answer).await.expect(200, "Done");
+
+    // The audit line names the rule.
     let [audit] = <[_; 1]>::try_from(running.events("audit")).expect("the line precedes the page");
     assert_eq!(
         [&audit["by"], &audit["note"], &audit["rule"]],
         ["ada", "booked", "refund"]
     );
+
+    // The record lives for the 2 days that Envoy runs with, 172,800 s, less an hour at most.
     let seconds: u32 = redis
         .ask(&["TTL", audit["redis_key"].as_str().unwrap()])
         .await
@@ -72,6 +80,7 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
         .unwrap();
     assert!((169_200..=172_800).contains(&seconds), "{seconds}");
 
+    // Retries get the operator's answer, and the console's chart counts them.
     eventually("the chart has a replay", async || {
         let retry = running.ask(&refund).await;
         assert_eq!((retry.status, retry.text().as_str()), (201, "refunded"));

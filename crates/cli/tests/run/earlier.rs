@@ -1,4 +1,7 @@
 //! The start of `run` compares its configuration with the earlier ones on a shared store.
+//!
+//! `run` keeps a *note* in the store, which lists the configurations whose records may still exist.
+//! A *slip* is an edit by which retries would no longer find their records, here another scope.
 
 use std::process::Command;
 
@@ -13,6 +16,8 @@ const NOT_NOTED: &str = "the configuration can't be noted in the store";
 /// The narrowest user in docs/deploy/redis.md, for records that are hashes.
 const FILTER_RIGHTS: &str =
     "-@all ~idem:* +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
+/// Both the password of the Redis user `shop`, and a constant in the scope that the note must not
+/// show.
 const SECRET: &str = "s3cret";
 
 /// A service, with the folder of its configuration.
@@ -58,6 +63,7 @@ impl Service {
         }
     }
 
+    /// Starts `run` with these settings in its rule, and with records that are hashes.
     async fn start(&self, rule: &Value) -> Running {
         self.write(rule, &json!({ "format": "hash" }));
         Running::from_command(self.command()).await
@@ -92,6 +98,7 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     let neighbour = other.start(&json!({ "namespace": "other" })).await;
     assert_eq!(stop(neighbour).await, "");
 
+    // The second start still warns: the first has not made the slip the accepted configuration.
     for _ in 0..2 {
         let said = stop(shop.start(&slip).await).await;
         assert!(
@@ -101,6 +108,7 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
         assert_eq!(said.matches(WARNING).count(), 1, "{said}");
     }
 
+    // With the slip undone, the record is found again.
     let running = shop.start(&json!({})).await;
     assert!(first.ran() && running.ask(&payment).await.replays(&first));
     assert_eq!(shop.origin.executions_of(&key), 1);
@@ -108,6 +116,7 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     shop
 }
 
+/// `list` shows the payment, and doesn't take the note for a record.
 fn assert_lists_one_record(shop: &Service) {
     let listed = Cli::new(&["list"])
         .with(|command| shop.prepare(command))
@@ -117,6 +126,7 @@ fn assert_lists_one_record(shop: &Service) {
     assert_eq!(names.count(), 1, "{listed:?}");
 }
 
+/// Creates the Redis user `shop`, or changes its rights.
 async fn set_rights(redis: &Redis, rights: &str) {
     let password = format!(">{SECRET}");
     let user = ["ACL", "SETUSER", "shop", "on", &password, "resetkeys"];
@@ -132,10 +142,12 @@ async fn a_slip_is_named_on_redis_with_the_rights_of_the_filter_alone() {
 
     let note = redis.command("HGET idem:run-configurations note").await;
     assert!(note.contains("x-account-id") && !note.contains(SECRET));
+    // Records live for 24 hours by default.
     let seconds = redis.ask(&["TTL", "idem:run-configurations"]).await;
     let hours = seconds.parse::<u64>().unwrap() / 3600;
     assert_eq!(hours, 24, "it outlasts the records, and no more");
 
+    // `list` needs more rights than the filter.
     set_rights(&redis, "+@all ~idem:*").await;
     assert_lists_one_record(&shop);
 }
@@ -152,6 +164,7 @@ async fn a_slip_is_named_on_postgres_with_a_role_that_may_create_nothing() {
     let shop = assert_a_slip_is_named(&store).await;
     assert_lists_one_record(&shop);
 
+    // A role that can't write the note still reads it, and gets both warnings.
     postgres.sql("REVOKE INSERT, UPDATE ON idempotency_v1.records FROM shop");
     let said = stop(shop.start(&json!({ "namespace": "new" })).await).await;
     assert!(
@@ -166,6 +179,7 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
     let shop = Service::new(&format!("redis://{}", cluster.addrs()[0])).await;
     let prefix = json!({ "key_prefix": "shop:" });
 
+    // Only the reload enforces the rule, and the kill leaves no time to write the note at the stop.
     shop.write(&json!({ "mode": "shadow" }), &prefix);
     let mut running = Running::from_command(shop.command()).await;
     shop.write(&json!({}), &prefix);
@@ -174,6 +188,7 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
     running.signal(libc::SIGKILL);
     assert_eq!(running.exit_code().await, None);
 
+    // The next start changes two things, and is warned of each.
     let fingerprint = json!({ "fingerprint": { "headers": ["x-a"] } });
     shop.write(&fingerprint, &json!({ "key_prefix": "moved:" }));
     let running = Running::from_command(shop.command()).await;
@@ -209,6 +224,7 @@ async fn a_rule_that_was_off_at_the_start_is_compared_when_a_reload_enforces_it(
     assert!(running.ask(&new_payment("/pay").1).await.ran());
     assert_eq!(stop(running).await, "");
 
+    // The namespace differs from that of the first start, whose record is still there.
     let running = shop.start(&json!({ "mode": "off" })).await;
     running.wait_output("no longer enforced").await;
     shop.write(&json!({ "namespace": "new" }), &json!({ "format": "hash" }));

@@ -1,4 +1,8 @@
-//! The file with the member `run`, and how the subcommands find it.
+//! `idempotency.yaml` with the member `run`: how the subcommands find it, and what `init`,
+//! `validate`, `explain` and the help make of its options.
+//!
+//! `expect(code, text)` asserts the exit code and a part of the output. Nothing listens at
+//! `127.0.0.1:1`.
 
 use std::path::Path;
 
@@ -9,6 +13,7 @@ use testkit::{Origin, Redis, RedisServer, Reply, Request, Tls, new_payment, refu
 
 /// The ID of a user who doesn't run the tests.
 const NOBODY: u32 = 65534;
+/// What a subcommand says when it has found the file by itself.
 const USING: &str = "using idempotency.yaml in this folder";
 const RULES: &str = "rules: [{ name: pay, scope: [{ header: x-user }] }]\n";
 
@@ -38,6 +43,7 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     assert_eq!(failed.kind(), refusal(424, "failed"));
     let instance = failed.json()["instance"].as_str().unwrap().to_owned();
 
+    // Each record command finds the store and the rule in the folder's file.
     assert!(run(&["list"]).expect(0, "failed").err.contains(USING));
     run(&["inspect", "--key", &key, "--scope", "x-account-id=alice"]).expect(0, "failed");
     run(&["resolve", &instance, "--status", "201", "--yes"]).expect(0, USING);
@@ -68,6 +74,7 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
         running.ask(&upload("other")).await.replays(&first) && origin.executions_of("upload") == 1
     );
 
+    // An option under `run` can't be reloaded.
     let file = scratch.path().join("idempotency.yaml");
     std::fs::write(
         &file,
@@ -98,10 +105,12 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
         &format!("inspect --key k --redis {redis}"),
     ];
 
+    // First the folder has no file.
     for line in incomplete {
         run(line).expect(2, "this folder has no idempotency.yaml");
     }
 
+    // Then it has one with a mistake, whose message shows that it was read.
     let file = scratch.put(
         "idempotency.yaml",
         &format!("run: {{ upstream: 7 }}\n{RULES}"),
@@ -117,6 +126,7 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
         );
     }
 
+    // The store has no record `ab`, hence the exit code 1.
     // These have all their arguments, so the broken file is not read.
     for (line, code) in [
         ("list", 0),
@@ -132,6 +142,7 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
         );
     }
 
+    // Options of the rule on the command line mean that the file is not used.
     run("run --scope shared").expect(2, "--upstream: missing");
     run("run --inline").expect(2, "--scope is missing");
 
@@ -172,6 +183,7 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
                 .out
                 .contains("embedded")
         );
+        // The advice on `ENVOY_PATH` shows that the store has passed its check.
         start(
             scratch.path(),
             &[
@@ -186,6 +198,7 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
         .expect(2, "ENVOY_PATH");
     }
 
+    // Without `--redis`, the last file's own Redis is tried.
     run("list").expect(3, "127.0.0.1:1");
 }
 
@@ -242,6 +255,7 @@ fn another_store_under_run_is_a_changed_store() {
             .filter(|it| it["code"] == "changed-store")
             .map(|it| (it["path"].as_str().unwrap(), it["line"].as_u64().unwrap()))
             .collect();
+        // The finding points at `store`, which is line 4 of the file.
         assert_eq!(
             places,
             Vec::from_iter(is_changed.then_some(("run.store", 4))),
@@ -253,6 +267,8 @@ fn another_store_under_run_is_a_changed_store() {
 #[test]
 fn validate_and_run_find_the_same_mistakes() {
     let (scratch, tls, other) = (Scratch::new(), Tls::new("DNS:a"), Tls::new("DNS:a"));
+
+    // The configuration is in `sub`, and its paths are relative to that folder.
     std::fs::create_dir(scratch.path().join("sub")).unwrap();
     for (name, text) in [
         ("chain", read(tls.certificate())),
@@ -318,14 +334,17 @@ fn validate_and_run_find_the_same_mistakes() {
                 mistake
             },
         );
+        // Two rows have the password `sesame`.
         assert!(!format!("{checked:?}{started:?}").contains("sesame"));
     }
 }
 
+/// The *snippet* is what `envoy-snippet` prints for an Envoy of the user's own.
 #[test]
 fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     let scratch = Scratch::new();
     let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
+    // `init -` prints the file instead of writing it.
     let init = |options: &str| run(&format!("init - --upstream 127.0.0.1:8080 {options}"));
     run("init --upstream 127.0.0.1:8080 --path /api/ --path /api --path /")
         .expect(0, "next: idempotency run\n");
@@ -339,6 +358,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         "{yaml}"
     );
 
+    // The snippet can't use an SQLite file by itself, and has no options of `run`.
     run("validate --strict").expect(0, "ok, rules api, api.2, default");
     run("envoy-snippet idempotency.yaml")
         .expect(2, "`serve-store --store`")
@@ -353,6 +373,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     ))
     .expect(0, "ok, rules");
 
+    // A file in another folder still names the certificate of the folder where `init` ran.
     std::fs::create_dir(scratch.path().join("sub")).unwrap();
     run("init sub/a.yaml --upstream 127.0.0.1:8080 --tls-cert chain --tls-key key")
         .expect(0, "run --config sub/a.yaml");
@@ -361,6 +382,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         &format!("{}/chain", scratch.path().canonicalize().unwrap().display()),
     );
 
+    // Options combine with recipes.
     init("--recipe stripe --path /hooks/s")
         .expect(0, r#"path: { prefix: "/hooks/s" } }"#)
         .expect(0, "on_abandoned: takeover");
@@ -371,6 +393,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         .expect(0, r#"exact: "/rpc""#)
         .expect(0, r#"timeout: "2m""#);
 
+    // Wrong options are refused.
     for (options, mistake) in [
         (
             "--recipe stripe --recipe github --path /hooks",
@@ -390,6 +413,8 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     }
 
     run("init - --listen 80").expect(2, "--upstream: missing");
+
+    // A password in the environment doesn't get into the file.
     let ended = Cli::new(&["init", "-", "--upstream", "127.0.0.1:8080"])
         .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
         .env("REDIS_PASSWORD", "sesame")
@@ -406,6 +431,7 @@ fn the_help_leads_with_what_most_people_need() {
     };
     for subcommand in ["run", "init", "list", "resolve", "validate", "serve-store"] {
         let help = help(&format!("{subcommand} --help"));
+        // The long options before the examples, in their order.
         let flags = help
             .split("Example")
             .next()
@@ -422,6 +448,7 @@ fn the_help_leads_with_what_most_people_need() {
         );
     }
 
+    // Completion offers `--sentinel` only where it works.
     let completions = help("completions fish");
     let offers = |name: &str| {
         completions

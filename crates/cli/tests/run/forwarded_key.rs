@@ -1,4 +1,5 @@
-//! `run --forward-key-as`.
+//! `run --forward-key-as` gives the service the key under another header name. A proxy in Go would
+//! resend a request that has `Idempotency-Key` or `X-Idempotency-Key`.
 
 use testkit::cli::{Running, run, run_in, url};
 use testkit::grpc::new_call;
@@ -31,6 +32,7 @@ fn assert_renamed(origin: &Origin, key: &str) {
     assert_eq!(origin.executions(|seen| seen.header(NAME) == Some(key)), 1);
 }
 
+/// Adds headers that a client could use to pass another key to the service.
 fn with_forgeries(request: Request) -> Request {
     request
         .header("X-Operation-Key", "forged")
@@ -45,6 +47,7 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
     let store = scratch.path().join("records.db");
     let options = ["--config", &file, "--store", store.to_str().unwrap()];
 
+    // A payment from before the option is still replayed with it.
     let mut running = Running::start(&url(&origin), &options).await;
     let (earlier_key, earlier) = new_payment("/detached");
     let first = running.ask(&earlier).await;
@@ -56,6 +59,7 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
     assert!(first.ran() && running.ask(&earlier).await.replays(&first));
     assert_eq!(origin.executions_of(&earlier_key), 1);
 
+    // The header is renamed on each way to the service, for HTTP and for gRPC.
     for path in ["/inline", "/detached", "/shadow", "/uncovered"] {
         let (key, payment) = new_payment(path);
         let payment = with_forgeries(payment);
@@ -71,6 +75,7 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
         assert_renamed(&origin, &key);
     }
 
+    // These rules read the key from another header. An `Idempotency-Key` beside it is ambiguous.
     for (path, header) in [("/own", "x-order-key"), ("/hook", "webhook-id")] {
         let key = unique_key();
         let request = with_forgeries(Request::post(path).header(header, &key));
@@ -80,14 +85,18 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
         assert_eq!(running.ask(&request).await.status, 200, "{path}");
         assert_renamed(&origin, &key);
     }
+
+    // A header that is only a source of the key stays beside the new one.
     let hook = origin.requests().pop().unwrap();
     assert_eq!(hook.header("webhook-id"), hook.header(NAME));
 
+    // Without a key, the client's own header of the new name is removed.
     running
         .ask(&Request::post("/uncovered").header(NAME, "forged"))
         .await;
     assert_eq!(origin.requests().pop().unwrap().header(NAME), None);
 
+    // A rule with a further header for the key can't be reloaded.
     scratch.put(
         "rules.yaml",
         &format!("{RULES}- {{ name: new, header: x-new }}"),
@@ -115,6 +124,7 @@ fn a_name_that_would_not_help_or_would_do_harm_is_refused() {
         run(&[&init[..], &["--forward-key-as", name]].concat()).expect(2, why);
     }
 
+    // `validate` finds such mistakes in a file too.
     let scratch = Scratch::new();
     let yaml = run(&[&init[..], &["--forward-key-as", "X-Operation-Key"]].concat()).out;
     let validate = |yaml: &str| {

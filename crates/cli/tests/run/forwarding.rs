@@ -1,9 +1,13 @@
 //! Which forwarding headers reach the service.
+//!
+//! `run` believes those of a trusted proxy. The tests' clients are on loopback, which is trusted
+//! unless `--trusted-proxy` is `none`.
 
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
 use testkit::{Origin, Request, Seen, new_payment, unique_key};
 
+/// What a proxy in front of `run` sends.
 const SENT: [(&str, &str); 7] = [
     ("x-forwarded-for", "203.0.113.7, 10.0.0.1"),
     ("x-forwarded-proto", "https"),
@@ -46,6 +50,7 @@ async fn seen(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<
         );
 
         let seen = origin.requests().pop().unwrap();
+        // All of those are removed, and Envoy sets `x-envoy-external-address` to its real peer.
         for (name, _) in steering {
             assert_eq!(
                 seen.header(name),
@@ -69,6 +74,7 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
     ];
     let running = Running::start(&url(&origin), &arguments).await;
 
+    // The peer is appended to `x-forwarded-for`, and the other headers arrive unchanged.
     for seen in seen(&origin, &running, &SENT).await {
         assert_eq!(
             seen.header_lines("x-forwarded-for"),
@@ -138,6 +144,8 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
             seen.header("x-request-id")
                 .is_some_and(|id| id != "request-7")
         );
+        // Envoy has replaced the three headers above. The other four are removed, and so is the
+        // spelling with underscores.
         for name in SENT[2..6]
             .iter()
             .map(|(name, _)| *name)

@@ -1,4 +1,4 @@
-//! `idempotency run --grpc`.
+//! `idempotency run --grpc` protects gRPC calls, and still serves plain HTTP.
 
 use testkit::cli::{Running, run, url};
 use testkit::grpc::{self, new_call};
@@ -16,10 +16,13 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
             .await
             .unwrap()
     };
+
+    // The start lines suggest a call to try.
     running
         .wait_output("grpcurl -plaintext -v -H 'Idempotency-Key: order-1' -H 'x-account-id: alice'")
         .await;
 
+    // A call runs once, and its retry is a replay.
     let (key, pay) = new_call("/shop.Payments/Pay");
     let first = call(&pay).await;
     assert_eq!(
@@ -31,6 +34,7 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
     assert_eq!(origin.executions_of(&key), 1);
     running.wait_output("POST /shop.Payments/Pay OK ").await;
 
+    // A call whose client leaves runs to its end. The retry gets OK and its one message.
     let barrier = origin.hold("/shop.Payments/Slow");
     let (key, slow) = new_call("/shop.Payments/Slow");
     let pending = Client::connect(running.addr, Protocol::Http2)
@@ -52,6 +56,7 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
         (Some(0), 1, 1)
     );
 
+    // A call without a key gets INVALID_ARGUMENT, which is 3, but a health check needs no key.
     assert_eq!(
         call(&Request::grpc("/shop.Payments/Pay", ""))
             .await
@@ -83,6 +88,7 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
     assert!(running.ask(&order).await.replays(&first));
     assert_eq!(origin.executions_of(&key), 1);
 
+    // A request's trailers don't reach the service, whether a rule covers it or not.
     let (key, covered) = new_payment("/signed");
     for request in [covered, Request::new("PUT", "/signed").body("unprotected")] {
         assert_eq!(

@@ -1,4 +1,7 @@
 //! `idempotency init` writes a file that every subcommand takes.
+//!
+//! `init -` prints the file instead of writing it, and `expect(code, text)` asserts the exit code
+//! and a part of the output. Without `--upstream`, the file has the embedded store.
 
 use testkit::cli::{run, run_in};
 use testkit::files::read;
@@ -23,6 +26,7 @@ fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
         let whole = run(&["envoy-snippet", "idempotency.yaml", "--whole"])
             .expect(0, "")
             .out;
+        // Only detached execution needs the execution listener.
         assert_eq!(
             whole.contains("idempotency_execute"),
             !options.contains(&"--inline")
@@ -66,6 +70,7 @@ fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
         );
     }
 
+    // For a day, 145 keys per second with their reserve just fit the largest table, of 2²⁴ records.
     run(&["init", "-", "--rate", "146"]).expect(2, "shorten --record-ttl");
     run(&["init", "-", "--record-ttl", "1s"]).expect(2, "record_ttl");
 }
@@ -99,6 +104,7 @@ fn a_failure_is_kept_as_long_as_a_response() {
         .expect(1, "its retry then runs again");
     }
 
+    // So does a file in which only `record_ttl` was raised.
     let edited = run(&["init", "-"])
         .out
         .replace("record_ttl: 24h", "record_ttl: 30d");
@@ -111,6 +117,8 @@ fn a_store_in_which_failures_can_be_resolved_keeps_them_for_a_week() {
     let scratch = Scratch::new();
     let upstream = "--upstream http://127.0.0.1:1";
 
+    // Each row has the days of `failed_ttl`, or `None` if the file doesn't set it. It is never
+    // below `record_ttl`.
     for (options, failed_ttl) in [
         (upstream.to_owned(), Some(7)),
         (format!("{upstream} --store redis://127.0.0.1:1"), Some(7)),
@@ -139,15 +147,20 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
         run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>()).expect(0, "wrote")
     };
     let written = || read(scratch.path().join("idempotency.yaml"));
+
+    // Only a store that other services can share gets the advice, and the file doesn't change for
+    // it.
     assert!(!init("--store records.db").out.contains("namespace"));
     init("--store postgres://a@127.0.0.1:1/a").expect(0, "give each its own `namespace`");
     assert!(!written().contains("namespace"));
 
+    // An API key is a secret, so `init` doesn't store the caller as a label by itself.
     let settle = "--settle http://127.0.0.1:1/open --scope";
     init(&format!("{settle} header:x-api-key"))
         .expect(0, "--labels method,path,key,caller adds them");
     assert!(!written().contains("caller]"));
 
+    // The subject of a token is none.
     let tokens = init(&format!(
         "{settle} jwt:sub --jwks http://127.0.0.1:1/keys --jwt-issuer a --jwt-audience b"
     ));
@@ -162,6 +175,7 @@ fn a_file_is_only_replaced_on_request() {
     let scratch = Scratch::new();
     let file = scratch.put("idempotency.yaml", "mine");
     run(&["init", &file]).expect(4, "--force");
+    // Not even `--force` replaces it if an option is wrong.
     run(&["init", &file, "--force", "--scope", "header:two words"]).expect(2, "two words");
     assert_eq!(read(&file), "mine");
 
@@ -179,6 +193,8 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
         run(&["envoy-snippet", &scratch.put("own.yaml", yaml), "--whole"]).expect(0, "")
     };
 
+    // A detached route ends just before `execute_timeout`, which is 30 s by default. An inline one
+    // gets `--timeout`, but at least Envoy's default of 15 s.
     for (options, timeout) in [
         (&[][..], "29.9s"),
         (&["--timeout=5s"], "4.9s"),
@@ -217,9 +233,12 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
         .expect(0, "give rule slow a route of its own");
 }
 
+/// A *late answer* is a result that comes after `respond_timeout`, when the client has been told to
+/// retry.
 #[test]
 fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key() {
     let scratch = Scratch::new();
+    // Each row has the options, and all lines of the file that are labels or time limits.
     #[rustfmt::skip]
     let rows = [
         ("", "execute_timeout: 30s, wait_timeout: 30s"),
@@ -305,12 +324,14 @@ fn explain_names_both_limits_and_the_labels_that_are_stored() {
         )
         .expect(0, " key, until the request has completed");
 
+    // Records in Envoy's memory have no labels.
     let out = explain("timeout: 5s")
         .expect(0, "as attempt 1, for at most 5s\n")
         .out;
     assert!(!out.contains("until the request has completed"), "{out}");
 }
 
+/// `settle` stores an answer only for a record whose labels have the key and the caller.
 #[test]
 fn init_says_when_settle_could_store_no_answer() {
     let init = [
@@ -336,6 +357,7 @@ fn init_says_when_settle_could_store_no_answer() {
         ""
     );
 
+    // A cookie is a credential, so the advice can't be to add the label.
     let said = run(&[&init[..], &["--scope", "cookie:session"]].concat())
         .expect(0, "")
         .err;

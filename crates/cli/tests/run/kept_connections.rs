@@ -21,6 +21,7 @@ use tokio::task::spawn_blocking;
 
 const CLIENTS: usize = 8;
 const PAYMENTS_BETWEEN_CHANGES: u64 = 100;
+/// This and the next two are Envoy's counters of the cluster that leads to the execution listener.
 const REQUESTS: &str = "cluster.idempotency-execute.upstream_rq_total";
 const CONNECTIONS: &str = "cluster.idempotency-execute.upstream_cx_total";
 const CLOSED: &str = "cluster.idempotency-execute.upstream_cx_destroy";
@@ -34,6 +35,7 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
         .map(|client| spawn_blocking(|| client.pay_until_refused()))
         .collect();
 
+    // While the clients pay, the rules and the certificate change twice.
     for version in 1..=2 {
         wait_for_payments(&running).await;
         shop.write(version);
@@ -50,10 +52,12 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
     for (client, key) in &mut late {
         client.send_head(key);
     }
+    // This one keeps Envoy alive until its counters have been read.
     let (mut last, last_key) = late.pop().unwrap();
     wait_for_payments(&running).await;
     running.signal(libc::SIGTERM);
 
+    // The stop ends each client. Its last key is the one that was refused.
     let mut keys = Vec::new();
     let mut refused = Vec::new();
     for client in clients {
@@ -65,12 +69,14 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
         keys.push(key);
     }
 
+    // Hundreds of payments have shared a few connections, and none of those has closed.
     assert!(stat(&running, CONNECTIONS).await < PAYMENTS_BETWEEN_CHANGES);
     assert_eq!(stat(&running, CLOSED).await, 0);
     assert_eq!(last.send_body(), 200);
     keys.push(last_key);
     assert_eq!(running.exit_code().await, Some(0));
 
+    // No refused key is blocked: each succeeds after the restart.
     let running = shop.start().await;
     let mut client = shop.connect(&running);
     for key in &refused {
@@ -86,6 +92,7 @@ async fn no_payment_waits_behind_a_call_whose_204_has_not_ended() {
     let origin = Origin::start().await;
     let arguments = ["--scope", "shared", "--grpc", "--timeout", "10m"];
     let running = Running::start(&url(&origin), &arguments).await;
+    // The barrier never opens, so the service sends the head and never ends its response.
     let reply = Reply::status(204).no_content_length().wait(&Barrier::new());
     origin.respond("/shop.Payments/Pay", reply);
 
@@ -221,11 +228,13 @@ impl Client {
     }
 }
 
+/// Waits for `PAYMENTS_BETWEEN_CHANGES` further executions.
 async fn wait_for_payments(running: &Running) {
     let goal = stat(running, REQUESTS).await + PAYMENTS_BETWEEN_CHANGES;
     eventually("payments", async || stat(running, REQUESTS).await >= goal).await;
 }
 
+/// Reads one of Envoy's counters from its admin interface.
 async fn stat(running: &Running, name: &str) -> u64 {
     let address = read(running.folder().unwrap().join("admin-address"));
     let admin: SocketAddr = address.trim().parse().unwrap();

@@ -1,4 +1,7 @@
 //! `key.format: uuid7` with real clocks and stores.
+//!
+//! Such a key says when it was made. One that is older than the store's memory may have run
+//! already, so it gets 424 with the reason `forgotten`. One from the future gets 400.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -16,6 +19,7 @@ impl Payment {
     /// Its key has this time.
     pub fn at(time: SystemTime) -> Self {
         let millis = time.duration_since(UNIX_EPOCH).unwrap().as_millis();
+        // A UUIDv7 begins with 48 bits of milliseconds.
         let (high, low) = (millis >> 16, millis & 0xffff);
         let key = format!("{high:08x}-{low:04x}-7abc-9def-0123456789ab");
         let request = Request::post("/pay").key(key.clone()).body("amount=1");

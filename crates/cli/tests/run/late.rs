@@ -1,4 +1,8 @@
 //! A request that outlasts its client's time limit, and the id by which it is found.
+//!
+//! After `--timeout`, the client of a detached request gets 504, and the request goes on until
+//! `execute_timeout`. The id is `x-request-id`. `origin.hold` makes the service wait until the
+//! barrier opens.
 
 use serde_json::Value;
 use testkit::cli::{Running, run_in, url};
@@ -10,6 +14,8 @@ use testkit::{Origin, PATIENCE, Reply, Request, Response, new_payment, poll_unti
 async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_one_id_everywhere() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::init(scratch.path(), &url(&origin), &["--timeout=1s"]).await;
+
+    // The client gets 504 after a second, while the payment goes on.
     let barrier = origin.hold("/slow");
     let (key, slow) = new_payment("/slow");
     let late = running.ask(&slow).await;
@@ -39,6 +45,8 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
     assert!(final_answer(&running, &slow).await.is_replay());
     assert_eq!(origin.executions_of(&key), 1);
 
+    // The service, the output, the 424 and `inspect` have the same id, be it Envoy's or that of a
+    // proxy in front.
     origin.respond("/fails", Reply::status(500));
     for of_proxy in [None, Some("proxy-7")] {
         let (key, request) = new_payment("/fails");
@@ -95,6 +103,7 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
         .wait_output("--execute-timeout doesn't apply to rules that have an execute_timeout")
         .await;
 
+    // The service holds four requests, and each client gets 504 after a second.
     let barrier = origin.hold("/held");
     let [(key, slow), (own_key, own), (inline_key, inline)] =
         ["/held/slow", "/held/own", "/held/inline"].map(new_payment);
@@ -110,6 +119,8 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
         [refusal(504, "in-flight"), refusal(504, "in-flight")]
     );
     assert_eq!([of_inline.status, of_uncovered.status], [504; 2]);
+
+    // The inline request has ended with that, and `own` ends after its 3 s. Only `slow` goes on.
     for ended in [&inline, &own] {
         assert_eq!(
             final_answer(&running, ended).await.kind(),
@@ -133,6 +144,7 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
         ))
         .await;
 
+    // The stop says that it waits for `slow`, for more than the 600 s of `--execute-timeout`.
     running.signal(libc::SIGTERM);
     running.wait_output(" s at most").await;
     let output = running.output();
@@ -162,6 +174,7 @@ async fn final_answer(running: &Running, request: &Request) -> Response {
     .await
 }
 
+/// The line that `run` prints for this request.
 async fn line_of(running: &Running, request_id: &str) -> Value {
     let find = async || {
         running

@@ -1,4 +1,7 @@
 //! What keeps `run` from starting gets one sentence that says what to do.
+//!
+//! `run` looks for Envoy after all its other checks. So where a test has no Envoy, the advice on
+//! `ENVOY_PATH` shows that those have passed. `sesame` is the secret that no message may repeat.
 
 use std::net::TcpListener;
 
@@ -83,6 +86,7 @@ fn each_mistake_gets_one_line_without_a_secret() {
         assert!(!ended.err.contains("sesame"), "{ended:?}");
     }
 
+    // With `--json`, the line is one event.
     let failed = run(&["--json", "--listen", &busy], "")
         .expect(2, "already in use")
         .lines();
@@ -92,10 +96,12 @@ fn each_mistake_gets_one_line_without_a_secret() {
     );
 }
 
+/// A *compact* record is a string in Redis, and needs four commands that a hash doesn't.
 #[test]
 fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
     let (scratch, redis) = (Scratch::new(), RedisServer::start());
     let url = redis.url().replace("://", "://idem@");
+    // Gives the user these rights, and starts with these settings of `store.redis`.
     let start = |rights: &str, settings: Value| {
         let user = format!("ACL SETUSER idem reset on >sesame +eval +time {rights}");
         redis.command(&user.split(' ').collect::<Vec<_>>());
@@ -112,6 +118,7 @@ fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
         )
     };
 
+    // Each right is taken away in turn.
     let all = "+set +getrange +setrange +strlen";
     for right in all.split(' ') {
         let others = format!("~idem:* {all} {}", right.replace('+', "-"));
@@ -149,6 +156,7 @@ fn a_filter_that_envoy_rejects_ends_the_start_with_the_reason() {
         "--config",
         "-",
     ];
+    // Only the filter reads the keys for encryption, and `sesame` is no valid one.
     let config =
         br#"{"protect": {"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"},
         "rules": [{"name": "a", "scope": "shared"}]}"#;

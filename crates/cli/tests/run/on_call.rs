@@ -1,4 +1,7 @@
 //! The slips of a person on call run no payment again.
+//!
+//! Each test runs the file of `init`, with its records in `records.db`. The `instance` of a 424
+//! names its record.
 
 use idempotency::record::{Owner, row};
 use idempotency_sql_store::{Key, Location, execute};
@@ -27,15 +30,19 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
     let run = |arguments: &[&str]| run_in(scratch.path(), arguments);
     let (key, payment, instance) = failed(&running, "/orders/A-1042/pay").await;
 
+    // `--find` takes the order's number from the path, but not a part of it.
     for (clue, count) in [("A-1042", 1), ("path=A-1042", 1), ("A-104", 0)] {
         let listed = run(&["list", "--json", "--find", clue]);
         assert_eq!(listed.out.matches("redis_key").count(), count, "{listed:?}");
     }
 
+    // A short number could be the beginning of any record's name, so it is refused.
     for command in [&["resolve", "--release"][..], &["forget"]] {
         run(&[command, &["3418", "--yes"]].concat()).expect(2, "may be an order's number");
     }
 
+    // The operator resolves with a body that lacks its last brace, and only `--replace` corrects
+    // that.
     let resolve =
         |more: &[&str]| run(&[&["resolve", &instance, "--status=201", "--yes"], more].concat());
     resolve(&["--replace"]).expect(4, "it has no resolution to replace");
@@ -104,6 +111,7 @@ async fn a_list_is_changed_whole_or_not_at_all() {
             .run()
             .expect(code, "");
 
+        // Either both records are forgotten and run again, or neither.
         for (key, payment, _) in &all {
             running.ask(payment).await;
             assert_eq!(
@@ -137,6 +145,8 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
     let [name, owner] = ["redis_key", "owner"].map(|member| record[member].as_str().unwrap());
     run(&["forget", name, "--yes"]);
 
+    // The test asks as a worker does: the record's owner learns of no loss, and only a stranger
+    // gets `Stale`.
     let mut store = Location::File(scratch.path().join("records.db"))
         .connect(PATIENCE)
         .unwrap();
@@ -156,6 +166,7 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
         [row::Reply::Applied, row::Reply::Stale]
     );
 
+    // To everyone else the record is gone.
     assert_eq!(run(&["list", "--json"]).out, "");
     assert!(running.ask(&payment).await.ran() && origin.executions_of(&key) == 2);
 }

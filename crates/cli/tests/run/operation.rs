@@ -1,4 +1,5 @@
-//! `run` as a service: its probes, its certificate, its notes and its stop.
+//! `run` as a service: its probes, its certificate, its stop, and its lines about uncovered
+//! requests and buffered streams.
 
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -41,6 +42,7 @@ fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
 async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let [old, new] = ["DNS:localhost"; 2].map(Tls::new);
+    // The certificate is a plain file, and the key is a link.
     let (chain, key) = (
         scratch.put("chain.pem", &read(old.certificate())),
         scratch.path().join("key.pem"),
@@ -60,11 +62,14 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     );
     assert_eq!(handshake(running.addr, &old).as_deref(), Some(&b"h2"[..]));
 
+    // The new certificate comes first, and doesn't fit the old key.
     std::fs::write(chain, read(new.certificate())).unwrap();
     running
         .wait_output("the previous certificate stays in use: key.pem: it is not the key")
         .await;
     assert!(handshake(running.addr, &old).is_some());
+
+    // Then its key comes.
     std::fs::remove_file(&key).unwrap();
     std::os::unix::fs::symlink(new.key(), &key).unwrap();
     eventually("the new certificate is served", async || {
@@ -82,6 +87,8 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     );
     running.wait_output("stays in use: chain.pem: line ").await;
     run_in(scratch.path(), &["validate"]).expect(1, "a line break is missing");
+
+    // A second certificate that is well framed but invalid gets as far as Envoy.
     scratch.put(
         "chain.pem",
         &format!("{whole}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"),
@@ -108,6 +115,8 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
     let probes = running.probes();
     let probe =
         async |request: Request| send_once(probes, Protocol::Http1, &request).await.unwrap();
+
+    // The port of the probes leads to nothing of Envoy's admin interface.
     for (path, status) in [
         ("/healthz", 200),
         ("/readyz", 200),
@@ -119,6 +128,7 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
     }
     assert_eq!(probe(Request::post("/quitquitquit")).await.status, 405);
 
+    // Three uncovered requests and three buffered streams, whose lines are checked at the end.
     origin.respond(
         "/pay/events",
         Reply::ok("data: 1\n\n").header("content-type", "text/event-stream; charset=utf-8"),
@@ -140,6 +150,7 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
         "{metrics}"
     );
 
+    // While the stop waits for an execution without a client, `run` is alive but not ready.
     let (barrier, (key, slow)) = (origin.hold("/pay/slow"), new_payment("/pay/slow"));
     running.begin(&origin, &slow).await.abort();
     running.signal(libc::SIGTERM);
@@ -162,6 +173,8 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
         (running.exit_code().await, origin.executions_of(&key)),
         (Some(0), 1)
     );
+
+    // Each path has got one line, without its query.
     for (event, path) in [("uncovered", "/login"), ("buffered_stream", "/pay/events")] {
         assert_eq!(
             running.events(event),
@@ -172,6 +185,7 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
+    // Each response stops after one byte, and never ends.
     let origin = RawOrigin::start_with(|seen, _| {
         let head = match &*seen.path {
             "/socket" => "101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: upgrade",
@@ -206,6 +220,7 @@ async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
     };
     let (_events, download) = (begin("/events").await, begin("/download").await);
 
+    // The WebSocket and the events are the two streams, and the download is the one request.
     running.signal(libc::SIGTERM);
     let waiting = json!({ "event": "waiting", "executions": 0, "unstored": 0, "releases": 0, "requests": 1, "streams": 2 });
     eventually("the streams are told from the download", async || {

@@ -1,4 +1,7 @@
 //! `idempotency init --recipe` writes files that `validate --strict` and `run` take.
+//!
+//! A *recipe* is a ready rule for one protocol or one sender of webhooks. `init -` prints the file,
+//! and `expect(code, text)` asserts the exit code and a part of the output.
 
 use std::collections::BTreeSet;
 
@@ -34,6 +37,7 @@ fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
             .collect()
     );
 
+    // The help and the completions name each recipe.
     let offers = [
         run(&["init", "--help"]).expect(0, "").out,
         run(&["completions", "bash"]).expect(0, "").out,
@@ -67,6 +71,8 @@ fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
 
 #[test]
 fn the_store_has_room_for_the_recipes_own_time() {
+    // By default the store has room for one day at 10 keys per second, which 30 days must share.
+    // `--rate 2` gives 2 × 86,400 a day.
     for (options, keys_per_day) in [
         ("--recipe checkout", 864_000),
         ("--recipe checkout --record-ttl 30d", 28_800),
@@ -94,6 +100,7 @@ fn the_store_has_room_for_the_recipes_own_time() {
 
 #[test]
 fn options_apply_unless_they_contradict_a_recipe() {
+    // Each row has the options, the exit code, and a part of the file or of the error.
     #[rustfmt::skip]
     let rows = [
         ("--recipe checkout --scope header:x-shop", 0, r#"scope: [{ header: "x-shop" }, { property: "#),
@@ -127,6 +134,7 @@ fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
                 .out
         });
 
+        // The lines that are neither comments nor about the execution.
         let settings = |yaml: &str| -> BTreeSet<String> {
             let lines = yaml
                 .lines()
@@ -156,6 +164,7 @@ fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_th
     const DEFAULTS: &str = "defaults: { on_abandoned: retain, on_failure: retain, on_unknown: retain, execution: detached, \
                             execute_timeout: 5s, key: { format: uuid, syntax: strict } }";
     for recipe in recipe::WEBHOOKS {
+        // The settings of the recipe's rule that `DEFAULTS` could change.
         let rule = |defaults| {
             let yaml = format!(
                 "store: {{ shared_data: {{}} }}\nexecute_cluster: a\n{defaults}\nrules:\n{}",
@@ -215,6 +224,7 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
         );
     }
 
+    // The recipe gives a refusal the format of its protocol.
     assert_eq!(
         running.ask(&checkout).await.json()["code"],
         "idempotency_key_required"
@@ -258,6 +268,7 @@ async fn run_protects_the_form_that_it_suggests() {
 fn explain_takes_the_scope_of_each_recipe_from_the_request() {
     const ID: &str = "0198c5a2-7b1e-7c3d-9f00-5a1b2c3d4e5f";
     let scratch = Scratch::new();
+    // The request has an ID in each place from which any recipe reads its key or its caller.
     let body = json!({"id": ID, "event_id": ID}).to_string();
     let names = [
         "idempotency-key",
@@ -276,6 +287,7 @@ fn explain_takes_the_scope_of_each_recipe_from_the_request() {
                 .out,
         );
 
+        // The path is the one in the recipe's `match`.
         let matcher = recipe
             .yaml
             .lines()

@@ -1,4 +1,10 @@
-//! `run --redis`: records survive a stop, and a stop lets running requests finish.
+//! `run --redis`: its stop, the two formats of records, a Redis Cluster, and its warnings at the
+//! start.
+//!
+//! A record is a Redis *hash*, or a *compact* string, which is the default of `run`. `origin.hold`
+//! makes the service wait at a path until the barrier opens, and `running.begin` returns once the
+//! service has the request. The file of `init` has a detached rule, so a request outlives its
+//! client.
 
 use std::time::Duration;
 
@@ -31,6 +37,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     };
 
     let mut running = start().await;
+    // A compact record counts as 1,450 bytes and lives for a day: 2 GiB / 1,450 / 86,400 = 17.1.
     let rate = running.events("listening")[0]["sustained_keys_per_second"]
         .as_f64()
         .unwrap();
@@ -48,6 +55,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     let mut idle = Client::connect(running.addr, Protocol::Http1).await;
     assert!(idle.send(&Request::get("/")).await.unwrap().ran());
 
+    // After Ctrl-C nothing new is taken, not even on the idle connection.
     let envoy = running.envoy();
     running.signal(libc::SIGINT);
     running.wait_output("stopping").await;
@@ -58,6 +66,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     let (late_key, late) = new_payment("/late");
     assert_eq!(idle.send(&late).await.unwrap().status, 503);
 
+    // The command ends once both requests have, and takes its Envoy with it.
     with_client.open();
     let first = pending.finish().await.unwrap();
     running.wait_output("/waiting").await;
@@ -76,6 +85,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
         "records are compact: {listed}"
     );
 
+    // The next start replays both. The refused request has never run.
     let mut running = start().await;
     assert!(first.ran() && running.ask(&waiting).await.replays(&first));
     assert!(running.ask(&left).await.is_replay());
@@ -100,6 +110,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
 async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for_them() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let redis = Redis::start_with(&["--maxmemory", "2gb"]).await;
+    // Only compact records need these four commands.
     redis
         .ask(&[
             "ACL",
@@ -123,6 +134,7 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
     )
     .await;
 
+    // A hash counts as 2,300 bytes and lives for a day: 2 GiB / 2,300 / 86,400 = 10.8.
     let rate = running.events("listening")[0]["sustained_keys_per_second"]
         .as_f64()
         .unwrap();
@@ -145,6 +157,8 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
         "{first:?}"
     );
 
+    // With the rights the reload succeeds, and the hash is still replayed. The rule's new name
+    // makes the file differ from the refused one.
     redis.ask(&["ACL", "SETUSER", "default", "+@all"]).await;
     write("compact", "third");
     running.wait_output("reloaded").await;
@@ -168,6 +182,7 @@ async fn one_node_of_a_cluster_is_enough() {
     )
     .await;
 
+    // From the address of one node, `run` learns that this is a cluster.
     running
         .wait_output("records are in the Redis Cluster at")
         .await;
@@ -175,6 +190,7 @@ async fn one_node_of_a_cluster_is_enough() {
         .wait_output("or loses the store for longer than lock_ttl")
         .await;
 
+    // Twenty keys are enough to reach each shard.
     for number in 0..20 {
         let key = format!("order-{number}");
         let request = Request::payment(&key);
@@ -186,6 +202,7 @@ async fn one_node_of_a_cluster_is_enough() {
         assert_eq!(origin.executions_of(&key), 1);
     }
 
+    // The console counts the records of all shards.
     running
         .console()
         .await
@@ -199,6 +216,7 @@ async fn one_node_of_a_cluster_is_enough() {
         "a remote node needs longer"
     );
 
+    // The nodes begin with the primary of each shard, and each of those has records.
     assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));
 }
 
@@ -211,6 +229,7 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
             &format!("rules: [{{ name: pay, scope: shared, record_ttl: {ttl} }}]"),
         )
     };
+    // `run` reaches Redis through a relay that the test can cut.
     let road = Relay::to(redis.addr()).await;
     let (address, file) = (format!("redis://{}", road.addr()), write("24h"));
     let start = async || {
@@ -222,6 +241,7 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     };
     let mut running = start().await;
 
+    // The request begins under the old configuration.
     let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
     let pending = running.begin(&origin, &request).await;
     write("25h");
@@ -238,6 +258,7 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     let early = tokio::time::timeout(Duration::from_secs(3), running.exit_code()).await;
     assert!(early.is_err(), "it has stopped without Redis");
 
+    // With Redis back, the result is stored and the command ends.
     road.lead_to(redis.addr());
     assert_eq!(running.exit_code().await, Some(0));
     assert!(start().await.ask(&request).await.replays(&first));
@@ -247,6 +268,8 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_start_lines_say_how_redis_can_lose_records() {
     let origin = Origin::start().await;
+
+    // Each row has the arguments of Redis, and all warnings that it must cause.
     for (arguments, warnings) in [
         (
             "--maxmemory 1gb --maxmemory-policy volatile-lru",

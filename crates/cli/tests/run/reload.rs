@@ -1,4 +1,7 @@
 //! `run --config` follows its file.
+//!
+//! It answers each change with the event `reloaded` or `reload_failed`. The records are in Envoy's
+//! memory.
 
 use serde_json::Value;
 use testkit::cli::{Running, url};
@@ -27,9 +30,12 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);
     let mut running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
+    // The file is changed in place, or by a rename.
     let write = |text: &str| std::fs::write(&file, text).unwrap();
     let replace = |text: &str| std::fs::rename(scratch.put("draft", text), &file).unwrap();
 
+    // At first no rule covers `/refund`, so it needs no key. This connection stays open through all
+    // reloads.
     let mut connection = Client::connect(running.addr, Protocol::Http1).await;
     let (done_key, done) = new_payment("/pay");
     let first = connection.send(&done).await.unwrap();
@@ -58,6 +64,8 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         refusal(400, "missing-key"),
         "an open connection has the new rule"
     );
+
+    // The route has the new rule's time limit too: 45 s, less 100 ms.
     assert!(running.ask(&new_payment("/refund").1).await.ran());
     assert_eq!(
         origin
@@ -67,10 +75,13 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
             .header("x-envoy-expected-rq-timeout-ms"),
         Some("44900")
     );
+
+    // The way back to `FIRST` has got a warning.
     running
         .wait_output("rule refund: it is no longer enforced")
         .await;
 
+    // Each of these files is refused, and so is a missing one.
     #[rustfmt::skip]
     let rows = [
         (second.replace("in_flight", "in_fligth"), "line 1: defaults.in_fligth: unknown field"),
@@ -106,6 +117,7 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     std::fs::rename(module.with_extension("away"), &module).unwrap();
     assert_eq!(running.ask(&Request::post("/refund")).await.status, 400);
 
+    // All records and executions have survived.
     barrier.open();
     for (key, slow) in &left {
         assert!(running.ask(slow).await.is_replay());
@@ -120,6 +132,8 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         running.events("warning").iter().all(is_about_a_rule),
         "Envoy's log adds no noise"
     );
+
+    // A stop removes the folder with Envoy's files.
     running.signal(libc::SIGQUIT);
     assert_eq!(
         (running.exit_code().await, running.folder()),
@@ -140,6 +154,8 @@ async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
         write(&FIRST.replace("name: pay,", "name: pay, mode: off,"))
     })
     .await;
+
+    // While the rule is off, its records still exist, so a change that would lose them is refused.
     for (text, reason) in [
         (
             FIRST.replace("name: pay,", "name: pay, namespace: new,"),

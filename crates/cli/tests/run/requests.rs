@@ -1,4 +1,5 @@
-//! What clients get from a service that `run` protects without a configuration file.
+//! What clients get from a service that `run` protects, mostly with flags alone. The records are in
+//! Envoy's memory. With flags, execution is detached unless a test says `--inline`.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
@@ -24,6 +25,7 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
     origin.respond("/v1/charges", charge.after(Duration::from_secs(3)));
     let running = Running::start(&url(&origin), &["--scope", "authorization", "--json"]).await;
 
+    // The SDK gives up before the service's 3 s are over, and retries by itself.
     let mut client = Command::new("python3");
     client
         .arg(project("crates/cli/tests/run/stripe_client.py"))
@@ -47,12 +49,16 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
         running.events("request").iter().any(has_timed_out)
     })
     .await;
+
+    // The store has room for the default of 10 keys per second.
     assert!(
         running.events("listening")[0]["sustained_keys_per_second"]
             .as_f64()
             .unwrap()
             >= 10.0
     );
+
+    // Each line is JSON, and none has the SDK's API key.
     assert!(
         running
             .output()
@@ -76,6 +82,7 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
         assert!(start.contains(note), "{note}");
     }
 
+    // The start lines suggest a curl command, with the key `order-1`. Its request must work.
     let words = shlex::split(
         start
             .lines()
@@ -93,6 +100,7 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     assert!(first.ran() && running.ask(&shown).await.replays(&first));
     assert_eq!(origin.executions_of("order-1"), 1);
 
+    // A request whose client leaves runs to its end.
     let barrier = origin.hold("/slow");
     let (key, slow) = new_payment("/slow?card=4242");
     running.begin(&origin, &slow).await.abort();
@@ -101,6 +109,7 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     assert!(running.ask(&slow).await.is_replay());
     assert_eq!(origin.executions_of(&key), 1);
 
+    // Uncovered requests and upgrades pass, and a covered request needs a key.
     assert!(running.ask(&Request::get("/uncovered")).await.ran());
     let socket = Request::get("/socket")
         .header("connection", "upgrade")
@@ -118,12 +127,16 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
         .wait_output("POST /keyless 400 refused.missing-key")
         .await;
     running.wait_output("POST /slow 200 replayed").await;
+
+    // The lines about requests have no key, query, caller or body, and none is about an uncovered
+    // one.
     let output = running.output();
     let lines = output.strip_prefix(&start).unwrap();
     for hidden in [&key, "card", "alice", "amount", "/uncovered", "warning"] {
         assert!(!lines.contains(hidden), "{hidden}");
     }
 
+    // Envoy's files are private and valid.
     let folder = running.folder().unwrap();
     assert_eq!(
         folder.metadata().unwrap().permissions().mode() & 0o777,
@@ -138,6 +151,8 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
         folder.join("envoy.yaml").to_str().unwrap(),
     ])
     .expect(0, "ok, rule default");
+
+    // A second instance can't have the port.
     let busy = running.addr.to_string();
     run(&[
         "run",
@@ -150,6 +165,7 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     ])
     .expect(2, "already in use");
 
+    // Envoy ends even if the command is killed.
     let envoy = running.envoy();
     running.signal(libc::SIGKILL);
     assert_eq!(running.exit_code().await, None);
@@ -186,9 +202,12 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
     running
         .wait_output("--labels has no effect while the records are in memory: add --store")
         .await;
+
+    // The service is not there yet, so the key is released.
     let (key, stream) = new_payment("/stream");
     assert_eq!(running.ask(&stream).await.status, 503);
 
+    // It starts, and sends the first half of a response.
     let origin = Origin::serve(port.listen());
     let rest = Barrier::new();
     origin.respond(
@@ -206,6 +225,7 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
     streaming.head().await.unwrap();
     assert_eq!(streaming.read_exactly(5).await.unwrap(), b"begin");
 
+    // Another request times out, which shows that the 2 s are over. The stream still goes on.
     origin.hold("/hangs");
     let (hanging_key, hanging) = new_payment("/hangs");
     assert_eq!(running.ask(&hanging).await.status, 504);
@@ -225,12 +245,14 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
 async fn an_upload_that_breaks_off_is_reported_without_a_status() {
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let scratch = Scratch::new();
+    // The body is not hashed, so the request goes on to the service before its end.
     let rule =
         "{name: a, scope: shared, fingerprint: {body: false}, max_request_body_bytes: unlimited}";
     let file = scratch.put("rules.yaml", &format!("rules: [{rule}]"));
     let options = ["--config", &file, "--json"];
     let running = Running::start(&service.local_addr().unwrap().to_string(), &options).await;
 
+    // The client announces nine bytes, sends four, and leaves once the service has the request.
     let mut client = H1::connect(running.addr).await.unwrap();
     let headers = "host: a\r\nidempotency-key: k\r\nexpect: 100-continue\r\ncontent-length: 9";
     client

@@ -12,6 +12,8 @@ struct Files {
 }
 
 /// OpenSSL marks such a certificate as a CA.
+/// It is valid for the address 127.0.0.1 alone: `localhost` is only its common name, which doesn't
+/// count.
 fn self_signed(scratch: &Scratch) -> Files {
     let certificate = scratch.put("cert.pem", "");
     let key = scratch.put("key.pem", "");
@@ -43,6 +45,7 @@ async fn verify_sends_requests_only_under_the_name_of_the_certificate() {
     let running = Running::start(&url(&origin), &options).await;
     let port = running.addr.port();
 
+    // Without `--cacert`, or under another name, nothing is sent.
     for (target, says) in [
         (format!("https://127.0.0.1:{port}/"), "If it is self-signed"),
         (
@@ -87,6 +90,7 @@ fn redis_may_have_such_a_certificate() {
         "--tls-auth-clients",
         "no",
     ]);
+    // Stores one failed record, for `list` to find.
     redis.failed(1);
 
     let by_address = format!("rediss://{}", port.addr());

@@ -1,4 +1,6 @@
 //! `run` with a rule in shadow mode: its log, and its records once the rule is enforced.
+//!
+//! In shadow mode every request runs, and the filter only records what it would have done.
 
 use std::time::Duration;
 
@@ -24,6 +26,7 @@ async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added
     scratch.put("idempotency.yaml", &(options + RULES));
     let running = Running::start_in(scratch.path()).await;
 
+    // The first answer takes longer than the `timeout` of 1 s, which must not apply.
     let conflict = Reply::status(409).after(Duration::from_millis(1500));
     let success = Reply::status(201).after(Duration::from_millis(300));
     origin.on("/pay", Behaviour::Sequence(vec![conflict, success]));
@@ -86,6 +89,8 @@ async fn assert_needs_no_decision(store: &str, rules: &str) {
     std::fs::write(&file, rules.replace("shadow", "enforce")).unwrap();
     running.wait_output("reloaded").await;
 
+    // The record is not among those that need a decision, and neither `resolve` nor the console
+    // takes one.
     let open = run(&[&["list", "--state", "failed,abandoned"], &place[..]].concat());
     assert_eq!(open.expect(0, "").lines(), [] as [Value; 0]);
     let shadows = run(&[&["list", "--state", "shadow"], &place[..]].concat());
@@ -105,6 +110,7 @@ async fn assert_needs_no_decision(store: &str, rules: &str) {
     let page = operator.get(&format!("/records/{digits}")).await;
     assert_eq!(page.expect(200, "Shadow mode").actions(), ["forget"]);
 
+    // It doesn't block its key either: the retry runs again.
     assert_eq!(running.ask(&payment).await.status, 500);
     assert_eq!(origin.executions_of(&key), 2);
     run(&[&["forget", name, "--yes"], &place[..]].concat()).expect(0, "forgotten");

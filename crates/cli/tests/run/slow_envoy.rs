@@ -1,5 +1,8 @@
 //! `run` waits for an Envoy that is at work, and not for one that hangs. The tests set the clock of
 //! the command ahead, through `slow_envoy.c`.
+//!
+//! An Envoy is *at work* while a process of its group uses the CPU. One that is idle for 60 s
+//! hangs.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -65,6 +68,7 @@ impl Site {
         Process::start(self.command(options), self.scratch.path().join("output"))
     }
 
+    /// Sets the command's clock ahead: each byte of the file `skipped` is one second.
     fn skip(&self, seconds: u64) {
         let path = self.scratch.path().join("skipped");
         let file = File::options().write(true).open(path).unwrap();
@@ -72,6 +76,7 @@ impl Site {
             .unwrap();
     }
 
+    /// Sets the clock ahead, a second at a time, until `holds`.
     async fn skip_until(&self, what: &str, mut holds: impl FnMut() -> bool) {
         eventually(what, async || {
             self.skip(1);
@@ -106,6 +111,7 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_lasts_as_long_as_envoy_works_also_behind_a_script() {
+    // The script becomes Envoy after its work, or has both as children.
     for script in [
         format!("{SPIN}; exec \"$ENVOY\" \"$@\""),
         format!("({SPIN}); \"$ENVOY\" \"$@\""),
@@ -154,6 +160,8 @@ async fn a_slow_start_is_also_reported_as_text() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_fails_if_envoy_is_stopped_or_only_answers_polls() {
+    // An Envoy that has the admin interface which the command polls, and never gets a listener.
+    // Both scripts create the file `answers`.
     let only_admin = r#"exec "$ENVOY" --disable-hot-restart --admin-address-path answers \
         --config-yaml "admin: { address: { pipe: { path: '${2%/*}/admin.sock' } } }""#;
 
@@ -178,6 +186,8 @@ async fn a_start_fails_if_envoy_is_stopped_or_only_answers_polls() {
 async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     let site = Site::new("exec \"$ENVOY\" \"$@\"").await;
     let running = Running::from_command(site.command(&["--json", "--listen=0"])).await;
+
+    // Envoy's process ID is also that of its group.
     let envoy = running.envoy();
     let group = envoy.file_name().unwrap().to_str().unwrap();
     let group: i32 = group.parse().unwrap();
@@ -207,6 +217,7 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     let (key, refund) = new_payment("/refund");
     let first = running.ask(&refund).await;
 
+    // Now nothing works, so the next change fails.
     mute();
     site.scratch.put("idempotency.yaml", RULES);
     site.skip_until("the change fails", || {

@@ -20,6 +20,7 @@ struct Service {
     requests: mpsc::Receiver<(Option<String>, Vec<String>)>,
 }
 
+/// A server's configuration with this certificate.
 fn presenting(tls: &Tls) -> Arc<ServerConfig> {
     presenting_under(tls, rustls::DEFAULT_VERSIONS)
 }
@@ -43,6 +44,7 @@ fn presenting_under(
 }
 
 impl Service {
+    /// It answers each request with 200, on a connection of its own.
     fn start(tls: &Tls) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -80,6 +82,7 @@ impl Service {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secret() {
+    // The service will present each of these. `run` trusts the first and the third.
     let [own, untrusted, of_another] =
         ["DNS:localhost", "DNS:localhost", "DNS:other.test"].map(Tls::new);
     let (service, scratch) = (Service::start(&of_another), Scratch::new());
@@ -88,6 +91,8 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         &(read(own.certificate()) + &read(of_another.certificate())),
     );
 
+    // Redis wants a client certificate, and the user `idem`. Its password file ends with a line
+    // break, as from `echo`.
     let of_redis = Tls::new("IP:127.0.0.1");
     let user = [
         "--tls-auth-clients",
@@ -140,11 +145,13 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         "{first:?}"
     );
 
+    // The service has got one request, with its own name in the handshake and in `Host`.
     let [(name, head)] =
         <[_; 1]>::try_from(service.requests.try_iter().collect::<Vec<_>>()).unwrap();
     assert_eq!(name.as_deref(), Some("localhost"));
     assert!(head.contains(&format!("host: {authority}")), "{head:?}");
 
+    // The console reaches Redis with the same settings.
     running
         .console()
         .await

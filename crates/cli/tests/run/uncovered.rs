@@ -1,4 +1,7 @@
 //! A request that no rule covers is served as if `run` weren't there, and no spelling makes a covered one such a request.
+//!
+//! `transparent: true`, which `init` writes, leaves the path and the time limit of an uncovered
+//! request alone.
 
 use std::time::Duration;
 
@@ -43,6 +46,7 @@ const SPELLINGS: &[(&str, &str)] = &[
     ("/%7Ea", "/~a"),
 ];
 
+/// The service's reply. A path under `/response/` chooses an unusual one.
 fn answer(seen: &Seen, _: usize) -> RawReply {
     let cookies: String = (0..150)
         .map(|number| format!("Set-Cookie: c{number}=1\r\n"))
@@ -80,6 +84,7 @@ fn listed() -> Vec<String> {
         .next()
         .unwrap();
 
+    // The names are the section's words in backticks.
     let names = section
         .split('`')
         .skip(1)
@@ -93,6 +98,7 @@ fn listed() -> Vec<String> {
 /// The headers that the manual doesn't let differ, sorted by name.
 fn unlisted(headers: &[(Vec<u8>, Vec<u8>)]) -> Lines {
     let listed = listed();
+    // A name that ends with `*` stands for all that begin so.
     let is_listed = |name: &str| {
         listed.iter().any(|it| {
             it.strip_suffix('*')
@@ -189,6 +195,7 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
     );
 }
 
+/// A client can't send the service the headers that are the filter's own.
 async fn assert_own_headers_are_removed(origin: &RawOrigin, running: &Running) {
     for method in SAFE_METHODS.into_iter().chain(["PUT"]) {
         let key = unique_key();
@@ -207,6 +214,7 @@ async fn assert_own_headers_are_removed(origin: &RawOrigin, running: &Running) {
     }
 }
 
+/// A request whose length is ambiguous or malformed never reaches the service.
 async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
     let before = origin.requests().len();
     for rest in [
@@ -230,6 +238,7 @@ async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_service_and_the_client_see_the_same_with_and_without_run() {
     let (origin, scratch) = (RawOrigin::start_with(answer).await, Scratch::new());
+    // The one rule covers `/pay/`.
     let (upstream, options) = (
         origin.addr().to_string(),
         ["--scope", "shared", "--path", "/pay/"],
@@ -289,6 +298,8 @@ rules:
     scratch.put("idempotency.yaml", &(run + rules));
     let running = Running::start_in(scratch.path()).await;
 
+    // The service takes 2 s, and the limit is 1 s. Uncovered are: a GET, a path without a rule, an
+    // exempt path, and another host than `shop.test`.
     origin.respond("/", Reply::ok("late").after(Duration::from_secs(2)));
     let (key, covered) = new_payment("/pay");
     let passing = [
@@ -313,6 +324,7 @@ rules:
         (refusal(424, "failed"), 1)
     );
 
+    // To leave out the host is no way around the rule for `shop.test`.
     for host in [
         "HTTP/1.0",
         "HTTP/1.1\r\nHost: .",

@@ -1,4 +1,7 @@
 //! The table of unusual requests and responses, through `run`.
+//!
+//! The test kit sends each case beside another caller's running payment. That payment must succeed,
+//! and the case must end as it does in the same Envoy without the filter.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -41,6 +44,7 @@ async fn no_case_harms_another_payment() {
     let running =
         Running::start_with(&upstream, &["--config", &rules], keep_on_one_processor).await;
 
+    // With one worker, the case and the payment share a VM. Zero bytes separate the arguments.
     let arguments = std::fs::read_to_string(running.envoy().join("cmdline")).unwrap();
     assert!(arguments.contains("--concurrency\x001\0"), "{arguments}");
 

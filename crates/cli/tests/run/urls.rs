@@ -1,4 +1,9 @@
-//! `envoy-snippet` takes the URLs that `run` takes.
+//! How `envoy-snippet`, which prints a configuration for the user's own Envoy, takes the addresses
+//! of Redis and of the service: as the URLs that `run` takes. Also its advice on a password file
+//! and on the module.
+//!
+//! `expect(code, text)` asserts the exit code and a part of the output. `sesame` is the password,
+//! which no message may repeat.
 
 use std::process::Command;
 
@@ -8,6 +13,7 @@ use testkit::{Wasm, process};
 
 const PLUGIN: &str = r#"{"store": {"redis": {"cluster": "link"}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
 
+/// Prints a whole bootstrap for `PLUGIN`, with these further options.
 fn snippet(scratch: &Scratch, options: &[&str]) -> Ended {
     run(&[
         &[
@@ -31,6 +37,7 @@ fn without_command(ended: &Ended) -> Vec<&str> {
 fn a_url_means_what_its_parts_mean_as_options() {
     let scratch = Scratch::new();
     let file = &scratch.put("password", "sesame");
+    // Each row has a URL, and the options that must give the same bootstrap. `%40` is `@`.
     #[rustfmt::skip]
     let rows = [
         (&["--redis", "redis://redis.test/0"][..], &["--redis", "redis.test:6379"][..]),
@@ -62,6 +69,7 @@ fn a_url_means_what_its_parts_mean_as_options() {
         assert!(!ended.err.contains("warning"), "{ended:?}");
     }
 
+    // A URL with a password, with a user but no password file, or with another database is refused.
     for (url, advice) in [
         ("redis://idem:sesame@redis.test:6379", "use --password-file"),
         ("idem:sesame@redis.test:6379", "expected HOST:PORT"),
@@ -102,6 +110,8 @@ fn envoy_takes_a_service_with_tls() {
         module.to_str().unwrap(),
     ];
 
+    // The URL gives the port, the name in the handshake, the name that the certificate must have,
+    // and `Host`.
     let whole = snippet(&scratch, &options).expect(0, "").out;
     for line in [
         "port_value: 443",
@@ -112,6 +122,7 @@ fn envoy_takes_a_service_with_tls() {
         assert!(whole.contains(line), "{line}");
     }
 
+    // A real Envoy accepts the file.
     let file = scratch.put("envoy.yaml", &whole);
     process::run(Command::new(testkit::envoy::binary()).args(["--mode", "validate", "-c", &file]));
 }
@@ -119,6 +130,7 @@ fn envoy_takes_a_service_with_tls() {
 #[test]
 fn a_password_file_from_echo_is_named_with_the_command_that_mends_it() {
     let scratch = Scratch::new();
+    // The space in the name needs quotes in the command.
     let file = scratch.put("pass word", "sesame\r\n");
 
     let warning = snippet(&scratch, &["--password-file", &file])

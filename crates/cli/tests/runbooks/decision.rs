@@ -1,4 +1,7 @@
 //! One record that needs a decision is enough for an alert.
+//!
+//! The alerts run in a real Prometheus. `all_fire` waits for them, `watch` starts a Prometheus that
+//! has scraped before the fault, and `linked` gives an Envoy its link to Redis.
 
 use serde_json::json;
 use testkit::cli::{Running, url};
@@ -7,6 +10,8 @@ use testkit::*;
 
 use super::{Played, all_fire, pay, run_first_command, watch};
 
+/// The alert, its runbook, and the exit code and a part of the output of that runbook's first
+/// command.
 pub const ALERT: Played = (
     "IdempotencyRecordNeedsDecision",
     "record-needs-decision",
@@ -35,6 +40,7 @@ async fn one_failure_before_the_first_scrape_fires() {
         let answer = ask(envoy, Protocol::Http1, &pay("/fails", &key)).await;
         assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
 
+        // This Prometheus starts after the failure, so it never sees the counter rise.
         let prometheus = Prometheus::start(&History::default(), &[envoy.admin_addr()]).await;
         all_fire(&prometheus, &[ALERT]).await;
     }
@@ -53,6 +59,8 @@ async fn an_abandoned_record_fires_with_its_first_424() {
     let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
     let prometheus = watch(&[&envoy]).await;
 
+    // A payment is held at the service. The test ends its lease, so that its record looks
+    // abandoned.
     let key = unique_key();
     let request = pay("/held", &key);
     let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, vec![request.clone()]));

@@ -1,4 +1,7 @@
 //! The alerts on Envoy's own metrics, with the names and the statistics that a mesh gives its proxies.
+//!
+//! The alerts run in a real Prometheus. `faulty` is an Envoy whose VM crashes at the header
+//! `x-test-fault: trap`.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -35,6 +38,8 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
             .bootstrap_patch(json!({"stats_config": stats}))
             .main(|main| main.filter_mut().plugin_name = Some(plugin_name.to_owned()))
     };
+
+    // The download of this module fails, since nothing has that checksum.
     let nowhere = json!({"code": {"local": null, "remote": {
         "http_uri": {"uri": "http://modules.example/idempotency.wasm", "cluster": "origin", "timeout": "1s"},
         "sha256": "00", "retry_policy": {"num_retries": 0}}}});
@@ -57,6 +62,7 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
     )
     .await;
 
+    // Both alerts of this runbook: one for the crash, and one for the absent filter.
     let mut alerts = PROCESS.to_vec();
     alerts.retain(|alert| alert.1 == "vm-failed");
     all_fire(&prometheus, &alerts).await;

@@ -1,5 +1,8 @@
 //! Exercises the runbooks. Each test injects a fault, waits for its alert in a real Prometheus, checks the runbook's first
 //! command, fixes the fault, and expects the alert to clear under continued traffic.
+//!
+//! To *play* an alert is to do all that for it. The tables group the alerts by the stage of a test
+//! that plays them.
 
 mod decision;
 mod mesh_names;
@@ -22,6 +25,7 @@ type Played = (&'static str, &'static str, i32, &'static str);
 /// The alerts' lookback window in these tests.
 const WINDOW: Duration = Duration::from_secs(6);
 
+/// Faults of requests and of the configuration.
 #[rustfmt::skip]
 const REQUESTS: [Played; 9] = [
     decision::ALERT,
@@ -35,12 +39,14 @@ const REQUESTS: [Played; 9] = [
     ("IdempotencyBodyNotReadable", "body-not-readable", 1, "stop-iteration"),
 ];
 
+/// Redis is down.
 #[rustfmt::skip]
 const OUTAGE: [Played; 2] = [
     ("IdempotencyUnprotectedRequests", "unprotected-requests", 3, "nothing accepts connections there"),
     ("IdempotencyStoreUnreachable", "store-unreachable", 3, "nothing accepts connections there"),
 ];
 
+/// Faults in Envoy's own process.
 #[rustfmt::skip]
 const PROCESS: [Played; 7] = [
     ("IdempotencyStoreFull", "store-full", 1, "new keys per second"),
@@ -52,6 +58,7 @@ const PROCESS: [Played; 7] = [
     ("IdempotencyOverShare", "over-share", 0, "payments"),
 ];
 
+/// Redis is slow or set to evict, duplicates pile up, or a record can't be decrypted.
 #[rustfmt::skip]
 const REDIS: [Played; 4] = [
     ("IdempotencyStoreSlow", "store-slow", 0, ""),
@@ -60,12 +67,14 @@ const REDIS: [Played; 4] = [
     ("IdempotencyRecordsUnreadable", "records-unreadable", 0, "completed"),
 ];
 
+/// Redis can lose records, and does.
 #[rustfmt::skip]
 const LOSSES: [Played; 2] = [
     ("IdempotencyRedisCanLoseRecords", "redis-loses-records", 0, "aof_enabled:0"),
     ("IdempotencyRedisLostRecords", "redis-loses-records", 0, "uptime_in_seconds"),
 ];
 
+/// Results can't be written.
 const WRITES: [Played; 2] = [
     (
         "IdempotencyOutboxFilling",
@@ -128,6 +137,7 @@ fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
     path
 }
 
+/// The first block of shell commands in a runbook.
 fn first_command(runbook: &str) -> String {
     let page = read(format!("docs/runbooks/{runbook}.md"));
     page.split("```sh\n")
@@ -191,6 +201,7 @@ async fn sees_all(prometheus: &Prometheus) -> bool {
     seen > 0 && seen == targets
 }
 
+/// Waits until each alert has fired, though not necessarily at the same time.
 async fn all_fire(prometheus: &Prometheus, alerts: &[Played]) {
     let (began, mut silent) = (Instant::now(), alerts.to_vec());
     poll_until(PATIENCE * 2, "the alerts fire", async || {
@@ -264,6 +275,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     let mut plugin = on_redis(plugin_with(json!({})), Pace::STEADY);
     plugin["on_store_error"] = json!("allow");
     plugin["store"]["redis"]["format"] = json!("compact");
+    // This route names a rule, `orders`, that the configuration lacks.
     let route = |path: &str, rule: &str| {
         json!({"name": rule, "match": {"prefix": path}, "route": {"cluster": "origin"},
                "metadata": {"filter_metadata": {"idempotency": {"rule": rule}}}})
@@ -278,6 +290,8 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
         .origin_addr(origin.addr())
         .routes(routes);
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
+
+    // This filter never gets a request's body, because it can't stop the iteration.
     let mut deaf = Envoy::builder()
         .workers(1)
         .plugin(plugin_with(json!({"body_timeout": "200ms"})))
@@ -319,6 +333,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     barrier.wait_arrived(2, PATIENCE).await;
     barrier.open();
 
+    // Further faults, often enough for the alerts on rates: failures, a reused key, and no caller.
     let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
     let reused = unique_key();
     assert_eq!(ask(pay("/pay", &reused)).await, 200);
@@ -331,6 +346,9 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
             400
         );
     }
+
+    // And once each: the route without its rule, a key on a method that no rule covers, and the
+    // unreadable body.
     assert_eq!(ask(pay("/renamed", &unique_key())).await, 500);
     assert_eq!(
         ask(Request::new("PUT", "/pay")
@@ -348,6 +366,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     for task in running {
         assert_eq!(task.await.unwrap().status, 200);
     }
+
     all_fire(&prometheus, &REQUESTS).await;
     for (_, runbook, code, says) in REQUESTS {
         let of = if runbook == "body-not-readable" {
@@ -383,6 +402,8 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
             (200, 2)
         );
     }
+
+    // The configurations are mended.
     reconfigure(&mut envoy, |plugin| {
         deep_merge(
             &mut plugin["rules"][0],
@@ -408,6 +429,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     })
     .await;
 
+    // Redis dies. Under `on_store_error: allow`, payments run unprotected.
     let new_payment = async || {
         assert_eq!(
             testkit::ask(&envoy, Protocol::Http1, &pay("/pay", &unique_key()))
@@ -466,6 +488,9 @@ fn faulty(origin: &Origin, plugin: Value) -> testkit::envoy::Builder {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
+    // Four Envoys: `full` has a small table that rejects and a misspelt `execute_cluster`,
+    // `evicting` a small table that evicts, `shared` a small quota in Redis, and `absent` a module
+    // that can't be fetched.
     let small = |when_full: &str| json!({"max_records": 64, "max_bytes": 1_048_576, "when_full": when_full});
     let mut full = plugin_with(json!({}));
     full["store"]["shared_data"] = small("reject");
@@ -512,6 +537,8 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     };
     until(&full, 503, &|nth| format!("caller-{nth}")).await;
     until(&shared, 429, &|_| "alice".to_owned()).await;
+
+    // More payments than the table's 64 records cause evictions.
     for _ in 0..100 {
         let request = pay("/pay", &unique_key());
         assert_eq!(
@@ -521,6 +548,8 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
             200
         );
     }
+
+    // One filter has an internal error, and another crashes.
     let fault = |fault: &str| pay("/pay", &unique_key()).header("x-test-fault", fault);
     assert_ne!(
         testkit::ask(&evicting, Protocol::Http1, &fault("unreadable"))
@@ -542,6 +571,8 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
         };
         run_first_command(runbook, of, &redis, code, says);
     }
+
+    // Each fault is mended.
     absent
         .reload(|main| main.filter_mut().patch = json!({}))
         .await
@@ -571,6 +602,7 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_redis_lead_to_their_commands() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
+    // A configuration that encrypts with this key, and knows no other.
     let protected = |key: &str| {
         let mut plugin = on_redis(default_plugin(), Pace::STEADY);
         // A result that Redis rejects is dropped after 12 s.
@@ -591,6 +623,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     let prometheus = watch(&[&envoy]).await;
     let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
 
+    // Redis is set to evict, and pauses again and again while payments run.
     redis.ask(&["CONFIG", "SET", "maxmemory", "1gb"]).await;
     redis
         .ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"])
@@ -613,6 +646,8 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     let (slow_store, others) = REDIS.split_at(1);
     let (conflicts, others) = others.split_at(1);
     all_fire(&prometheus, slow_store).await;
+
+    // Two hundred duplicates of a running payment are a storm of conflicts.
     let barrier = origin.hold("/held");
     let held = pay("/held", &unique_key());
     let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, vec![held.clone()]));
@@ -637,6 +672,8 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     {
         run_first_command(runbook, &envoy, &redis, code, says);
     }
+
+    // The old key comes back, and Redis no longer evicts.
     let old_key = protected("1")["protect"]["keys"][0].take();
     reconfigure(&mut envoy, |plugin| {
         plugin["protect"]["keys"]
@@ -686,6 +723,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
             .all(|answer| answer.unwrap().status == 200)
     );
 
+    // Redis loses its records, and has had no append-only file all along.
     poll_until(PATIENCE, "the loss is noticed", async || {
         runs_once(&envoy, &origin, "POST", "/pay").await;
         redis.ask(&["FLUSHALL"]).await;

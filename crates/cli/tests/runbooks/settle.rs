@@ -1,4 +1,7 @@
 //! The alerts on the metrics of `idempotency settle`.
+//!
+//! `settle` asks the service about each open record. `noticed()` is an answer that leaves the
+//! record open, and `paid()` one that completes it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +16,8 @@ use testkit::{RawOrigin, RawReply, Redis, eventually};
 
 use super::{Played, first_command, hasty_rules};
 
+/// The alert, its runbook, and the exit code and a part of the output of that runbook's first
+/// command.
 #[rustfmt::skip]
 pub const ALERTS: [Played; 2] = [
     ("IdempotencyRecordsStayOpen", "open-records", 0, "caller=secret-caller-1"),
@@ -25,6 +30,7 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
         Redis::start().await,
         Config::payments(json!({"labels": ["key", "caller"]})),
     );
+    // A failed payment of `secret-caller-1`, which is made to date from 1970.
     let (url, record) = (redis.blocking().url(), Record::new(1));
     record.put(redis.blocking());
     redis
@@ -62,6 +68,8 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
         })
         .await;
     };
+
+    // Waits for an alert, and runs its runbook's first command, without the word `idempotency`.
     let play = async |(alert, runbook, code, says): Played| {
         until_firing(&[alert]).await;
         let command = first_command(runbook);
@@ -72,9 +80,13 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
             .collect::<Vec<_>>())
         .expect(code, says);
     };
+
+    // The old record alerts until the service knows its outcome.
     play(ALERTS[0]).await;
     knows.store(true, Ordering::SeqCst);
     until_firing(&[]).await;
+
+    // The lost store alerts until it is back.
     redis.kill();
     play(ALERTS[1]).await;
     redis.restart().await;

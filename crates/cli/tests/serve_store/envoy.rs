@@ -1,4 +1,8 @@
-//! The filter in a real Envoy, in front of the service and a real Redis.
+//! The filter in a real Envoy, in front of `serve-store` and a real Redis.
+//!
+//! Here the *service* is `serve-store`, and `origin` is the protected application. The filter sends
+//! its commands on long-lived *streams*, four in these tests. A `Relay` is a TCP proxy that the
+//! test can cut or redirect.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
@@ -11,6 +15,7 @@ use testkit::*;
 
 use super::TOKEN;
 
+/// The service's counter of commands that Redis has answered.
 const REPLIES: &str = "commands_total{outcome=\"reply\"}";
 
 /// The cluster never learns that an instance is gone, so it keeps the default, round robin. A choice at random could hit the dead instance
@@ -37,6 +42,8 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
     let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
     let service = StoreService::start(redis.addrs()[0]).await;
 
+    // The clusters have names as the meshes give them. One Envoy reaches the service through a
+    // sidecar, which closes idle streams.
     let istio = format!(
         "outbound|9000||{}.{}.svc.cluster.local",
         "s".repeat(63),
@@ -59,6 +66,7 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
         envoy(&origin, gateway, &proxied)
     );
 
+    // What one Envoy stores, the other replays.
     origin.respond("/large", Reply::ok(Rng::new(1).bytes(3 << 20)));
     for path in ["/pay"; 30].into_iter().chain(["/large"]) {
         let (_, request) = new_payment(path);
@@ -73,6 +81,7 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
             refusal(422, "mismatch")
         );
     }
+    // The records are spread: at least three of the six nodes have some.
     assert!(redis.keys().await.iter().filter(|keys| **keys > 0).count() >= 3);
 
     // While one Envoy runs a request, the other refuses its duplicates.
@@ -145,6 +154,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     let start =
         async |arguments| StoreService::start_with(Cli::path(), redis.addr(), arguments, &[]).await;
     let mut drained = start(&["--drain-time", "100ms"]).await;
+    // This one makes its streams move on all the time.
     let restless = start(&["--max-connection-age", "300ms"]).await;
     // An instance that begins behind the relay stands for the successor of the one that has stopped.
     let relay = Relay::to(drained.addr()).await;
@@ -157,6 +167,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
         .await;
     };
 
+    // An orderly stop costs no operation.
     under_load(&envoy, &origin, async {
         carries_load(&drained).await;
         assert_eq!(drained.stop().await.code(), Some(0));
@@ -168,6 +179,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
         envoy.log_text()
     );
 
+    // A kill costs operations, but no payment.
     let mut killed = start(&[]).await;
     relay.lead_to(killed.addr());
     under_load(&envoy, &origin, async {
@@ -203,6 +215,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
 async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_results_through_another()
 {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    // Only one of the two instances reaches Redis through the relay.
     let relay = Relay::to(redis.addr()).await;
     let (cut_off, healthy) = tokio::join!(
         StoreService::start(relay.addr()),
@@ -232,6 +245,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
     }
     assert!(cut_off.metric("streams").await > 0);
 
+    // It loses Redis before the results are written.
     relay.cut();
     barrier.open();
     envoy.wait_log("operations failed", PATIENCE).await;
@@ -245,6 +259,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
         assert_eq!(origin.executions_of(&key), 1);
     }
 
+    // It reports the loss, and stays ready.
     assert_eq!(
         (
             cut_off.metric("redis_up").await,
@@ -259,6 +274,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let service =
         StoreService::start_with(Cli::path(), redis.addr(), &[], &[(TOKEN, "s3cret")]).await;
+    // A filter with the right token, after this change of `store.redis`.
     let filter = |name: &str, pace, change| {
         let mut plugin = on_service(default_plugin(), CLUSTER, pace);
         plugin["store"]["redis"]["service"]["token_env"] = json!("RIGHT");
@@ -271,6 +287,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         filter
     };
 
+    // Each row is one listener: its name, its mistake, and the advice in the log.
     #[rustfmt::skip]
     let cases = [
         ("wrong", json!({"service": {"token_env": "WRONG"}}), "refuses the token"),
@@ -368,6 +385,7 @@ async fn a_large_response_is_replayed_while_the_replica_is_down() {
             .chunk(Rng::new(1).bytes(300_000)),
     );
 
+    // The replica is lost between the claim and the result.
     let running = begin(&envoy, Protocol::Http1, &request).await;
     barrier.wait_arrived(1, PATIENCE).await;
     redis.cut_replication().await;

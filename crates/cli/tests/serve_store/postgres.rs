@@ -10,6 +10,7 @@ async fn wait_log(service: &StoreService, text: &str) {
     eventually(text, async || service.log_text().contains(text)).await;
 }
 
+/// Starts the service, and asserts that it logs `why` and is not ready.
 async fn unready(command: Command, why: &str) -> StoreService {
     let service = StoreService::spawn(command).await;
     wait_log(&service, why).await;
@@ -24,6 +25,7 @@ async fn unready(command: Command, why: &str) -> StoreService {
 #[tokio::test]
 async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so_later() {
     let postgres = Postgres::start();
+    // Three rounds of six instances give the race several chances.
     for round in 0..3 {
         let url = postgres.create_database(&format!("round_{round}"));
         let services =
@@ -37,6 +39,8 @@ async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so
         assert_eq!(sql(&url, "SELECT count(*) FROM idempotency_v1.clock"), "1");
     }
 
+    // A running instance doesn't create dropped tables again. The gauge is named after Redis for
+    // each store.
     let service = StoreService::ready(StoreService::command_on(&postgres.url())).await;
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
     wait_log(&service, "it has no table idempotency_v1.records").await;
@@ -60,6 +64,7 @@ async fn it_waits_for_a_server_that_is_down_and_then_names_its_risks() {
     service.wait_ready().await;
     wait_log(&service, "it has fsync off").await;
 
+    // A standby is a risk of the primary, and no store itself until it is promoted.
     let standby = postgres.standby();
     wait_log(
         &StoreService::ready(StoreService::command_on(&postgres.url())).await,
@@ -92,6 +97,8 @@ async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
         command
     };
 
+    // The user may create nothing, so the error ends with SQL for an administrator, after an empty
+    // line.
     let ended = with_variable("postgres").output().unwrap();
     let said = String::from_utf8(ended.stderr).unwrap();
     assert!(
@@ -112,6 +119,7 @@ async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
     )
     .await;
 
+    // The password file is read again, so a wrong password is mended without a restart.
     let mut with_file = as_shop("postgres");
     with_file.args([
         "--store-password-file",
@@ -151,10 +159,14 @@ async fn tls_verifies_the_authority_and_the_name() {
     let [trusted, untrusted] =
         [&own, &other].map(|tls| format!("sslrootcert={}", tls.certificate()));
 
+    // These connect: a trusted certificate with the right name, two modes that check less, and
+    // loopback, which needs no check.
     StoreService::ready(at("db.test", &trusted)).await;
     StoreService::ready(at("wrong.test", &format!("{trusted}&sslmode=verify-ca"))).await;
     StoreService::ready(at("wrong.test", "sslmode=require")).await;
     StoreService::ready(at("127.0.0.1", "")).await;
+
+    // For another host, the default demands a trusted authority and the right name.
     unready(at("db.test", ""), "sslrootcert=FILE").await;
     unready(at("db.test", &untrusted), "sslrootcert=FILE").await;
     unready(

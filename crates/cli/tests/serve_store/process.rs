@@ -1,4 +1,7 @@
-//! The start, the tokens, the probes and the stop of the command.
+//! The start, the tokens, the probes and the stop of `serve-store`, and its ways to Redis.
+//!
+//! No Envoy runs here. A `ServiceStream` stands for a filter, and `greeted` opens one that is ready
+//! for commands.
 
 use idempotency::store::redis::SCRIPTS;
 use idempotency::store::redis::service::{PATH, status};
@@ -12,6 +15,8 @@ use super::TOKEN;
 
 /// The command that claims `key`, as a filter sends it.
 fn claim(key: &str) -> Vec<&str> {
+    // The script takes one key. Every call begins with a nonce and a deadline, here far in the
+    // future.
     let call = [
         "EVAL",
         SCRIPTS.claim.source,
@@ -20,6 +25,7 @@ fn claim(key: &str) -> Vec<&str> {
         "7",
         "99999999999999",
     ];
+    // The claim's own arguments are listed at the top of `claim.lua`.
     [
         &call[..],
         &[
@@ -42,6 +48,7 @@ fn a_mistake_at_the_start_is_a_usage_error() {
     // The port is taken, so not even a broken check would listen beyond loopback.
     let everywhere = taken.replace("127.0.0.1", "0.0.0.0");
 
+    // Each row has the arguments, the token, and the advice.
     #[rustfmt::skip]
     let cases: [(&[&str], &str, &str); 6] = [
         (&["--listen", &everywhere], "", "set IDEMPOTENCY_STORE_TOKEN, or give --no-token"),
@@ -95,6 +102,7 @@ async fn a_stream_needs_one_of_the_tokens_and_none_is_logged() {
         Some(status::UNAUTHENTICATED)
     );
 
+    // The metric counts all four wrong tokens, but the log names each reason once.
     assert_eq!(
         service
             .metric("refusals_total{reason=\"wrong_token\"}")
@@ -181,6 +189,8 @@ async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
     );
     assert_eq!(redis.replica.ask(&["EXISTS", "own:1"]).await, "1");
 
+    // Without its replica, the claim gets an error, which begins with `-`. The stream's time limit
+    // is 500 ms.
     redis.cut_replication().await;
     let reply = ServiceStream::greeted_with(service.addr(), "500")
         .await
@@ -229,6 +239,7 @@ async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
 #[tokio::test]
 async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
     let redis = Replicated::start(&[]).await;
+    // Starts a Redis whose user has lost these rights.
     let without = async |rights: &str| {
         let redis = Redis::start().await;
         assert!(
@@ -246,6 +257,7 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
     );
     let other_keys = without("resetkeys ~other:*").await;
 
+    // A replica, a primary with one replica too few, and four users that lack a right.
     for (address, arguments, cause) in [
         (redis.replica.addr(), &[][..], "read_only"),
         (redis.addr(), &["--min-replicas", "2"], "no_replicas"),

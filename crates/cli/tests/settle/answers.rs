@@ -1,4 +1,11 @@
 //! Which records are asked about, and which answers are stored.
+//!
+//! `settle` sends the service a *question* about each open record. Of the mock's answers, `paid()`
+//! is a 201 with `outcome=complete` in the control header, and `noticed()` a 204 without that
+//! header.
+//!
+//! A `Stock` is a store that the test fills. `Record::new(n)` has failed with 500 under the rule
+//! `payments`, with the request ID `req-7` and the labels `secret-key-n` and `secret-caller-n`.
 
 use std::sync::Arc;
 
@@ -24,6 +31,7 @@ enum Ends {
     NotAsked,
 }
 
+/// Each rule has the labels `key` and `caller`, unless it names others.
 fn rules() -> Config {
     let rule = |name, mut settings: Value| {
         settings["labels"] = settings
@@ -52,8 +60,11 @@ fn rules() -> Config {
 }
 
 /// Each is a failed payment with its key and its caller, but for the change.
+/// A row has that change, the service's answer, and the result. Its position, from 0, is its
+/// record's number.
 #[allow(clippy::type_complexity)]
 fn cases() -> Vec<(Record, RawReply, Ends)> {
+    // An answer that says "complete", with these bytes after that header.
     let raw = |rest: &str| {
         RawReply::new(
             format!("HTTP/1.1 201 Created\r\n{CONTROL}: {COMPLETE}\r\n{rest}"),
@@ -67,6 +78,7 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         ("x-hop", b"1"),
         ("keep-alive", b"timeout=5"),
     ];
+    // The answer for a gRPC call, with this status.
     let call = |code: &'static str, body| {
         with_control(
             200,
@@ -82,6 +94,7 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
     let same: fn(&mut Record) = |_| {};
     #[rustfmt::skip]
     let cases: Vec<(fn(&mut Record), RawReply, Ends)> = vec![
+        // Whole answers. The test looks closer at the records 0 to 3.
         (same, with_control(201, COMPLETE, &many, PAID.as_bytes()), Ends::Completed),
         (|it| it.is = Is::Abandoned, paid(), Ends::Completed),
         (|it| it.rule = "calls", call("0", b"\x0a\x02ok"), Ends::Completed),
@@ -91,6 +104,7 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         (same, with_control(204, COMPLETE, &[], b""), Ends::Completed),
         (|it| it.rule = "takeover", paid(), Ends::Completed),
         (|it| { *it = Record { rule: "shared",..Record::scoped(None, it.number) } }, paid(), Ends::Completed),
+        // Answers that don't say "complete".
         (same, noticed(), Ends::Open("")),
         (same, RawReply::whole(201, &[], PAID.as_bytes()), Ends::Open("")),
         (same, RawReply::whole(404, &[], b"secret"), Ends::Open("has answered 404")),
@@ -98,6 +112,7 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         (same, RawReply::reset_before_response(), Ends::Open("no answer from http://127.0.0.1:")),
         (same, with_control(404, "outcome=release", &[], b""), Ends::Open("outcome=release is never obeyed")),
         (same, with_control(200, "outcome=fail", &[], b""), Ends::Open("")),
+        // Answers that say so, but can't be stored.
         (same, with_control(201, "outcome=complete, ttl=x", &[], b""), Ends::Open("is malformed")),
         (same, with_control(201, "outcome=complete, response=omit", &[], b"secret"), Ends::Open("response=omit")),
         (same, with_control(503, COMPLETE, &[], b""), Ends::Open("503 is not one that rule \"payments\" replays")),
@@ -109,10 +124,12 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         (same, raw("\r\nsecret"), Ends::Open("it may be cut off")),
         (same, call("0", b""), Ends::Open("doesn't protect gRPC calls")),
         (|it| it.rule = "calls", paid(), Ends::Open("needs the status 200 and a valid grpc-status")),
+        // Records whose rule or labels don't let an answer be stored.
         (|it| it.rule = "removed", paid(), Ends::Open("names no rule of this configuration")),
         (|it| it.labels = r#"{"key":"secret"}"#.into(), paid(), Ends::Open("lacks its key or its caller")),
         (|it| it.labels = r#"{"caller":"secret"}"#.into(), paid(), Ends::Open("")),
         (|it| it.labels.clear(), paid(), Ends::Open("")),
+        // Records that are not asked about.
         (|it| it.is = Is::Running, paid(), Ends::NotAsked),
         (|it| (it.is, it.rule) = (Is::Abandoned, "takeover"), paid(), Ends::NotAsked),
         (|it| (it.is, it.rule) = (Is::Abandoned, "removed"), paid(), Ends::NotAsked),
@@ -131,6 +148,7 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
     numbered.collect()
 }
 
+/// Runs one `settle` on all `cases()`. `mod.rs` calls it for each store.
 pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     let (stock, cases, config) = (Arc::new(stock), cases(), rules());
     stock.add(
@@ -141,6 +159,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     );
 
     let (replies, store) = (cases.clone(), Arc::clone(&stock));
+    // `before` counts the earlier questions about the same record.
     let service = Service::start(move |question, before| match (question.number, before) {
         (REPLACED, 0) => {
             store.forget(REPLACED);
@@ -180,6 +199,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     ]
     .concat();
 
+    // A second question shows that the first answer has left its record open.
     for number in &open {
         service.wait_asked(*number, 2).await;
     }
@@ -189,6 +209,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
             completed.len() as u64,
         )
         .await;
+    // That is the answer about `REPLACED`, whose record had changed.
     settling
         .wait_metric("questions_total{outcome=\"not_stored\"}", 1)
         .await;
@@ -212,6 +233,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
             Ends::NotAsked => assert_eq!(asked.len(), 0, "{number}"),
             Ends::Open(text) => {
                 assert!(told.contains(text), "{text}: {told}");
+                // The question is repeated with the same ID, after at least 2 s.
                 assert!(
                     asked[0].id == asked[1].id && (asked[1].at - asked[0].at).as_secs() >= 2,
                     "{number}"
@@ -220,8 +242,10 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         }
     }
 
+    // The record that took the other's place gets a question of its own.
     assert_ne!(service.about(REPLACED)[0].id, service.about(REPLACED)[1].id);
 
+    // Each rule whose records can't be settled has got a warning.
     let gaps: Vec<_> = told
         .lines()
         .filter_map(|line| line.strip_prefix("warning: rule ")?.split(',').next())
@@ -242,6 +266,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         humantime::parse_rfc3339(created).unwrap()
             <= humantime::parse_rfc3339(question["timestamp"].as_str().unwrap()).unwrap()
     );
+    // The question names the record without the prefix `idem:`.
     let data = json!({
         "record": name_of(0)[5..], "rule": "payments", "state": "failed", "reason": "status", "status": 500, "attempt": 1,
         "request_id": "req-7", "created": created, "labels": {"key": "secret-key-0", "caller": "secret-caller-0"},
@@ -301,9 +326,12 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     );
 }
 
+/// `protect` encrypts, or *seals*, labels and responses. The configuration's key has the ID
+/// `2026-12`.
 #[tokio::test(flavor = "multi_thread")]
 async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), seal::protected());
+    // A failed record whose labels are sealed with the key `id`.
     let sealed = |number, id: &str| {
         let text = std::fs::read_to_string(config.file())
             .unwrap()

@@ -1,4 +1,6 @@
 //! `idempotency settle`, with a mock of the service. Only `under_run` starts Envoy.
+//!
+//! The scenarios that each store must pass are in `answers` and `operation`, and are called here.
 
 mod answers;
 mod operation;
@@ -23,6 +25,7 @@ mod redis {
         let Stock::Redis(redis) = &stock else {
             panic!("not Redis")
         };
+        // Without the right to `TIME`, and without its connections, Redis is of no use to `settle`.
         let set_open = |is_open| {
             redis.command(&[
                 "ACL",

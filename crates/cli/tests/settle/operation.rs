@@ -1,4 +1,9 @@
 //! Starts, outages, reloads, and callers that take more than their share.
+//!
+//! `settle` sends the service a *question* about each open record. Of the mock's answers, `paid()`
+//! completes the record, and `noticed()` leaves it open. A `Stock` is a store that the test fills:
+//! `Record::new(n)` is a failed payment with the number n and a caller of its own. `wait_asked(n,
+//! times)` waits for that many questions about record n.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -47,6 +52,8 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
     for settling in [&first, &second] {
         settling.wait_metric("store_up", 0).await;
     }
+
+    // The first keeps its last count, and the second has none yet.
     assert_eq!(
         (
             first.metric("open_records").await,
@@ -57,6 +64,7 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
 
     set_open(true);
 
+    // Between them, the two instances complete each record once.
     let mut audited = Vec::new();
     for settling in [&first, &second] {
         settling.wait_metric("open_records", 0).await;
@@ -76,10 +84,13 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
         "{audited:?}"
     );
 
+    // All instances have given a record's question the same ID.
     let asked = service.about(0);
     assert!(asked.len() >= 2 && asked.iter().all(|question| question.id == asked[0].id));
 }
 
+/// One caller, `FLOOD`, has 100 records, and `settle` asks at most four questions about a caller at
+/// a time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
@@ -114,6 +125,7 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
 
     // After their time is up, four more questions hang at the stop.
     settling.wait_output("it took longer than 10 s").await;
+    // Four that timed out, the other caller's, and four new ones.
     eventually("the next ones hang", async || {
         service.questions().len() >= 9
     })
@@ -121,6 +133,7 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
 
     let began = Instant::now();
     settling.stop().await;
+    // The stop has not waited for their 10 s.
     assert!(began.elapsed() < Duration::from_secs(8));
 }
 
@@ -174,12 +187,14 @@ async fn no_change_of_the_file_hides_an_open_record() {
         ..Record::new(1)
     }]);
 
+    // An abandoned record whose rule is unknown counts as open, but is not asked about.
     let settling = Settling::start(&stock.address(), &config, &service).await;
     settling.wait_metric("open_records", 1).await;
     settling
         .wait_output("the configuration lacks its rule")
         .await;
 
+    // Another prefix is refused, so a new record under the old one is still settled.
     let mut moved: serde_json::Value =
         serde_json::from_slice(&std::fs::read(config.file()).unwrap()).unwrap();
     moved["store"]["redis"]["key_prefix"] = json!("other:");
@@ -203,6 +218,8 @@ async fn another_application_on_the_store_is_not_asked_about_our_payments() {
         Service::start(|_, _| paid()).await,
     );
     let other = Config::payments(json!({"labels": ["key", "caller"], "namespace": "other"}));
+    // The labels of record 1 show that its store key is not from this namespace. Record 2 has none,
+    // so it could be anybody's.
     stock.add([
         Record::new(1),
         Record {
@@ -229,6 +246,7 @@ async fn another_application_on_the_store_is_not_asked_about_our_payments() {
     );
     assert_eq!(stock.numbers("failed"), [1, 2]);
 
+    // `resolve` warns of such a record too.
     let by_hand = [
         "resolve",
         &name_of(1),
@@ -241,6 +259,7 @@ async fn another_application_on_the_store_is_not_asked_about_our_payments() {
     run(&[&by_hand[..], &[&other.file()]].concat()).expect(0, "it is another application's");
 }
 
+/// A *pass* is one scan of the whole store.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pass_leaves_redis_most_of_its_time() {
     let (redis, config, service) = (
@@ -259,6 +278,7 @@ async fn a_pass_leaves_redis_most_of_its_time() {
     settling.wait_metric("open_records", 0).await;
 
     let took = began.elapsed();
+    // The line looks like `cmdstat_scan:calls=100,usec=5000,…`.
     let stats = redis.command(&["INFO", "commandstats"]);
     let scans = stats
         .lines()
@@ -267,6 +287,7 @@ async fn a_pass_leaves_redis_most_of_its_time() {
     let (calls, rest) = scans.split_once(",usec=").unwrap();
     let busy = Duration::from_micros(rest.split(',').next().unwrap().parse().unwrap());
 
+    // The pass has used many small scans, and less than a tenth of Redis's time.
     assert!(
         calls.parse::<u32>().unwrap() > 90 && busy < took / 10,
         "{scans} in {took:?}"
@@ -297,12 +318,14 @@ async fn records_that_its_user_may_not_read_do_not_count_as_settled() {
 async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
     let (redis, service) = (RedisServer::start(), Service::start(|_, _| paid()).await);
     let (url, plain, protected) = (service.url(), payments(), seal::protected());
+    // The configuration of a `run` that listens on the port of the service's URL.
     let listen = url.split('/').nth(2).unwrap();
     let of_run = Config::whole(json!({
         "run": {"upstream": "127.0.0.1:1", "listen": listen.replace("127.0.0.1", "0.0.0.0")},
         "rules": [{"name": "payments", "scope": "shared"}],
     }));
 
+    // Each row has the URL, the secret, the configuration and the error.
     #[rustfmt::skip]
     let rows = [
         (&*url, "", &plain, "IDEMPOTENCY_SETTLE_SECRET is not set"),

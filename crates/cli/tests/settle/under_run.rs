@@ -1,4 +1,7 @@
 //! `run --settle`, from `init` to the stop.
+//!
+//! `run` sends the service a *question* about each open record. It stores the answer only if the
+//! record's labels have the key and the caller.
 
 use testkit::cli::settle::service::{CONTROL, PAID, SECRET, Service, with_control};
 use testkit::cli::settle::settling::value_of;
@@ -123,6 +126,7 @@ async fn assert_stops_cleanly(mut running: Running, key: &str) {
     assert_eq!(running.exit_code().await, Some(0));
 
     let output = running.output();
+    // The URL of the service and its answer both contain `secret-`.
     for private in ["secret-", key] {
         assert!(!output.contains(private), "{output}");
     }
@@ -169,6 +173,8 @@ async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
     );
     assert_eq!(site.origin.executions_of(&key), 1);
     assert_eq!(running.events("audit")[0]["rule"], "added");
+
+    // The record from before the reload still lacks its caller, and stays failed.
     assert_eq!(running.ask(&nameless).await.kind(), refusal(424, "failed"));
     assert_stops_cleanly(running, &key).await;
 }
@@ -184,6 +190,7 @@ async fn a_question_that_hangs_counts_as_open_and_does_not_prevent_the_stop() {
     fail_payment(&running, "/hangs").await;
     wait_until_settled(&running).await;
 
+    // Those are the one without a caller, and that of `/hangs`.
     eventually("two records are open, and one question hangs", async || {
         let metrics = running.probe("/metrics").await.text();
         assert!(metrics.contains("\nidempotency_executed"));

@@ -1,4 +1,5 @@
-//! On real Envoys, the command passes only on evidence, and agrees with the function that 0.7.0's
+//! `idempotency shadow` reads a proxy's counters, and says whether its rules can be enforced. On
+//! real Envoys, it passes only on evidence, and agrees with the shell function `check` that 0.7.0's
 //! manual had.
 
 use serde_json::{Value, json};
@@ -17,6 +18,8 @@ fn check(envoy: &Envoy) -> String {
     process::run(std::process::Command::new("sh").args(["-c", &script]))
 }
 
+/// Waits until the function prints `expected`, and asserts that the command says the same for each
+/// form of the address.
 async fn assert_check_prints(envoy: &Envoy, expected: &str) {
     eventually(expected, async || check(envoy) == expected).await;
 
@@ -25,6 +28,7 @@ async fn assert_check_prints(envoy: &Envoy, expected: &str) {
         let printed = shadow(envoy, path).expect(code, "").out.replace('.', "_");
 
         for line in expected.lines() {
+            // The command words these two endings differently.
             let part = line
                 .trim_end_matches(" is missing")
                 .trim_end_matches(" in the store");
@@ -41,6 +45,7 @@ fn in_shadow() -> Value {
     plugin_with(json!({"mode": "shadow"}))
 }
 
+/// Sends a new payment, and returns its status and how often it ran.
 async fn pay(envoy: &Envoy, origin: &Origin, path: &str) -> (u16, usize) {
     let (key, request) = new_payment(path);
     let response = ask(envoy, H1, &request).await;
@@ -63,6 +68,7 @@ mod also_native {
         assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
         assert_check_prints(&envoy, "PASS: 1 claimed\n").await;
 
+        // Envoy's retry policy runs this payment twice.
         let replies = vec![Reply::status(500), Reply::status(201)];
         origin.on("/flaky", Behaviour::Sequence(replies));
         assert_eq!(pay(&envoy, &origin, "/flaky").await, (201, 2));
@@ -80,6 +86,7 @@ mod also_native {
             .origin_addr(origin.addr());
         let envoy = linked(builder, relay.addr(), Pace::STEADY).start().await;
 
+        // Redis refuses the filter's scripts, so the payment runs unchecked.
         assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
         let refused = format!("store_errors 1\nshadow_unchecked 1\n{NO_EVIDENCE}");
         assert_check_prints(&envoy, &refused).await;
@@ -91,6 +98,7 @@ mod also_native {
         })
         .await;
 
+        // With a claim as evidence, Redis goes away.
         let unchecked = envoy.metric("shadow.unchecked").await;
         relay.cut();
         assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
@@ -155,6 +163,8 @@ mod wasm_only {
         let trapping = new_payment("/pay").1.header("x-test-fault", "trap");
         let _ = send_once(envoy.addr(), H1, &trapping).await;
 
+        // The Envoy refuses payments, but its counters still pass. Only its access log has the
+        // crash.
         assert_eq!(pay(&envoy, &origin, "/pay").await, (503, 0));
         shadow(&envoy, "").expect(0, "PASS");
         eventually("the access log names the crash", async || {

@@ -1,4 +1,8 @@
 //! The names of each set-up, several proxies, and inputs that are no metrics of one proxy.
+//!
+//! `idempotency shadow -` reads a proxy's metrics, and says whether its rules can be enforced.
+//! `passing()` has 7 claimed requests, and 0 in each counter that would speak against it. The exit
+//! code is 0 for a pass, 1 for a failed check, and 3 for an unreadable input.
 
 use serde_json::json;
 use testkit::cli::{self, Cli, Ended};
@@ -11,6 +15,7 @@ const NEW_COUNTERS: [&str; 2] = ["shadow.no_key", "shadow.over_limits"];
 /// The filter's counters in the manual's table.
 fn documented_counters() -> Vec<String> {
     let page = read("docs/operate/roll-out.md");
+    // The names are in backticks, in the first cell of each row.
     let cells = page
         .lines()
         .filter(|line| line.starts_with("| `"))
@@ -42,6 +47,7 @@ fn passing() -> String {
     metrics_like("idempotency_NAME{} VALUE\n")
 }
 
+/// Runs the command on these metrics, with `--json`.
 fn shadow(metrics: &str) -> Ended {
     Cli::new(&["shadow", "-", "--json"])
         .input(metrics.as_bytes())
@@ -80,6 +86,7 @@ fn each_counter_of_the_manual_fails_it_unless_it_is_there_and_zero() {
             shadow(&metrics).expect(1, "not_yet").json()["proxies"][0].take()
         };
 
+        // A counter above 0 is named, with what it would mean under `enforce`.
         let counted = &report_with(&format!("{sample}3"))["counters"][0];
         assert_eq!(
             [&counted["name"], &counted["value"]],
@@ -92,11 +99,13 @@ fn each_counter_of_the_manual_fails_it_unless_it_is_there_and_zero() {
                 .contains("nder enforce")
         );
 
+        // `--accept` excuses it.
         let accepting = Cli::new(&["shadow", "-", "--accept", &name]);
         let risen = passing().replace(&format!("{sample}0"), &format!("{sample}3"));
         let accepted = accepting.input(risen.as_bytes()).run();
         accepted.expect(0, &format!("accepted: {name} 3: "));
 
+        // A counter that is absent or no count is missing, unless an older module lacks it.
         if NEW_COUNTERS.contains(&name.as_str()) {
             continue;
         }
@@ -121,6 +130,8 @@ fn a_pass_and_retries_of_failed_requests_lead_to_the_page_on_restarts() {
 
 #[test]
 fn a_crash_of_another_plugin_counts_only_if_that_may_be_the_filter() {
+    // The crashed plugin is named `shop`. It may be the filter, until a plugin named `idempotency`
+    // shows up.
     let metrics = passing().replace(
         "idempotency_panics{} 0",
         "envoy_wasm_shop_vm_reload_success{} 1",
@@ -148,6 +159,7 @@ fn a_verdict_has_its_numbers() {
            idempotency_shadow_no_key 20\nenvoy_server_uptime{} 42\n";
 
     let report = &shadow(&metrics).expect(0, "").json()["proxies"][0];
+    // The duplicates are the 11 replays and the 2 conflicts.
     assert_eq!(report["duplicates"], 13);
     assert_eq!(report["without_key"], 20);
     assert_eq!(report["uptime_seconds"], 42);
@@ -160,6 +172,7 @@ fn a_verdict_has_its_numbers() {
 
 #[test]
 fn an_older_module_passes_and_what_it_does_not_count_is_unknown() {
+    // The rename takes away `shadow.over_limits`, which such a module lacks.
     // Such a module leaves `bypassed.no_key` at 0 in shadow mode.
     let metrics = passing().replace("shadow_over_limits", "bypassed_no_key");
 
@@ -207,6 +220,7 @@ async fn every_proxy_must_pass() {
     let origin = Origin::start().await;
     origin.respond("/stats", Reply::status(404));
     origin.respond("/metrics", Reply::ok(passing()));
+    // This proxy has claimed nothing.
     origin.respond("/idle", Reply::ok(passing().replace(" 7", " 0")));
     let good = format!("http://{}", origin.addr());
     let closed = Port::new();

@@ -1,5 +1,8 @@
 //! The same traffic goes through shadow mode and through `enforce`, and the verdict on the one must
 //! say what happens in the other.
+//!
+//! The *verdict* is what `idempotency shadow` makes of the counters. `traffic.rs` says what each
+//! client does.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +12,7 @@ use testkit::{Response, cli};
 use super::traffic::{Site, Traffic};
 
 /// What enforcing serves under any rule. It has 15 duplicates, and 20 requests without a key.
+/// The duplicates are 0, 1 and 13 repeats, and the second click.
 const HARMLESS: [Traffic; 7] = [
     Traffic::Repeats(1),
     Traffic::Repeats(2),
@@ -36,16 +40,19 @@ const UNDER_ANY_RULE: [Case; 7] = [
         &[424],
     ),
     (
+        // The service answers 500.
         Traffic::RetriesAt("/pay/broken"),
         &["shadow.failed_replies"],
         &[500, 424],
     ),
     (
+        // The response is too large to be stored.
         Traffic::RetriesAt("/pay/large"),
         &["shadow.not_kept_replies"],
         &[200, 409],
     ),
     (
+        // The service answers 409 with `Retry-After`, and would answer 201 the next time.
         Traffic::RetriesAt("/pay/locked"),
         &["stored_with_retry_after", "shadow.other_status"],
         &[409, 409],
@@ -90,6 +97,7 @@ mod also_native {
     }
 }
 
+/// `own_cases` are those whose result depends on the kind of `execution`.
 async fn assert_predicted(execution: &str, own_cases: &[Case]) {
     let (shadow, enforce) = tokio::join!(
         Site::start("shadow", execution),
@@ -115,6 +123,7 @@ async fn assert_predicted(execution: &str, own_cases: &[Case]) {
         assert_eq!(named, counters, "{traffic:?}");
         assert_eq!(got, statuses, "{traffic:?}");
         assert_eq!(report["verdict"] == "pass", named.is_empty(), "{report}");
+        // With those counters accepted, it passes.
         assert_eq!(verdict(&shadow, &named)["verdict"], "pass", "{traffic:?}");
     }
 }
@@ -144,6 +153,7 @@ async fn compare(shadow: &Site, enforce: &Site, traffic: &[Traffic]) -> (Value, 
     (report, enforced.responses.pop().unwrap())
 }
 
+/// The report of `idempotency shadow`, with `--accept` for each of `accepted`.
 fn verdict(site: &Site, accepted: &[&str]) -> Value {
     let address = format!("http://{}", site.envoy.admin_addr());
     let mut arguments = vec!["shadow", "--json", &address];
@@ -169,6 +179,7 @@ struct Run {
 }
 
 impl Run {
+    /// Plays the clients one after another, with counters that begin at 0.
     async fn of(site: &Site, traffic: &[Traffic]) -> Self {
         site.envoy.admin_post("/reset_counters").await;
         let earlier_runs = site.runs();

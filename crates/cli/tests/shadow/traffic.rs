@@ -55,6 +55,7 @@ impl Site {
         Self { envoy, origin }
     }
 
+    /// How many requests the service has got.
     pub fn runs(&self) -> usize {
         self.origin.executions(|_| true)
     }
@@ -114,6 +115,7 @@ impl Site {
         payment
     }
 
+    /// Sends a part of the request, and returns once Envoy has seen its client come and leave.
     async fn leave_within_the_body(&self, request: &Request) {
         const REQUESTS: &str = "http.main.downstream_rq_total";
         let earlier = self.envoy.stat(REQUESTS).await;
@@ -143,6 +145,8 @@ impl Site {
     }
 }
 
+/// Three rules, each for the path of its name: `pay` needs a key, `optional` doesn't, and `exempt`
+/// is off.
 fn plugin(mode: &str, execution: &str) -> Value {
     let mut required = json!({
         "mode": mode,

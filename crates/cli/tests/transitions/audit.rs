@@ -34,6 +34,7 @@ pub struct Version {
 pub struct Run {
     pub key: String,
     pub is_guest: bool,
+    /// Whether it is from the account `guest`, which some designs refuse.
     pub service: Service,
     pub at: Duration,
 }
@@ -92,6 +93,8 @@ struct Excuses {
 }
 
 impl History {
+    /// Finds the runs at a wrong service, the second runs that no warning excuses, and the answers
+    /// that don't fit the runs.
     pub fn audit(&self) -> Faults {
         let mut faults = Faults::default();
         let mut report = |fault, key: &str, at| {
@@ -128,6 +131,7 @@ impl History {
         faults
     }
 
+    /// `has_run` says whether the key had run by the time of the answer.
     fn judge(&self, answer: &Answer, has_run: bool) -> Option<Fault> {
         match answer.status {
             Some(200) if has_run => None,
@@ -151,6 +155,7 @@ impl History {
         })
     }
 
+    /// The index of the last version whose delivery had begun at that time.
     fn latest_version(&self, at: Duration) -> usize {
         let has_begun = |version: &Version| *version.delivery.start() <= at;
         self.versions.iter().rposition(has_begun).unwrap()
@@ -188,6 +193,8 @@ impl Excuses {
             |at: &Duration| !self.unprotected.iter().any(|period| period.contains(at));
         let protected: Vec<Duration> = times.iter().copied().filter(is_protected).collect();
 
+        // Each delivery that hides the records excuses one second run, if it lies between the two
+        // runs.
         let mut unused = self.forgetting.clone();
         let mut unexcused = Vec::new();
         for pair in protected.windows(2) {

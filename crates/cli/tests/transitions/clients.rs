@@ -71,6 +71,7 @@ impl Clients {
 
         let mut tasks = JoinSet::new();
         for number in 0..CLIENTS {
+            // Each pair of a proxy and a protocol gets a quarter of the clients.
             let customer = Customer {
                 shared: shared.clone(),
                 number,
@@ -160,6 +161,7 @@ impl Shared {
     }
 }
 
+/// A client retries after 409, 502, 503 and 504.
 fn is_final(response: &Response) -> bool {
     !matches!(response.status, 409 | 502..=504)
 }
@@ -184,6 +186,7 @@ impl Customer {
             let pause = self.rng.below(MAX_PAUSE_MILLISECONDS);
             sleep(Duration::from_millis(pause as u64)).await;
 
+            // One time in four, it repeats one of its last 16 payments.
             if !payments.is_empty() && self.rng.one_in(4) {
                 let age = self.rng.below(payments.len().min(16));
                 self.pay(&payments[payments.len() - 1 - age]).await;
@@ -206,6 +209,7 @@ impl Customer {
     /// Returns whether the first attempt ran and was answered.
     async fn pay(&mut self, payment: &Payment) -> bool {
         let began = self.shared.recording.now();
+        // One time in ten, it leaves before the response.
         let response = if self.rng.one_in(10) {
             self.send_and_leave(payment).await;
             None

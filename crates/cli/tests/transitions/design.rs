@@ -1,11 +1,16 @@
 //! The design of the shop: what the operator wants, the two files that say so, and what follows for a payment.
+//!
+//! `shop.yaml` is an Envoy without the filter, whose listener `ingress` routes `/payments` to the
+//! cluster `ledger`. `rules.yaml` has one detached rule for those, with its records in Redis.
 
 use testkit::manifests::edit;
 
 const SHOP: &str = include_str!("shop.yaml");
 const RULES: &str = include_str!("rules.yaml");
 
+/// The line of `shop.yaml` that says where payments go.
 const PAYMENT_ACTION: &str = "                route: { cluster: ledger }\n";
+/// Settings of a route that refuse the account `guest`.
 const NO_GUESTS: &str = r#"                typed_per_filter_config:
                   envoy.filters.http.rbac:
                     "@type": type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute
@@ -48,7 +53,9 @@ pub struct Design {
     pub is_for_members: bool,
     /// Whether the rule has settings that don't affect retries.
     pub is_tuned: bool,
+    /// Whether the scope also has the header `x-tenant`.
     pub has_tenant_scope: bool,
+    /// Whether the records have another `key_prefix`.
     pub has_second_prefix: bool,
     pub mode: Mode,
 }
@@ -86,6 +93,8 @@ impl Design {
         }
     }
 
+    /// The harm of a change from `old` to this design. Only an enforced rule has protection to
+    /// lose.
     pub fn harm_after(self, old: Self) -> Option<Harm> {
         if old.mode != Mode::Enforce {
             None

@@ -1,4 +1,8 @@
 //! The drain of the manual and that of the systemd unit, with clients that keep their connections.
+//!
+//! A *drain* closes Envoy's INBOUND listeners, and waits until no request runs and each result is
+//! stored. The shop's listener `ingress` routes `/payments` to the service `ledger`, under a
+//! detached rule on Redis. The number in `drain_command` is its time limit in seconds.
 
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
@@ -110,6 +114,7 @@ async fn an_idle_connection_delays_the_manuals_drain_but_a_running_payment_fails
         "{output}"
     );
 
+    // With only the idle connection left, the drain succeeds at its time limit.
     barrier.open();
     assert!(pending.finish().await.unwrap().ran());
     let (status, output) = proxy
@@ -128,6 +133,7 @@ async fn a_result_that_the_store_has_not_accepted_fails_the_drain() {
     let pending = client.start(&payment("/payments/held")).await.unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
 
+    // Redis refuses the filter's scripts, so the result stays in the outbox.
     workplace
         .redis()
         .command("ACL SETUSER default -eval -evalsha")
@@ -159,6 +165,7 @@ async fn with_the_gradual_strategy_no_connection_counts_as_idle() {
     let file = workplace
         .protect(&design.source(), &design.rules(), &[])
         .text;
+    // Without the manual's flags, Envoy has its default strategy, `gradual`.
     let flags = vec!["--disable-hot-restart".to_owned()];
     let proxy = Proxy::start_with(workplace.path(), &file, Resources::Static, flags).await;
     let _kept = kept_connection(&proxy, Protocol::Http1).await;
@@ -218,12 +225,14 @@ async fn a_request_on_a_listener_that_lds_has_replaced_holds_the_drain() {
     assert!(status.success(), "{output}");
 }
 
+/// Adds the filter to the bootstrap `source`, and starts it as the manual says.
 pub async fn start_shop(workplace: &Workplace, source: &str) -> Proxy {
     let file = workplace.protect(source, &Design::default().rules(), &[]);
 
     Proxy::start_by_manual(workplace.path(), &file.text).await
 }
 
+/// The same for the default design, with the native module.
 pub async fn start_native_shop(workplace: &Workplace) -> Proxy {
     let design = Design::default();
     let url = format!("url: \"redis://{}\"", workplace.redis().addr());

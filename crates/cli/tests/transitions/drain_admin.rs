@@ -1,4 +1,8 @@
 //! `idempotency drain` on unusual admin interfaces, and what `--dry-run` says about them.
+//!
+//! The shop is a protected Envoy whose first listener, `ingress`, routes `/payments` to the service
+//! `ledger`. `shop.drain(flags, code, text)` and `shop.expect` assert a command's exit code and a
+//! part of its output. `assert_serves` shows that a listener has not been drained.
 
 use std::net::SocketAddr;
 
@@ -38,9 +42,11 @@ async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
     );
     shop.assert_serves("ingress").await;
 
+    // `shadow` takes such an address too.
     let shadow = cli::command(&["shadow", &address]);
     shop.expect(shadow, 1, "NO EVIDENCE").await;
 
+    // The real drain waits for a running payment.
     let barrier = shop.workplace.ledger().hold("/payments/held");
     let client = kept_connection(&shop.proxy, Protocol::Http1).await;
     let request = payment("/payments/held");
@@ -57,6 +63,7 @@ async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
     tokio::join!(shop.expect(drain, 0, says), service);
 
     shop.restart().await;
+    // The retry gets 200, and the payment has run once.
     assert_eq!(shop.retry(&request).await, (200, 1));
 }
 
@@ -93,12 +100,14 @@ async fn allow_paths_is_named_before_anything_changes() {
     exact.assert_serves("ingress").await;
     prefixes.assert_serves("ingress").await;
 
+    // Without `--stop`, the prefixes are enough.
     prefixes
         .drain(&[], 0, "allow_paths lacks /healthcheck/fail")
         .await;
     prefixes.wait_closed().await;
 }
 
+/// `NEEDED_PATHS` as entries of `allow_paths` that match by `kind`.
 fn allow_paths(kind: &str) -> Vec<Value> {
     NEEDED_PATHS.map(|path| json!({kind: path})).into()
 }
@@ -108,6 +117,7 @@ async fn a_stop_that_does_not_reach_envoy_is_not_taken_for_one() {
     let mut shop = Shop::start(|_| {}).await;
     let refusal = "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n";
 
+    // The request to stop gets no answer at all, or a refusal.
     for (answer, says) in [
         ("", "is drained, but may not have stopped"),
         (

@@ -1,4 +1,12 @@
 //! `idempotency drain` changes nothing unless the drain is safe.
+//!
+//! A drain closes the listeners that are *marked* INBOUND. A protected listener that still got
+//! requests afterwards could be stopped in the middle of a payment.
+//!
+//! `Shop::start` edits and starts a file of `--into`. Its first listener, `ingress`, is INBOUND,
+//! has the filter, and routes `/payments` to the service `ledger`. The filter's own listeners, for
+//! executions and for Redis, follow. `shop.drain(flags, code, text)` asserts the exit code and a
+//! part of the output, and `assert_refused` also that nothing has changed.
 
 use std::net::TcpStream;
 
@@ -12,6 +20,7 @@ use super::design::Design;
 use super::drain::{kept_connection, payment};
 use super::drain_shop::{Shop, add_own_calls, list};
 
+/// A listener without the filter, which passes each connection on to `cluster`.
 fn tcp_listener(name: &str, direction: &str, cluster: &str) -> Value {
     json!({
         "name": name,
@@ -26,6 +35,7 @@ fn tcp_listener(name: &str, direction: &str, cluster: &str) -> Value {
 }
 
 /// Moves the protected listener to `address`, behind one that passes connections on.
+/// The protected one is then named `inner`, and the outer one `ingress`.
 fn put_behind(file: &mut Value, address: &Value, outer_direction: &str) {
     let inner = &mut list(file, "listeners")[0];
     inner["name"] = json!("inner");
@@ -43,6 +53,7 @@ fn put_behind(file: &mut Value, address: &Value, outer_direction: &str) {
     }}));
 }
 
+/// The two ways to a listener without a port: as an internal listener, and by a Unix socket.
 fn inner_addresses() -> [Value; 2] {
     [
         json!({"envoy_internal_address": {"server_listener_name": "inner"}}),
@@ -53,6 +64,7 @@ fn inner_addresses() -> [Value; 2] {
 #[tokio::test]
 async fn an_unmarked_listener_that_hands_over_by_the_original_destination_is_refused() {
     let shop = Shop::start(|file| {
+        // `ingress` has no port of its own, and gets its connections from `outer`.
         let mut outer = tcp_listener("outer", "UNSPECIFIED", "ledger");
         outer["use_original_dst"] = json!(true);
         list(file, "listeners")[0]["bind_to_port"] = json!(false);
@@ -62,6 +74,7 @@ async fn an_unmarked_listener_that_hands_over_by_the_original_destination_is_ref
 
     shop.assert_refused("outer is not INBOUND, and can hand connections to the listener ingress")
         .await;
+    // To name the outer listener doesn't make it safe.
     shop.drain(&["--keep-open=outer"], 4, "run twice").await;
 }
 
@@ -92,12 +105,15 @@ async fn with_both_marked_the_drain_closes_both() {
 
 #[tokio::test]
 async fn a_protected_listener_stays_open_only_if_it_is_named() {
+    // `own-calls` is a copy of `ingress`, for the service's own requests. It is not INBOUND, so a
+    // drain leaves it open.
     let shop = Shop::start(|file| add_own_calls(file, "OUTBOUND")).await;
     shop.assert_refused("--keep-open own-calls").await;
     shop.drain(&["--keep-open=other"], 2, "the listeners are ingress")
         .await;
     shop.assert_serves("ingress").await;
 
+    // A running payment keeps the drain waiting, so that `own-calls` can be tried during it.
     let barrier = shop.workplace.ledger().hold("/payments/held");
     let client = kept_connection(&shop.proxy, Protocol::Http1).await;
     let pending = client.start(&payment("/payments/held")).await.unwrap();
@@ -123,8 +139,10 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
 
 #[tokio::test]
 async fn a_request_of_an_open_listener_with_the_same_stat_prefix_does_not_hold_the_drain() {
+    // `own-calls` is a copy of `ingress`, so Envoy counts the requests of both in the same gauge.
     let shop = Shop::start(|file| add_own_calls(file, "OUTBOUND")).await;
 
+    // No rule covers this GET, and it never ends.
     let barrier = shop.workplace.ledger().hold("/payments/held");
     let client = Client::connect(shop.proxy.addr_of("own-calls"), Protocol::Http1).await;
     let _pending = client
@@ -174,6 +192,7 @@ async fn the_filters_own_listeners_must_not_be_inbound() {
         .await;
 }
 
+/// The drain reads these gauges to learn of running requests and unstored results.
 #[tokio::test]
 async fn a_hidden_gauge_is_not_taken_for_zero() {
     for gauge in ["downstream_rq_active", "idempotency.outbox"] {
@@ -189,6 +208,7 @@ async fn a_hidden_gauge_is_not_taken_for_zero() {
 
 #[tokio::test]
 async fn an_envoy_without_the_filter_is_drained_if_its_listener_is_marked() {
+    // The shop's file before it gets the filter.
     let marked = Design::default().source();
 
     let shop =
@@ -211,6 +231,7 @@ async fn a_server_that_is_not_envoy_gets_no_post() {
         origin.respond("/", Reply::status(status));
         drain(&origin.addr().to_string()).expect(3, says);
     }
+    // One request for each of the three drains: each has ended at its first.
     assert_eq!(origin.executions(|_| true), 3);
 
     drain(&closed.addr().to_string()).expect(3, "found no admin interface");

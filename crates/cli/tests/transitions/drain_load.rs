@@ -1,4 +1,7 @@
 //! `idempotency drain --stop` while many clients pay, some of which leave before their response.
+//!
+//! The rule is detached, with its records in Redis. The header `MILLISECONDS` tells the service,
+//! `ledger`, how long to take.
 
 mod under_load {
     use std::net::SocketAddr;
@@ -70,6 +73,7 @@ mod under_load {
     async fn assert_stop_harms_no_payment(workplace: &Workplace, mut proxy: Proxy) {
         let (address, ledger) = (proxy.addr(), workplace.ledger());
 
+        // Half of the clients of each kind speak HTTP/1.1, and half HTTP/2.
         let protocols = || {
             Protocol::BOTH
                 .into_iter()
@@ -96,6 +100,8 @@ mod under_load {
             "{output}"
         );
 
+        // After the restart, each payment is replayed, or runs for the first time if the stop had
+        // refused it.
         proxy.start_cold().await;
         let retry_all = async |payments: &Vec<Request>| {
             for request in payments {

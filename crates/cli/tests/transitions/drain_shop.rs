@@ -1,4 +1,7 @@
 //! A protected Envoy on which the tests run `idempotency drain`.
+//!
+//! Its file is what `--into` makes of `shop.yaml` and `rules.yaml`. The first listener, `ingress`,
+//! routes `/payments` to the service `ledger`, under a detached rule on Redis.
 
 use std::net::TcpStream;
 use std::process::Command;
@@ -119,10 +122,12 @@ impl Shop {
     }
 }
 
+/// The file's `listeners` or `clusters`.
 pub fn list<'f>(file: &'f mut Value, name: &str) -> &'f mut Vec<Value> {
     file["static_resources"][name].as_array_mut().unwrap()
 }
 
+/// The settings of a listener's HTTP connection manager.
 pub fn manager(listener: &mut Value) -> &mut Value {
     &mut listener["filter_chains"][0]["filters"][0]["typed_config"]
 }

@@ -1,4 +1,8 @@
 //! What `idempotency drain` says about the payments is what has become of them.
+//!
+//! The shop is a protected Envoy whose first listener, `ingress`, routes `/payments` to the service
+//! `ledger`. `shop.drain(flags, code, text)` asserts the exit code and a part of the output.
+//! `shop.retry` sends a request, and returns its status and how often it has run.
 
 use std::time::Duration;
 
@@ -23,6 +27,7 @@ const FAILED_DEPENDENCY: u16 = 424;
 const WORKERS_PAUSE: Duration = Duration::from_millis(250);
 const UPGRADE: &str = "connection: upgrade\r\nupgrade: websocket\r\n\r\n";
 
+/// The service calls itself through the listener that the drain closes, so its running orders fail.
 #[tokio::test]
 async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
     const ORDERS: usize = 10;
@@ -37,9 +42,11 @@ async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
     let service = shop.workplace.ledger();
     service.respond("/payments/broken", Reply::status(500));
     service.respond("/payments/busy", Reply::status(503));
+    // This failure is from before the drain, and must not be counted.
     let earlier_failure = payment("/payments/broken");
     assert_eq!(shop.retry(&earlier_failure).await, (500, 1));
 
+    // During the drain the orders fail, and one payment gets a 503, which releases its key.
     let orders: Vec<_> = (0..ORDERS).map(|_| payment("/payments/order")).collect();
     let released = payment("/payments/busy");
     let mut kept = kept_connection(&shop.proxy, Protocol::Http1).await;
@@ -61,6 +68,7 @@ async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
             && output.contains("1 request ended without a result"),
         "{output}"
     );
+    // `--into` has warned of this when it marked the listener.
     assert!(file.messages.contains("to its ledger"), "{}", file.messages);
 
     shop.restart().await;
@@ -91,6 +99,8 @@ fn call_ledger_through_envoy(shop: &Shop) -> Barrier {
     barrier
 }
 
+/// The worker is a background job of the service. It pays through `own-calls`, a copy of `ingress`
+/// that stays open.
 #[tokio::test]
 async fn a_worker_that_pays_through_an_open_listener_is_reported() {
     const PAYMENTS_WHILE_HELD: usize = 4;
@@ -100,6 +110,7 @@ async fn a_worker_that_pays_through_an_open_listener_is_reported() {
         manager(own_calls)["stat_prefix"] = json!("own");
     })
     .await;
+    // This connection keeps the drain waiting until the worker has paid a few times.
     let mut idle = Some(kept_connection(&shop.proxy, Protocol::Http1).await);
 
     let worker = async {
@@ -124,6 +135,8 @@ async fn a_worker_that_pays_through_an_open_listener_is_reported() {
 
 #[tokio::test]
 async fn a_load_balancer_is_told_unless_that_would_close_the_link_to_redis() {
+    // `--into` adds a runtime key, `redis.drain_close_enabled`, that keeps the link open when the
+    // health check fails.
     let with_key = async {
         let shop = Shop::start(|_| {}).await;
         assert!(!is_ready_during_drain(&shop, "the health check fails").await);
@@ -181,6 +194,7 @@ async fn a_websocket_counts_as_idle_and_a_request_beside_it_does_not() {
     barrier.open();
     assert_eq!(pending.finish().await.unwrap().status, 200);
 
+    // With only the WebSocket left, the drain stops Envoy at its time limit of a second.
     shop.expect(stop(), 0, "has cut off 1 upgraded connection")
         .await;
     assert_eq!(shop.proxy.process().exit_code().await, Some(0));
@@ -215,6 +229,8 @@ async fn a_stop_spares_the_payment_of_a_hot_restarts_old_process() {
     barrier.wait_arrived(1, PATIENCE).await;
     let mut old_process = shop.proxy.begin_hot_restart().await;
 
+    // The payment runs in the old process, which may live for 12 s. A drain of one second is
+    // refused.
     let hasty = shop.command(1, &["--stop"]);
     shop.expect(hasty, 4, "old process of a hot restart may live")
         .await;

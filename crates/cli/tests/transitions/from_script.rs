@@ -55,6 +55,7 @@ impl User {
         user
     }
 
+    /// Adds the reference's section `envoy` to `idempotency.yaml`, which `protect` needs.
     fn add_section(&self) {
         let section = yaml_after("docs/reference/envoy.md", "<!-- move: section -->");
         let settings = self.file("idempotency.yaml") + &self.with_real_ports(&section);
@@ -100,6 +101,7 @@ impl User {
     }
 }
 
+/// Asserts that the new file was compared with the previous one, and that no change was found.
 #[track_caller]
 fn assert_quiet_comparison(messages: &str) {
     for warning in messages.lines().filter(|line| line.starts_with("warning:")) {
@@ -124,6 +126,7 @@ async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
     .into();
     let addresses = proxies.each_ref().map(Proxy::addr);
     let clients = Clients::start(addresses, &recording, &mut Rng::new(1));
+    // A sample is some payments that both Envoys have just served.
     let mut earlier = clients.sample().await;
 
     user.add_section();
@@ -131,6 +134,7 @@ async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
     let protected = user.file("protected.yaml");
     assert_ne!(protected, released);
 
+    // The Envoys get the new file one after the other. After each, no earlier payment runs again.
     for proxy in &mut proxies {
         proxy.deliver(&protected, Delivery::DrainAndRestart).await;
 
@@ -152,6 +156,7 @@ async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
 
     let faults = history.audit();
     assert!(faults.kinds().is_empty(), "{faults}");
+    // The history is not empty, and has retries.
     assert!(runs >= earlier.len() && answers > runs);
 }
 

@@ -1,4 +1,8 @@
 //! The runtime key by which the link to Redis stays open while Envoy drains.
+//!
+//! A drain also closes the connections of Envoy's Redis proxy, which the filter still needs. So
+//! `envoy-snippet` adds a runtime layer that sets the key to 0. `workplace.protect` runs it with
+//! `--into`, and `design.source()` is a bootstrap without a runtime.
 
 use serde_json::{Value, json};
 use testkit::files::{files, read};
@@ -60,6 +64,7 @@ async fn the_admin_interface_can_modify_the_runtime_only_if_it_could_before() {
     let workplace = Workplace::start(&Recording::start()).await;
     let design = Design::default();
 
+    // Envoy gives an empty `layered_runtime` an admin layer, and a missing one none.
     for (runtime, has_admin_layer) in [("", false), ("layered_runtime: {}\n", true)] {
         let source = design.source() + runtime;
         let protected = workplace.protect(&source, &design.rules(), &[]);
@@ -79,6 +84,8 @@ async fn our_layer_goes_in_front_of_the_users_own_in_yaml_and_in_json() {
     let own = json!({"name": "shop", "static_layer": {"shop.open": 1}});
     let admin = json!({"name": "admin", "admin_layer": {}});
 
+    // Each row has the user's `layered_runtime`, and the layers afterwards. An empty one keeps its
+    // implied admin layer.
     for (runtime, expected) in [
         (json!(null), json!([our_layer()])),
         (json!({}), json!([our_layer(), admin])),
@@ -107,6 +114,7 @@ async fn our_layer_takes_a_name_that_is_free() {
     let runtime =
         "layeredRuntime:\n  layers:\n  - name: idempotency\n    staticLayer: { shop.open: 1 }\n";
 
+    // Envoy would not start with two layers of one name.
     let file = workplace.protect(&(design.source() + runtime), &design.rules(), &[]);
     assert_link_stays_open(&workplace, &file.text).await;
 }
@@ -115,6 +123,7 @@ async fn our_layer_takes_a_name_that_is_free() {
 async fn the_key_is_left_to_a_user_who_has_a_redis_proxy_or_has_set_it() {
     let workplace = Workplace::start(&Recording::start()).await;
     let design = Design::default();
+    // Asserts that the layers stay as they are, and counts the warnings about the link.
     let warnings = |source: &str| {
         let file = workplace.protect(source, &design.rules(), &[]);
         assert_eq!(layers(&file.text), layers(source));
@@ -141,6 +150,7 @@ async fn the_key_is_left_to_a_user_who_has_a_redis_proxy_or_has_set_it() {
     let plain = design.source();
     let with_cache = plain.replace("  clusters:\n", &format!("  - {cache}\n  clusters:\n"));
 
+    // The user is warned unless the key is 0, in either spelling.
     assert_eq!(warnings(&with_cache), 1);
     assert_eq!(warnings(&with_layer(&plain, json!({KEY: 50}))), 1);
 

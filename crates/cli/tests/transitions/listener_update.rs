@@ -1,5 +1,10 @@
 //! An update of the listeners: open connections keep the old listener for clients, and their
 //! detached requests reach the new execution listener.
+//!
+//! `--into` gives each route an ID, a hash. The execution listener normally has a copy of each
+//! route under its ID, so a request is *pinned* to the route that the clients' listener chose. For
+//! an unknown ID it answers 503. Payments are meant for the service `payments`, and must never
+//! reach `refunds`.
 
 use serde_json::{Value, json};
 use testkit::cli::run_in;
@@ -49,6 +54,7 @@ impl Services {
         value_of(&run_in(scratch.path(), &line).expect(0, "").out)
     }
 
+    /// The output of `--into` for one listener, `ingress`, with these routes.
     fn pinned(&self, routes: &[Value]) -> Value {
         self.protect(&[listener("ingress", routes)], json!({}))
     }
@@ -65,6 +71,7 @@ fn route(prefix: &str, cluster: &str) -> Value {
     json!({"match": {"prefix": prefix}, "route": {"cluster": cluster}})
 }
 
+/// Adds an RBAC rule that refuses each request, which only the clients' listener applies.
 fn denied(mut route: Value) -> Value {
     route["typed_per_filter_config"]["rbac"] = json!({"@type": DENY, "rbac": {"rules": {}}});
     route
@@ -113,6 +120,7 @@ async fn assert_refused(case: &str, services: &Services, old: &Value, new: &Valu
     let envoy = start_mixed(old, new).await;
     let (key, payment) = new_payment("/payments");
 
+    // The second try is no 409 or 424, so the first has released the key.
     for _ in 0..2 {
         let mut client = Client::connect(envoy.addr(), Protocol::Http1).await;
         let response = client.send(&payment).await.unwrap();
@@ -188,6 +196,7 @@ fn as_released(mut bootstrap: Value) -> Value {
     let id = route_ids(&bootstrap).remove(0);
     replace_text(&mut bootstrap, &id, "host0-route0");
 
+    // The execution listener follows the clients' one.
     let execution = &mut bootstrap["static_resources"]["listeners"][1];
     let manager = &mut execution["filter_chains"][0]["filters"][0]["typed_config"];
     manager
@@ -208,6 +217,7 @@ async fn ids_of_positions_and_hashes_never_match() {
     assert_refused("rollback", &services, &payments, &as_released(refunds)).await;
 }
 
+/// The IDs of the routes, in the order of the file.
 fn route_ids(bootstrap: &Value) -> Vec<String> {
     let text = bootstrap.to_string();
     let ids = text.split("\"route_id\":\"").skip(1);
@@ -216,6 +226,7 @@ fn route_ids(bootstrap: &Value) -> Vec<String> {
         .collect()
 }
 
+/// Their names, sorted.
 fn execution_listeners(bootstrap: &Value) -> Vec<&str> {
     let mut names: Vec<&str> = listeners(bootstrap)
         .iter()
@@ -229,6 +240,8 @@ fn execution_listeners(bootstrap: &Value) -> Vec<&str> {
 #[tokio::test]
 async fn an_id_changes_with_what_a_route_takes_and_where_it_leads() {
     let services = Services::start().await;
+    // The route's ID after one value of the listener is replaced. `HOST` abbreviates the pointer to
+    // the virtual host.
     let id_after = |pointer: &str, value: Value| {
         let split = json!([{"name": "payments", "weight": 9}, {"name": "refunds", "weight": 1}]);
         let action = json!({"weighted_clusters": {"clusters": split}, "timeout": "9s", "prefix_rewrite": "/"});
@@ -244,8 +257,10 @@ async fn an_id_changes_with_what_a_route_takes_and_where_it_leads() {
             .unwrap() = value;
         route_ids(&services.protect(&[listener], json!({}))).remove(0)
     };
+    // This changes nothing.
     let id = id_after("/name", json!("ingress"));
 
+    // The last column says whether the ID stays.
     #[rustfmt::skip]
     let edits = [
         ("/address/socket_address/port_value", json!(10001), true),
@@ -303,6 +318,9 @@ fn http_extension(name: &str, mut settings: Value) -> Value {
     settings
 }
 
+/// The update moves the removal of `x-role` from the route or the router to a filter of the
+/// clients' listener. An old connection lacks that filter, so with the new route the header would
+/// reach the service.
 #[tokio::test]
 async fn an_old_connection_never_meets_a_route_that_leaves_its_work_to_a_new_filter() {
     let services = Services::start().await;
@@ -339,6 +357,7 @@ async fn an_old_connection_never_meets_a_route_that_leaves_its_work_to_a_new_fil
             assert!(client.send(&payment).await.unwrap().ran(), "{case}");
             open_connections.push(client);
         }
+        // The two are the clients' listener and the execution listener.
         proxy.replace_listeners(&in_front, 2).await;
 
         for mut client in open_connections {
@@ -357,6 +376,8 @@ async fn an_old_connection_never_meets_a_route_that_leaves_its_work_to_a_new_fil
     }
 }
 
+/// Envoy's dump respells these fields, or drops them as defaults. The checksum in the route's ID
+/// must still fit.
 #[tokio::test]
 async fn a_generated_file_validates_like_its_config_dump() {
     let services = Services::start().await;

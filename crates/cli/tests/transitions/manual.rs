@@ -31,6 +31,7 @@ pub fn released_drain_command(admin: SocketAddr, limit_seconds: u32) -> Command 
 /// The flags with which the manual starts Envoy, besides its file.
 pub fn envoy_flags() -> Vec<String> {
     let page = read(PAGE);
+    // The page's last such command counts.
     let flags = page
         .lines()
         .rev()

@@ -2,6 +2,10 @@
 //!
 //! `TRANSITIONS_SEED` chooses the order, and `TRANSITIONS_MINUTES` adds rounds for that long. The run
 //! begins with a file of 0.6.0, which loads today's module unless `TRANSITIONS_OLD_MODULE` names another.
+//!
+//! A *design* is what the operator wants, and a *step* delivers its file to both Envoys. At the
+//! end, `audit.rs` judges all that the clients and the services have seen. The other test files
+//! here are about draining and updating an Envoy.
 
 mod audit;
 mod clients;
@@ -37,7 +41,9 @@ use self::workplace::{Prepared, Workplace};
 
 struct Shop {
     clients: Clients,
+    /// It has a static file, and restarts for each change.
     static_proxy: Proxy,
+    /// It gets its listeners and clusters by LDS and CDS.
     dynamic_proxy: Proxy,
     workplace: Workplace,
     recording: Recording,
@@ -95,6 +101,8 @@ impl Shop {
             delivery: began..=self.recording.now(),
         });
 
+        // A change that is expected to do harm must run a payment again, or this test could not see
+        // any harm.
         let repeated = self.clients.retry(&earlier).await;
         let is_harmful = design.harm_after(self.design).is_some();
         assert!(
@@ -127,6 +135,7 @@ mod under_load {
             }
         }
 
+        // Both Envoys still serve after the last step.
         shop.clients.sample().await;
         shop.clients.stop().await;
 

@@ -20,6 +20,7 @@ pub enum Operation {
     AddListener,
     /// Gives the payments' route another cluster and RBAC rule.
     MoveRoute,
+    /// Switches settings that don't affect retries on or off.
     TuneRule,
     ChangeScope,
     ChangeKeyPrefix,
@@ -31,6 +32,7 @@ pub enum Operation {
 /// How an Envoy gets a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
+    /// An update of the listeners in the running Envoy.
     Lds,
     HotRestart,
     DrainAndRestart,
@@ -112,12 +114,15 @@ pub fn further_round(rng: &mut Rng) -> Vec<Step> {
         .collect()
 }
 
+/// The operations of all episodes, with the episodes in a random order.
 fn shuffled(episodes: &[&[Operation]], rng: &mut Rng) -> Vec<Operation> {
     let mut episodes = episodes.to_vec();
     episodes.sort_by_cached_key(|_| rng.next());
     episodes.concat()
 }
 
+/// The static Envoy restarts in a random way. If the dynamic one restarts too, it takes the other
+/// way.
 fn step(operation: Operation, restarts_both: bool, rng: &mut Rng) -> Step {
     let index = rng.below(RESTARTS.len());
     let to_dynamic = if restarts_both || operation == Restart {

@@ -1,4 +1,8 @@
-//! Gives the audit histories with known faults. Their nth change is delivered from second 10 n to 10 n + 2.
+//! Tests `audit.rs` with histories that have known faults.
+//!
+//! The nth change is delivered from second 10 n to 10 n + 2, and both versions are live meanwhile.
+//! The numbers in the tests are the seconds at which one guest's key runs or is answered. At first
+//! it is meant for the ledger; after `MoveRoute`, guests get 403.
 
 use std::time::Duration;
 
@@ -14,6 +18,7 @@ impl Planted {
         let mut history = History::default();
         let mut design = Design::default();
 
+        // The first version is the default design, at second 0.
         for (index, (operation, messages)) in
             [(Operation::Restart, "")].iter().chain(changes).enumerate()
         {
@@ -41,6 +46,7 @@ impl Planted {
         self
     }
 
+    /// Adds the client's final answer. `None` means that it gave up.
     fn answer(mut self, status: Option<u16>, second: u64) -> Self {
         let at = Duration::from_secs(second);
         self.0.answers.push(Answer {
@@ -57,6 +63,7 @@ impl Planted {
     }
 }
 
+/// Whether the audit objects to runs at these seconds, after changes with these messages.
 fn runs_twice(changes: &[(Operation, &str)], seconds: &[u64]) -> bool {
     let faults = Planted::after(changes)
         .runs(Service::Ledger, seconds)
@@ -74,6 +81,7 @@ fn only_a_warning_of_that_very_change_excuses_a_second_run() {
         &[5, 15]
     ));
 
+    // No warning, the wrong one, one for a harmless change, and one for an earlier change.
     assert!(runs_twice(&[(ChangeScope, "")], &[5, 15]));
     assert!(runs_twice(&[(ChangeScope, "[changed-route]")], &[5, 15]));
     assert!(runs_twice(&[(AddRoute, "[changed-scope]")], &[5, 15]));
@@ -89,9 +97,11 @@ fn a_warning_excuses_one_more_run_of_the_keys_that_span_its_change() {
 
     assert!(!runs_twice(&changes, &[11, 12]));
     for seconds in [
+        // Both before the change, both after it, and both after it around a harmless one.
         &[4, 5][..],
         &[14, 15],
         &[15, 25],
+        // Three runs are one too many.
         &[5, 11, 12],
         &[5, 15, 25],
     ] {
@@ -104,6 +114,7 @@ fn a_rule_that_is_off_excuses_only_the_runs_until_it_is_enforced() {
     let changes = |messages| [(SetMode(Mode::Off), messages), (SetMode(Mode::Enforce), "")];
     let warned = changes("[changed-coverage]");
 
+    // The rule is not enforced from second 10 to 22.
     assert!(!runs_twice(&warned, &[5, 14, 15]));
     assert!(!runs_twice(&warned, &[15, 25]));
 

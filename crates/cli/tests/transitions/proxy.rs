@@ -38,12 +38,14 @@ pub enum Resources {
 pub struct Proxy {
     process: Option<Process>,
     resources: Resources,
+    /// Its command line, besides the file.
     flags: Vec<String>,
     /// The file that it runs, with its own ports.
     bootstrap: Value,
     /// By the listener's name.
     ports: BTreeMap<String, Port>,
     admin: Port,
+    /// The number of processes that it has started.
     starts: usize,
     /// The number of hot restarts since the last cold start.
     epoch: usize,
@@ -139,6 +141,7 @@ impl Proxy {
         (wait_for_exit(&mut process).await, process.output())
     }
 
+    /// Stops Envoy with SIGTERM.
     pub async fn terminate(&mut self) {
         let mut process = self.process.take().unwrap();
         assert_eq!(process.exited(), None, "Envoy has ended by itself");
@@ -152,6 +155,7 @@ impl Proxy {
         self.process.as_mut().unwrap()
     }
 
+    /// Starts a process that has no predecessor, and waits until it serves.
     pub async fn start_cold(&mut self) {
         self.epoch = 0;
         let mut process = self.spawn();
@@ -180,6 +184,8 @@ impl Proxy {
     }
 
     async fn serves(&self) -> bool {
+        // The test's client can't reach an admin interface on a Unix socket, so it asks the
+        // listener.
         if self.has_admin_socket() {
             let request = Request::get("/");
             let answer = send_once(self.addr(), Protocol::Http1, &request).await;
@@ -193,6 +199,7 @@ impl Proxy {
         self.bootstrap.pointer("/admin/address/pipe").is_some()
     }
 
+    /// Starts a new process, and waits until the old one has ended.
     async fn restart_hot(&mut self) {
         self.epoch += 1;
         let mut parent = self.process.take().unwrap();
@@ -323,6 +330,7 @@ impl Proxy {
         Process::start(command, self.start_folder().join("envoy.log"))
     }
 
+    /// Writes the file for the next process. Dynamic resources go into files of their own.
     fn write_bootstrap(&self) -> PathBuf {
         let mut bootstrap = self.bootstrap.clone();
 
@@ -345,6 +353,7 @@ impl Proxy {
         path
     }
 
+    /// Writes the file of LDS or CDS for resources of the type `kind`.
     fn write_resources(&self, kind: &str, resources: &[Value]) -> PathBuf {
         let mut resources = resources.to_vec();
         for resource in &mut resources {

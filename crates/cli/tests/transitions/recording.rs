@@ -20,6 +20,7 @@ impl Recording {
         }
     }
 
+    /// The time since the recording began.
     pub fn now(&self) -> Duration {
         self.began.elapsed()
     }

@@ -164,6 +164,7 @@ impl Workplace {
         }
     }
 
+    /// Replaces the ports that the files show by those of this test's servers.
     fn with_real_ports(&self, text: &str) -> String {
         let mut ports = vec![(REDIS_PORT, self.redis.addr().port())];
         for ((_, shown), service) in SERVICES.iter().zip(&self.services) {
@@ -186,6 +187,7 @@ pub fn old_module() -> Option<PathBuf> {
     std::env::var_os("TRANSITIONS_OLD_MODULE").map(PathBuf::from)
 }
 
+/// A service that records each request, and answers 200 after the time in `MILLISECONDS`.
 async fn start_service(service: Service, recording: Recording) -> Origin {
     let answer = move |seen: Seen, _| {
         recording.add_run(Run {

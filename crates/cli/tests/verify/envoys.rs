@@ -1,4 +1,9 @@
 //! The filter in Envoy: set up well, and in the ways that leave a service unprotected.
+//!
+//! `idempotency verify` sends a curl command and its variations to a server, and reports on each
+//! check. `has` and `fails` assert a check's result and a part of its text. `ended(code, runs)`
+//! asserts the exit code, and how often the service ran. `COUNT` stands for the options that let
+//! `verify` read the service's counter.
 
 use serde_json::json;
 use testkit::cli::{Running, url};
@@ -12,6 +17,7 @@ use super::rules::recipe;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
     let service = Service::start(command).await;
+    // Each rule covers the path of its name. The first two and the last are good.
     let rules = [
         rule_for("good", json!({})),
         rule_for(
@@ -28,6 +34,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         ),
     ];
     let plugin = json!({"store": {"shared_data": {}}, "execute_cluster": testkit::execution_cluster()["name"], "rules": rules});
+    // The flaw of `retrying` is its route, on which Envoy itself retries twice.
     let policy = json!({"retry_on": "5xx", "num_retries": 2});
     let retrying = json!({"match": {"prefix": "/retrying"}, "route": {"cluster": "origin", "retry_policy": policy}});
     let start = || {
@@ -41,6 +48,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         )
         .start()
     };
+    // The two Envoys don't share their embedded stores.
     let (envoy, second) = tokio::join!(start(), start());
     let at = |path| curl(envoy.addr(), path);
     for path in ["/good/slow", "/detached", "/releasing"] {
@@ -52,6 +60,8 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         .respond("/retrying/fail", Reply::status(500));
     let (bob, untimed) = ("--other-caller=x-account-id: bob", "--skip=hang-up,race");
 
+    // With all options, each check passes. But the rule is inline, which `--strict` counts against
+    // it.
     let also = format!("--also=http://localhost:{}", envoy.addr().port());
     let all = [
         "--distinct=/execution",
@@ -71,6 +81,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         json!(["distinct", "count", "marker"])
     );
 
+    // A detached rule passes `--strict`.
     let detached = service.verify_timed(
         &format!("{} --http2-prior-knowledge", at("/detached")),
         &["--strict"],
@@ -86,6 +97,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
             .contains("Only the replay marker")
     );
 
+    // The rule `values` wants a quoted UUID, and gets a form.
     let form = format!(
         "curl http://{}/values -H 'x-account-id: a' -H 'Idempotency-Key: \"{}\"' -d amount=1",
         envoy.addr(),
@@ -96,6 +108,8 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         .has("other-body", "pass", "422")
         .ended(0, 2);
 
+    // Each flaw is found with each kind of evidence: a value that differs in each run, the counter,
+    // or only the replay header.
     for evidence in [&["--distinct=/execution"][..], &["COUNT"], &[]] {
         service
             .verify(&at("/no-filter"), evidence)
@@ -116,6 +130,8 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
             .fails("other-caller", "shared")
             .ended(1, 2);
     }
+
+    // These flaws are checked with the counter.
     service
         .verify_timed(&at("/releasing"), &["COUNT"])
         .fails("hang-up", "on_unknown")

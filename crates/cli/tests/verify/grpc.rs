@@ -1,4 +1,8 @@
 //! `verify` with a unary gRPC call.
+//!
+//! `has` and `fails` assert a check's result and a part of its text. `ended(code, runs)` asserts
+//! the exit code, and how often the service ran. `COUNT` stands for the options that let `verify`
+//! read the service's counter.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -12,6 +16,7 @@ use testkit::{Behaviour, Envoy, Origin, Reply, rule_for, unique_key};
 
 use super::command;
 
+/// Skips the checks that need a slow service.
 const UNTIMED: &str = "--skip=hang-up,race";
 
 /// A file with a body, and the command lines that send it.
@@ -36,6 +41,7 @@ impl Call {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
     let service = Service::start(command).await;
+    // Each rule has its setting `grpc`, and covers the path of its name.
     let rules = [
         ("protect", "good"),
         ("pass", "passing"),
@@ -87,6 +93,7 @@ async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
             .all(|seen| seen.header("te") == Some("trailers"))
     );
 
+    // Under `pass` the retry runs again, and under `reject` nothing runs.
     service
         .verify(&at("/passing/Create"), &[])
         .fails("retry", "ran again")
@@ -112,7 +119,10 @@ async fn lossy_server() -> Origin {
             .header("idempotent-replayed", (nth > 1).to_string())
             .message(message);
         std::future::ready(match (seen.path.as_str(), nth) {
+            // Each call ends with NOT_FOUND, and a message that the report must not repeat.
             ("/failing", _) => head.grpc_status(5).trailer("grpc-message", "no card 4111"),
+            // The first call has a status and a further trailer. Its replay lacks that trailer, or
+            // both.
             (_, 1) => head.grpc_status(0).trailer("x-cost", "1"),
             ("/status", _) => head.grpc_status(0),
             (_, _) => head,
@@ -147,6 +157,7 @@ async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_unary_call_is_not_sent() {
     let server = Origin::start().await;
+    // One message behind its prefix, one without the prefix, and two messages.
     let calls =
         [frame("a"), field(1, "no prefix"), frame("a").repeat(2)].map(|body| Call::of(&body));
     let [good, bare, stream] = calls

@@ -1,16 +1,22 @@
 //! A primary with a synchronous standby.
+//!
+//! The shop is one `run`. `assert_refuses_new_keys` expects 503 and no execution. `assert_resumes`
+//! expects that the refused keys run once, and that all earlier payments are replayed.
 
 use testkit::cli::run;
 use testkit::{Postgres, new_payment};
 
 use super::shop::Shop;
 
+/// The server's processes whose commit waits for the standby.
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     let mut primary = Postgres::start();
     let mut standby = primary.standby();
+
+    // A standby alone is refused at the start.
     let start = [
         "run",
         "--upstream=http://127.0.0.1:1",
@@ -27,6 +33,7 @@ async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     // The store's own transactions must wait for the standby, and hear of a cancelled wait, whatever the role has set.
     primary.sql("ALTER ROLE postgres SET client_min_messages = error; ALTER ROLE postgres SET synchronous_commit = local");
     primary.set("synchronous_standby_names", "*");
+    // With both in the URL, `run` finds the primary.
     let mut shop = Shop::open(&format!(
         "postgres://postgres@{},{}/postgres",
         standby.addr(),
@@ -41,6 +48,7 @@ async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
         .wait_output("still waits for a synchronous standby")
         .await;
     shop.assert_refuses_new_keys().await;
+    // The second refusal has not left a second process waiting.
     assert_eq!(primary.sql(&format!("SELECT count(*) {WAITING}")), "1");
     standby.resume();
     shop.assert_resumes().await;
@@ -56,6 +64,7 @@ async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     assert!([409, 503].contains(&shop.running.ask(&request).await.status));
     assert_eq!(shop.executions(&request), 0);
 
+    // The primary dies. Service resumes only once the standby is promoted, and nothing is lost.
     primary.kill();
     standby.restart();
     shop.assert_refuses_new_keys().await;

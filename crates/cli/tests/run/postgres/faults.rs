@@ -1,4 +1,9 @@
 //! A single server in trouble: new keys get 503, nothing is lost, and service resumes.
+//!
+//! The shop is one `run`, which has one payment already. `assert_refuses_new_keys` expects 503 and
+//! no execution. `assert_resumes` expects that the refused keys run once, and that all earlier
+//! payments are replayed. `origin.hold` makes the service wait, and `postgres.hold` keeps a
+//! transaction open until `release`.
 
 use testkit::cli::{Running, url};
 use testkit::postgres::PgBouncer;
@@ -54,6 +59,7 @@ async fn crash(postgres: &mut Postgres, shop: &mut Shop) {
     shop.pay(new_payment("/pay").1).await;
     postgres.kill();
     shop.assert_refuses_new_keys().await;
+    // Not even the retry of a completed payment can be answered.
     assert_eq!(shop.running.ask(&shop.first_payment().0).await.status, 503);
     postgres.restart();
     shop.assert_resumes().await;
@@ -117,6 +123,7 @@ async fn locked_table(postgres: &Postgres, shop: &mut Shop) {
     shop.assert_resumes().await;
 }
 
+/// A store that can only read still replays.
 async fn read_only(postgres: &Postgres, shop: &mut Shop) {
     postgres.set("default_transaction_read_only", "on");
     shop.running.wait_output("read-only transaction").await;
@@ -128,6 +135,7 @@ async fn read_only(postgres: &Postgres, shop: &mut Shop) {
     shop.assert_resumes().await;
 }
 
+/// A result that can't be committed is stored once there is room again.
 async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
     let (handler, (_, request)) = (shop.origin.hold("/full"), new_payment("/full"));
     let pending = shop.running.begin(&shop.origin, &request).await;
@@ -146,6 +154,7 @@ async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
     shop.assert_resumes().await;
 }
 
+/// The server's clock jumps while a payment runs, and neither its lease nor any record ends.
 async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
     // It forbids updates of a table without a primary key.
     postgres.sql(
@@ -165,6 +174,7 @@ async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
             .start(&request)
             .await
             .unwrap();
+        // The store has noticed the jump, and corrects it. A day has 864e5 milliseconds.
         postgres.wait_for(&format!(
             "round(correction / 864e5) = {} FROM idempotency_v1.clock",
             -days
@@ -209,6 +219,8 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
     ];
     let mut running = Running::start(&url(&origin), &options).await;
 
+    // Three risks arise: no log, no vacuum, and 2 MB of rows that an old snapshot keeps, under a
+    // limit of 1 MiB.
     postgres.sql("ALTER TABLE idempotency_v1.records SET UNLOGGED, SET (autovacuum_enabled = off)");
     let _snapshot = postgres.hold("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1");
     postgres.sql(
@@ -219,6 +231,7 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
         running.wait_output(risk).await;
     }
 
+    // A claim gets no answer, and then the server dies.
     postgres.pause();
     assert_eq!(running.ask(&new_payment("/pay").1).await.status, 503);
     postgres.kill();
@@ -240,6 +253,7 @@ async fn it_works_through_pgbouncer_in_transaction_mode() {
         .respond("/large", Reply::ok(Rng::new(1).bytes(250_000)));
     shop.pay(new_payment("/large").1).await;
 
+    // Of five duplicates at once, one runs.
     for _ in 0..10 {
         let (_, request) = new_payment("/pay");
         let answers = all_at_once((0..5).map(|_| shop.decided(&request))).await;

@@ -1,4 +1,7 @@
 //! With the same URL, the command reaches the server that `psql` reaches, or says what it refuses.
+//!
+//! `list` stands for any subcommand. `hostaddr=127.0.0.1` leads each host name to the test's
+//! server, so the name only matters for the certificate.
 
 use std::fs::{self, Permissions};
 use std::io::Read as _;
@@ -14,6 +17,7 @@ use testkit::scratch::Scratch;
 use testkit::{PATIENCE, Postgres, Tls, process};
 
 /// As in PostgreSQL's manual: `own` is self-signed, and `old` is signed by `root` as X.509 version 1.
+/// `other` is a stranger's with the same name, and `signed` is `old` with a `subjectAltName`.
 const CERTIFICATES: &str = r#"
 new() { name=$1; subject=$2; shift 2; openssl req -new -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout "$name.key" -subj "/CN=$subject" "$@"; }
 new own db.test -x509 -out own.crt
@@ -66,6 +70,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         .engine
         .close(PATIENCE);
 
+    // `silent` accepts connections and never answers.
     let (port, silent) = (postgres.addr().port(), silent.local_addr().unwrap());
     let at =
         |host: &str, options: &str| format!("{host}:{port}/postgres?hostaddr=127.0.0.1&{options}");
@@ -77,6 +82,8 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         Connect
     };
 
+    // Each list is for one certificate of the server. A row has the URL after its user, and what
+    // happens.
     #[rustfmt::skip]
     let of_own = vec![
         (with("sslmode=require"), Connect),
@@ -123,6 +130,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
     ];
 
     let mut wrong = Vec::new();
+    // The server restarts with each certificate and highest version of TLS.
     for (name, version, rows) in [
         ("own", "1.3", of_own),
         ("old", "1.3", of_version_1.clone()),
@@ -218,6 +226,7 @@ fn a_certificate_from_the_machines_cas_needs_the_right_name() {
             .expect(3, "use a name of the certificate");
     }
 
+    // The variables of `psql` are not read. Only one that the URL doesn't override gets a warning.
     let variables = [
         ("PGSSLROOTCERT", certificate.as_str()),
         ("PGSSLMODE", "disable"),
@@ -244,6 +253,7 @@ fn a_socket_needs_no_tls_and_an_unsupported_key_is_named() {
             format!("postgres://postgres@/postgres?host={folder}&port={port}&sslmode={mode}");
 
         list(&socket, &[]).expect(0, "");
+        // With `hostaddr`, the connection goes over TCP.
         list(&format!("{socket}&hostaddr=127.0.0.1"), &[]).expect(3, "TLS");
     }
 
@@ -253,10 +263,13 @@ fn a_socket_needs_no_tls_and_an_unsupported_key_is_named() {
     }
 }
 
+/// An error repeats the database's name, and `certificates` must not make it look like one of TLS.
 #[test]
 fn the_name_of_a_database_does_not_make_prefer_give_up_tls() {
     let mut postgres = serve_with(&Tls::new("IP:127.0.0.1"), &[]);
     let urls = ["payments", "certificates"].map(|name| postgres.create_database(name));
+    // With TLS the server asks for a password, and without it it doesn't. So the error shows which
+    // was used.
     postgres.put(
         "pg_hba.conf",
         "local all all trust\nhostssl payments,certificates all 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n",
@@ -270,6 +283,7 @@ fn the_name_of_a_database_does_not_make_prefer_give_up_tls() {
     }
 }
 
+/// An error repeats the database's name, and `presets` has the word "reset" in it.
 #[test]
 fn the_name_of_a_database_is_not_taken_for_a_closed_connection() {
     let closed = TcpListener::bind("127.0.0.1:0")
@@ -289,6 +303,7 @@ fn a_direct_handshake_names_its_protocol_and_the_version_that_it_needs() {
     let address = listener.local_addr().unwrap();
     let server = std::thread::spawn(move || {
         let (mut connection, _) = listener.accept().unwrap();
+        // The head of a TLS record ends with two bytes for its length.
         let mut head = [0; 5];
         connection.read_exact(&mut head).unwrap();
 

@@ -15,6 +15,7 @@ const CRASHES: usize = 3;
 const CLIENTS: usize = 64;
 
 /// Retries until the answer is neither 503 nor 409.
+/// Counts each 503 in `refusals`.
 async fn decided(client: &mut Client, request: &Request, refusals: &Cell<usize>) -> Response {
     let (began, mut pause) = (Instant::now(), Duration::from_millis(50));
     loop {
@@ -37,6 +38,8 @@ async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
     let instances = all_at_once([(); 2].map(|()| Running::start(&upstream, &arguments))).await;
 
     let (begun, refusals) = (Cell::new(0), Cell::new(0));
+    // One pair of clients sends each new key to both instances. One must run it, and the other
+    // replay that.
     let race = async || {
         let mut one = Client::connect(instances[0].addr, Protocol::Http1).await;
         let mut other = Client::connect(instances[1].addr, Protocol::Http1).await;
@@ -53,6 +56,8 @@ async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
             );
         }
     };
+
+    // The crashes come after a quarter, a half and three quarters of the keys.
     let crashes = async {
         for crash in 1..=CRASHES {
             let is_due = async || (begun.get() >= KEYS * crash / (CRASHES + 1)).then_some(());

@@ -1,4 +1,7 @@
-//! A restore beside a running instance.
+//! A restore of PostgreSQL beside a running instance, with the commands of docs/deploy/sql.md.
+//!
+//! The shop is one `run`, which has one payment already. `assert_refuses_new_keys` expects 503, and
+//! `assert_resumes` that refused keys run once and earlier payments are replayed.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -57,6 +60,8 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     };
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
     restore("pre-data");
+    // The clock gets a row for a moment, so that only the missing primary key keeps the store from
+    // serving.
     postgres.sql("INSERT INTO idempotency_v1.clock VALUES (0)");
     eventually("the table is found without its key", async || {
         assert_eq!(
@@ -75,6 +80,7 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     restore("post-data");
     shop.assert_resumes().await;
 
+    // The manual's restore runs while the payment is retried.
     let mut whole = of_manual("pg_restore", &postgres, &dump).spawn().unwrap();
     eventually("the restore ends", async || {
         assert!(!shop.running.ask(&request).await.ran());
@@ -98,6 +104,7 @@ async fn a_clock_without_its_row_is_named_with_a_remedy_that_works() {
     shop.assert_refuses_new_keys().await;
     shop.running.wait_output(CAUSE).await;
 
+    // A new start names it too, and doesn't add the row by itself.
     let location = Location::parse(&postgres.url(), ".".as_ref()).unwrap();
     let started = tokio::task::block_in_place(|| location.serve(Purpose::Run, None).map(drop));
     let message = started.unwrap_err().message;
@@ -107,16 +114,21 @@ async fn a_clock_without_its_row_is_named_with_a_remedy_that_works() {
         "0"
     );
 
+    // The message ends with the SQL that mends it.
     let (_, remedy) = message.rsplit_once(": ").unwrap();
     postgres.sql(remedy);
     shop.assert_resumes().await;
 }
 
+/// Each key is a UUIDv7, which says when it was made. With `not_before`, an earlier key without a
+/// record gets 424.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
     let (postgres, scratch, origin) = (Postgres::start(), Scratch::new(), Origin::start().await);
     let dump = dump_in(&scratch);
     let now = SystemTime::now();
+    // The backup has `saved`, and lacks `lost` and `unguarded`. The numbers are the keys' ages in
+    // seconds.
     let payments = [40, 30, 20, 0].map(|age| Payment::at(now - Duration::from_secs(age)));
     let [saved, lost, unguarded, fresh] = &payments;
 
@@ -135,6 +147,7 @@ async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
         assert!(payment.send(&running).await.replays(&first));
     }
 
+    // Without `not_before`, a key that the backup lacks runs again.
     process::run(&mut of_manual("pg_restore", &postgres, &dump));
     assert!(unguarded.send(&running).await.ran());
     drop(running);

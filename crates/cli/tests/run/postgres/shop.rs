@@ -36,6 +36,7 @@ impl Shop {
         .await
     }
 
+    /// Sends a request that must run, and whose retry must be a replay.
     pub async fn pay(&mut self, request: Request) {
         let first = self.decided(&request).await;
         assert!(first.ran(), "{first:?}");
@@ -58,6 +59,7 @@ impl Shop {
         &self.paid[0]
     }
 
+    /// The request gets 503 and doesn't run. `assert_resumes` sends it again.
     pub async fn assert_refuses(&mut self, request: Request) {
         let answer = self.running.ask(&request).await;
         assert_eq!(

@@ -1,8 +1,10 @@
-//! What stops `run` before it starts Envoy.
+//! What stops `run` on PostgreSQL before it starts Envoy.
 
 use testkit::Postgres;
 use testkit::cli::{Cli, Ended};
 
+/// Asserts that `run`, with a wrong password in `PGPASSWORD`, fails with `says` and prints no
+/// password.
 fn refused(store: &str, says: &str) -> Ended {
     let start = [
         "run",
@@ -27,6 +29,8 @@ fn refused(store: &str, says: &str) -> Ended {
 #[test]
 fn a_server_that_it_cannot_use_is_named_with_the_reason() {
     let mut postgres = Postgres::start();
+    // Only `postgres` needs no password. The server has no TLS, and has the schema of a later
+    // version.
     postgres.put(
         "pg_hba.conf",
         "host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 scram-sha-256\n",
@@ -40,6 +44,7 @@ fn a_server_that_it_cannot_use_is_named_with_the_reason() {
         postgres.sql("SELECT nspname FROM pg_namespace WHERE nspname LIKE 'idem%'"),
         "idempotency_v2"
     );
+
     refused(
         &postgres.url_of("other"),
         "database \"other\" does not exist",

@@ -1,4 +1,7 @@
 //! Moves to another store as docs/deploy/sql.md says.
+//!
+//! For a while, the `run` of the old store has that of the new store as its upstream. So earlier
+//! payments are still replayed, and new ones get a record in both.
 
 use testkit::Origin;
 use testkit::cli::{Running, url};
@@ -17,6 +20,7 @@ async fn no_payment_runs_again_on_the_way_through_chained_stores() {
     let old = start(&url(&origin), "old.db").await;
     let before = Paid::at(&old, "/pay").await;
 
+    // The chain is client, old, new, service.
     let new = start(&url(&origin), "new.db").await;
     stop(old).await;
     let old = start(&format!("http://{}", new.addr), "old.db").await;
@@ -24,6 +28,7 @@ async fn no_payment_runs_again_on_the_way_through_chained_stores() {
     before.assert_kept(&old, &origin).await;
     meanwhile.assert_kept(&old, &origin).await;
 
+    // Without the old one, only the payment that went through both is known.
     stop(old).await;
     meanwhile.assert_kept(&new, &origin).await;
 

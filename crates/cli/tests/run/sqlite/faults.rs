@@ -1,4 +1,8 @@
 //! Faults of the file and its disk, one after another under one `run`.
+//!
+//! `Disk` is a folder whose writes, flushes and clock the test controls. Each `Knob` takes an error
+//! number, `STALL`, or a shift of the clock; 0 is normal. A payment is *kept* if its retry is a
+//! replay.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -61,6 +65,8 @@ impl Site {
     }
 
     /// Checks a fault that has begun, and the time after `end`.
+    /// During it, a new key gets 503 and `run` warns once with `says`. After it, that key runs, and
+    /// all earlier payments are kept.
     async fn outage(&mut self, says: &str, end: impl FnOnce(&Disk)) {
         let Self {
             running,
@@ -69,6 +75,7 @@ impl Site {
             paid,
         } = self;
         let (key, request) = new_payment("/pay");
+        // The warnings since the store last recovered.
         let warnings = || {
             let output = running.output();
             let since_recovery = output.rsplit("store_recovered").next().unwrap().lines();
@@ -221,11 +228,13 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
         .unwrap();
     let put_back = |_: &Disk| fs::rename(&aside, &file).unwrap();
 
+    // A lock doesn't prevent replays.
     let lock = site.disk.lock();
     site.assert_all_kept().await;
     site.outage("another program has locked it", |_| drop(lock))
         .await;
 
+    // The file is moved away.
     fs::rename(&file, &aside).unwrap();
     site.outage("it was deleted or moved", |disk| {
         assert!(!file.exists());
@@ -233,6 +242,7 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
     })
     .await;
 
+    // A backup is renamed over it.
     fs::hard_link(&file, &aside).unwrap();
     fs::copy(&backup, site.disk.path("copy.db")).unwrap();
     fs::rename(site.disk.path("copy.db"), &file).unwrap();
@@ -242,6 +252,7 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
     })
     .await;
 
+    // It is emptied, or a backup is written into it.
     for other in [Vec::new(), fs::read(&backup).unwrap()] {
         let whole = fs::read(&file).unwrap();
         fs::write(&file, &other).unwrap();
@@ -268,6 +279,7 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
     site.outage("it is damaged", |_| overwrite(&file, &whole))
         .await;
 
+    // SQLite's log is deleted, and a payment after that must still survive a kill.
     fs::remove_file(site.disk.path("records.db-wal")).unwrap();
     let (key, request) = new_payment("/pay");
     let runs = async || Some(site.running.ask(&request).await).filter(testkit::Response::ran);

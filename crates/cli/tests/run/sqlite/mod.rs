@@ -20,6 +20,7 @@ struct Paid {
 }
 
 impl Paid {
+    /// Sends a new payment to this path, which must run.
     async fn at(running: &Running, path: &str) -> Self {
         let (key, request) = new_payment(path);
         let response = running.ask(&request).await;
@@ -31,6 +32,7 @@ impl Paid {
         }
     }
 
+    /// Its retry is a replay, and the service has run it once.
     async fn assert_kept(&self, running: &Running, origin: &Origin) {
         let retry = running.ask(&self.request).await;
         assert!(retry.replays(&self.response), "{:?}", retry.kind());
@@ -38,6 +40,7 @@ impl Paid {
     }
 }
 
+/// Kills the command, and waits until its Envoy has ended too.
 async fn kill(mut running: Running) {
     let envoy = running.envoy();
     running.signal(libc::SIGKILL);

@@ -1,4 +1,7 @@
 //! No slip gives an empty store, and a file that can't be served is left as it is.
+//!
+//! A *slip* is a mistake in the value of `--store`. If `run` created a new file for it, all retries
+//! would run again. Each test ends at a refusal, with the exit code 2.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -15,6 +18,7 @@ use testkit::{PATIENCE, Process, wait_until};
 
 use super::contents;
 
+/// The arguments of `run`, without a store.
 pub const RUN: &[&str] = &[
     "run",
     "--upstream=http://127.0.0.1:1",
@@ -60,6 +64,7 @@ fn expect_refusal(folder: &Path, mut command: Command, says: &str) -> String {
     output
 }
 
+/// Creates a store without records.
 pub fn create(path: &Path) {
     Location::File(path.to_owned())
         .serve(Purpose::Run, None)
@@ -131,8 +136,11 @@ fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
     ] {
         expect_refusal(scratch.path(), start(value), says);
     }
+
+    // The one file is the configuration.
     assert_eq!(contents(scratch.path()).len(), 1);
 
+    // A file of such a name that exists already is still used.
     // This refusal tells that the file was chosen.
     for (value, file) in [
         ("<no value>", "<no value>"),
@@ -214,6 +222,7 @@ fn the_option_overrides_the_environment_which_overrides_the_configuration() {
         ("etc/own.yaml", config),
     ]);
 
+    // Each row has the option, the variable, and the file that wins.
     for (option, variable, chosen) in [
         (Some("--store=a.db"), "b.db", "a.db"),
         (None, "b.db", "b.db"),

@@ -1,4 +1,6 @@
-//! What the next start finds.
+//! What the next start of `run` finds in its SQLite file. `Paid::at` sends a new payment, and
+//! `assert_kept` checks that its retry is a replay. `Disk` is a folder whose clock the test
+//! controls.
 
 use std::os::unix::fs::MetadataExt as _;
 
@@ -39,6 +41,8 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
 
     let running = start("an existing").await;
     paid.assert_kept(&running, &origin).await;
+
+    // The file and its companions are private.
     let names = || contents(&folder).into_keys().collect::<Vec<_>>();
     assert_eq!(
         names(),
@@ -57,6 +61,7 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
         );
     }
 
+    // A second process is refused under each name of the file.
     let other = Scratch::new();
     std::os::unix::fs::symlink(folder.join("records.db"), other.path().join("link.db")).unwrap();
     std::os::unix::fs::symlink(&folder, other.path().join("folder")).unwrap();
@@ -78,6 +83,7 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
     refused(other.path(), RUN, "hard.db", "it has a hard link");
     std::fs::remove_file(other.path().join("hard.db")).unwrap();
 
+    // An orderly stop moves SQLite's log into the file, which is intact and has both payments.
     Paid::at(&running, "/pay").await;
     stop(running).await;
     assert_eq!(names(), ["records.db", "records.db-lock"]);
@@ -99,6 +105,7 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
     )
     .expect(0, "wrote");
     let config = disk.path("idempotency.yaml");
+    // The file gets encryption, a short lease, and room for the large response.
     let sealed = "protect: { keys: [{ id: a, env: SEAL }], seal_with: a, hash_key_env: HASH }";
     let changes =
         format!("\n{sealed}\ndefaults:\n  lock_ttl: 4s\n  max_response_body_bytes: 2097152\n");
@@ -130,6 +137,8 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
     let (key, slow) = new_payment("/slow");
     let _pending = running.begin(&origin, &slow).await;
     kill(running).await;
+
+    // No file has the response or the key in plain text.
     for (name, bytes) in contents(&disk.path("")) {
         let text = String::from_utf8_lossy(&bytes);
         assert!(
@@ -172,6 +181,7 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
     let after = Paid::at(&running, "/pay").await;
     kill(running).await;
 
+    // The backup replaces the file. The start is refused until the old file's log is removed.
     std::fs::copy(disk.path("backup.db"), &file).unwrap();
     let untouched = contents(&disk.path(""));
     refused(
@@ -195,6 +205,7 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
         "it has a log again"
     );
 
+    // Large responses fill the file until it refuses.
     origin.respond("/large", Reply::ok(Rng::new(1).bytes(200_000)));
     eventually("a new key is refused", async || {
         let (key, request) = new_payment("/large");
@@ -211,9 +222,11 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
         .await;
     before.assert_kept(&running, &origin).await;
     stop(running).await;
+    // The file stays below 2.5 MiB.
     assert!(disk.file().metadata().unwrap().len() < 5 << 19);
 }
 
+/// `--store` also overrides the variable, so no file is created.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_option_also_takes_the_url_of_redis() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
@@ -237,6 +250,9 @@ async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it()
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "8MiB"]).await;
     let paid = Paid::at(&running, "/pay").await;
+
+    // The edit also changes an option under `run`. The warning must be about the namespace, not
+    // advice to restart.
     let before = read(scratch.path().join("idempotency.yaml"));
     let edited = before
         .replace("8MiB", "9MiB")
@@ -246,11 +262,14 @@ async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it()
     assert!(!running.output().contains("needs a new Envoy"));
     stop(running).await;
 
+    // A restart with the edit warns again.
     let running = Running::start_in(scratch.path()).await;
     running
         .wait_output("may have live records of an earlier configuration")
         .await;
     stop(running).await;
+
+    // With the edit undone, the record is found.
     scratch.put("idempotency.yaml", &before);
     let running = Running::start_in(scratch.path()).await;
     paid.assert_kept(&running, &origin).await;

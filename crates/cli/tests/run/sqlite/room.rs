@@ -13,6 +13,7 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let file = scratch.path().join("once.db");
     create(&file);
+    // The file has 13 MiB of free pages, and its volume will have 16 MiB.
     let fill_and_empty = "CREATE TABLE gone AS SELECT zeroblob(13 << 20); DROP TABLE gone; PRAGMA wal_checkpoint(TRUNCATE)";
     Connection::open(file)
         .unwrap()
@@ -35,11 +36,13 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
         .await
         .assert_kept(&running, &origin)
         .await;
+    // The start lines name a limit that fits the volume.
     running.wait_output("10 MiB").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_caller_gets_429_before_another_gets_503() {
+    // Each row has the service's reply, and the padding that lengthens the path and the key.
     // A row of just over half a page takes a whole one, and a failed request keeps its labels.
     for (reply, padding) in [
         (Reply::ok(Rng::new(1).bytes(2000)), 0),
@@ -61,6 +64,7 @@ async fn one_caller_gets_429_before_another_gets_503() {
                 .status
         };
 
+        // One caller floods the store until it gets 429 for its share. A full file would give 503.
         loop {
             let statuses = all_at_once((0..16).map(flood)).await;
             assert!(
@@ -73,6 +77,7 @@ async fn one_caller_gets_429_before_another_gets_503() {
             }
         }
 
+        // Another caller still has room.
         Paid::at(&running, "/pay")
             .await
             .assert_kept(&running, &origin)
