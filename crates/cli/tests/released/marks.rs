@@ -18,6 +18,9 @@ use crate::fixture::{Facts, assert_kept, command, fixture, fixture_file, prepare
 use crate::records::{EXACT, Setup};
 use crate::{dump, serving};
 
+/// The part of `VERSIONS` from 0.6.0 on.
+const SINCE_0_6_0: std::ops::RangeFrom<usize> = 5..;
+
 /// A UUIDv7 of 2022, which is older than any store's memory.
 const OLD_KEY: &str = "017f22e2-79b0-7cc3-98c4-dc0c0c07398f";
 /// The path and the key of each request. The first segment of a path is the name of its rule.
@@ -157,7 +160,7 @@ async fn observe_in_redis(setup: &Setup, build: Build, records: &str) -> Facts {
 
 /// `name` is that of the fixture, and `change` gives the configuration its format of records.
 async fn assert_marks_open(name: &str, change: fn(Value) -> Value) {
-    for version in &VERSIONS[5..] {
+    for version in &VERSIONS[SINCE_0_6_0] {
         let setup = Setup::new(&change(plugin())).await;
         let record = async |build| record_in_redis(&setup, build).await;
         let records = fixture(version, name, record).await;
@@ -202,7 +205,7 @@ async fn marked_rows_are_read_as_the_release_read_them() {
         std::fs::read(folder.path().join(SQLITE_FILE)).unwrap()
     };
 
-    for version in &VERSIONS[5..] {
+    for version in &VERSIONS[SINCE_0_6_0] {
         let released = fixture_file(version, "marks.sqlite", record).await;
         let observe = async |build| {
             let folder = tempfile::tempdir().unwrap();

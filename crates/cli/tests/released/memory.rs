@@ -21,6 +21,9 @@ use testkit::fake_cas::FakeCas;
 use crate::build::VERSIONS;
 use crate::fixture::{fixture, report_of, unhex};
 
+/// The part of `VERSIONS` from 0.6.0 on.
+const SINCE_0_6_0: std::ops::RangeFrom<usize> = 5..;
+
 /// Ten seconds after the recording.
 const NOW: Timestamp = Timestamp::from_millis(1_010_000);
 /// The records that were written to the table alone.
@@ -75,7 +78,7 @@ fn stored_reason(version: &str, number: u8) -> Reason {
     match number % 12 {
         2 | 8 if version == "0.1.0" => Reason::Status(0),
         2 | 8 => Reason::Status(502),
-        9 if VERSIONS[5..].contains(&version) => Reason::Forgotten,
+        9 if VERSIONS[SINCE_0_6_0].contains(&version) => Reason::Forgotten,
         _ => Reason::Timeout,
     }
 }

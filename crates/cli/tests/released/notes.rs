@@ -21,6 +21,9 @@ use crate::build::{Build, VERSIONS};
 use crate::fixture::{Facts, assert_kept, command, fixture, fixture_file};
 use crate::{dump, serving};
 
+/// The part of `VERSIONS` from 0.7.0 on.
+const SINCE_0_7_0: std::ops::RangeFrom<usize> = 6..;
+
 /// The rule of each recorded configuration, and the key of its payment.
 const RULES: [&str; 2] = ["stopped", "killed"];
 const CONFIG_FILE: &str = "plugin.json";
@@ -194,7 +197,7 @@ async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
         dump::take_with_ring(&redis).await
     };
 
-    for version in &VERSIONS[6..] {
+    for version in &VERSIONS[SINCE_0_7_0] {
         let released = fixture(version, "notes", record).await;
         let observe = async |build| {
             let redis = Redis::start().await;
@@ -219,7 +222,7 @@ async fn the_configurations_in_a_file_warn_of_a_change_as_they_did_in_the_releas
         std::fs::read(site.folder.path().join(SQLITE_FILE)).unwrap()
     };
 
-    for version in &VERSIONS[6..] {
+    for version in &VERSIONS[SINCE_0_7_0] {
         let released = fixture_file(version, "notes.sqlite", record).await;
         let observe = async |build| {
             let site = Site::new().await;
@@ -259,7 +262,7 @@ mod postgres {
             server.dump().into_bytes()
         };
 
-        for version in &VERSIONS[6..] {
+        for version in &VERSIONS[SINCE_0_7_0] {
             let dump = read(fixture_file(version, "notes.sql", record).await);
             let observe = async |build| {
                 let server = Postgres::start();

@@ -11,6 +11,11 @@ use crate::build::{Build, VERSIONS, labelled};
 use crate::fixture::{Facts, assert_kept, command, describe, fixture, prepared};
 use crate::serving;
 
+/// The part of `VERSIONS` from 0.3.0 on.
+const SINCE_0_3_0: std::ops::RangeFrom<usize> = 2..;
+/// The part of `VERSIONS` from 0.4.0 on.
+const SINCE_0_4_0: std::ops::RangeFrom<usize> = 3..;
+
 const RULES: &str = "\
 store: { redis: { timeout: 8s } }
 defaults: { scope: [{ header: x-account-id }], execution: detached }
@@ -66,7 +71,7 @@ async fn the_subcommands_on_files_print_the_released_members() {
         facts
     };
 
-    for version in &VERSIONS[2..] {
+    for version in &VERSIONS[SINCE_0_3_0] {
         assert!(assert_kept(version, "output-files", &[], observe).await > 100);
     }
 }
@@ -112,7 +117,7 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
         .remove(0)
     };
 
-    for version in &VERSIONS[2..] {
+    for version in &VERSIONS[SINCE_0_3_0] {
         let codes = fixture(version, "codes", async |build| codes(build)).await;
         assert!(codes.lines().count() > 90);
         assert_eq!(allowing(&codes)["allow_mistakes"], json!([]));
@@ -240,7 +245,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
         facts
     };
 
-    for version in &VERSIONS[2..] {
+    for version in &VERSIONS[SINCE_0_3_0] {
         assert!(assert_kept(version, "output-run", &[], observe).await > 50);
     }
 }
@@ -276,7 +281,7 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
         facts
     };
 
-    for version in &VERSIONS[2..] {
+    for version in &VERSIONS[SINCE_0_3_0] {
         assert!(assert_kept(version, "store-service", &[], observe).await > 15);
     }
 }
@@ -323,7 +328,7 @@ async fn settle_has_the_released_members_and_metrics() {
         facts
     };
 
-    for version in &VERSIONS[3..] {
+    for version in &VERSIONS[SINCE_0_4_0] {
         assert!(assert_kept(version, "settle", &[], observe).await > 5);
     }
 }

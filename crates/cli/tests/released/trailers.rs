@@ -8,6 +8,9 @@ use testkit::*;
 use crate::BEFORE_0_3_0;
 use crate::build::{Build, VERSIONS, sealing, start_linked, with_http2};
 
+/// The part of `VERSIONS` from 0.3.0 on.
+const SINCE_0_3_0: std::ops::RangeFrom<usize> = 2..;
+
 const H2: Protocol = Protocol::Http2;
 
 /// A response with the trailer `x-sum: 7`.
@@ -153,7 +156,7 @@ async fn a_release_writes_a_spilled_response_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_version_since_0_3_0_replays_the_trailers_of_the_other() {
     let plugins = [default_plugin(), sealing(default_plugin())];
-    for (version, plugin) in VERSIONS[2..]
+    for (version, plugin) in VERSIONS[SINCE_0_3_0]
         .iter()
         .flat_map(|version| plugins.iter().map(move |plugin| (version, plugin)))
     {

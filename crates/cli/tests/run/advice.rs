@@ -11,12 +11,12 @@ use testkit::scratch::Scratch;
 use testkit::{End, Origin, RawOrigin, RawReply, Redis, Reply, Request, eventually, new_payment};
 
 /// How often `text` is in the output.
-fn times(running: &Running, text: &str) -> usize {
+fn times_printed(running: &Running, text: &str) -> usize {
     running.output().matches(text).count()
 }
 
 /// Waits until all requests so far have their lines.
-async fn settle(running: &Running) {
+async fn wait_for_lines(running: &Running) {
     running.ask(&Request::post("/last")).await;
     running.wait_output("/last").await;
 }
@@ -85,11 +85,11 @@ rules:
     }
 
     // The advice comes once, and no credential is printed.
-    settle(&running).await;
+    wait_for_lines(&running).await;
     assert_eq!(
         (
-            times(&running, "which its replay will lack"),
-            times(&running, "s3cret")
+            times_printed(&running, "which its replay will lack"),
+            times_printed(&running, "s3cret")
         ),
         (1, 0)
     );
@@ -123,20 +123,20 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     running
         .ask(&from("https://shop.test").header("sec-fetch-mode", "navigate"))
         .await;
-    settle(&running).await;
-    assert_eq!(times(&running, "cors: { origins"), 0);
+    wait_for_lines(&running).await;
+    assert_eq!(times_printed(&running, "cors: { origins"), 0);
 
     // These lack a key, so they are refused.
     for _ in 0..2 {
         assert_eq!(running.ask(&from("https://shop.test")).await.status, 400);
     }
-    // Two payments, two requests without advice, the one of `settle`, and these two.
+    // Two payments, two requests without advice, the one of `wait_for_lines`, and these two.
     eventually("each request has its line", async || {
         running.events("request").len() == 7
     })
     .await;
     running.wait_output("cors: { origins").await;
-    assert_eq!(times(&running, "cors: { origins"), 1);
+    assert_eq!(times_printed(&running, "cors: { origins"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,7 +186,7 @@ async fn a_service_that_dies_in_its_response_is_not_blamed_for_invalid_http() {
 
     assert!(!running.ask(&payment).await.ran());
     assert_eq!(origin.executions_of(&key), 1);
-    assert_eq!(times(&running, "invalid HTTP"), 0);
+    assert_eq!(times_printed(&running, "invalid HTTP"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -213,8 +213,8 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
                 .header("x-idempotency-forwarded-mark", ""),
         )
         .await;
-    settle(&running).await;
-    assert_eq!(times(&running, "--trusted-proxy"), 0);
+    wait_for_lines(&running).await;
+    assert_eq!(times_printed(&running, "--trusted-proxy"), 0);
 
     // Two requests come through a proxy, and only one line names the option.
     for _ in 0..2 {
@@ -234,11 +234,11 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
     }
 
     eventually("each request has its line", async || {
-        times(&running, "/behind") == 2
+        times_printed(&running, "/behind") == 2
     })
     .await;
     running.wait_output("--trusted-proxy").await;
-    assert_eq!(times(&running, "--trusted-proxy"), 1);
+    assert_eq!(times_printed(&running, "--trusted-proxy"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

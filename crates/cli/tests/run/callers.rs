@@ -68,7 +68,7 @@ fn now() -> u64 {
 }
 
 /// A copy of `request` with this `Authorization` header.
-fn with(request: &Request, credentials: &str) -> Request {
+fn authorized(request: &Request, credentials: &str) -> Request {
     request.clone().header("authorization", credentials)
 }
 
@@ -86,7 +86,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
 
     let (key, payment) = new_payment("/pay/x");
     let token = issuer.bearer(&json!({}));
-    let first = running.ask(&with(&payment, &token)).await;
+    let first = running.ask(&authorized(&payment, &token)).await;
     assert_eq!(origin.requests()[0].header("authorization"), Some(&*token));
 
     // Neither a new token, nor the case of the scheme, nor another `x-account-id` changes the
@@ -96,7 +96,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
         .replace("Bearer", "bearer");
     assert!(
         running
-            .ask(&with(&payment, &renewed).account("bob"))
+            .ask(&authorized(&payment, &renewed).account("bob"))
             .await
             .replays(&first)
     );
@@ -104,7 +104,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     // A token that becomes valid in seconds is accepted, but not one that does in ten minutes.
     assert!(
         running
-            .ask(&with(
+            .ask(&authorized(
                 &payment,
                 &issuer.bearer(&json!({ "nbf": now() + 10 }))
             ))
@@ -112,7 +112,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
             .replays(&first)
     );
     let early = running
-        .ask(&with(
+        .ask(&authorized(
             &payment,
             &issuer.bearer(&json!({ "nbf": now() + 600 })),
         ))
@@ -126,7 +126,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     let payload = token.split('.').nth(1).unwrap();
     // In turn: another signer, expired, another issuer, another audience, no subject, no signature,
     // and no token.
-    let refused = [
+    let invalid_tokens = [
         Issuer::new().bearer(&json!({})),
         issuer.bearer(&json!({ "exp": now() - 60 })),
         issuer.bearer(&json!({ "iss": "https://other.test" })),
@@ -151,9 +151,9 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
             Request::post(path).key(&key).body("amount=1"),
             Request::post(path),
         ] {
-            for request in refused
+            for request in invalid_tokens
                 .iter()
-                .map(|it| with(&request, it))
+                .map(|token| authorized(&request, token))
                 .chain([request.clone().header("sub", "alice")])
             {
                 let response = running.ask(&request).await;
@@ -170,13 +170,16 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     // Another caller has keys of its own, and a request without a key runs.
     assert!(
         running
-            .ask(&with(&payment, &issuer.bearer(&json!({ "sub": "bob" }))))
+            .ask(&authorized(
+                &payment,
+                &issuer.bearer(&json!({ "sub": "bob" }))
+            ))
             .await
             .ran()
     );
     assert!(
         running
-            .ask(&with(&Request::post("/pay/x"), &token))
+            .ask(&authorized(&Request::post("/pay/x"), &token))
             .await
             .ran()
     );
@@ -185,13 +188,13 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     for uncovered in [
         Request::get("/pay/x"),
         Request::post("/login"),
-        with(&Request::post("/login"), &refused[0]),
+        authorized(&Request::post("/login"), &invalid_tokens[0]),
     ] {
         assert!(running.ask(&uncovered).await.ran(), "{uncovered:?}");
     }
     assert_eq!(
         origin.requests().last().unwrap().header("authorization"),
-        Some(&*refused[0])
+        Some(&*invalid_tokens[0])
     );
 
     // The output names the reason of a refusal, but has no token.
@@ -219,7 +222,7 @@ async fn keys_that_a_server_gives_later_are_used() {
         .wait_output("gives no keys, so covered requests get 503")
         .await;
     let (key, payment) = new_payment("/pay");
-    let payment = with(&payment, &issuer.bearer(&json!({})));
+    let payment = authorized(&payment, &issuer.bearer(&json!({})));
     assert_eq!(
         [
             running.ask(&payment).await.status,
@@ -266,7 +269,9 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     let (key, payment) = new_payment("/pay");
     let ask = async |mut claims: Value| {
         claims["aud"] = Value::Null;
-        running.ask(&with(&payment, &issuer.bearer(&claims))).await
+        running
+            .ask(&authorized(&payment, &issuer.bearer(&claims)))
+            .await
     };
 
     // No client, another client in `client_id`, which counts before `azp`, and a list in place of a

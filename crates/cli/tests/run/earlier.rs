@@ -71,7 +71,7 @@ impl Service {
 }
 
 /// Stops it, and returns its warnings about the note and about earlier configurations.
-async fn stop(mut running: Running) -> String {
+async fn warnings_at_stop(mut running: Running) -> String {
     running.signal(libc::SIGTERM);
     assert_eq!(running.exit_code().await, Some(0));
 
@@ -93,14 +93,14 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     let first = running.ask(&payment).await;
     shop.write(&slip, &json!({ "format": "hash" }));
     running.wait_output("reload_failed").await;
-    assert_eq!(stop(running).await, "");
+    assert_eq!(warnings_at_stop(running).await, "");
 
     let neighbour = other.start(&json!({ "namespace": "other" })).await;
-    assert_eq!(stop(neighbour).await, "");
+    assert_eq!(warnings_at_stop(neighbour).await, "");
 
     // The second start still warns: the first has not made the slip the accepted configuration.
     for _ in 0..2 {
-        let said = stop(shop.start(&slip).await).await;
+        let said = warnings_at_stop(shop.start(&slip).await).await;
         assert!(
             said.contains("(x-account-id in place of x-account-id + a constant), so retries of earlier ones would run again"),
             "{said}"
@@ -112,7 +112,7 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     let running = shop.start(&json!({})).await;
     assert!(first.ran() && running.ask(&payment).await.replays(&first));
     assert_eq!(shop.origin.executions_of(&key), 1);
-    assert_eq!(stop(running).await, "");
+    assert_eq!(warnings_at_stop(running).await, "");
     shop
 }
 
@@ -166,7 +166,7 @@ async fn a_slip_is_named_on_postgres_with_a_role_that_may_create_nothing() {
 
     // A role that can't write the note still reads it, and gets both warnings.
     postgres.sql("REVOKE INSERT, UPDATE ON idempotency_v1.records FROM shop");
-    let said = stop(shop.start(&json!({ "namespace": "new" })).await).await;
+    let said = warnings_at_stop(shop.start(&json!({ "namespace": "new" })).await).await;
     assert!(
         said.contains(NOT_NOTED) && said.contains("another namespace"),
         "{said}"
@@ -193,7 +193,7 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
     shop.write(&fingerprint, &json!({ "key_prefix": "moved:" }));
     let running = Running::from_command(shop.command()).await;
 
-    let said = stop(running).await;
+    let said = warnings_at_stop(running).await;
     for effect in [
         "another store.redis.key_prefix would lose the records",
         "retries of earlier ones get 422",
@@ -214,7 +214,10 @@ async fn a_redis_that_refuses_the_note_only_causes_a_warning() {
     let first = running.ask(&payment).await;
     assert!(first.ran() && running.ask(&payment).await.replays(&first));
     assert_eq!(shop.origin.executions_of(&key), 1);
-    assert_eq!(stop(running).await.matches(NOT_NOTED).count(), 1);
+    assert_eq!(
+        warnings_at_stop(running).await.matches(NOT_NOTED).count(),
+        1
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -222,12 +225,16 @@ async fn a_rule_that_was_off_at_the_start_is_compared_when_a_reload_enforces_it(
     let shop = Service::new("records.db").await;
     let running = shop.start(&json!({})).await;
     assert!(running.ask(&new_payment("/pay").1).await.ran());
-    assert_eq!(stop(running).await, "");
+    assert_eq!(warnings_at_stop(running).await, "");
 
     // The namespace differs from that of the first start, whose record is still there.
     let running = shop.start(&json!({ "mode": "off" })).await;
     running.wait_output("no longer enforced").await;
     shop.write(&json!({ "namespace": "new" }), &json!({ "format": "hash" }));
     running.wait_output("reloaded").await;
-    assert!(stop(running).await.contains("another namespace"));
+    assert!(
+        warnings_at_stop(running)
+            .await
+            .contains("another namespace")
+    );
 }

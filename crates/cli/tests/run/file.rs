@@ -56,7 +56,22 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     );
     run(&["forget", &instance, "--dry-run"]).expect(0, "completed");
 
-    // A retry may have another multipart boundary.
+    assert_boundary_may_differ(&running, &origin).await;
+
+    // An option under `run` can't be reloaded.
+    let file = scratch.path().join("idempotency.yaml");
+    std::fs::write(
+        &file,
+        read(&file).replace("transparent: true", "transparent: false"),
+    )
+    .unwrap();
+    running
+        .wait_output("a change under `run` needs a new Envoy")
+        .await;
+}
+
+/// A retry may have another multipart boundary.
+async fn assert_boundary_may_differ(running: &Running, origin: &Origin) {
     let upload = |boundary: &str| {
         let body = format!(
             "--{boundary}\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a\"\r\n\r\nab\r\n--{boundary}--\r\n"
@@ -73,17 +88,6 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     assert!(
         running.ask(&upload("other")).await.replays(&first) && origin.executions_of("upload") == 1
     );
-
-    // An option under `run` can't be reloaded.
-    let file = scratch.path().join("idempotency.yaml");
-    std::fs::write(
-        &file,
-        read(&file).replace("transparent: true", "transparent: false"),
-    )
-    .unwrap();
-    running
-        .wait_output("a change under `run` needs a new Envoy")
-        .await;
 }
 
 #[test]
@@ -344,8 +348,7 @@ fn validate_and_run_find_the_same_mistakes() {
 fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     let scratch = Scratch::new();
     let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
-    // `init -` prints the file instead of writing it.
-    let init = |options: &str| run(&format!("init - --upstream 127.0.0.1:8080 {options}"));
+
     run("init --upstream 127.0.0.1:8080 --path /api/ --path /api --path /")
         .expect(0, "next: idempotency run\n");
     let yaml = read(scratch.path().join("idempotency.yaml"));
@@ -382,18 +385,36 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         &format!("{}/chain", scratch.path().canonicalize().unwrap().display()),
     );
 
-    // Options combine with recipes.
-    init("--recipe stripe --path /hooks/s")
+    assert_options_combine_with_recipes(&scratch);
+
+    assert_wrong_options_are_refused(&scratch);
+
+    run("init - --listen 80").expect(2, "--upstream: missing");
+
+    assert_no_password_of_the_environment_is_written();
+}
+
+/// Runs `init -`, which prints the file instead of writing it.
+fn print_init(scratch: &Scratch, options: &str) -> Ended {
+    let line = format!("init - --upstream 127.0.0.1:8080 {options}");
+    run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>())
+}
+
+/// Options combine with recipes.
+fn assert_options_combine_with_recipes(scratch: &Scratch) {
+    print_init(scratch, "--recipe stripe --path /hooks/s")
         .expect(0, r#"path: { prefix: "/hooks/s" } }"#)
         .expect(0, "on_abandoned: takeover");
-    init("--recipe checkout --optional-key --max-body 2MB")
+    print_init(scratch, "--recipe checkout --optional-key --max-body 2MB")
         .expect(0, "on_abandoned: retain")
         .expect(0, "missing_key: pass");
-    init("--recipe mcp --path /rpc --timeout 2m")
+    print_init(scratch, "--recipe mcp --path /rpc --timeout 2m")
         .expect(0, r#"exact: "/rpc""#)
         .expect(0, r#"timeout: "2m""#);
+}
 
-    // Wrong options are refused.
+/// Wrong options are refused.
+fn assert_wrong_options_are_refused(scratch: &Scratch) {
     for (options, mistake) in [
         (
             "--recipe stripe --recipe github --path /hooks",
@@ -409,12 +430,17 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
             "a password doesn't belong",
         ),
     ] {
-        assert!(!init(options).expect(2, mistake).err.contains("sesame"));
+        assert!(
+            !print_init(scratch, options)
+                .expect(2, mistake)
+                .err
+                .contains("sesame")
+        );
     }
+}
 
-    run("init - --listen 80").expect(2, "--upstream: missing");
-
-    // A password in the environment doesn't get into the file.
+/// A password in the environment doesn't get into the file.
+fn assert_no_password_of_the_environment_is_written() {
     let ended = Cli::new(&["init", "-", "--upstream", "127.0.0.1:8080"])
         .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
         .env("REDIS_PASSWORD", "sesame")

@@ -27,7 +27,7 @@ rules:
 ";
 
 /// What the service sees of a request on each way to it. The client also tries to steer Envoy.
-async fn seen(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<Seen> {
+async fn seen_on_each_way(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<Seen> {
     let steering = [
         ("x-envoy-retry-on", "5xx"),
         ("x-envoy-upstream-stream-duration-ms", "1"),
@@ -75,7 +75,7 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
     let running = Running::start(&url(&origin), &arguments).await;
 
     // The peer is appended to `x-forwarded-for`, and the other headers arrive unchanged.
-    for seen in seen(&origin, &running, &SENT).await {
+    for seen in seen_on_each_way(&origin, &running, &SENT).await {
         assert_eq!(
             seen.header_lines("x-forwarded-for"),
             [b"203.0.113.7, 10.0.0.1,127.0.0.1"]
@@ -91,7 +91,7 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
     }
 
     // Without a proxy in front, the service learns of Envoy's own peer.
-    for seen in seen(&origin, &running, &[]).await {
+    for seen in seen_on_each_way(&origin, &running, &[]).await {
         assert_eq!(
             [
                 seen.header("x-forwarded-for"),
@@ -125,7 +125,7 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
     )
     .await;
 
-    for seen in seen(
+    for seen in seen_on_each_way(
         &origin,
         &running,
         &[&SENT[..], &[("x_forwarded_for", "10.0.0.1")]].concat(),

@@ -3,38 +3,66 @@
 use testkit::cli::{Running, run, url};
 use testkit::grpc::{self, new_call};
 use testkit::{
-    Behaviour, Client, Origin, PATIENCE, Protocol, Reply, Request, new_payment, send_once,
+    Behaviour, Client, Origin, PATIENCE, Protocol, Reply, Request, Response, new_payment, send_once,
 };
+
+async fn over_http2(running: &Running, request: &Request) -> Response {
+    send_once(running.addr, Protocol::Http2, request)
+        .await
+        .unwrap()
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works() {
     let origin = Origin::start().await;
     let running =
         Running::start(&url(&origin), &["--scope", "header:x-account-id", "--grpc"]).await;
-    let call = async |request: &Request| {
-        send_once(running.addr, Protocol::Http2, request)
-            .await
-            .unwrap()
-    };
 
     // The start lines suggest a call to try.
     running
         .wait_output("grpcurl -plaintext -v -H 'Idempotency-Key: order-1' -H 'x-account-id: alice'")
         .await;
 
-    // A call runs once, and its retry is a replay.
+    assert_call_is_replayed(&running, &origin).await;
+    assert_call_outlives_its_client(&running, &origin).await;
+    assert_only_a_health_check_needs_no_key(&running).await;
+    assert_response_trailers_are_replayed(&running, &origin).await;
+    assert_request_trailers_are_dropped(&running, &origin).await;
+    assert!(!running.output().contains("warning"));
+}
+
+/// A call without a key gets `INVALID_ARGUMENT`, which is 3, but a health check needs no key.
+async fn assert_only_a_health_check_needs_no_key(running: &Running) {
+    assert_eq!(
+        over_http2(running, &Request::grpc("/shop.Payments/Pay", ""))
+            .await
+            .grpc_kind(),
+        grpc::refusal(3, "missing-key")
+    );
+    assert_eq!(
+        over_http2(running, &Request::grpc("/grpc.health.v1.Health/Check", ""))
+            .await
+            .grpc_status(),
+        Some(0)
+    );
+}
+
+/// A call runs once, and its retry is a replay.
+async fn assert_call_is_replayed(running: &Running, origin: &Origin) {
     let (key, pay) = new_call("/shop.Payments/Pay");
-    let first = call(&pay).await;
+    let first = over_http2(running, &pay).await;
     assert_eq!(
         (first.grpc_status(), first.messages().len()),
         (Some(0), 1),
         "{first:?}"
     );
-    assert!(call(&pay).await.replays_call(&first));
+    assert!(over_http2(running, &pay).await.replays_call(&first));
     assert_eq!(origin.executions_of(&key), 1);
     running.wait_output("POST /shop.Payments/Pay OK ").await;
+}
 
-    // A call whose client leaves runs to its end. The retry gets OK and its one message.
+/// A call whose client leaves runs to its end. The retry gets OK and its one message.
+async fn assert_call_outlives_its_client(running: &Running, origin: &Origin) {
     let barrier = origin.hold("/shop.Payments/Slow");
     let (key, slow) = new_call("/shop.Payments/Slow");
     let pending = Client::connect(running.addr, Protocol::Http2)
@@ -46,7 +74,7 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
     pending.abort();
     running.wait_output("the client left").await;
     barrier.open();
-    let retry = call(&slow).await;
+    let retry = over_http2(running, &slow).await;
     assert_eq!(
         (
             retry.grpc_status(),
@@ -55,22 +83,11 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
         ),
         (Some(0), 1, 1)
     );
+}
 
-    // A call without a key gets INVALID_ARGUMENT, which is 3, but a health check needs no key.
-    assert_eq!(
-        call(&Request::grpc("/shop.Payments/Pay", ""))
-            .await
-            .grpc_kind(),
-        grpc::refusal(3, "missing-key")
-    );
-    assert_eq!(
-        call(&Request::grpc("/grpc.health.v1.Health/Check", ""))
-            .await
-            .grpc_status(),
-        Some(0)
-    );
-
-    // The service gets it over HTTP/1.1, whose trailers need an announcement.
+/// Plain HTTP keeps its trailers, also in a replay.
+/// The service gets it over HTTP/1.1, whose trailers need an announcement.
+async fn assert_response_trailers_are_replayed(running: &Running, origin: &Origin) {
     let reply = Reply::status(200)
         .no_content_length()
         .header("trailer", "x-sum")
@@ -79,7 +96,10 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
     origin.on("/orders", Behaviour::Respond(reply));
     let (key, order) = new_payment("/orders");
     let order = order.header("te", "trailers");
-    let (first, retry) = (call(&order).await, call(&order).await);
+    let (first, retry) = (
+        over_http2(running, &order).await,
+        over_http2(running, &order).await,
+    );
     assert_eq!(
         [first.trailer("x-sum"), retry.trailer("x-sum")],
         [Some("7"); 2],
@@ -87,12 +107,14 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
     );
     assert!(running.ask(&order).await.replays(&first));
     assert_eq!(origin.executions_of(&key), 1);
+}
 
-    // A request's trailers don't reach the service, whether a rule covers it or not.
+/// A request's trailers don't reach the service, whether a rule covers it or not.
+async fn assert_request_trailers_are_dropped(running: &Running, origin: &Origin) {
     let (key, covered) = new_payment("/signed");
     for request in [covered, Request::new("PUT", "/signed").body("unprotected")] {
         assert_eq!(
-            call(&request.no_content_length().trailer("x-sum", "7"))
+            over_http2(running, &request.no_content_length().trailer("x-sum", "7"))
                 .await
                 .status,
             200
@@ -104,7 +126,6 @@ async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works()
         );
     }
     assert_eq!(origin.executions_of(&key), 1);
-    assert!(!running.output().contains("warning"));
 }
 
 #[test]

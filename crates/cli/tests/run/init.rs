@@ -278,8 +278,10 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
         );
         run(&["validate", "--strict", &scratch.put("own.yaml", &yaml)]).expect(0, "ok, rule");
     }
+}
 
-    // These options are mistakes.
+#[test]
+fn time_limits_and_labels_that_contradict_other_options_are_refused() {
     #[rustfmt::skip]
     let rows = [
         ("init - --timeout 1m --execute-timeout 5s", "--execute-timeout: got 5s, expected at least the timeout of 1m"),

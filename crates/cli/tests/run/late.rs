@@ -45,8 +45,13 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
     assert!(final_answer(&running, &slow).await.is_replay());
     assert_eq!(origin.executions_of(&key), 1);
 
-    // The service, the output, the 424 and `inspect` have the same id, be it Envoy's or that of a
-    // proxy in front.
+    assert_a_failure_has_one_id(&running, &origin, &scratch).await;
+    assert_eq!(running.events("warning"), [] as [Value; 0]);
+}
+
+/// The service, the output, the 424 and `inspect` have the same id, be it Envoy's or that of a
+/// proxy in front.
+async fn assert_a_failure_has_one_id(running: &Running, origin: &Origin, scratch: &Scratch) {
     origin.respond("/fails", Reply::status(500));
     for of_proxy in [None, Some("proxy-7")] {
         let (key, request) = new_payment("/fails");
@@ -62,7 +67,7 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
             .unwrap()
             .to_owned();
         assert!(of_proxy.is_none_or(|sent| sent == id), "{id}");
-        assert_eq!(line_of(&running, &id).await["status"], 500);
+        assert_eq!(line_of(running, &id).await["status"], 500);
         let refused = running.ask(&request).await;
         assert_eq!(
             (refused.status, &refused.json()["request_id"]),
@@ -76,7 +81,6 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
         assert_eq!(origin.executions_of(&key), 1);
         assert!(!running.output().contains(&key));
     }
-    assert_eq!(running.events("warning"), [] as [Value; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -97,14 +97,15 @@ async fn a_list_is_changed_whole_or_not_at_all() {
         ("", " and ", 2),
         ("", ", ", 2),
     ] {
-        let all = [
+        let failures = [
             failed(&running, "/pay").await,
             failed(&running, "/pay").await,
         ];
 
         // The second record is named twice, by its short ID.
-        let digits = &all[1].2.rsplit('/').next().unwrap()[..8];
-        let names = [before, &all[0].2, between, digits, between, digits].concat();
+        let [(_, _, first), (_, _, second)] = &failures;
+        let short_id = &second.rsplit('/').next().unwrap()[..8];
+        let names = [before, first.as_str(), between, short_id, between, short_id].concat();
         Cli::new(&["forget", "-", "--yes"])
             .input(names.as_bytes())
             .current_dir(scratch.path())
@@ -112,7 +113,7 @@ async fn a_list_is_changed_whole_or_not_at_all() {
             .expect(code, "");
 
         // Either both records are forgotten and run again, or neither.
-        for (key, payment, _) in &all {
+        for (key, payment, _) in &failures {
             running.ask(payment).await;
             assert_eq!(
                 origin.executions_of(key),

@@ -10,11 +10,19 @@ use std::time::Duration;
 
 use serde_json::json;
 use testkit::cli::{Running, has_ended, run, url};
+use testkit::redis_cluster::SHARDS;
 use testkit::scratch::Scratch;
 use testkit::{
     Client, Origin, Protocol, Redis, RedisCluster, Relay, Request, eventually, new_payment,
 };
 use tokio::net::TcpStream;
+
+/// How many new keys per second fit into the `maxmemory` of Redis, as `run` estimates at its start.
+fn sustained_keys_per_second(running: &Running) -> f64 {
+    running.events("listening")[0]["sustained_keys_per_second"]
+        .as_f64()
+        .unwrap()
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
@@ -38,16 +46,14 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
 
     let mut running = start().await;
     // A compact record counts as 1,450 bytes and lives for a day: 2 GiB / 1,450 / 86,400 = 17.1.
-    let rate = running.events("listening")[0]["sustained_keys_per_second"]
-        .as_f64()
-        .unwrap();
+    let rate = sustained_keys_per_second(&running);
     assert!(
         (17.0..18.0).contains(&rate),
         "2 GiB hold a day of {rate} keys per second"
     );
 
     // At the stop, one running request has a client, one has lost it, and a connection is idle.
-    let (with_client, without_client) = (origin.hold("/waiting"), origin.hold("/left"));
+    let (waiting_barrier, left_barrier) = (origin.hold("/waiting"), origin.hold("/left"));
     let ((waiting_key, waiting), (left_key, left)) =
         (new_payment("/waiting"), new_payment("/left"));
     let pending = running.begin(&origin, &waiting).await;
@@ -67,36 +73,47 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     assert_eq!(idle.send(&late).await.unwrap().status, 503);
 
     // The command ends once both requests have, and takes its Envoy with it.
-    with_client.open();
+    waiting_barrier.open();
     let first = pending.finish().await.unwrap();
     running.wait_output("/waiting").await;
-    without_client.open();
+    left_barrier.open();
     assert_eq!(running.exit_code().await, Some(0));
     assert!(has_ended(&envoy) && running.events("warning").is_empty());
 
+    assert_records_are_compact(&redis);
+
+    // The next start replays both. The refused request has never run.
+    let restarted = start().await;
+    assert!(first.ran() && restarted.ask(&waiting).await.replays(&first));
+    assert!(restarted.ask(&left).await.is_replay());
+    assert_eq!(
+        [&waiting_key, &left_key, &late_key].map(|key| origin.executions_of(key)),
+        [1, 1, 0]
+    );
+
+    assert_second_ctrl_c_does_not_wait(restarted, &origin).await;
+}
+
+/// No record is a hash, and there are strings. The name of a record ends in a hexadecimal digit.
+fn assert_records_are_compact(redis: &Redis) {
     let hashes_and_strings = redis
         .blocking()
         .call(b"AUTH sesame\r\nSCAN 0 MATCH *[0-9a-f] COUNT 100 TYPE hash\r\nSCAN 0 COUNT 100 TYPE string\r\n");
     let listed = String::from_utf8_lossy(&hashes_and_strings);
+
+    // `*0` is the empty list of the first scan, so what follows it is from the second.
     assert!(
         listed
             .split_once("*0\r\n")
             .is_some_and(|(_, strings)| strings.contains("idem:")),
         "records are compact: {listed}"
     );
+}
 
-    // The next start replays both. The refused request has never run.
-    let mut running = start().await;
-    assert!(first.ran() && running.ask(&waiting).await.replays(&first));
-    assert!(running.ask(&left).await.is_replay());
-    assert_eq!(
-        [&waiting_key, &left_key, &late_key].map(|key| origin.executions_of(key)),
-        [1, 1, 0]
-    );
-
-    // A second Ctrl-C doesn't wait for the request that hangs.
+/// A second Ctrl-C doesn't wait for the request that hangs.
+async fn assert_second_ctrl_c_does_not_wait(mut running: Running, origin: &Origin) {
     origin.hold("/hangs");
-    let _hanging = running.begin(&origin, &new_payment("/hangs").1).await;
+    let _hanging = running.begin(origin, &new_payment("/hangs").1).await;
     running.signal(libc::SIGINT);
     running.wait_output("stopping").await;
     running.signal(libc::SIGINT);
@@ -123,11 +140,14 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
         ])
         .await;
 
-    let write = |format: &str, rule: &str| {
+    let write_config = |format: &str, rule: &str| {
         let config = json!({"store": {"redis": {"format": format}}, "rules": [{"name": rule, "scope": "shared"}]});
         scratch.put("idempotency.json", &config.to_string())
     };
-    let (address, file) = (format!("redis://{}", redis.addr()), write("hash", "first"));
+    let (address, file) = (
+        format!("redis://{}", redis.addr()),
+        write_config("hash", "first"),
+    );
     let running = Running::start(
         &url(&origin),
         &["--config", &file, "--redis", &address, "--json"],
@@ -135,16 +155,14 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
     .await;
 
     // A hash counts as 2,300 bytes and lives for a day: 2 GiB / 2,300 / 86,400 = 10.8.
-    let rate = running.events("listening")[0]["sustained_keys_per_second"]
-        .as_f64()
-        .unwrap();
+    let rate = sustained_keys_per_second(&running);
     assert!(
         (10.0..11.0).contains(&rate),
         "2 GiB hold a day of {rate} hashes per second"
     );
 
     // The reload fails, and the old configuration goes on.
-    write("compact", "second");
+    write_config("compact", "second");
     running
         .wait_output("lacks +set +getrange +setrange +strlen for compact records")
         .await;
@@ -160,7 +178,7 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
     // With the rights the reload succeeds, and the hash is still replayed. The rule's new name
     // makes the file differ from the refused one.
     redis.ask(&["ACL", "SETUSER", "default", "+@all"]).await;
-    write("compact", "third");
+    write_config("compact", "third");
     running.wait_output("reloaded").await;
     assert!(running.ask(&request).await.replays(&first));
     assert_eq!(origin.executions_of(&key), 1);
@@ -210,6 +228,7 @@ async fn one_node_of_a_cluster_is_enough() {
         .await
         .expect(200, "20 completed");
 
+    // Envoy's cluster for Redis doesn't have the short time limit that suits a local one.
     let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
     assert!(
         !bootstrap.contains("connect_timeout: 0.1s"),
@@ -217,21 +236,22 @@ async fn one_node_of_a_cluster_is_enough() {
     );
 
     // The nodes begin with the primary of each shard, and each of those has records.
-    assert!(cluster.keys().await[..3].iter().all(|keys| *keys > 0));
+    let keys_by_node = cluster.keys().await;
+    assert!(keys_by_node[..SHARDS].iter().all(|keys| *keys > 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() {
     let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
-    let write = |ttl: &str| {
+    let write_ttl = |ttl: &str| {
         scratch.put(
             "idempotency.yaml",
             &format!("rules: [{{ name: pay, scope: shared, record_ttl: {ttl} }}]"),
         )
     };
     // `run` reaches Redis through a relay that the test can cut.
-    let road = Relay::to(redis.addr()).await;
-    let (address, file) = (format!("redis://{}", road.addr()), write("24h"));
+    let relay = Relay::to(redis.addr()).await;
+    let (address, file) = (format!("redis://{}", relay.addr()), write_ttl("24h"));
     let start = async || {
         Running::start(
             &url(&origin),
@@ -244,11 +264,11 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     // The request begins under the old configuration.
     let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
     let pending = running.begin(&origin, &request).await;
-    write("25h");
+    write_ttl("25h");
     running.wait_output("reloaded").await;
 
     // Redis is out of reach, so the result keeps the command from ending.
-    road.cut();
+    relay.cut();
     running.signal(libc::SIGTERM);
     running.wait_output("stopping").await;
     barrier.open();
@@ -259,7 +279,7 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     assert!(early.is_err(), "it has stopped without Redis");
 
     // With Redis back, the result is stored and the command ends.
-    road.lead_to(redis.addr());
+    relay.lead_to(redis.addr());
     assert_eq!(running.exit_code().await, Some(0));
     assert!(start().await.ask(&request).await.replays(&first));
     assert_eq!(origin.executions_of(&key), 1);

@@ -15,8 +15,8 @@ rules:
 - { name: pay, match: { path: { prefix: /pay } } }
 ";
 
-/// Changes the file, and returns the command's answer.
-async fn answer(running: &Running, event: &str, change: impl FnOnce()) -> Value {
+/// Changes the file, and returns the next event of this name.
+async fn event_after(running: &Running, event: &str, change: impl FnOnce()) -> Value {
     let before = running.events(event).len();
     change();
     poll_until(PATIENCE, event, async || {
@@ -56,7 +56,7 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         let (key, slow) = new_payment("/pay/slow");
         running.begin(&origin, &slow).await.abort();
         left.push((key, slow));
-        answer(&running, "reloaded", || replace(text)).await;
+        event_after(&running, "reloaded", || replace(text)).await;
     }
     let keyless = connection.send(&Request::post("/refund")).await.unwrap();
     assert_eq!(
@@ -92,13 +92,13 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         (second.replace("45s", "45s, max_request_body_bytes: 4000000"), "restart the command"),
     ];
     for (text, reason) in rows {
-        let failed = answer(&running, "reload_failed", || write(&text)).await;
+        let failed = event_after(&running, "reload_failed", || write(&text)).await;
         assert!(
             failed["error"].as_str().unwrap().contains(reason),
             "{failed}"
         );
     }
-    answer(&running, "reload_failed", || {
+    event_after(&running, "reload_failed", || {
         std::fs::remove_file(&file).unwrap()
     })
     .await;
@@ -106,7 +106,7 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     // Only Envoy can notice that its module is gone.
     let module = running.folder().unwrap().join("idempotency.wasm");
     std::fs::rename(&module, module.with_extension("away")).unwrap();
-    let failed = answer(&running, "reload_failed", || write(FIRST)).await;
+    let failed = event_after(&running, "reload_failed", || write(FIRST)).await;
     assert!(
         failed["error"]
             .as_str()
@@ -150,7 +150,7 @@ async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
     let (key, payment) = new_payment("/pay");
     let first = running.ask(&payment).await;
 
-    answer(&running, "reloaded", || {
+    event_after(&running, "reloaded", || {
         write(&FIRST.replace("name: pay,", "name: pay, mode: off,"))
     })
     .await;
@@ -166,13 +166,13 @@ async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
             "would lose the records",
         ),
     ] {
-        let failed = answer(&running, "reload_failed", || write(&text)).await;
+        let failed = event_after(&running, "reload_failed", || write(&text)).await;
         assert!(
             failed["error"].as_str().unwrap().contains(reason),
             "{failed}"
         );
     }
-    answer(&running, "reloaded", || write(FIRST)).await;
+    event_after(&running, "reloaded", || write(FIRST)).await;
     assert!(running.ask(&payment).await.replays(&first));
     assert_eq!(origin.executions_of(&key), 1);
 }

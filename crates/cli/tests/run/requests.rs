@@ -73,32 +73,16 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     let upstream = format!("http://localhost:{}", origin.addr().port());
     let mut running = Running::start(&upstream, &["--scope", "header:x-account-id"]).await;
     running.wait_output("curl").await;
-    let start = running.output();
+    let start_lines = running.output();
     for note in [
         "new keys per second",
         "on_abandoned is takeover",
         "records are in memory",
     ] {
-        assert!(start.contains(note), "{note}");
+        assert!(start_lines.contains(note), "{note}");
     }
 
-    // The start lines suggest a curl command, with the key `order-1`. Its request must work.
-    let words = shlex::split(
-        start
-            .lines()
-            .find(|line| line.trim_start().starts_with("curl"))
-            .unwrap(),
-    )
-    .unwrap();
-    let headers = words.iter().filter_map(|word| word.split_once(": "));
-    let shown = headers.fold(
-        Request::post("/").without("x-account-id"),
-        |to, (name, value)| to.header(name, value),
-    );
-    assert!(words.contains(&format!("http://{}/", running.addr)));
-    let first = running.ask(&shown).await;
-    assert!(first.ran() && running.ask(&shown).await.replays(&first));
-    assert_eq!(origin.executions_of("order-1"), 1);
+    assert_suggested_request_works(&start_lines, &running, &origin).await;
 
     // A request whose client leaves runs to its end.
     let barrier = origin.hold("/slow");
@@ -131,26 +115,12 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     // The lines about requests have no key, query, caller or body, and none is about an uncovered
     // one.
     let output = running.output();
-    let lines = output.strip_prefix(&start).unwrap();
+    let lines = output.strip_prefix(&start_lines).unwrap();
     for hidden in [&key, "card", "alice", "amount", "/uncovered", "warning"] {
         assert!(!lines.contains(hidden), "{hidden}");
     }
 
-    // Envoy's files are private and valid.
-    let folder = running.folder().unwrap();
-    assert_eq!(
-        folder.metadata().unwrap().permissions().mode() & 0o777,
-        0o700
-    );
-    run(&[
-        "validate",
-        "--strict",
-        // Kept connections are safe only while `run` owns the process, which no file shows.
-        "--allow=execute-http2",
-        "--allow=scope-forgeable",
-        folder.join("envoy.yaml").to_str().unwrap(),
-    ])
-    .expect(0, "ok, rule default");
+    assert_files_are_private_and_valid(&running);
 
     // A second instance can't have the port.
     let busy = running.addr.to_string();
@@ -170,6 +140,44 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     running.signal(libc::SIGKILL);
     assert_eq!(running.exit_code().await, None);
     eventually("Envoy ends", async || has_ended(&envoy)).await;
+}
+
+/// The start lines suggest a curl command, with the key `order-1`. Its request must work.
+async fn assert_suggested_request_works(start_lines: &str, running: &Running, origin: &Origin) {
+    let words = shlex::split(
+        start_lines
+            .lines()
+            .find(|line| line.trim_start().starts_with("curl"))
+            .unwrap(),
+    )
+    .unwrap();
+    let headers = words.iter().filter_map(|word| word.split_once(": "));
+    let shown = headers.fold(
+        Request::post("/").without("x-account-id"),
+        |to, (name, value)| to.header(name, value),
+    );
+    assert!(words.contains(&format!("http://{}/", running.addr)));
+    let first = running.ask(&shown).await;
+    assert!(first.ran() && running.ask(&shown).await.replays(&first));
+    assert_eq!(origin.executions_of("order-1"), 1);
+}
+
+/// Envoy's files are private and valid.
+fn assert_files_are_private_and_valid(running: &Running) {
+    let folder = running.folder().unwrap();
+    assert_eq!(
+        folder.metadata().unwrap().permissions().mode() & 0o777,
+        0o700
+    );
+    run(&[
+        "validate",
+        "--strict",
+        // Kept connections are safe only while `run` owns the process, which no file shows.
+        "--allow=execute-http2",
+        "--allow=scope-forgeable",
+        folder.join("envoy.yaml").to_str().unwrap(),
+    ])
+    .expect(0, "ok, rule default");
 }
 
 #[tokio::test(flavor = "multi_thread")]

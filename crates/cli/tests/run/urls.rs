@@ -11,6 +11,7 @@ use testkit::cli::{Ended, run};
 use testkit::scratch::Scratch;
 use testkit::{Wasm, process};
 
+/// A configuration of the filter with one rule, and with its records in Redis.
 const PLUGIN: &str = r#"{"store": {"redis": {"cluster": "link"}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
 
 /// Prints a whole bootstrap for `PLUGIN`, with these further options.
@@ -36,7 +37,7 @@ fn without_command(ended: &Ended) -> Vec<&str> {
 #[test]
 fn a_url_means_what_its_parts_mean_as_options() {
     let scratch = Scratch::new();
-    let file = &scratch.put("password", "sesame");
+    let password_file = &scratch.put("password", "sesame");
     // Each row has a URL, and the options that must give the same bootstrap. `%40` is `@`.
     #[rustfmt::skip]
     let rows = [
@@ -48,7 +49,7 @@ fn a_url_means_what_its_parts_mean_as_options() {
                 "--redis",
                 "rediss://a%40b@redis.test:6380",
                 "--password-file",
-                file,
+                password_file,
             ],
             &[
                 "--redis",
@@ -57,19 +58,23 @@ fn a_url_means_what_its_parts_mean_as_options() {
                 "--user",
                 "a@b",
                 "--password-file",
-                file,
+                password_file,
             ],
         ),
     ];
 
     for (url, options) in rows {
-        let ended = snippet(&scratch, url).expect(0, "");
+        let with_url = snippet(&scratch, url).expect(0, "");
         let with_options = snippet(&scratch, options).expect(0, "");
-        assert_eq!(without_command(&ended), without_command(&with_options));
-        assert!(!ended.err.contains("warning"), "{ended:?}");
+        assert_eq!(without_command(&with_url), without_command(&with_options));
+        assert!(!with_url.err.contains("warning"), "{with_url:?}");
     }
+}
 
-    // A URL with a password, with a user but no password file, or with another database is refused.
+#[test]
+fn a_url_with_a_password_a_user_alone_or_another_database_is_refused() {
+    let scratch = Scratch::new();
+
     for (url, advice) in [
         ("redis://idem:sesame@redis.test:6379", "use --password-file"),
         ("idem:sesame@redis.test:6379", "expected HOST:PORT"),
@@ -127,6 +132,14 @@ fn envoy_takes_a_service_with_tls() {
     process::run(Command::new(testkit::envoy::binary()).args(["--mode", "validate", "-c", &file]));
 }
 
+/// The text between the last two backticks of the line that has `advice`.
+fn suggested_command<'a>(messages: &'a str, advice: &str) -> &'a str {
+    let line = messages.lines().find(|line| line.contains(advice)).unwrap();
+    let (before_last_backtick, _) = line.rsplit_once('`').unwrap();
+    let (_, command) = before_last_backtick.rsplit_once('`').unwrap();
+    command
+}
+
 #[test]
 fn a_password_file_from_echo_is_named_with_the_command_that_mends_it() {
     let scratch = Scratch::new();
@@ -139,11 +152,8 @@ fn a_password_file_from_echo_is_named_with_the_command_that_mends_it() {
     assert!(!warning.contains("sesame"));
 
     // The command in the warning removes the line break.
-    let line = warning
-        .lines()
-        .find(|line| line.contains("ends with a line break"))
-        .unwrap();
-    process::run(Command::new("sh").args(["-c", line.rsplit('`').nth(1).unwrap()]));
+    let mend = suggested_command(&warning, "ends with a line break");
+    process::run(Command::new("sh").args(["-c", mend]));
     assert_eq!(std::fs::read_to_string(file).unwrap(), "sesame");
 }
 

@@ -70,7 +70,8 @@ async fn an_abandoned_record_fires_with_its_first_424() {
         .lines()
         .find(|line| line.starts_with("idem:"))
         .unwrap();
-    assert!(!prometheus.firing().await.contains(ALERT.0));
+    let (alert, runbook, ..) = ALERT;
+    assert!(!prometheus.firing().await.contains(alert));
 
     // An Envoy that has just started answers 409 at first, and the worker renews its lease.
     poll_until(PATIENCE, "a 424", async || {
@@ -78,7 +79,7 @@ async fn an_abandoned_record_fires_with_its_first_424() {
         (ask(&envoy, Protocol::Http1, &request).await.status == 424).then_some(())
     })
     .await;
-    run_first_command(ALERT.1, &envoy, &redis, 0, "abandoned");
+    run_first_command(runbook, &envoy, &redis, 0, "abandoned");
     all_fire(&prometheus, &[ALERT]).await;
 
     barrier.open();

@@ -64,7 +64,7 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
 
     // Both alerts of this runbook: one for the crash, and one for the absent filter.
     let mut alerts = PROCESS.to_vec();
-    alerts.retain(|alert| alert.1 == "vm-failed");
+    alerts.retain(|&(_, runbook, ..)| runbook == "vm-failed");
     all_fire(&prometheus, &alerts).await;
 }
 

@@ -112,7 +112,7 @@ fn each_alert_is_played() {
     assert_eq!(
         played
             .iter()
-            .map(|played| (played.0, played.1))
+            .map(|&(alert, runbook, ..)| (alert, runbook))
             .collect::<BTreeSet<_>>(),
         alerts
     );
@@ -149,19 +149,18 @@ fn first_command(runbook: &str) -> String {
         .to_owned()
 }
 
+/// A `PATH` on which a shell finds the `idempotency` under test.
+fn path_with_command() -> String {
+    let folder = std::path::Path::new(Cli::path()).parent().unwrap();
+    format!("{}:{}", folder.display(), env!("PATH"))
+}
+
 /// Runs a runbook's first command and checks its exit code and output.
 fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, says: &str) {
     let command = first_command(runbook).replace("127.0.0.1:9901", &envoy.admin_addr().to_string());
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(envoy.configuration(), folder.path().join("envoy.yaml")).unwrap();
-    let path = format!(
-        "{}:{}",
-        std::path::Path::new(Cli::path())
-            .parent()
-            .unwrap()
-            .display(),
-        env!("PATH")
-    );
+    let path = path_with_command();
     let output = Command::new("sh")
         .args(["-c", &command])
         .env("PATH", path)
@@ -206,7 +205,7 @@ async fn all_fire(prometheus: &Prometheus, alerts: &[Played]) {
     let (began, mut silent) = (Instant::now(), alerts.to_vec());
     poll_until(PATIENCE * 2, "the alerts fire", async || {
         let firing = prometheus.firing().await;
-        silent.retain(|alert| !firing.contains(alert.0));
+        silent.retain(|&(alert, ..)| !firing.contains(alert));
         assert!(began.elapsed() < PATIENCE, "these don't fire: {silent:?}");
         silent.is_empty().then_some(())
     })
@@ -223,7 +222,7 @@ async fn all_end(prometheus: &Prometheus, alerts: &[Played], traffic: impl Async
         pace.tick().await;
         traffic().await;
         let mut firing = prometheus.firing().await;
-        firing.retain(|name| alerts.iter().any(|alert| alert.0 == name));
+        firing.retain(|name| alerts.iter().any(|&(alert, ..)| alert == name));
         if began.elapsed() > WINDOW && firing.is_empty() && sees_all(prometheus).await {
             return;
         }
@@ -378,14 +377,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     }
     // The failed ones are resolved as the runbook says, and their retries run.
     let resolve = "idempotency list --state failed --json | idempotency resolve --release --redis-key - --yes";
-    let path = format!(
-        "{}:{}",
-        std::path::Path::new(Cli::path())
-            .parent()
-            .unwrap()
-            .display(),
-        env!("PATH")
-    );
+    let path = path_with_command();
     let url = format!("redis://{}", redis.addr());
     let resolved = Command::new("sh")
         .args(["-c", resolve])
@@ -524,7 +516,7 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let detached = testkit::ask(&full, Protocol::Http1, &pay("/detached", &unique_key())).await;
     assert_eq!(detached.kind(), refusal(503, "execution-unavailable"));
     // Callers fill the table, of which each gets its share; one fills its share of Redis.
-    let until = async |envoy: &Envoy, status: u16, account: &dyn Fn(usize) -> String| {
+    let pay_until_status = async |envoy: &Envoy, status: u16, account: &dyn Fn(usize) -> String| {
         for nth in 0..400 {
             let request = pay("/pay", &unique_key()).account(account(nth));
             let answer = testkit::ask(envoy, Protocol::Http1, &request).await.status;
@@ -535,8 +527,8 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
         }
         panic!("never a {status}");
     };
-    until(&full, 503, &|nth| format!("caller-{nth}")).await;
-    until(&shared, 429, &|_| "alice".to_owned()).await;
+    pay_until_status(&full, 503, &|nth| format!("caller-{nth}")).await;
+    pay_until_status(&shared, 429, &|_| "alice".to_owned()).await;
 
     // More payments than the table's 64 records cause evictions.
     for _ in 0..100 {
@@ -668,7 +660,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     all_fire(&prometheus, others).await;
     for (_, runbook, code, says) in REDIS
         .into_iter()
-        .filter(|fault| fault.1 != "conflict-storm")
+        .filter(|&(_, runbook, ..)| runbook != "conflict-storm")
     {
         run_first_command(runbook, &envoy, &redis, code, says);
     }
@@ -704,9 +696,10 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     redis.pause();
     barrier.open();
     all_fire(&prometheus, &WRITES).await;
-    run_first_command("outbox-filling", &envoy, &redis, 3, WRITES[0].3);
+    let [(.., says_of_outbox), (.., says_of_loss)] = WRITES;
+    run_first_command("outbox-filling", &envoy, &redis, 3, says_of_outbox);
     redis.resume();
-    run_first_command("writes-lost", &envoy, &redis, 0, WRITES[1].3);
+    run_first_command("writes-lost", &envoy, &redis, 0, says_of_loss);
     poll_until(PATIENCE, "the link is back", async || {
         testkit::ask(&envoy, Protocol::Http1, &sealed)
             .await

@@ -81,14 +81,16 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
         .expect(code, says);
     };
 
+    let [stay_open, without_store] = ALERTS;
+
     // The old record alerts until the service knows its outcome.
-    play(ALERTS[0]).await;
+    play(stay_open).await;
     knows.store(true, Ordering::SeqCst);
     until_firing(&[]).await;
 
     // The lost store alerts until it is back.
     redis.kill();
-    play(ALERTS[1]).await;
+    play(without_store).await;
     redis.restart().await;
     until_firing(&[]).await;
 }

@@ -154,7 +154,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     stock.add(
         cases
             .iter()
-            .map(|case| case.0.clone())
+            .map(|(record, ..)| record.clone())
             .chain([Record::new(REPLACED)]),
     );
 
@@ -188,8 +188,8 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     let numbers = |wanted: fn(Ends) -> bool| -> Vec<u64> {
         cases
             .iter()
-            .filter(|case| wanted(case.2))
-            .map(|case| case.0.number)
+            .filter(|(_, _, ends)| wanted(*ends))
+            .map(|(record, ..)| record.number)
             .collect()
     };
     let completed = numbers(|ends| ends == Ends::Completed);
@@ -219,7 +219,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         .await;
 
     let audit = settling.events("audit");
-    let told = settling.stop().await;
+    let output = settling.stop().await;
 
     assert_eq!(stock.numbers("completed"), completed);
     let untouched = [numbers(|ends| ends != Ends::Completed), vec![REPLACED]].concat();
@@ -232,7 +232,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
             Ends::Completed => assert_eq!(asked.len(), 1, "{number}"),
             Ends::NotAsked => assert_eq!(asked.len(), 0, "{number}"),
             Ends::Open(text) => {
-                assert!(told.contains(text), "{text}: {told}");
+                assert!(output.contains(text), "{text}: {output}");
                 // The question is repeated with the same ID, after at least 2 s.
                 assert!(
                     asked[0].id == asked[1].id && (asked[1].at - asked[0].at).as_secs() >= 2,
@@ -246,7 +246,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     assert_ne!(service.about(REPLACED)[0].id, service.about(REPLACED)[1].id);
 
     // Each rule whose records can't be settled has got a warning.
-    let gaps: Vec<_> = told
+    let gaps: Vec<_> = output
         .lines()
         .filter_map(|line| line.strip_prefix("warning: rule ")?.split(',').next())
         .collect();
@@ -259,8 +259,16 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         ]
     );
 
-    // The questions describe their records.
-    let (question, record) = (&service.about(0)[0].body, stock.inspect(&name_of(0)));
+    assert_questions_describe_records(&service);
+
+    assert_answers_are_stored(&stock);
+
+    assert_audit_lists(&audit, &completed);
+}
+
+/// The questions describe their records.
+fn assert_questions_describe_records(service: &Service) {
+    let question = &service.about(0)[0].body;
     let created = question["data"]["created"].as_str().unwrap();
     assert!(
         humantime::parse_rfc3339(created).unwrap()
@@ -281,8 +289,11 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         json!([abandoned["state"], abandoned["reason"], abandoned["status"]]),
         json!(["abandoned", "abandoned", null])
     );
+}
 
-    // The stored responses are the service's answers.
+/// The stored responses are the service's answers.
+fn assert_answers_are_stored(stock: &Stock) {
+    let record = stock.inspect(&name_of(0));
     let response = &record["response"];
     let headers = json!([
         ["location", "/payments/1"],
@@ -302,8 +313,10 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
         call(3),
         json!({"status": 5, "name": "NOT_FOUND", "message": "no such", "messages": []})
     );
+}
 
-    // Each completed record has one line in the audit.
+/// Each completed record has one line in the audit.
+fn assert_audit_lists(audit: &[Value], completed: &[u64]) {
     let mut audited: Vec<_> = audit
         .iter()
         .map(|line| number_of(line["redis_key"].as_str().unwrap()))

@@ -24,8 +24,8 @@ pub fn payments() -> Config {
 
 /// `set_open` takes the store away, and brings it back.
 pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnMut(bool)) {
-    let (config, address, all) = (payments(), stock.address(), 0..10);
-    stock.add(all.clone().map(Record::new));
+    let (config, address, numbers) = (payments(), stock.address(), 0..10);
+    stock.add(numbers.clone().map(Record::new));
     let knows = Arc::new(AtomicBool::new(false));
     let answers = Arc::clone(&knows);
     let service = Service::start(move |_, _| {
@@ -80,7 +80,7 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
 
     audited.sort_unstable();
     assert!(
-        audited == all.collect::<Vec<_>>() && audited == stock.numbers("completed"),
+        audited == numbers.collect::<Vec<_>>() && audited == stock.numbers("completed"),
         "{audited:?}"
     );
 

@@ -198,12 +198,13 @@ impl Excuses {
         let mut unused = self.forgetting.clone();
         let mut unexcused = Vec::new();
         for pair in protected.windows(2) {
+            let (earlier, later) = (pair[0], pair[1]);
             let is_between =
-                |delivery: &Period| pair[0] <= *delivery.end() && *delivery.start() <= pair[1];
+                |delivery: &Period| earlier <= *delivery.end() && *delivery.start() <= later;
 
             match unused.iter().position(is_between) {
                 Some(index) => drop(unused.remove(index)),
-                None => unexcused.push(pair[1]),
+                None => unexcused.push(later),
             }
         }
 

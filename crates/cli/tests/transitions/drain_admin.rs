@@ -53,14 +53,14 @@ async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
     let pending = client.start(&request).await.unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
 
-    let service = async {
+    let during_the_drain = async {
         shop.wait_closed().await;
         barrier.open();
         assert!(pending.finish().await.unwrap().ran());
     };
     let drain = cli::command(&["drain", &address, "--stop"]);
     let says = "drained: no request runs, and Envoy has stopped\n";
-    tokio::join!(shop.expect(drain, 0, says), service);
+    tokio::join!(shop.expect(drain, 0, says), during_the_drain);
 
     shop.restart().await;
     // The retry gets 200, and the payment has run once.

@@ -20,6 +20,11 @@ use super::design::Design;
 use super::drain::{kept_connection, payment};
 use super::drain_shop::{Shop, add_own_calls, list};
 
+/// The listener that has the filter, which is `ingress` unless a test renames it.
+fn protected_listener(file: &mut Value) -> &mut Value {
+    &mut list(file, "listeners")[0]
+}
+
 /// A listener without the filter, which passes each connection on to `cluster`.
 fn tcp_listener(name: &str, direction: &str, cluster: &str) -> Value {
     json!({
@@ -36,8 +41,8 @@ fn tcp_listener(name: &str, direction: &str, cluster: &str) -> Value {
 
 /// Moves the protected listener to `address`, behind one that passes connections on.
 /// The protected one is then named `inner`, and the outer one `ingress`.
-fn put_behind(file: &mut Value, address: &Value, outer_direction: &str) {
-    let inner = &mut list(file, "listeners")[0];
+fn put_behind_tcp_listener(file: &mut Value, address: &Value, outer_direction: &str) {
+    let inner = protected_listener(file);
     inner["name"] = json!("inner");
     if address.get("envoy_internal_address").is_some() {
         inner.as_object_mut().unwrap().remove("address");
@@ -67,7 +72,7 @@ async fn an_unmarked_listener_that_hands_over_by_the_original_destination_is_ref
         // `ingress` has no port of its own, and gets its connections from `outer`.
         let mut outer = tcp_listener("outer", "UNSPECIFIED", "ledger");
         outer["use_original_dst"] = json!(true);
-        list(file, "listeners")[0]["bind_to_port"] = json!(false);
+        protected_listener(file)["bind_to_port"] = json!(false);
         list(file, "listeners").push(outer);
     })
     .await;
@@ -81,7 +86,7 @@ async fn an_unmarked_listener_that_hands_over_by_the_original_destination_is_ref
 #[tokio::test]
 async fn an_unmarked_listener_whose_cluster_leads_to_a_protected_one_is_refused() {
     for address in inner_addresses() {
-        let shop = Shop::start(|file| put_behind(file, &address, "UNSPECIFIED")).await;
+        let shop = Shop::start(|file| put_behind_tcp_listener(file, &address, "UNSPECIFIED")).await;
 
         shop.assert_refused(
             "ingress is not INBOUND, and can hand connections to the listener inner",
@@ -94,7 +99,7 @@ async fn an_unmarked_listener_whose_cluster_leads_to_a_protected_one_is_refused(
 #[tokio::test]
 async fn with_both_marked_the_drain_closes_both() {
     for address in inner_addresses() {
-        let shop = Shop::start(|file| put_behind(file, &address, "INBOUND")).await;
+        let shop = Shop::start(|file| put_behind_tcp_listener(file, &address, "INBOUND")).await;
         shop.assert_serves("ingress").await;
 
         shop.drain(&[], 0, "closed to new connections: inner, ingress")
@@ -119,7 +124,7 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
     let pending = client.start(&payment("/payments/held")).await.unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
 
-    let service = async {
+    let during_the_drain = async {
         shop.wait_closed().await;
         shop.assert_runs_once("own-calls").await;
 
@@ -132,7 +137,7 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
             0,
             "open until Envoy stops: own-calls\n"
         ),
-        service
+        during_the_drain
     );
     assert!(output.contains("drained: no request runs"), "{output}");
 }
@@ -209,16 +214,17 @@ async fn a_hidden_gauge_is_not_taken_for_zero() {
 #[tokio::test]
 async fn an_envoy_without_the_filter_is_drained_if_its_listener_is_marked() {
     // The shop's file before it gets the filter.
-    let marked = Design::default().source();
+    let without_filter = Design::default().source();
 
-    let shop =
-        Shop::start(|file| *file = value_of(&marked.replace("INBOUND", "UNSPECIFIED"))).await;
-    shop.assert_refused("ingress is not INBOUND").await;
+    let source = without_filter.replace("INBOUND", "UNSPECIFIED");
+    let unmarked = Shop::start(|file| *file = value_of(&source)).await;
+    unmarked.assert_refused("ingress is not INBOUND").await;
 
-    let shop = Shop::start(|file| *file = value_of(&marked)).await;
-    shop.drain(&["--stop", "--json"], 0, "\"stopped\": true")
+    let marked = Shop::start(|file| *file = value_of(&without_filter)).await;
+    marked
+        .drain(&["--stop", "--json"], 0, "\"stopped\": true")
         .await;
-    assert!(TcpStream::connect(shop.proxy.admin_addr()).is_err());
+    assert!(TcpStream::connect(marked.proxy.admin_addr()).is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -234,6 +240,7 @@ async fn a_server_that_is_not_envoy_gets_no_post() {
     // One request for each of the three drains: each has ended at its first.
     assert_eq!(origin.executions(|_| true), 3);
 
+    // Nor is a closed port, or an address with TLS, taken for an admin interface.
     drain(&closed.addr().to_string()).expect(3, "found no admin interface");
     drain("https://127.0.0.1:1").expect(2, "expected http://HOST:PORT");
 }

@@ -236,14 +236,14 @@ async fn a_stop_spares_the_payment_of_a_hot_restarts_old_process() {
         .await;
     assert!(shop.is_ready().await);
 
-    let service = async {
+    let during_the_drain = async {
         // The new process has nothing to wait for during this time.
         sleep(SHORTEST_DRAIN).await;
         barrier.open();
         assert!(pending.finish().await.unwrap().ran());
     };
     let says = "for the old process of a hot restart";
-    tokio::join!(shop.drain(&["--stop"], 0, says), service);
+    tokio::join!(shop.drain(&["--stop"], 0, says), during_the_drain);
     assert_eq!(old_process.exit_code().await, Some(0));
 
     shop.restart().await;

@@ -5,7 +5,7 @@ use testkit::cli::{Cli, Ended};
 
 /// Asserts that `run`, with a wrong password in `PGPASSWORD`, fails with `says` and prints no
 /// password.
-fn refused(store: &str, says: &str) -> Ended {
+fn assert_refused(store: &str, says: &str) -> Ended {
     let start = [
         "run",
         "--upstream=http://127.0.0.1:1",
@@ -39,42 +39,42 @@ fn a_server_that_it_cannot_use_is_named_with_the_reason() {
     postgres.restart();
     let addr = postgres.addr();
 
-    refused(&postgres.url(), "a newer version of idempotency");
+    assert_refused(&postgres.url(), "a newer version of idempotency");
     assert_eq!(
         postgres.sql("SELECT nspname FROM pg_namespace WHERE nspname LIKE 'idem%'"),
         "idempotency_v2"
     );
 
-    refused(
+    assert_refused(
         &postgres.url_of("other"),
         "database \"other\" does not exist",
     );
-    refused(
+    assert_refused(
         &format!("postgres://shop@{addr}/postgres"),
         "check the user, and PGPASSWORD",
     );
-    refused(
+    assert_refused(
         &format!("postgres://shop:s3cret@{addr}/postgres"),
         "put it into PGPASSWORD",
     );
-    refused(
+    assert_refused(
         &format!("postgres://shop@{addr}/postgres?password=s3cret"),
         "put it into PGPASSWORD",
     );
-    refused(
+    assert_refused(
         &format!("postgres://shop:s3cret@{addr}/postgres?colour=red"),
         "expected postgres://",
     );
-    refused(
+    assert_refused(
         &format!("{}?sslmode=require", postgres.url()),
         "does not support TLS",
     );
     // A name that is not known to be loopback demands TLS; `hostaddr` spares its lookup.
     let port = addr.port();
-    refused(
+    assert_refused(
         &format!("postgres://postgres@db.test:{port}/postgres?hostaddr=127.0.0.1"),
         "does not support TLS",
     );
     postgres.kill();
-    refused(&postgres.url(), "Connection refused");
+    assert_refused(&postgres.url(), "Connection refused");
 }
