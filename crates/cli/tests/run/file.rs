@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use testkit::cli::{Cli, Ended, Running, run_in, url};
+use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{Origin, Redis, RedisServer, Reply, Request, Tls, new_payment, refusal};
@@ -111,7 +112,7 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
 
     // First the folder has no file.
     for line in incomplete {
-        run(line).expect(2, "this folder has no idempotency.yaml");
+        run(line).expect(exit::USAGE, "this folder has no idempotency.yaml");
     }
 
     // Then it has one with a mistake, whose message shows that it was read.
@@ -147,8 +148,8 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
     }
 
     // Options of the rule on the command line mean that the file is not used.
-    run("run --scope shared").expect(2, "--upstream: missing");
-    run("run --inline").expect(2, "--scope is missing");
+    run("run --scope shared").expect(exit::USAGE, "--upstream: missing");
+    run("run --inline").expect(exit::USAGE, "--scope is missing");
 
     // Only root can give a file away, but every user finds one of root's.
     if std::os::unix::fs::chown(&file, Some(NOBODY), None).is_err() {
@@ -156,7 +157,7 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
         std::os::unix::fs::symlink("/etc/passwd", &file).unwrap();
     }
     for line in incomplete {
-        run(line).expect(2, "belongs to another user");
+        run(line).expect(exit::USAGE, "belongs to another user");
     }
 }
 
@@ -176,7 +177,7 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
         run(&format!("init --force{options}")).expect(0, "wrote");
         run(&format!("list --config idempotency.yaml --redis {redis}")).expect(0, "0 of 0 records");
         run(&format!("resolve abcdef12 --status 201 --redis {redis}"))
-            .expect(1, "no record's key begins");
+            .expect(exit::FINDINGS, "no record's key begins");
         let explained = run(&format!(
             "explain --json --path / -H idempotency-key:k -H x-account-id:a --redis {redis}"
         ));
@@ -199,11 +200,11 @@ fn a_store_on_the_command_line_overrides_the_files_and_gets_none_of_its_credenti
                 &redis,
             ],
         )
-        .expect(2, "ENVOY_PATH");
+        .expect(exit::USAGE, "ENVOY_PATH");
     }
 
     // Without `--redis`, the last file's own Redis is tried.
-    run("list").expect(3, "127.0.0.1:1");
+    run("list").expect(exit::UNREACHABLE, "127.0.0.1:1");
 }
 
 #[test]
@@ -331,7 +332,7 @@ fn validate_and_run_find_the_same_mistakes() {
         let checked = run_in(scratch.path(), &["validate", "--strict", "sub/a.yaml"])
             .expect(i32::from(!mistake.is_empty()), mistake);
         let started = start(scratch.path(), &["--config", "sub/a.yaml"]).expect(
-            2,
+            exit::USAGE,
             if mistake.is_empty() {
                 "ENVOY_PATH"
             } else {
@@ -364,8 +365,8 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     // The snippet can't use an SQLite file by itself, and has no options of `run`.
     run("validate --strict").expect(0, "ok, rules api, api.2, default");
     run("envoy-snippet idempotency.yaml")
-        .expect(2, "`serve-store --store`")
-        .expect(2, "add --store-service");
+        .expect(exit::USAGE, "`serve-store --store`")
+        .expect(exit::USAGE, "add --store-service");
     let whole = run("envoy-snippet idempotency.yaml --whole --store-service 127.0.0.1:9000")
         .expect(0, "`run` is left out")
         .out;
@@ -381,7 +382,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     run("init sub/a.yaml --upstream 127.0.0.1:8080 --tls-cert chain --tls-key key")
         .expect(0, "run --config sub/a.yaml");
     run("validate sub/a.yaml").expect(
-        1,
+        exit::FINDINGS,
         &format!("{}/chain", scratch.path().canonicalize().unwrap().display()),
     );
 
@@ -389,7 +390,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
 
     assert_wrong_options_are_refused(&scratch);
 
-    run("init - --listen 80").expect(2, "--upstream: missing");
+    run("init - --listen 80").expect(exit::USAGE, "--upstream: missing");
 
     assert_no_password_of_the_environment_is_written();
 }
@@ -432,7 +433,7 @@ fn assert_wrong_options_are_refused(scratch: &Scratch) {
     ] {
         assert!(
             !print_init(scratch, options)
-                .expect(2, mistake)
+                .expect(exit::USAGE, mistake)
                 .err
                 .contains("sesame")
         );

@@ -2,6 +2,7 @@
 //! resend a request that has `Idempotency-Key` or `X-Idempotency-Key`.
 
 use testkit::cli::{Running, run, run_in, url};
+use testkit::exit;
 use testkit::grpc::new_call;
 use testkit::scratch::Scratch;
 use testkit::{Origin, Protocol, Request, new_payment, send_once, unique_key};
@@ -121,7 +122,7 @@ fn a_name_that_would_not_help_or_would_do_harm_is_refused() {
         ("x-envoy-retry-on", "a meaning of its own"),
         ("X-Account-Id", "rule default reads the header x-account-id"),
     ] {
-        run(&[&init[..], &["--forward-key-as", name]].concat()).expect(2, why);
+        run(&[&init[..], &["--forward-key-as", name]].concat()).expect(exit::USAGE, why);
     }
 
     // `validate` finds such mistakes in a file too.
@@ -135,7 +136,8 @@ fn a_name_that_would_not_help_or_would_do_harm_is_refused() {
         )
     };
     validate(&yaml).expect(0, "ok");
-    validate(&yaml.replace(NAME, "X-Idempotency-Key")).expect(1, "a proxy in Go resends");
+    validate(&yaml.replace(NAME, "X-Idempotency-Key"))
+        .expect(exit::FINDINGS, "a proxy in Go resends");
     validate(&yaml.replace("execution: detached", "execution: detached_direct"))
-        .expect(1, "can't rename a header");
+        .expect(exit::FINDINGS, "can't rename a header");
 }

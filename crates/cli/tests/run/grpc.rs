@@ -1,6 +1,7 @@
 //! `idempotency run --grpc` protects gRPC calls, and still serves plain HTTP.
 
 use testkit::cli::{Running, run, url};
+use testkit::exit;
 use testkit::grpc::{self, new_call};
 use testkit::{
     Behaviour, Client, Origin, PATIENCE, Protocol, Reply, Request, Response, new_payment, send_once,
@@ -138,6 +139,6 @@ fn the_flag_is_refused_where_a_file_or_a_recipe_has_the_rules() {
         "own.yaml",
         "--grpc",
     ])
-    .expect(2, "--grpc");
-    run(&["init", "-", "--recipe", "stripe", "--grpc"]).expect(2, "--grpc: a recipe");
+    .expect(exit::USAGE, "--grpc");
+    run(&["init", "-", "--recipe", "stripe", "--grpc"]).expect(exit::USAGE, "--grpc: a recipe");
 }

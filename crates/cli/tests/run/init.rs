@@ -4,6 +4,7 @@
 //! and a part of the output. Without `--upstream`, the file has the embedded store.
 
 use testkit::cli::{run, run_in};
+use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 
@@ -71,8 +72,8 @@ fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
     }
 
     // For a day, 145 keys per second with their reserve just fit the largest table, of 2²⁴ records.
-    run(&["init", "-", "--rate", "146"]).expect(2, "shorten --record-ttl");
-    run(&["init", "-", "--record-ttl", "1s"]).expect(2, "record_ttl");
+    run(&["init", "-", "--rate", "146"]).expect(exit::USAGE, "shorten --record-ttl");
+    run(&["init", "-", "--record-ttl", "1s"]).expect(exit::USAGE, "record_ttl");
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn a_failure_is_kept_as_long_as_a_response() {
             "--strict",
             &scratch.put("one.yaml", &without.join("\n")),
         ])
-        .expect(1, "its retry then runs again");
+        .expect(exit::FINDINGS, "its retry then runs again");
     }
 
     // So does a file in which only `record_ttl` was raised.
@@ -109,7 +110,7 @@ fn a_failure_is_kept_as_long_as_a_response() {
         .out
         .replace("record_ttl: 24h", "record_ttl: 30d");
     run(&["validate", "--strict", &scratch.put("edited.yaml", &edited)])
-        .expect(1, "its retry then runs again");
+        .expect(exit::FINDINGS, "its retry then runs again");
 }
 
 #[test]
@@ -174,9 +175,10 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
 fn a_file_is_only_replaced_on_request() {
     let scratch = Scratch::new();
     let file = scratch.put("idempotency.yaml", "mine");
-    run(&["init", &file]).expect(4, "--force");
+    run(&["init", &file]).expect(exit::REFUSED, "--force");
     // Not even `--force` replaces it if an option is wrong.
-    run(&["init", &file, "--force", "--scope", "header:two words"]).expect(2, "two words");
+    run(&["init", &file, "--force", "--scope", "header:two words"])
+        .expect(exit::USAGE, "two words");
     assert_eq!(read(&file), "mine");
 
     run(&["init", &file, "--force"]).expect(0, "wrote");
@@ -295,7 +297,7 @@ fn time_limits_and_labels_that_contradict_other_options_are_refused() {
         ("run --labels key", "edit its rules"),
     ];
     for (line, mistake) in rows {
-        run(&line.split(' ').collect::<Vec<_>>()).expect(2, mistake);
+        run(&line.split(' ').collect::<Vec<_>>()).expect(exit::USAGE, mistake);
     }
 }
 

@@ -7,6 +7,7 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 use testkit::cli::{Cli, Ended};
+use testkit::exit;
 use testkit::scratch::Scratch;
 use testkit::{Port, RedisServer};
 
@@ -52,29 +53,29 @@ fn each_mistake_gets_one_line_without_a_secret() {
     // Each row has arguments, the password, the exit code and the advice.
     #[rustfmt::skip]
     let rows = [
-        (&[][..], "", 2, "ENVOY_PATH"),
-        (&["--listen", &busy], "", 2, "choose another port with --listen"),
-        (&["--admin", &busy], "", 2, "choose another port with --admin"),
-        (&["--listen", &free, "--upstream", &free], "", 2, "choose another --listen"),
-        (&["--upstream", "http://idem:sesame@127.0.0.1"], "", 2, "leave out the user and the password"),
-        (&["--upstream", "http://127.0.0.1/api"], "", 2, "leave out the path"),
-        (&["--upstream", "ftp://127.0.0.1"], "", 2, "expected HOST:PORT, http://"),
-        (&["--scope", "header:two words"], "", 2, "--scope: got \"two words\""),
-        (&["--redis", &redis], "sesame", 3, "the password is refused: check"),
-        (&["--redis", &redis], "", 3, "set REDIS_PASSWORD"),
-        (&["--redis", &free], "", 3, "whether Redis runs"),
-        (&["--redis", &with_password], "", 2, "put it into REDIS_PASSWORD"),
-        (&["--redis", "idem:sesame@127.0.0.1:1"], "", 2, "expected HOST:PORT, redis://"),
-        (&["--redis", &format!("{redis}/2")], "other", 2, "only use database 0"),
-        (&["--redis", &redis, "--redis-password-file", &scratch.put("empty", "\n")], "", 2, "is empty"),
-        (&["--redis", "unix:///redis.sock"], "", 2, "expected HOST:PORT, redis://"),
-        (&["--redis", &redis, "--sentinel", "main"], "", 2, "can't ask Sentinels"),
-        (&["--redis", &redis, "--redis", &redis], "", 2, "give one address"),
-        (&["--redis-user", "idem"], "", 2, "add --redis URL"),
-        (&["--console"], "", 2, "--console: it can't read the records in Envoy's memory: add --store records.db"),
-        (&["--redis", &redis, "--console", &busy], "other", 2, "choose another port with --console"),
-        (&["--config", &repeated], "", 2, "line 1: rules[0].name"),
-        (&["--config", &native], "", 2, "name the server with --redis URL"),
+        (&[][..], "", exit::USAGE, "ENVOY_PATH"),
+        (&["--listen", &busy], "", exit::USAGE, "choose another port with --listen"),
+        (&["--admin", &busy], "", exit::USAGE, "choose another port with --admin"),
+        (&["--listen", &free, "--upstream", &free], "", exit::USAGE, "choose another --listen"),
+        (&["--upstream", "http://idem:sesame@127.0.0.1"], "", exit::USAGE, "leave out the user and the password"),
+        (&["--upstream", "http://127.0.0.1/api"], "", exit::USAGE, "leave out the path"),
+        (&["--upstream", "ftp://127.0.0.1"], "", exit::USAGE, "expected HOST:PORT, http://"),
+        (&["--scope", "header:two words"], "", exit::USAGE, "--scope: got \"two words\""),
+        (&["--redis", &redis], "sesame", exit::UNREACHABLE, "the password is refused: check"),
+        (&["--redis", &redis], "", exit::UNREACHABLE, "set REDIS_PASSWORD"),
+        (&["--redis", &free], "", exit::UNREACHABLE, "whether Redis runs"),
+        (&["--redis", &with_password], "", exit::USAGE, "put it into REDIS_PASSWORD"),
+        (&["--redis", "idem:sesame@127.0.0.1:1"], "", exit::USAGE, "expected HOST:PORT, redis://"),
+        (&["--redis", &format!("{redis}/2")], "other", exit::USAGE, "only use database 0"),
+        (&["--redis", &redis, "--redis-password-file", &scratch.put("empty", "\n")], "", exit::USAGE, "is empty"),
+        (&["--redis", "unix:///redis.sock"], "", exit::USAGE, "expected HOST:PORT, redis://"),
+        (&["--redis", &redis, "--sentinel", "main"], "", exit::USAGE, "can't ask Sentinels"),
+        (&["--redis", &redis, "--redis", &redis], "", exit::USAGE, "give one address"),
+        (&["--redis-user", "idem"], "", exit::USAGE, "add --redis URL"),
+        (&["--console"], "", exit::USAGE, "--console: it can't read the records in Envoy's memory: add --store records.db"),
+        (&["--redis", &redis, "--console", &busy], "other", exit::USAGE, "choose another port with --console"),
+        (&["--config", &repeated], "", exit::USAGE, "line 1: rules[0].name"),
+        (&["--config", &native], "", exit::USAGE, "name the server with --redis URL"),
     ];
 
     for (arguments, password, code, advice) in rows {
@@ -88,7 +89,7 @@ fn each_mistake_gets_one_line_without_a_secret() {
 
     // With `--json`, the line is one event.
     let failed = run(&["--json", "--listen", &busy], "")
-        .expect(2, "already in use")
+        .expect(exit::USAGE, "already in use")
         .lines();
     assert_eq!(
         (failed.len(), failed[0]["event"].as_str()),
@@ -122,21 +123,26 @@ fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
     let all = "+set +getrange +setrange +strlen";
     for right in all.split(' ') {
         let others = format!("~idem:* {all} {}", right.replace('+', "-"));
-        start(&others, json!({})).expect(3, &format!("lacks {right} for compact records"));
+        start(&others, json!({})).expect(
+            exit::UNREACHABLE,
+            &format!("lacks {right} for compact records"),
+        );
     }
 
     start("~idem:*", json!({}))
-        .expect(3, &format!("lacks {all} for"))
-        .expect(3, "format: hash");
-    start(&format!("~idem:* {all}"), json!({"key_prefix": "shop:"})).expect(3, "lacks ~shop:* for");
+        .expect(exit::UNREACHABLE, &format!("lacks {all} for"))
+        .expect(exit::UNREACHABLE, "format: hash");
+    start(&format!("~idem:* {all}"), json!({"key_prefix": "shop:"}))
+        .expect(exit::UNREACHABLE, "lacks ~shop:* for");
 
     // These pass the check, and end at the search for Envoy.
-    start("~idem:*", json!({"format": "hash"})).expect(2, "ENVOY_PATH");
-    start(&format!("~shop:* {all}"), json!({"key_prefix": "shop:"})).expect(2, "ENVOY_PATH");
+    start("~idem:*", json!({"format": "hash"})).expect(exit::USAGE, "ENVOY_PATH");
+    start(&format!("~shop:* {all}"), json!({"key_prefix": "shop:"}))
+        .expect(exit::USAGE, "ENVOY_PATH");
 
     // The check also passes on a full Redis, and no start has written anything.
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
-    start(&format!("~idem:* {all}"), json!({})).expect(2, "ENVOY_PATH");
+    start(&format!("~idem:* {all}"), json!({})).expect(exit::USAGE, "ENVOY_PATH");
     assert!(
         redis
             .command(&["INFO", "persistence"])
@@ -168,7 +174,7 @@ fn a_filter_that_envoy_rejects_ends_the_start_with_the_reason() {
         .env("HASH_KEY", "sesame")
         .run();
 
-    let ended = ended.expect(2, "Envoy did not load the filter");
+    let ended = ended.expect(exit::USAGE, "Envoy did not load the filter");
     assert!(
         !ended.err.contains("1.36"),
         "the version is not to blame: {ended:?}"

@@ -6,6 +6,7 @@
 use idempotency::record::{Owner, row};
 use idempotency_sql_store::{Key, Location, execute};
 use testkit::cli::{Cli, Running, run_in, url};
+use testkit::exit;
 use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Reply, Request, new_payment, refusal};
 
@@ -38,18 +39,19 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
 
     // A short number could be the beginning of any record's name, so it is refused.
     for command in [&["resolve", "--release"][..], &["forget"]] {
-        run(&[command, &["3418", "--yes"]].concat()).expect(2, "may be an order's number");
+        run(&[command, &["3418", "--yes"]].concat())
+            .expect(exit::USAGE, "may be an order's number");
     }
 
     // The operator resolves with a body that lacks its last brace, and only `--replace` corrects
     // that.
     let resolve =
         |more: &[&str]| run(&[&["resolve", &instance, "--status=201", "--yes"], more].concat());
-    resolve(&["--replace"]).expect(4, "it has no resolution to replace");
+    resolve(&["--replace"]).expect(exit::REFUSED, "it has no resolution to replace");
     resolve(&["--data", r#"{"id": "pay-1"#]).expect(0, "it is no valid JSON");
     assert!(
         !resolve(&[])
-            .expect(4, "`resolve --replace` corrects")
+            .expect(exit::REFUSED, "`resolve --replace` corrects")
             .err
             .contains("forget")
     );
@@ -80,7 +82,7 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
         "--status=201",
         "--yes",
     ];
-    run(&own).expect(4, "it has the service's own response");
+    run(&own).expect(exit::REFUSED, "it has the service's own response");
 }
 
 #[tokio::test(flavor = "multi_thread")]

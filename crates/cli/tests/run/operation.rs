@@ -9,6 +9,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use serde_json::json;
 use testkit::cli::{Running, run_in, url};
+use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{
@@ -86,7 +87,7 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
         &[whole.trim_end(), &read(old.certificate())].concat(),
     );
     running.wait_output("stays in use: chain.pem: line ").await;
-    run_in(scratch.path(), &["validate"]).expect(1, "a line break is missing");
+    run_in(scratch.path(), &["validate"]).expect(exit::FINDINGS, "a line break is missing");
 
     // A second certificate that is well framed but invalid gets as far as Envoy.
     scratch.put(

@@ -9,6 +9,7 @@ use envoy_config::recipe;
 use idempotency_manifest::File;
 use serde_json::json;
 use testkit::cli::{Running, run, url};
+use testkit::exit;
 use testkit::files::files;
 use testkit::scratch::Scratch;
 use testkit::{Origin, Request};
@@ -108,16 +109,16 @@ fn options_apply_unless_they_contradict_a_recipe() {
         ("--recipe mcp --scope shared --inline", 0, "scope: [{ constant: shared }]"),
         ("--recipe github --recipe checkout --timeout 5s", 0, "execute_timeout: 5s"),
         ("--recipe checkout --on-abandoned takeover", 0, "30s\n  on_abandoned: takeover\n"),
-        ("--recipe stripe --on-abandoned retain", 2, "--on-abandoned: the recipe stripe"),
-        ("--recipe stripe --scope shared", 2, "--scope: a recipe for webhooks has"),
-        ("--recipe stripe --record-ttl 1h", 2, "--record-ttl: the recipe stripe keeps records for at least"),
-        ("--recipe checkout --inline", 2, "--inline: the recipe checkout is detached"),
+        ("--recipe stripe --on-abandoned retain", exit::USAGE, "--on-abandoned: the recipe stripe"),
+        ("--recipe stripe --scope shared", exit::USAGE, "--scope: a recipe for webhooks has"),
+        ("--recipe stripe --record-ttl 1h", exit::USAGE, "--record-ttl: the recipe stripe keeps records for at least"),
+        ("--recipe checkout --inline", exit::USAGE, "--inline: the recipe checkout is detached"),
         ("--recipe slack --timeout 5s", 0, "execute_timeout: 5s"),
-        ("--recipe slack --inline --timeout 5s", 2, "give it to `idempotency run`"),
-        ("--recipe mcp --timeout 5s", 2, "give it to `idempotency run`"),
-        ("--recipe adyen --rate 10", 2, "lower it"),
-        ("--recipe strpie", 2, "a similar value exists: 'stripe'"),
-        ("--recipe none", 2, "possible values: stripe, github"),
+        ("--recipe slack --inline --timeout 5s", exit::USAGE, "give it to `idempotency run`"),
+        ("--recipe mcp --timeout 5s", exit::USAGE, "give it to `idempotency run`"),
+        ("--recipe adyen --rate 10", exit::USAGE, "lower it"),
+        ("--recipe strpie", exit::USAGE, "a similar value exists: 'stripe'"),
+        ("--recipe none", exit::USAGE, "possible values: stripe, github"),
     ];
     for (options, code, said) in rows {
         run(&init(options)).expect(code, said);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use testkit::cli::{Running, has_ended, run, url};
+use testkit::exit;
 use testkit::files::project;
 use testkit::scratch::Scratch;
 use testkit::{
@@ -133,7 +134,7 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
         "--listen",
         &busy,
     ])
-    .expect(2, "already in use");
+    .expect(exit::USAGE, "already in use");
 
     // Envoy ends even if the command is killed.
     let envoy = running.envoy();

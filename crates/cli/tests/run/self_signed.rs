@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use testkit::cli::{Running, run, url};
+use testkit::exit;
 use testkit::scratch::Scratch;
 use testkit::{Origin, Port, RedisServer, Tls, process};
 
@@ -61,7 +62,7 @@ async fn verify_sends_requests_only_under_the_name_of_the_certificate() {
             "--curl",
             &format!("curl {target} -d a=1"),
         ])
-        .expect(3, says);
+        .expect(exit::UNREACHABLE, says);
     }
     assert_eq!(origin.requests().len(), 0);
 
@@ -95,10 +96,12 @@ fn redis_may_have_such_a_certificate() {
 
     let by_address = format!("rediss://{}", port.addr());
     run(&["list", "--redis", &by_address, "--redis-ca", &certificate]).expect(0, "failed");
-    run(&["list", "--redis", &by_address]).expect(3, "trust that very file with --redis-ca");
+    run(&["list", "--redis", &by_address])
+        .expect(exit::UNREACHABLE, "trust that very file with --redis-ca");
 
     let by_name = format!("rediss://localhost:{}", port.number());
-    run(&["list", "--redis", &by_name, "--redis-ca", &certificate]).expect(3, "for another name");
+    run(&["list", "--redis", &by_name, "--redis-ca", &certificate])
+        .expect(exit::UNREACHABLE, "for another name");
 }
 
 #[test]
@@ -114,5 +117,5 @@ fn an_unsupported_key_of_redis_is_named() {
         "--redis-ca",
         &tls.certificate(),
     ])
-    .expect(3, "such as P-521");
+    .expect(exit::UNREACHABLE, "such as P-521");
 }

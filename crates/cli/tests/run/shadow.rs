@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use testkit::cli::{Running, run, url};
+use testkit::exit;
 use testkit::scratch::Scratch;
 use testkit::{Behaviour, Operator, Origin, Redis, Reply, eventually, new_payment};
 
@@ -101,7 +102,7 @@ async fn assert_needs_no_decision(store: &str, rules: &str) {
     let name = record["redis_key"].as_str().unwrap();
     for decision in ["--status=201", "--release"] {
         run(&[&["resolve", name, decision, "--yes"], &place[..]].concat())
-            .expect(4, "a record of shadow mode");
+            .expect(exit::REFUSED, "a record of shadow mode");
     }
 
     let console = &running.events("listening")[0]["console"];

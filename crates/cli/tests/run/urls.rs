@@ -8,6 +8,7 @@
 use std::process::Command;
 
 use testkit::cli::{Ended, run};
+use testkit::exit;
 use testkit::scratch::Scratch;
 use testkit::{Wasm, process};
 
@@ -81,7 +82,7 @@ fn a_url_with_a_password_a_user_alone_or_another_database_is_refused() {
         ("redis://idem@redis.test", "add --password-file"),
         ("redis://redis.test/1", "database 0"),
     ] {
-        let ended = snippet(&scratch, &["--redis", url]).expect(2, advice);
+        let ended = snippet(&scratch, &["--redis", url]).expect(exit::USAGE, advice);
         assert!(
             ended.out.is_empty() && !ended.err.contains("sesame"),
             "{ended:?}"

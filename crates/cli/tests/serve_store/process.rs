@@ -6,6 +6,7 @@
 use idempotency::store::redis::SCRIPTS;
 use idempotency::store::redis::service::{PATH, status};
 use testkit::cli::Cli;
+use testkit::exit;
 use testkit::redis::{PRIMARY, Sentinel};
 use testkit::replicated::Replicated;
 use testkit::scratch::Scratch;
@@ -63,7 +64,7 @@ fn a_mistake_at_the_start_is_a_usage_error() {
         let ended = Cli::new(&[&["serve-store", "--redis", &url], arguments].concat())
             .env(TOKEN, token)
             .run();
-        assert!(!ended.expect(2, says).err.contains("s3cret"));
+        assert!(!ended.expect(exit::USAGE, says).err.contains("s3cret"));
     }
 }
 

@@ -15,6 +15,7 @@ use testkit::cli::settle::service::{SECRET, Service, noticed, paid};
 use testkit::cli::settle::settling::Settling;
 use testkit::cli::settle::stock::{FLOOD, Is, Record, Stock, name_of, number_of};
 use testkit::cli::{Cli, Config, run, seal};
+use testkit::exit;
 use testkit::process::heed_hangups;
 use testkit::{Process, RawReply, RedisServer, eventually};
 
@@ -350,7 +351,7 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
         let ended = Cli::new(&arguments)
             .env("IDEMPOTENCY_SETTLE_SECRET", secret)
             .run();
-        let ended = ended.expect(2, says);
+        let ended = ended.expect(exit::USAGE, says);
         assert!(
             ended.out.is_empty()
                 && !ended.err.contains("hunter2")

@@ -7,6 +7,7 @@ use testkit::cli::settle::service::{CONTROL, PAID, SECRET, Service, with_control
 use testkit::cli::settle::settling::value_of;
 use testkit::cli::{Cli, Running, run_in, url};
 use testkit::envoy::binary;
+use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{Origin, RawReply, Reply, Request, eventually, new_payment, refusal};
@@ -140,7 +141,10 @@ async fn run_refuses_to_start_without_the_secret() {
         .env("ENVOY_PATH", binary())
         .env_remove("IDEMPOTENCY_SETTLE_SECRET")
         .run()
-        .expect(2, "--settle: IDEMPOTENCY_SETTLE_SECRET is not set");
+        .expect(
+            exit::USAGE,
+            "--settle: IDEMPOTENCY_SETTLE_SECRET is not set",
+        );
 }
 
 #[tokio::test(flavor = "multi_thread")]

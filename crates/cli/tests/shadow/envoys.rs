@@ -106,7 +106,7 @@ mod also_native {
             .wait_metric("shadow.unchecked", unchecked + 1, PATIENCE)
             .await;
         assert!(check(&envoy).contains("NOT YET"));
-        shadow(&envoy, "").expect(1, "NOT YET");
+        shadow(&envoy, "").expect(exit::FINDINGS, "NOT YET");
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -140,7 +140,7 @@ mod wasm_only {
         // Envoy notices the crash with the next request.
         let _ = send_once(envoy.addr(), H1, &new_payment("/pay").1).await;
 
-        shadow(&envoy, "").expect(1, "the filter has crashed");
+        shadow(&envoy, "").expect(exit::FINDINGS, "the filter has crashed");
         let printed = check(&envoy);
         assert!(
             printed.contains("_vm_reload_") && printed.contains("NOT YET"),

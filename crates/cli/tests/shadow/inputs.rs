@@ -6,6 +6,7 @@
 
 use serde_json::json;
 use testkit::cli::{self, Cli, Ended};
+use testkit::exit;
 use testkit::files::read;
 use testkit::{Origin, Port, Reply};
 
@@ -83,7 +84,7 @@ fn each_counter_of_the_manual_fails_it_unless_it_is_there_and_zero() {
         let sample = format!("idempotency_{}{{}} ", name.replace('.', "_"));
         let report_with = |line: &str| {
             let metrics = passing().replace(&format!("{sample}0"), line);
-            shadow(&metrics).expect(1, "not_yet").json()["proxies"][0].take()
+            shadow(&metrics).expect(exit::FINDINGS, "not_yet").json()["proxies"][0].take()
         };
 
         // A counter above 0 is named, with what it would mean under `enforce`.
@@ -125,7 +126,7 @@ fn a_pass_and_retries_of_failed_requests_lead_to_the_page_on_restarts() {
     assert!(passed.out.ends_with("speaks against enforcing\n"));
 
     let with_failures = passing().replace("failed_replies{} 0", "failed_replies{} 3");
-    as_text(&with_failures).expect(1, PAGE);
+    as_text(&with_failures).expect(exit::FINDINGS, PAGE);
 }
 
 #[test]
@@ -136,7 +137,7 @@ fn a_crash_of_another_plugin_counts_only_if_that_may_be_the_filter() {
         "idempotency_panics{} 0",
         "envoy_wasm_shop_vm_reload_success{} 1",
     );
-    shadow(&metrics).expect(1, "wasm_shop_vm_reload_success");
+    shadow(&metrics).expect(exit::FINDINGS, "wasm_shop_vm_reload_success");
 
     shadow(&(metrics + "envoy_wasm_idempotency_vm_reload_success{} 0\n")).expect(0, "pass");
 }
@@ -149,7 +150,8 @@ fn the_time_at_which_a_counter_was_created_is_no_crash() {
         metrics_like("idempotency_NAME_total VALUE\nidempotency_NAME_created 1.7e9\n") + reloads;
 
     shadow(&metrics).expect(0, "pass");
-    shadow(&metrics.replace("success_total 0", "success_total 1")).expect(1, "has crashed");
+    shadow(&metrics.replace("success_total 0", "success_total 1"))
+        .expect(exit::FINDINGS, "has crashed");
 }
 
 #[test]
@@ -199,20 +201,22 @@ fn accepting_a_counter_excuses_nothing_else() {
     let hidden = passing().replace("idempotency_store_errors{} 0", "");
     let crashed = passing() + "envoy_wasm_idempotency_vm_reload_success{} 1\n";
 
-    accepting("bypassed.key_ignored", &both).expect(1, "NOT YET");
+    accepting("bypassed.key_ignored", &both).expect(exit::FINDINGS, "NOT YET");
     accepting("bypassed_key_ignored,shadow.mismatches", &both).expect(0, "PASS");
     accepting("wasm_idempotency_vm_reload_success", &crashed).expect(0, "PASS");
-    accepting("store_errors", &hidden).expect(1, "missing");
-    accepting("store_errors", &passing().replace(" 7", " 0")).expect(1, "NO EVIDENCE");
-    cli::run(&["shadow", "-", "--accept", "key_ignored"]).expect(2, "bypassed.key_ignored");
+    accepting("store_errors", &hidden).expect(exit::FINDINGS, "missing");
+    accepting("store_errors", &passing().replace(" 7", " 0")).expect(exit::FINDINGS, "NO EVIDENCE");
+    cli::run(&["shadow", "-", "--accept", "key_ignored"])
+        .expect(exit::USAGE, "bypassed.key_ignored");
 }
 
 #[test]
 fn an_input_that_is_not_the_metrics_of_one_filter_never_passes() {
-    shadow("").expect(3, "no metrics");
-    shadow("<html>Welcome</html>").expect(3, "no metrics");
-    shadow("envoy_server_live{} 1").expect(3, "none of the filter");
-    shadow(&(passing() + &passing().replace(" 7", " 0"))).expect(3, "several proxies");
+    shadow("").expect(exit::UNREACHABLE, "no metrics");
+    shadow("<html>Welcome</html>").expect(exit::UNREACHABLE, "no metrics");
+    shadow("envoy_server_live{} 1").expect(exit::UNREACHABLE, "none of the filter");
+    shadow(&(passing() + &passing().replace(" 7", " 0")))
+        .expect(exit::UNREACHABLE, "several proxies");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -226,11 +230,11 @@ async fn every_proxy_must_pass() {
     let closed = Port::new();
 
     cli::run(&["shadow", &good]).expect(0, "PASS: 7 claimed");
-    cli::run(&["shadow", &good, &format!("{good}/idle")]).expect(1, "NO EVIDENCE");
+    cli::run(&["shadow", &good, &format!("{good}/idle")]).expect(exit::FINDINGS, "NO EVIDENCE");
     cli::run(&["shadow", &closed.addr().to_string(), &good])
-        .expect(3, "UNREADABLE")
-        .expect(3, "PASS");
-    cli::run(&["shadow", &good, &good]).expect(2, "twice");
+        .expect(exit::UNREACHABLE, "UNREADABLE")
+        .expect(exit::UNREACHABLE, "PASS");
+    cli::run(&["shadow", &good, &good]).expect(exit::USAGE, "twice");
 }
 
 #[test]
@@ -240,7 +244,7 @@ fn a_wrong_address_is_refused_without_its_password() {
         "https://127.0.0.1:1",
         "http://me:secret@127.0.0.1:1",
     ] {
-        let ended = cli::run(&["shadow", address]).expect(2, "idempotency shadow -");
+        let ended = cli::run(&["shadow", address]).expect(exit::USAGE, "idempotency shadow -");
         assert!(!ended.err.contains("secret"));
     }
 }

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 use testkit::envoy::binary_version;
+use testkit::exit;
 use testkit::{PATIENCE, Port, Protocol, cli};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
@@ -44,7 +45,7 @@ async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
 
     // `shadow` takes such an address too.
     let shadow = cli::command(&["shadow", &address]);
-    shop.expect(shadow, 1, "NO EVIDENCE").await;
+    shop.expect(shadow, exit::FINDINGS, "NO EVIDENCE").await;
 
     // The real drain waits for a running payment.
     let barrier = shop.workplace.ledger().hold("/payments/held");
@@ -92,9 +93,9 @@ async fn allow_paths_is_named_before_anything_changes() {
 
     for flags in [&["--stop", "--dry-run"][..], &["--stop"]] {
         let says = "has /drain_listeners, but not with a query, which `exact` refuses";
-        exact.drain(flags, 3, says).await;
+        exact.drain(flags, exit::UNREACHABLE, says).await;
         prefixes
-            .drain(flags, 3, "add `prefix: /quitquitquit`")
+            .drain(flags, exit::UNREACHABLE, "add `prefix: /quitquitquit`")
             .await;
     }
     exact.assert_serves("ingress").await;
@@ -130,7 +131,7 @@ async fn a_stop_that_does_not_reach_envoy_is_not_taken_for_one() {
         drain.arg("--stop");
         let tunnel = start_tunnel(port, shop.proxy.admin_addr(), answer);
 
-        shop.expect(drain, 3, says).await;
+        shop.expect(drain, exit::UNREACHABLE, says).await;
         tunnel.await.unwrap();
         assert_eq!(shop.proxy.process().exited(), None);
     }
@@ -167,7 +168,9 @@ async fn a_frozen_envoy_is_not_taken_for_a_wrong_address() {
     let mut shop = Shop::start(|_| {}).await;
 
     shop.proxy.process().pause();
-    let output = shop.drain(&["--stop"], 3, "Envoy may be frozen").await;
+    let output = shop
+        .drain(&["--stop"], exit::UNREACHABLE, "Envoy may be frozen")
+        .await;
     shop.proxy.process().resume();
 
     assert!(output.contains("nothing was changed"), "{output}");

@@ -12,6 +12,7 @@ use std::net::TcpStream;
 
 use serde_json::{Value, json};
 use testkit::cli;
+use testkit::exit;
 use testkit::files::read;
 use testkit::merge::value_of;
 use testkit::{Client, Origin, PATIENCE, Port, Protocol, Reply, Request, unique_key};
@@ -80,7 +81,8 @@ async fn an_unmarked_listener_that_hands_over_by_the_original_destination_is_ref
     shop.assert_refused("outer is not INBOUND, and can hand connections to the listener ingress")
         .await;
     // To name the outer listener doesn't make it safe.
-    shop.drain(&["--keep-open=outer"], 4, "run twice").await;
+    shop.drain(&["--keep-open=outer"], exit::REFUSED, "run twice")
+        .await;
 }
 
 #[tokio::test]
@@ -114,8 +116,12 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
     // drain leaves it open.
     let shop = Shop::start(|file| add_own_calls(file, "OUTBOUND")).await;
     shop.assert_refused("--keep-open own-calls").await;
-    shop.drain(&["--keep-open=other"], 2, "the listeners are ingress")
-        .await;
+    shop.drain(
+        &["--keep-open=other"],
+        exit::USAGE,
+        "the listeners are ingress",
+    )
+    .await;
     shop.assert_serves("ingress").await;
 
     // A running payment keeps the drain waiting, so that `own-calls` can be tried during it.
@@ -177,8 +183,12 @@ async fn the_embedded_store_gets_a_warning() {
 async fn an_inbound_listener_cannot_be_kept_open() {
     let shop = Shop::start(|file| add_own_calls(file, "INBOUND")).await;
 
-    shop.drain(&["--keep-open=own-calls"], 4, "can't keep it open")
-        .await;
+    shop.drain(
+        &["--keep-open=own-calls"],
+        exit::REFUSED,
+        "can't keep it open",
+    )
+    .await;
     shop.assert_serves("own-calls").await;
 }
 
@@ -206,7 +216,7 @@ async fn a_hidden_gauge_is_not_taken_for_zero() {
             Shop::start(|file| file["stats_config"] = json!({"stats_matcher": hidden})).await;
 
         shop.assert_refused(gauge).await;
-        shop.drain(&["--dry-run"], 4, "let your stats_matcher keep")
+        shop.drain(&["--dry-run"], exit::REFUSED, "let your stats_matcher keep")
             .await;
     }
 }
@@ -235,12 +245,12 @@ async fn a_server_that_is_not_envoy_gets_no_post() {
 
     for (status, says) in [(200, "is not Envoy's"), (302, "302"), (404, "404")] {
         origin.respond("/", Reply::status(status));
-        drain(&origin.addr().to_string()).expect(3, says);
+        drain(&origin.addr().to_string()).expect(exit::UNREACHABLE, says);
     }
     // One request for each of the three drains: each has ended at its first.
     assert_eq!(origin.executions(|_| true), 3);
 
     // Nor is a closed port, or an address with TLS, taken for an admin interface.
-    drain(&closed.addr().to_string()).expect(3, "found no admin interface");
-    drain("https://127.0.0.1:1").expect(2, "expected http://HOST:PORT");
+    drain(&closed.addr().to_string()).expect(exit::UNREACHABLE, "found no admin interface");
+    drain("https://127.0.0.1:1").expect(exit::USAGE, "expected http://HOST:PORT");
 }

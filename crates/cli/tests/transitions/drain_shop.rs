@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use serde_json::{Value, json};
+use testkit::exit;
 use testkit::merge::value_of;
 use testkit::{Protocol, Request, Response, eventually, send_once};
 
@@ -63,8 +64,9 @@ impl Shop {
 
     /// A dry run and a drain refuse alike, and change nothing.
     pub async fn assert_refused(&self, says: &str) {
-        self.drain(&["--stop", "--dry-run"], 4, says).await;
-        self.drain(&["--stop"], 4, says).await;
+        self.drain(&["--stop", "--dry-run"], exit::REFUSED, says)
+            .await;
+        self.drain(&["--stop"], exit::REFUSED, says).await;
 
         let stopped = self
             .proxy

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use testkit::exit;
 use testkit::manifests::edit;
 use testkit::{
     Barrier, Behaviour, End, PATIENCE, Protocol, RawOrigin, RawReply, Reply, Request, all_at_once,
@@ -190,7 +191,8 @@ async fn a_websocket_counts_as_idle_and_a_request_beside_it_does_not() {
     barrier.wait_arrived(1, PATIENCE).await;
 
     let stop = || shop.command(1, &["--stop"]);
-    shop.expect(stop(), 1, "1 unanswered request").await;
+    shop.expect(stop(), exit::FINDINGS, "1 unanswered request")
+        .await;
     barrier.open();
     assert_eq!(pending.finish().await.unwrap().status, 200);
 
@@ -232,8 +234,12 @@ async fn a_stop_spares_the_payment_of_a_hot_restarts_old_process() {
     // The payment runs in the old process, which may live for 12 s. A drain of one second is
     // refused.
     let hasty = shop.command(1, &["--stop"]);
-    shop.expect(hasty, 4, "old process of a hot restart may live")
-        .await;
+    shop.expect(
+        hasty,
+        exit::REFUSED,
+        "old process of a hot restart may live",
+    )
+    .await;
     assert!(shop.is_ready().await);
 
     let during_the_drain = async {

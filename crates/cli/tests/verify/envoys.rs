@@ -7,6 +7,7 @@
 
 use serde_json::json;
 use testkit::cli::{Running, url};
+use testkit::exit;
 use testkit::scratch::Scratch;
 use testkit::verify::{Service, curl};
 use testkit::{Envoy, Reply, default_routes, rule_for, with_execution};
@@ -74,7 +75,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
     ];
     let good = service.verify_timed(&at("/good/slow"), &all);
     good.has("hang-up", "pass", "counts against --strict")
-        .ended(1, 6);
+        .ended(exit::FINDINGS, 6);
     assert_eq!(good.report["summary"]["pass"], 11);
     assert_eq!(
         good.report["evidence"],
@@ -115,36 +116,36 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
             .verify(&at("/no-filter"), evidence)
             .fails("retry", "not in this route's chain")
             .has("race", "skipped", "stopped")
-            .ended(1, 2);
+            .ended(exit::FINDINGS, 2);
         let also = format!("--also=http://{}", second.addr());
         service
             .verify(&at("/good"), &[evidence, &[&also]].concat())
             .fails("second-proxy", "each pod has its own store")
-            .ended(1, 3);
+            .ended(exit::FINDINGS, 3);
         service
             .verify(&at("/bodiless"), &[evidence, &[untimed]].concat())
             .fails("other-body", "fingerprint.body: false")
-            .ended(1, 2);
+            .ended(exit::FINDINGS, 2);
         service
             .verify(&at("/shared"), &[evidence, &[untimed, bob]].concat())
             .fails("other-caller", "shared")
-            .ended(1, 2);
+            .ended(exit::FINDINGS, 2);
     }
 
     // These flaws are checked with the counter.
     service
         .verify_timed(&at("/releasing"), &["COUNT"])
         .fails("hang-up", "on_unknown")
-        .ended(1, 4);
+        .ended(exit::FINDINGS, 4);
     let failing = at("/retrying/fail");
     service
         .verify(&at("/retrying"), &["COUNT", untimed, "--failing", &failing])
         .has("server-error", "fail", "retry_on: 5xx")
-        .ended(1, 5);
+        .ended(exit::FINDINGS, 5);
     service
         .verify(&failing, &["COUNT"])
         .has("retry", "fail", "ran 3 times")
-        .ended(1, 3);
+        .ended(exit::FINDINGS, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

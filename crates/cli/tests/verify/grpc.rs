@@ -10,6 +10,7 @@ use std::sync::Mutex;
 
 use serde_json::json;
 use testkit::cli::{Config, run};
+use testkit::exit;
 use testkit::grpc::{field, frame};
 use testkit::verify::{Service, WORK};
 use testkit::{Behaviour, Envoy, Origin, Reply, rule_for, unique_key};
@@ -97,11 +98,11 @@ async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
     service
         .verify(&at("/passing/Create"), &[])
         .fails("retry", "ran again")
-        .ended(1, 2);
+        .ended(exit::FINDINGS, 2);
     service
         .verify(&at("/refusing/Create"), &[])
         .has("retry", "not-testable", "The rule needs")
-        .ended(1, 0);
+        .ended(exit::FINDINGS, 0);
 }
 
 /// A server that replays the message of a known key. The path selects how its replay ends.
@@ -173,7 +174,7 @@ async fn what_is_no_unary_call_is_not_sent() {
         (good.clone(), "--key-field=1", "send it in metadata"),
     ];
     for (curl, flag, says) in rows {
-        run(&["verify", "--yes", "--curl", &curl, flag]).expect(2, says);
+        run(&["verify", "--yes", "--curl", &curl, flag]).expect(exit::USAGE, says);
     }
     run(&["verify", "--dry-run", "--curl", &good])
         .expect(0, "A key in a field of the gRPC message is not replaced");

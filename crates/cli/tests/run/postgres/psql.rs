@@ -11,6 +11,7 @@ use std::process::Command;
 
 use idempotency_sql_store::{Location, Purpose};
 use testkit::cli::{Cli, Ended, run_in};
+use testkit::exit;
 use testkit::files::read;
 use testkit::postgres::program;
 use testkit::scratch::Scratch;
@@ -179,7 +180,8 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
         "postgres://postgres@{}",
         at("db.test", "sslmode=require&sslrootcert=system")
     );
-    run_in(scratch.path(), &["list", "--store", &system]).expect(3, "UnknownIssuer");
+    run_in(scratch.path(), &["list", "--store", &system])
+        .expect(exit::UNREACHABLE, "UnknownIssuer");
 }
 
 /// Starts a server that has the store's tables, and the certificate of `tls`.
@@ -223,7 +225,7 @@ fn a_certificate_from_the_machines_cas_needs_the_right_name() {
 
         list(&format!("postgres://postgres@db.test:{rest}"), &machine).expect(0, "");
         list(&format!("postgres://postgres@wrong.test:{rest}"), &machine)
-            .expect(3, "use a name of the certificate");
+            .expect(exit::UNREACHABLE, "use a name of the certificate");
     }
 
     // The variables of `psql` are not read. Only one that the URL doesn't override gets a warning.
@@ -254,12 +256,13 @@ fn a_socket_needs_no_tls_and_an_unsupported_key_is_named() {
 
         list(&socket, &[]).expect(0, "");
         // With `hostaddr`, the connection goes over TCP.
-        list(&format!("{socket}&hostaddr=127.0.0.1"), &[]).expect(3, "TLS");
+        list(&format!("{socket}&hostaddr=127.0.0.1"), &[]).expect(exit::UNREACHABLE, "TLS");
     }
 
     // `psql` encrypts under `prefer`, so it is no reason to go on without TLS.
     for mode in ["require", "prefer"] {
-        list(&format!("{}?sslmode={mode}", postgres.url()), &[]).expect(3, "such as P-521");
+        list(&format!("{}?sslmode={mode}", postgres.url()), &[])
+            .expect(exit::UNREACHABLE, "such as P-521");
     }
 }
 
@@ -278,8 +281,10 @@ fn the_name_of_a_database_does_not_make_prefer_give_up_tls() {
 
     for url in urls {
         let no_password = [("PGPASSWORD", "")];
-        list(&format!("{url}?sslmode=prefer"), &no_password).expect(3, "password missing");
-        list(&format!("{url}?sslmode=disable"), &no_password).expect(3, "it has no table");
+        list(&format!("{url}?sslmode=prefer"), &no_password)
+            .expect(exit::UNREACHABLE, "password missing");
+        list(&format!("{url}?sslmode=disable"), &no_password)
+            .expect(exit::UNREACHABLE, "it has no table");
     }
 }
 
@@ -292,7 +297,7 @@ fn the_name_of_a_database_is_not_taken_for_a_closed_connection() {
         .unwrap();
     let url = format!("postgres://postgres@{closed}/presets?sslmode=require&sslnegotiation=direct");
 
-    let ended = list(&url, &[]).expect(3, "refused");
+    let ended = list(&url, &[]).expect(exit::UNREACHABLE, "refused");
     assert!(!ended.err.contains("PostgreSQL 17"), "{ended:?}");
 }
 
@@ -316,7 +321,7 @@ fn a_direct_handshake_names_its_protocol_and_the_version_that_it_needs() {
         &format!("postgres://a@{address}/a?sslmode=require&sslnegotiation=direct"),
         &[],
     )
-    .expect(3, "needs PostgreSQL 17");
+    .expect(exit::UNREACHABLE, "needs PostgreSQL 17");
 
     assert!(String::from_utf8_lossy(&server.join().unwrap()).contains("postgresql"));
 }
