@@ -6,6 +6,7 @@ use idempotency_grpc::{Status, frame, is_grpc, is_protobuf, messages};
 
 #[test]
 fn a_body_splits_only_into_whole_messages() {
+    // A frame has one byte of flags, four of length, and then its message.
     let body = [frame(b"one").unwrap(), frame(b"").unwrap()].concat();
     assert_eq!(body, b"\0\0\0\0\x03one\0\0\0\0\0");
 
@@ -33,6 +34,7 @@ fn a_content_type_tells_grpc_from_grpc_web_and_protobuf_from_json() {
 
 #[test]
 fn a_status_is_shown_without_the_services_message() {
+    // Reads this `grpc-status`, beside the `grpc-message` "no funds".
     let read = |number: &'static str| {
         Status::read(|name| {
             Some(if name == "grpc-status" {

@@ -18,15 +18,17 @@ use simulation::contract::operation::{self, Operation, Reply, at, claim, complet
 
 const KEYS: u64 = 1_000_000;
 const MAX_RECORDS: u32 = 100_000;
-/// Key, fingerprint, owner, caller, attempt, and two times; and what is not counted of a response: status and lengths.
+/// The bytes of a record beside its counted response: key, fingerprint, owner, caller, attempt and
+/// two times, and the response's status and lengths.
 const FIELDS: u64 = 32 + 32 + 16 + 8 + 4 + 8 + 8 + EMPTY as u64;
 
+/// The memory of this process. The second number of `statm` counts its pages.
 fn resident_bytes() -> u64 {
     let sizes = std::fs::read_to_string("/proc/self/statm").unwrap();
     sizes.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 4_096
 }
 
-/// One of a thousand callers.
+/// Gives the operation to one of a thousand callers.
 fn by_caller(number: u64, operation: Operation) -> Operation {
     let key = operation
         .key()
@@ -40,6 +42,7 @@ mod longest {
 
     #[test]
     fn a_million_keys_fill_the_table_and_no_more() {
+        // Every record gets this response, and `max_bytes` has room for exactly a full table.
         let Write::Complete { response: kept, .. } = testkit::record::completion(&[b'x'; 200])
         else {
             panic!()
@@ -56,6 +59,9 @@ mod longest {
         // The first tenth of a full table stays in flight, and all later keys complete.
         let running = u64::from(MAX_RECORDS) / 10;
         let before = resident_bytes();
+
+        // `claim` and `complete` take the numbers of a key and an owner, and `at` a time in
+        // seconds.
         for key in 0..KEYS {
             let claimed = by_caller(key, claim(key, key)).run(&mut store, at(0));
             assert_eq!(
@@ -80,6 +86,8 @@ mod longest {
             "{records} records hold {held} bytes and take {resident}; {:?}",
             store.take_events()
         );
+
+        // The table is at least 98 % full.
         assert!(records * 100 >= u64::from(MAX_RECORDS) * 98, "{records}");
         // The index and the allocator add less than a third to the payload.
         assert!(resident * 10 <= held * 13, "{resident} for {held}");

@@ -1,4 +1,8 @@
-//! The embedded store of the native module against the contract of all stores.
+//! The embedded store of the native module: the contract of all stores, and what it does when full.
+//!
+//! A table is opened with its `max_records`, its `max_bytes`, and what to do when it is full. Each
+//! possible record reserves `MIN_BYTES_PER_RECORD`, and responses share the remaining bytes. Keys
+//! and owners are numbers.
 
 #![allow(
     clippy::unwrap_used,
@@ -24,6 +28,7 @@ use simulation::contract::callers;
 use simulation::contract::operation::{Reply, at, claim, complete, response};
 use simulation::contract::suite::{self, Subject};
 
+/// How long a record lives.
 const LIFE: Duration = Duration::from_secs(3_600);
 
 /// Opens workers on a new table.
@@ -84,7 +89,7 @@ impl Workers {
         })
     }
 
-    /// Completes the claim with a response whose body has `body` bytes.
+    /// Completes this owner's claim with a 201 that has one header, and a body of `body` bytes.
     fn complete(&mut self, key: u32, owner: u8, body: usize) -> Result<WriteReply, StoreError> {
         let mut encoder =
             ResponseEncoder::begin(201, [(&b"location"[..], &b"/1"[..])], None).unwrap();
@@ -111,6 +116,7 @@ impl Workers {
     }
 }
 
+/// The claim of this owner. The number goes into both ends of the store key, as in a hash.
 fn claim_ref(key: u32, owner: u8) -> ClaimRef {
     let mut bytes = [0; 32];
     bytes[..4].copy_from_slice(&key.to_le_bytes());
@@ -144,6 +150,8 @@ impl Subject for Workers {
 fn the_table_keeps_the_contract() {
     for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
         let mut workers = Workers::open(1_000, 64 << 20, when_full);
+
+        // The later rounds meet a table that has been used.
         for _ in 0..3 {
             suite::run_all(&mut workers);
         }
@@ -171,6 +179,8 @@ fn a_full_table_refuses_new_keys_until_a_record_expires() {
 #[test]
 fn completed_records_make_room_where_they_may_and_running_ones_never_do() {
     let mut workers = Workers::open(100, 1 << 20, WhenFull::EvictCompleted);
+
+    // The first 50 keys stay in flight.
     for key in 0..50 {
         workers.take(key, 1).unwrap();
     }
@@ -192,11 +202,14 @@ fn completed_records_make_room_where_they_may_and_running_ones_never_do() {
         .iter_mut()
         .map(|worker| worker.take_events().evictions)
         .sum();
+
+    // Of 5,000 records, the table has room for 100.
     assert_eq!(evictions, 5_000 - 100);
 }
 
 #[test]
 fn a_response_without_room_leaves_a_tombstone() {
+    // Responses have 1,000 bytes in all, so one of 900 fits.
     let mut workers = Workers::open(100, MIN_BYTES_PER_RECORD * 100 + 1_000, WhenFull::Reject);
     for key in 0..100 {
         workers.take(key, 1).unwrap();
@@ -234,6 +247,7 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
         assert_eq!(workers.complete(key, 1, 1_000), Ok(WriteReply::Applied));
     }
 
+    // Ten bodies would fill the 10,000 bytes, of which the headers take some.
     let bodies = (0..100)
         .filter(|key| workers.kept(*key).1.is_some())
         .count();
@@ -252,6 +266,8 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
 fn a_flood_of_keys_neither_drops_a_record_nor_keeps_another_caller_out() {
     for when_full in [WhenFull::EvictCompleted, WhenFull::Reject] {
         let [mut store] = open(2_000, 8 << 20, when_full);
+
+        // One caller tries twice as many keys as the table holds.
         callers::flood_with_keys(&mut store, when_full, 4_000, |operation| operation);
     }
 }
@@ -266,9 +282,12 @@ fn large_answers_of_one_caller_leave_room_for_the_others() {
 
 #[test]
 fn many_callers_together_get_what_the_limits_say() {
+    // Each row has the two limits, and the length of each response.
     for (max_records, max_bytes, length) in [(10, 1 << 20, 100_000), (4_096, 4 << 20, 2_048)] {
         let [mut store] = open(max_records, max_bytes, WhenFull::Reject);
         let (mut ran, mut kept) = (0, 0);
+
+        // A hundred callers send ten more keys than the table holds.
         for number in 0..u64::from(max_records) + 10 {
             let mut run =
                 |operation| callers::by(1 + number % 100, operation).run(&mut store, at(0));
@@ -283,6 +302,7 @@ fn many_callers_together_get_what_the_limits_say() {
             }
         }
 
+        // They get at least 90 % of the records, and of the bytes for responses.
         let room = max_bytes - u64::from(max_records) * MIN_BYTES_PER_RECORD;
         assert!(
             (max_records / 10 * 9..=max_records).contains(&ran),
@@ -302,6 +322,7 @@ fn of_many_threads_one_executes() {
     };
     let now = Timestamp::from_millis(1);
 
+    // In each round, four threads with a handle each claim the same new key.
     for round in 0..200 {
         let claimed: usize = std::thread::scope(|scope| {
             let race = |owner: u8| {

@@ -1,4 +1,7 @@
 //! The native module's connections to Redis in a real Envoy: lost handshakes, stray replies, TLS and passwords.
+//!
+//! The origin is the service. `first_payment` pays with new keys until the store works, and
+//! `assert_runs_once` checks a new payment and its replay. A `Port` refuses connections.
 
 #![allow(
     clippy::unwrap_used,
@@ -16,9 +19,11 @@ use testkit::*;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// A path to Redis. A fault stays with each connection that it has hit.
+/// A network path to Redis, which can lose requests or swap replies. A fault stays with each
+/// connection that it has hit.
 #[derive(Default)]
 struct Path {
+    /// What clients send is lost.
     drops: AtomicBool,
     /// The next array that Redis sends, and all later ones on its connection, are those of another command.
     strays: AtomicBool,
@@ -66,6 +71,7 @@ impl Path {
     }
 }
 
+/// An Envoy with the native module and one worker, on these settings of `store.redis`.
 fn builder(origin: &Origin, redis: Value) -> envoy::Builder {
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
     plugin["store"] = json!({"redis": redis});
@@ -88,6 +94,7 @@ async fn a_lost_handshake_does_not_hold_up_the_next_one() {
     let envoy = envoy.start().await;
     first_payment(&envoy).await;
 
+    // The path fails while a payment runs, so the module keeps reconnecting to store its result.
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
     path.drops.store(true, SeqCst);
     let (key, request, first) = running.finish().await;
@@ -131,6 +138,7 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     let store = json!({"urls": urls, "sentinel": redis::PRIMARY, "timeout": "800ms"});
     let envoy = builder(&origin, store).start().await;
 
+    // Each try cuts the module's connection, and then pays at once.
     let key = poll_until(PATIENCE, "a request survives a reconnect", async || {
         first_payment(&envoy).await;
         redis.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await;
@@ -169,6 +177,8 @@ async fn claims_that_had_no_connection_are_not_released() {
 
     // A release for each refused claim would be a hundred calls.
     let stats = redis.ask(&["INFO", "commandstats"]).await;
+
+    // Reads the number from a line such as `cmdstat_evalsha:calls=3,usec=…`.
     let calls = |line: &str| {
         line.strip_prefix("cmdstat_eval")?
             .split(['=', ','])
@@ -207,6 +217,7 @@ async fn tls_cluster(tls: &Tls, bus: &Port) -> Redis {
     node
 }
 
+/// The URL names `localhost`, and the node announces itself as `127.0.0.1`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_announced_node_may_have_a_certificate_for_the_configured_name_or_for_its_address() {
     let origin = Origin::start().await;
@@ -261,6 +272,7 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
     let _other = Redis::start_with(&other_name.arguments()).await;
     redis.ask(&["CONFIG", "SET", "requirepass", "s3cret"]).await;
 
+    // Each row has the server, the module's file of root certificates, and the logged cause.
     for (server, roots, cause) in [
         (&ours, foreign.certificate(), "TLS failed: invalid peer certificate"),
         (&other_name, other_name.certificate(), "TLS failed: invalid peer certificate: certificate not valid for name"),

@@ -1,4 +1,8 @@
 //! The native module in a real Envoy: `make native` builds it.
+//!
+//! The origin is the service, and counts the executions of each key. The default rule covers every
+//! POST, on the embedded store. `ran()` means a 200 that is no replay. `first_waits` holds a path's
+//! first request until its barrier opens, and a `Port` refuses connections.
 
 #![allow(
     clippy::unwrap_used,
@@ -14,6 +18,7 @@ use std::time::Duration;
 use serde_json::json;
 use testkit::*;
 
+/// An Envoy with the native module, whose rule has these further settings.
 async fn start(origin: &Origin, rule: serde_json::Value) -> Envoy {
     Envoy::builder()
         .native(true)
@@ -53,12 +58,14 @@ async fn a_request_runs_once_and_its_retry_is_replayed() {
         assert_eq!(other.kind(), refusal(422, "mismatch"));
         assert_eq!(origin.executions_of(&key), 1);
 
+        // The rule passes a GET, and refuses a POST without a key.
         let safe = ask(&envoy, proto, &Request::get("/pay")).await;
         assert_eq!(safe.status, 200);
         let missing = ask(&envoy, proto, &Request::post("/pay")).await;
         assert_eq!(missing.kind(), refusal(400, "missing-key"));
     }
 
+    // Each of the two protocols has counted once.
     for (metric, count) in [
         ("executed", 2),
         ("replayed", 2),
@@ -83,6 +90,8 @@ async fn a_replay_has_once_what_the_route_adds() {
         .await;
 
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
+
+    // The replay has the first request's header, and not a second line of its own.
     for number in ["1", "2"] {
         let answer = ask(
             &envoy,
@@ -166,7 +175,7 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
     assert_eq!(envoy.workers_that_served().await, 2);
 }
 
-// The module's own thread drives the clock.
+/// The module's own thread drives the clock.
 #[tokio::test(flavor = "multi_thread")]
 async fn time_passes_for_held_requests_and_for_leases() {
     let (origin, barrier) = (Origin::start().await, Barrier::new());
@@ -177,6 +186,7 @@ async fn time_passes_for_held_requests_and_for_leases() {
     )
     .await;
 
+    // The client stalls after four of nine bytes.
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     let head = b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: a\r\nidempotency-key: k\r\ncontent-length: 9\r\n\r\n1234";
     client.write_raw(head).await.unwrap();
@@ -235,6 +245,7 @@ async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
             .ran()
     );
 
+    // The listener loses the filter, as a request without a key shows.
     let mut filter = None;
     envoy
         .reload(|main| filter = main.filter.take())
@@ -381,8 +392,10 @@ const TOKEN: &str = "Bearer \
     5OTEsImZsYWciOnRydWUsImluZXhhY3QiOjkwMDcxOTkyNTQ3NDA5OTMsImZyYWN0aW9uIjowLjEsIm9iamVjdCI6eyJhIjoxfSw\
     ibGlzdCI6WyJhIl0sIm51bGwiOm51bGwsImVtcHR5IjoiIn0.uWjgeEB-GZe3SiLhFRUPgtipL2NOo-niZW_QTkjXWWI";
 
+/// A JWT claim as the scope must give both modules the same store key.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
+    // Both modules take the first list of claims as a scope, and refuse the second.
     let taken = [
         "sub", "eight", "digits", "escapes", "number", "round", "largest", "flag",
     ];
@@ -564,6 +577,8 @@ async fn redis_may_want_tls_and_a_password() {
 async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
     let rights = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
+
+    // The user has another password than Envoy, until the test adds that one.
     assert!(
         redis
             .command(&format!("ACL SETUSER filter on >other ~idem:* {rights}"))
@@ -601,6 +616,8 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
 async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
     let (origin, redis, dead) = (Origin::start().await, Redis::start().await, Port::new());
     let sentinel = redis::Sentinel::of(&redis).await;
+
+    // The Sentinel lets only the user `filter` in, and the URLs name database 1.
     let user = &["ACL", "SETUSER", "filter", "on", ">s3cret", "~*", "+@all"];
     redis.ask(user).await;
     assert!(sentinel.command(user).await.starts_with("+OK"));
@@ -662,6 +679,7 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
         assert_eq!(origin.executions_of(&key), 1);
     }
 
+    // The keys have spread over the nodes.
     let keys = cluster.keys().await;
     assert!(
         keys.iter().filter(|keys| **keys > 0).count() >= 3,
@@ -673,11 +691,13 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_hook_costs_one_request_at_most() {
     let origin = Origin::start().await;
-    // The count of executions tells the first from the last.
+    // `runs` and `has_run` are both a 200. The row's executions tell whether the retry runs or is
+    // replayed.
     let (runs, is_held, has_run) = ((200, None), refusal(409, "in-flight"), (200, None));
     let reply = Reply::echo(200).no_content_length().trailer("x-sum", "1");
     origin.on("/pay", Behaviour::Respond(reply));
 
+    // This build of the module panics in the hook that the header `x-test-panic` names.
     let envoy = Envoy::builder()
         .native(true)
         .env(
@@ -761,6 +781,8 @@ async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
         .header("x-test-panic", "request_headers");
 
     let response = ask(&envoy, Protocol::Http2, &call).await;
+
+    // 14 is gRPC's `UNAVAILABLE`.
     assert_eq!(
         (response.header("grpc-status"), origin.executions_of(&key)),
         (Some("14"), 0),
@@ -784,6 +806,7 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
         .start()
         .await;
 
+    // Four requests share each key, so duplicates wait.
     let keys: Vec<String> = (0..aborts / 4).map(|_| unique_key()).collect();
     all_at_once((0..CLIENTS).map(async |client| {
         for number in (client..aborts).step_by(CLIENTS) {

@@ -1,4 +1,10 @@
 //! Runs the library's Redis store tests and server fault tests against the native Redis client.
+//!
+//! A command's outcome is a reply, `Unsent` if it can't have run, or `Missing` if it may have. A
+//! `Relay` stands between the client and a server: `cut` closes its connections, `mute` drops the
+//! replies, and `lead_to` mends it. `pause` stops a server, and leaves its connections open. A
+//! cluster has three primaries, and then their three replicas. The keys `a` and `b` are on
+//! different shards.
 
 #![allow(
     clippy::unwrap_used,
@@ -31,6 +37,7 @@ testkit::redis_fault_tests!(call, idempotency::store::redis::SCRIPTS);
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// A client of these servers, or of the primary that these Sentinels know by this name.
 fn open(urls: &[String], sentinel: Option<&str>) -> Redis {
     let sentinel = sentinel.map(str::to_owned);
     Redis::open(&ServerConfig {
@@ -105,6 +112,7 @@ async fn outcome(client: &Redis, words: &[&str], timeout: Duration) -> Outcome {
     send(client, &words, timeout).await.unwrap()
 }
 
+/// The reply as RESP text, where an error begins with `-`, or `None` if there is none.
 async fn reply(client: &Redis, words: &[&str], timeout: Duration) -> Option<String> {
     bytes_of(outcome(client, words, timeout).await).map(|reply| String::from_utf8(reply).unwrap())
 }
@@ -181,6 +189,7 @@ async fn a_command_is_unsent_only_if_it_never_runs() {
     let client = open(&[format!("redis://{}", relay.addr())], None);
     until_done(&client, &["SET", "runs", "0"]).await;
 
+    // This command runs, but its reply is lost.
     relay.mute(server.addr());
     assert_eq!(
         outcome(&client, &["INCR", "runs"], IN_TIME).await,
@@ -198,6 +207,7 @@ async fn a_command_is_unsent_only_if_it_never_runs() {
         "{outcomes:?}"
     );
 
+    // Only the first `INCR` has run.
     relay.lead_to(server.addr());
     until_done(&client, &["GET", "runs"]).await;
     assert_eq!(server.ask(&["GET", "runs"]).await, "1");
@@ -240,6 +250,8 @@ async fn a_cluster_that_stands_still_is_given_a_bounded_number_of_commands() {
     until_done(&client, &set).await;
 
     cluster.nodes.iter().for_each(testkit::Redis::pause);
+
+    // Commands of 256 KiB are sent until the client takes no more.
     let mut taken = 0;
     loop {
         let outcomes = all_at_once((0..8).map(|_| outcome(&client, &set, TRY))).await;
@@ -381,6 +393,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
 
+    // Only `leader` is told to fail over, so `stale` keeps naming the old primary.
     poll_until(testkit::PATIENCE, "the replica is promoted", async || {
         // The promotion closes the replica's connections, so only the Sentinel can be asked.
         let primary = leader
@@ -492,6 +505,8 @@ unsafe extern "C" fn getaddrinfo(
     }
 }
 
+/// `redis.test` first resolves to the old server, and then to an address that forwards to the new
+/// one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_moves_is_followed_while_the_old_primary_takes_writes() {
     let (old, new) = tokio::join!(testkit::Redis::start(), testkit::Redis::start());
@@ -519,6 +534,7 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
         }
     }
 
+    // One client knows one node, and the other all of them.
     let clients = [open(&urls[..1], None), open(&urls, None)];
     // Use a script, because its key selects the connection.
     let write = |key| ["EVAL", "return redis.call('SET', KEYS[1], '2')", "1", key];
@@ -548,6 +564,9 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     // A paused node keeps its connections open.
     cluster.nodes[lost].pause();
     let began = Instant::now();
+
+    // Until the replica takes over, each client keeps the lost shard busy. No command for the other
+    // shard may fail meanwhile.
     all_at_once(clients.iter().map(async |client| {
         let mut late = 0;
         let mut is_back = false;
@@ -604,7 +623,8 @@ async fn a_client_that_starts_while_a_shard_hangs_reaches_the_others() {
     until_done(&open(&urls, None), &["SET", "b", "1"]).await;
 }
 
-/// Pauses a primary, and waits until a client with this one seed and time-out writes to its successor.
+/// Pauses the first primary, and waits until a client writes to its successor. The client has this
+/// time-out, and knows only the node with the index `seed`.
 async fn follows_a_failover(seed: usize, timeout: Duration) {
     let cluster = testkit::RedisCluster::start(&[]).await;
     let client = open(&[format!("redis://{}", cluster.nodes[seed].addr())], None);
@@ -691,6 +711,7 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
 
     // A time-out starts reconnects, which fail because no node tells the slots.
     assert_eq!(reply(&client, &["BLPOP", "a", "0.5"], TRY).await, None);
+    // The second word of `ACL LOG` counts the refusals.
     poll_until(PATIENCE, "several reconnects have failed", async || {
         let log = cluster.nodes[kept].ask(&["ACL", "LOG", "1"]).await;
         (log.split_whitespace().nth(1)?.parse::<u32>().unwrap() > 20).then_some(())
@@ -741,6 +762,8 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
             .map(async |node| assert_eq!(node.ask(&["CLUSTER", "RESET"]).await, "OK")),
     )
     .await;
+
+    // A node's attempts are its connections, and the questions for its slots.
     let attempts = async |node: &testkit::Redis| {
         let info = node.ask(&["INFO", "stats", "commandstats"]).await;
         let count = |name| {
@@ -796,6 +819,7 @@ async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
     );
 }
 
+/// A script returns each error, and a new `CLIENT ID` shows that the client has connected again.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_wording_of_a_former_primary_gets_a_new_connection() {
     let redis = testkit::Redis::start().await;

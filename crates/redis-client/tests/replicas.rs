@@ -1,4 +1,9 @@
 //! `min_replicas` with the filter's scripts, on a single primary, behind a Sentinel and in a cluster.
+//!
+//! With it, the client answers a write only once so many replicas have it, which it learns from
+//! `WAIT`. A shortage is the time in which too few confirm. A watcher then keeps asking for them.
+//! `Replicated` is a primary with one replica, and `pause` stops a server without closing its
+//! connections. `claim` and `complete` take a key and an owner.
 
 #![allow(
     clippy::unwrap_used,
@@ -19,6 +24,7 @@ use testkit::redis_cluster::{SHARDS, slot_of};
 use testkit::replicated::{Detour, Replicated};
 use testkit::{PATIENCE, RedisCluster, all_at_once, eventually};
 
+/// The error for a write that too few replicas have confirmed.
 const REFUSED: &str = "NOREPLICAS";
 
 fn open(url: String, sentinel: Option<&str>, min_replicas: u32) -> Redis {
@@ -40,6 +46,7 @@ async fn call(
     arguments: &[&str],
     timeout: Duration,
 ) -> String {
+    // Each script begins with a nonce and a deadline, which here is far away.
     let words = [
         &["EVAL", script.source, "1", key, "7", "99999999999999"],
         arguments,
@@ -57,6 +64,8 @@ async fn call(
         return format!("{outcome:?}");
     };
 
+    // A reply is an array of the nonce, the time and the word, which is on its seventh line of
+    // RESP.
     let reply = String::from_utf8(reply).unwrap();
     let word = reply
         .strip_prefix('-')
@@ -65,6 +74,8 @@ async fn call(
 }
 
 async fn claim_within(client: &Redis, key: &str, owner: &str, timeout: Duration) -> String {
+    // The arguments are the owner, the fingerprint and its version, the lease, the record's life,
+    // `on_abandoned`, and three texts for operators.
     call(
         client,
         SCRIPTS.claim,
@@ -80,6 +91,8 @@ async fn claim(client: &Redis, key: &str, owner: &str) -> String {
 }
 
 async fn complete(client: &Redis, key: &str, owner: &str) -> String {
+    // The arguments are the owner, the fingerprint and its version, the attempt, the record's life,
+    // and the response.
     call(
         client,
         SCRIPTS.complete,
@@ -114,6 +127,7 @@ async fn calls(server: &testkit::Redis, command: &str) -> usize {
     count.map_or(0, |count| count.parse().unwrap())
 }
 
+/// A note adds a hint about an open record to a hash that the record commands read.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_note_waits_for_no_replica() {
     let alone = testkit::Redis::start().await;
@@ -122,6 +136,8 @@ async fn a_note_waits_for_no_replica() {
         source: ring::SCRIPT,
         sha1: "",
     };
+
+    // The server has no replica. A note fails on this key, which is no hash.
     alone.ask(&["SET", "text", "text"]).await;
 
     for (key, word) in [("open", "noted"), ("text", "not_noted")] {
@@ -136,6 +152,8 @@ async fn a_note_waits_for_no_replica() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     let redis = Replicated::start(&[]).await;
+
+    // Separate clients have separate connections, and don't know of each other's shortage.
     let [client, for_claim, for_result, hasty] = [(); 4].map(|()| open(redis.url(), None, 1));
     until_claimed(&client, "running").await;
     assert_eq!(redis.replica.ask(&["HGET", "running", "owner"]).await, "a");
@@ -184,6 +202,8 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
         redis.replica.ask(&["HGET", "running", "state"]).await,
         "completed"
     );
+
+    // The write that precedes a `WAIT` leaves no field behind.
     assert_eq!(
         redis.replica.ask(&["HEXISTS", "running", "barrier"]).await,
         "0"
@@ -226,6 +246,8 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     redis.replication.delay(Duration::from_millis(100));
     let words = all_at_once(keys.map(async |key| claim(&client, &key, "a").await)).await;
     assert!(words.iter().all(|word| word == "claimed"), "{words:?}");
+
+    // The replica has these 200 claims, and the two earlier ones.
     assert_eq!(redis.replica.ask(&["DBSIZE"]).await, "202");
     let waits = calls(&redis.primary, "wait").await - before;
     assert!((1..=50).contains(&waits), "{waits} waits for 200 claims");
@@ -246,6 +268,9 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
 async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
     let redis = Replicated::start(&[]).await;
     let (client, digits) = (open(redis.url(), None, 1), "a".repeat(64));
+
+    // These are the arguments of `claim_within`, with an owner and a fingerprint of their full
+    // length.
     let arguments = [
         &digits[..32],
         &digits,
@@ -271,6 +296,7 @@ async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
     eventually("the claim is granted", async || claim().await == "claimed").await;
     assert_eq!(redis.replica.ask(&["TYPE", "compact"]).await, "string");
 
+    // The repeated claim still writes, so that `WAIT` covers it.
     redis
         .primary
         .ask(&["CONFIG", "SET", "maxmemory", "1"])
@@ -286,6 +312,8 @@ async fn a_compact_record_waits_for_the_replica_even_on_a_full_redis() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_replica_counts_as_missing_until_a_timeout_covers_it() {
     let redis = Replicated::start(&[]).await;
+
+    // The replica confirms after 200 ms, and a hasty claim waits for 125 ms.
     let detour = Detour::to(redis.primary.addr(), Duration::from_millis(200)).await;
     redis.replication.lead_to(detour.addr());
     let patient = open(redis.url(), None, 1);
@@ -324,6 +352,7 @@ async fn a_shortage_ends_when_its_address_leads_to_a_primary_with_replicas() {
     })
     .await;
 
+    // The watcher stays blocked on the old primary, while `QUIT` makes the client connect again.
     name.lead_new_connections_to(new.primary.addr());
     client.send(&["QUIT"], PATIENCE, Box::new(drop));
     until_claimed(&client, "after").await;
@@ -367,6 +396,7 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
     let client = open(format!("redis://{}", cluster.nodes[0].addr()), None, 1);
     let keys: Vec<String> = (0..30).map(|key| format!("idem:{key}")).collect();
 
+    // The first `SHARDS` nodes are the primaries, and the others their replicas in the same order.
     all_at_once(keys.iter().map(|key| until_claimed(&client, key))).await;
     let counts = cluster.keys().await;
     assert!(
@@ -374,6 +404,7 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
         "{counts:?}"
     );
 
+    // A claim in a slot that is moving goes to the new shard, and reaches that one's replica.
     let slot = slot_of(b"idem:moving");
     let from = cluster.owner_of(slot).await;
     let to = (from + 1) % SHARDS;

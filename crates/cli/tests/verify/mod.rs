@@ -10,7 +10,8 @@ mod transport;
 use serde_json::Value;
 use testkit::cli::run;
 
-/// Runs the command, and asserts that it states its bound.
+/// Runs `verify`, and asserts that it states the most executions that it may cause. Returns the
+/// exit code and the report.
 fn command(curl: &str, more: &[&str]) -> (i32, Value) {
     let ended = run(&[&["verify", "--json", "--yes", "--curl", curl], more].concat());
     let report = ended.json();

@@ -1,4 +1,9 @@
-//! What is sent, when it is sent, and what is shown of it.
+//! What `idempotency verify` sends, when it sends it, and what it shows of it.
+//!
+//! The origin is a service without protection, so a run ends after two requests: the first, and a
+//! retry that runs again. `curl` makes the command of a payment by `x-account-id: alice`. `expect`
+//! takes words of the output, and the exit code: 1 for a failed check, 2 for a wrong command, 3 for
+//! a run that can't go on, and 5 for a lack of consent.
 
 use testkit::cli::{Cli, run};
 use testkit::files::read;
@@ -11,6 +16,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     let origin = Origin::start().await;
     let request = curl(origin.addr(), "/");
 
+    // Nobody confirms, the user declines, or it is a dry run.
     run(&["verify", "--curl", &request]).expect(5, "at most 35 executions");
     Cli::new(&["verify", "--curl", &request])
         .ask()
@@ -18,6 +24,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         .expect(5, "not confirmed");
     run(&["verify", "--curl", &request, "--dry-run"]).expect(0, "up to 20 times");
 
+    // Each row has an addition that makes the curl command doubtful, and words of the error.
     for (more, says) in [
         ("--digest", "--digest"),
         ("-b jar", "-b with a file"),
@@ -31,6 +38,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         run(&["verify", "--yes", "--curl", &format!("{request} {more}")]).expect(2, says);
     }
 
+    // The error names the wrong flag. The other caller is wrong because it is the request's own.
     for wrong in [
         "--skip=retry",
         "--other-caller=x-account-id: alice",
@@ -42,6 +50,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
             .expect(2, wrong.split('=').next().unwrap());
     }
 
+    // The service's counter of executions can't be reached.
     let closed = Port::new();
     run(&[
         "verify",
@@ -53,12 +62,14 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     .expect(3, "Nothing was sent");
     assert_eq!(origin.requests().len(), 0);
 
+    // Only consent sends the request and its retry.
     Cli::new(&["verify", "--curl", &request])
         .ask()
         .answer("yes")
         .expect(1, "Likely cause");
     assert_eq!(origin.requests().len(), 2);
 
+    // A run can't go on if the service is down, doesn't answer, or answers with too much.
     run(&["verify", "--yes", "--curl", &curl(closed.addr(), "/")]).expect(3, "refused");
 
     origin.hold("/held");
@@ -78,9 +89,12 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         .expect(3, "larger than 8 MiB");
 }
 
+/// `REAL` marks the user's own key, which a fresh one must replace.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
+
+    // Verifies the request with this path and these options, and returns what the origin saw last.
     let sent = |rest: &str, more: &[&str]| {
         let file = scratch.put(
             "request",
@@ -103,6 +117,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
         seen
     };
 
+    // curl's options become headers and a body. The fresh key keeps the prefix and the quotes.
     let body = scratch.put("body", "a=1\n");
     let seen = sent(
         &format!(
@@ -118,6 +133,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
     );
     assert!(seen.key().unwrap().starts_with(b"\"order-") && seen.key().unwrap().ends_with(b"\""));
 
+    // The key is in another header, and a fresh one has 20 characters.
     let seen = sent(
         "/ -XPOST -H 'request-id: REAL'",
         &["--key-header=Request-Id"],
@@ -127,6 +143,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
         (20, None)
     );
 
+    // The key is a field of JSON, whose other bytes stay as they are.
     let seen = sent(
         r#"/ --json '{"a":["\":",1.10], "b": {"idempotencyKey" : "REAL"}}'"#,
         &[],
@@ -137,6 +154,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
             && seen.key().is_none()
     );
 
+    // The key is a parameter of the query.
     assert!(
         sent("/?a=1\\&token=REAL -d x=1", &["--key-field=token"])
             .path
@@ -144,6 +162,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
     );
 }
 
+/// Every secret has the word `sesame`. `/echo` repeats the request's, and `/pay` has its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_credential_is_shown_even_if_the_server_repeats_it() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -165,6 +184,8 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
     );
 
     let junit = scratch.put("junit.xml", "");
+
+    // Each row has a path, and what the JUnit file must have of its outcome.
     for (path, element) in [("echo", "&lt;wrong&gt;"), ("pay", "<failure")] {
         let request = format!(
             "curl 'http://user:sesame1@{}/{path}?t=sesame2' -b s=sesame3 -H 'x-custom: sesame4' -d password=sesame5",
@@ -189,6 +210,7 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
             ]
             .concat());
 
+            // A header's name is shown, but no secret, not even `user:sesame1` in Base64.
             let all = format!("{}{}{}", ended.out, ended.err, read(&junit));
             assert!(
                 all.contains("x-custom")

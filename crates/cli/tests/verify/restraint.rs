@@ -1,6 +1,10 @@
-//! Where a run must stop, refuse or hold back, because its requests are real.
+//! Where a run of `verify` must stop, refuse or hold back, because its requests are real.
 //!
-//! `ended` takes the exit code, and the number of executions.
+//! `service.origin` is unprotected. The mock in front of it takes keys, and words in the path
+//! select its faults. `COUNT` stands for the flags that let `verify` read the service's number of
+//! executions. `has` takes a check, its verdict and words of its report, and `fails` asserts that
+//! this check alone fails. `ended` takes the exit code and the number of executions, of which the
+//! checks `retry` and `new-key` cause one each.
 
 use testkit::cli::run;
 use testkit::verify::{Run, Service, curl, mock};
@@ -8,6 +12,7 @@ use testkit::{Behaviour, Reply};
 
 use super::command;
 
+/// The header by which the mock marks a replay.
 const MARKER: &str = "--replay-header=x-seen-before";
 const NO_CHANGES: &str = "--skip=other-body,other-query";
 
@@ -20,7 +25,8 @@ async fn verify(service: &Service, path: &str, more: &[&str]) -> Run {
     )
 }
 
-/// Asserts the verdict of `hang-up`. It tries again if a stall of the machine kept the hang-up from meeting an execution.
+/// Asserts the verdict of `hang-up`, the check that disconnects during an execution and then
+/// retries. It tries again if a stall of the machine kept the hang-up from meeting an execution.
 async fn hang_up(service: &Service, path: &str, more: &[&str], verdict: &str, says: &str) -> Run {
     let more = [&["--skip=missing-key,malformed-key,race"], more].concat();
     let mut run = verify(service, path, &more).await;
@@ -37,6 +43,8 @@ async fn hang_up(service: &Service, path: &str, more: &[&str], verdict: &str, sa
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_stops_at_each_sign_of_a_second_execution() {
     let service = Service::start(command).await;
+
+    // Only the counter shows that the 409 was a second execution.
     service.origin.on(
         "/conflict",
         Behaviour::Sequence(vec![Reply::ok("paid"), Reply::status(409)]),
@@ -46,6 +54,8 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
         .fails("retry", "ran again")
         .ended(1, 2);
 
+    // `/lying` runs a retry again, and marks it as a replay. `x-constant` is the same in all
+    // responses, so it tells no executions apart.
     verify(&service, "/lying", &[])
         .await
         .fails("retry", "another body")
@@ -54,11 +64,14 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
         .await
         .fails("retry", "another body")
         .ended(1, 2);
+
+    // `/careless` does that only for a key that is too long.
     verify(&service, "/careless", &[])
         .await
         .fails("malformed-key", "another body")
         .ended(1, 4);
 
+    // `/doubling` runs a request twice if its key is missing or too long, or if it is bob's.
     for (check, skip) in [
         ("missing-key", "--skip=malformed-key"),
         ("malformed-key", "--skip=missing-key"),
@@ -79,17 +92,21 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
 #[tokio::test(flavor = "multi_thread")]
 async fn misleading_responses_decide_no_verdict() {
     let (service, untimed) = (Service::start(command).await, "--skip=hang-up,race");
+
+    // `/leaking` runs a request whose key is too long, and then answers 400.
     verify(&service, "/leaking", &["COUNT", untimed])
         .await
         .fails("malformed-key", "but it ran")
         .ended(1, 3);
 
+    // `/single` refuses every key but the first, so its other refusals prove nothing.
     let single = verify(&service, "/single", &["--skip=race"]).await;
     for check in ["missing-key", "malformed-key", "hang-up"] {
         single.has(check, "not-testable", "new key");
     }
     single.ended(0, 1);
 
+    // `/traced` gives even a replay a new `x-trace`.
     let traced = verify(
         &service,
         "/traced",
@@ -108,6 +125,9 @@ async fn misleading_responses_decide_no_verdict() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     let service = Service::start(command).await;
+
+    // This path runs each retry again, and answers 409. The counter shows that at the first retry,
+    // and without it the number of retries is bounded.
     hang_up(&service, "/slow-conflicting", &[], "fail", "got 409")
         .await
         .ended(1, 6);
@@ -121,6 +141,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     .await
     .ended(1, 4);
 
+    // This path never runs the request whose client hangs up.
     hang_up(
         &service,
         "/slow-dropping",
@@ -131,6 +152,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     .await
     .ended(0, 3);
 
+    // This path answers the retry with 424, which passes unless the run is strict.
     hang_up(&service, "/slow-unknown", &[], "pass", "424")
         .await
         .ended(0, 3);
@@ -142,6 +164,9 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
     let service = Service::start(command).await;
+
+    // These paths answer the first retry with 502. The next one runs again, or is replayed if the
+    // record is `kept`.
     hang_up(&service, "/slow-freeing", &["COUNT"], "fail", "ran 2 times")
         .await
         .ended(1, 4);
@@ -155,6 +180,7 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
     .await
     .ended(0, 3);
 
+    // This path runs each retry again, and answers 502, which alone proves no execution.
     hang_up(&service, "/slow-broken", &[], "not-testable", "got 502")
         .await
         .ended(0, 6);
@@ -163,6 +189,8 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
         .ended(1, 4);
 }
 
+/// `REAL` marks the user's own key. A run that sends fails at its first retry: it has the exit code
+/// 1, and two executions. A dry run has the code 0, and a refused one 2.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
     let service = Service::start(command).await;
@@ -197,6 +225,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         (20, true)
     );
 
+    // A field whose name only resembles that of a key stays as it is.
     ran(
         "-d idempotency_ttl=60",
         &[],
@@ -258,6 +287,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         2,
     );
 
+    // A nested `id` and an `order_id` are not taken for keys.
     ran(
         r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#,
         &["--dry-run"],
@@ -304,6 +334,8 @@ async fn an_error_that_repeats_the_body_shows_none_of_its_values() {
         Reply::status(422).chunk(format!("wrong: {}", String::from_utf8_lossy(&seen.body)))
     });
     service.origin.on("/", repeat);
+
+    // Every secret begins with `ses`. Each row has a body, and what is shown of the error.
     for (body, shown) in [
         (
             r#"--json '{"card":{"number":"sesame","cvc":"ses"},"ibans":["sesame2"]}'"#,

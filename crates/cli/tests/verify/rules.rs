@@ -1,4 +1,8 @@
 //! With `--config`, the checks expect what the request's rule promises.
+//!
+//! The origin is an unprotected service unless a test scripts its replies. `has` takes a check, its
+//! verdict and words of its report, and `fails` asserts that this check alone fails. `ended` takes
+//! the exit code and the number of requests that reached the origin.
 
 use serde_json::json;
 use testkit::cli::run;
@@ -16,11 +20,14 @@ pub fn recipe(scratch: &Scratch, name: &str) -> String {
     )
 }
 
+/// `REAL` marks the value that must get a fresh key, and `KEPT` one that must stay.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
     let (service, scratch) = (Service::start(command).await, Scratch::new());
     let item = json!({"eventCode": "KEPT", "pspReference": "REAL", "success": "true"});
     let adyen = json!({"notificationItems": [{"NotificationRequestItem": item}]});
+
+    // Each row has a webhook's recipe, and the curl options of one of its events.
     for (name, rest) in [
         (
             "stripe",
@@ -55,6 +62,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         );
     }
 
+    // Nothing is sent without a rule, or without the `id` that Stripe's rule reads.
     let (stripe, before) = (recipe(&scratch, "stripe"), service.origin.requests().len());
     for (path, more, says) in [
         ("/other", "--yes", "no enforced rule"),
@@ -73,6 +81,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         .expect(2, says);
     }
 
+    // Nor is anything sent if `--key-header` names a place that the rule doesn't read.
     let event = format!(
         "curl http://{}/webhooks/stripe --json '{{\"id\":\"a\"}}'",
         service.origin.addr()
@@ -103,6 +112,8 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string(),
     );
 
+    // The replies go to the first request, its retry, a new key, and another body. The last one
+    // breaks the promise of a rule that leaves the body out of its fingerprint.
     let mismatch = Reply::status(422).header("x-idempotency-refusal", "mismatch");
     let replies = vec![
         Reply::ok("a"),

@@ -1,4 +1,7 @@
-//! TLS, HTTP/2, redirects and proxies.
+//! How `verify` reaches a server: TLS, HTTP/2, redirects and proxies.
+//!
+//! No server here is protected, so a run that gets through fails the check `retry` with the exit
+//! code 1, after two executions. `ended` takes these two numbers.
 
 use serde_json::json;
 use testkit::cli::Cli;
@@ -10,6 +13,8 @@ use super::command;
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_is_verified_and_each_request_has_its_own_connection() {
     let (service, tls) = (Service::start(command).await, Tls::new("DNS:localhost"));
+
+    // One certificate serves as the server's, the client's and their authority.
     let (certificate, key) = (tls.certificate(), tls.key());
     let socket = json!({"name": "envoy.transport_sockets.tls", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
@@ -21,6 +26,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
         },
     }});
 
+    // An Envoy ends TLS, and tells the service each request's connection in `x-connection`.
     let builder = Envoy::builder()
         .without_filter()
         .origin_addr(service.origin.addr())
@@ -44,6 +50,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
         )
     };
 
+    // The report names the protocol that was used.
     verify(&format!("--cacert {certificate}"))
         .fails("retry", "HTTP/2")
         .ended(1, 2);
@@ -57,6 +64,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
         .fails("retry", "HTTP/1.1")
         .ended(1, 2);
 
+    // Under another authority, nothing is sent.
     let other = Tls::new("DNS:localhost");
     verify(&format!("--cacert {}", other.certificate()))
         .has("retry", "not-testable", "certificate")
@@ -68,6 +76,8 @@ async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
     let (origin, elsewhere) = (Origin::start().await, Origin::start().await);
     let url = format!("http://{}/", elsewhere.addr());
     origin.respond("/", Reply::status(307).header("location", &url));
+
+    // `elsewhere` is both the target of the redirect and the environment's proxy.
     let verify = |options: &str| {
         Cli::new(&[
             "verify",

@@ -1,4 +1,7 @@
 //! `idempotency wait-for-proxies`, against servers that imitate a proxy's statistics.
+//!
+//! The Helm chart runs this command. It polls each proxy until all are ready, and exits with 1 if
+//! its timeout ends first.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -7,6 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use testkit::cli::{Ended, run};
 
+/// The statistics of a ready proxy: it has the filter's metrics and a Wasm VM, and nothing warms up
+/// or drains.
 const READY: &str = "\
 # TYPE idempotency_detached counter
 idempotency_detached{} 0
@@ -59,6 +64,8 @@ fn wait(timeout: &str, hosts: &[&str]) -> Ended {
 fn it_ends_once_every_proxy_is_ready_twice_in_a_row() {
     let draining = READY.replace("chains_draining{} 0", "chains_draining{} 1");
     let early = Proxy::serve(200, &[READY]);
+
+    // The third poll interrupts the row, so only the fourth and the fifth make two in a row.
     let late = Proxy::serve(200, &["", READY, &draining, READY]);
 
     wait("60s", &[&early.address, &late.address]).expect(0, &late.address);
@@ -67,6 +74,8 @@ fn it_ends_once_every_proxy_is_ready_twice_in_a_row() {
 
 #[test]
 fn it_fails_while_a_listener_lacks_its_backstop() {
+    // `--backstop` takes a listener and the name in its backstop's metric. The proxy has only
+    // `first`.
     let body = format!("{READY}envoy_http_rbac_first_shadow_denied{{}} 0\n");
     let proxy = Proxy::serve(200, &[&body]);
     let http = "--backstop=default/eg/http=first";
@@ -78,7 +87,10 @@ fn it_fails_while_a_listener_lacks_its_backstop() {
 
 #[test]
 fn at_the_deadline_it_says_what_each_proxy_lacks() {
+    // The padding has 6 MiB.
     let oversized = format!("{READY}{}", "#\n".repeat(3 << 20));
+
+    // Each row has a text of `READY`, its replacement, and the reason that the command gives.
     #[rustfmt::skip]
     let changes = [
         ("idempotency_detached{} 0", "", "it has no metrics"),
@@ -127,6 +139,7 @@ fn a_proxy_that_never_answers_is_never_a_pass() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
 
+    // Only a wait that outlasts a poll suspects the network.
     wait("100ms", &[&address]).expect(1, "no time for two polls");
     wait("8s", &[&address]).expect(1, "NetworkPolicy");
 }

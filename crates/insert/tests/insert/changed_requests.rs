@@ -1,12 +1,18 @@
 //! What changes a request in front of the filter gets one warning, and what doesn't gets none.
+//!
+//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
+//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
+//! `detached()`. The filter under test has the name `front`, and stands before ours.
 
 use serde_json::{Value, json};
 
 use crate::harness::{first_route, http1, manager, protect, routes, shop};
 
 const CODE: &str = "[request-changed]";
+/// A Lua statement that cuts `/api` off the path.
 const CUTS_PATH: &str = "h:headers():replace(':path', h:headers():get(':path'):sub(5))";
 
+/// The configuration of an HTTP filter of this kind.
 fn typed(kind: &str, mut fields: Value) -> Value {
     fields["@type"] = json!(format!(
         "type.googleapis.com/envoy.extensions.filters.http.{kind}"
@@ -21,12 +27,14 @@ fn lua(code: &str) -> Value {
     )
 }
 
+/// A Lua filter that runs this statement for each request.
 fn on_request(statement: &str) -> Value {
     lua(&format!(
         "function envoy_on_request(h)\n  {statement}\nend\n"
     ))
 }
 
+/// A Lua filter whose code the bootstrap doesn't show.
 fn lua_file() -> Value {
     typed(
         "lua.v3.Lua",
@@ -42,6 +50,7 @@ fn mutation(list: &str, header: &str, action: &str) -> Value {
     )
 }
 
+/// A filter that overwrites this header of the request.
 fn sets(header: &str) -> Value {
     mutation("request_mutations", header, "OVERWRITE_IF_EXISTS_OR_ADD")
 }
@@ -58,6 +67,7 @@ fn processor(fields: Value) -> Value {
     typed("ext_proc.v3.ExternalProcessor", fields)
 }
 
+/// A composite filter that always runs `member`.
 fn composite(member: &Value) -> Value {
     let action = typed(
         "composite.v3.ExecuteFilterAction",
@@ -211,6 +221,7 @@ fn the_manager_can_take_the_key_away_before_any_filter() {
 
 #[test]
 fn a_route_loses_its_mirror_if_a_filter_can_make_its_request_a_payment() {
+    // Each filter may turn `/api/payments/1` into a covered path, while the route stays.
     let mut script = on_request(CUTS_PATH);
     script["clear_route_cache"] = json!(false);
 
@@ -226,6 +237,7 @@ fn a_route_loses_its_mirror_if_a_filter_can_make_its_request_a_payment() {
 
         let inserted = protect(&bootstrap, json!({})).unwrap();
 
+        // The route is split, so that covered requests have one without the mirror.
         assert_eq!(routes(&inserted, 0).len(), 2, "{filter}");
         assert!(warnings(&bootstrap, json!({}), "[rule-unrouted]").is_empty());
     }
@@ -242,6 +254,7 @@ fn a_scope_is_safe_only_where_the_file_shows_what_sets_it() {
     const NOBODY: Option<&str> = Some("no filter sets x-user");
     const UNSEEN: Option<&str> = Some("doesn't show that front sets x-user");
 
+    // Each row has a filter, and the warning for a scope of `x-user`. `None` means that it is safe.
     for (filter, expected) in [
         (
             lua("function envoy_on_response(h) h:headers():add('x-user', 'a') end"),

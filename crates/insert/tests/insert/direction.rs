@@ -1,10 +1,14 @@
-//! Only a file's one listener is known to face clients.
+//! A drain closes only `INBOUND` listeners, so `insert` marks the listener for clients. It knows
+//! which that is only if the file has one listener.
+//!
+//! `shop` is a bootstrap with one listener, which has no direction.
 
 use serde_json::{Value, json};
 
 use crate::harness::{http1, protect, shop};
 
-/// Returns the first listener's direction, and whether a change and a warning speak of it.
+/// Protects the shop after `change`. Returns the first listener's direction, whether a reported
+/// change speaks of a drain, and whether a warning does.
 fn direction_after(change: impl FnOnce(&mut Value)) -> (Value, bool, bool) {
     let mut bootstrap = shop(&Value::Null, &http1());
     change(&mut bootstrap);
@@ -15,6 +19,8 @@ fn direction_after(change: impl FnOnce(&mut Value)) -> (Value, bool, bool) {
     .unwrap();
 
     let mut result: Value = serde_json::from_str(&inserted.text).unwrap();
+
+    // The execution listener, which is added last, is never marked.
     assert_eq!(
         listeners(&mut result).last().unwrap()["traffic_direction"],
         Value::Null
@@ -59,6 +65,7 @@ fn a_direction_stays() {
 
 #[test]
 fn where_another_listener_may_face_the_clients_it_only_warns() {
+    // The listener has no port of its own, a server may send more, or the file has a second one.
     let changes: [fn(&mut Value); 3] = [
         |file| listeners(file)[0]["bind_to_port"] = json!(false),
         |file| file["dynamic_resources"] = json!({"lds_config": {"ads": {}}}),

@@ -1,4 +1,10 @@
-//! A route that is not known to keep its meaning runs inline.
+//! A route falls back to inline execution unless each of its settings is known to work the same in
+//! the execution listener. The user may vouch for an unknown setting by its name (`--vouch-for`),
+//! but not for one that is known to be lost.
+//!
+//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
+//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
+//! `detached()`. Listener 0 is that for clients, and 1 the execution listener.
 
 use idempotency_insert::{Error, Inserted};
 use serde_json::{Value, json};
@@ -7,6 +13,7 @@ use crate::harness::{
     detached, first_route, http1, manager, protect, protect_vouching, routes, shop,
 };
 
+/// A shop whose cluster has an unknown setting, `lb_subset_config`.
 fn with_subsets() -> Value {
     shop(
         &json!({}),
@@ -14,6 +21,7 @@ fn with_subsets() -> Value {
     )
 }
 
+/// Whether the execution listener has a route.
 fn is_detached(inserted: &Inserted) -> bool {
     !routes(inserted, 1).is_empty()
 }
@@ -47,6 +55,7 @@ fn a_user_vouches_for_one_unknown_thing_by_its_name() {
         json!({"name": "audit", "typed_config": {"@type": "example.Audit"}}),
     );
 
+    // The filter `audit` and the cluster's setting are both unknown, so one name is not enough.
     for names in [["audit"], ["lb_subset_config"]] {
         assert!(!is_detached(
             &protect_vouching(&bootstrap, detached(), &names).unwrap()
@@ -66,6 +75,8 @@ fn a_user_vouches_for_one_unknown_thing_by_its_name() {
 #[test]
 fn nobody_vouches_for_what_is_lost() {
     let mut bootstrap = shop(&json!({}), &http1());
+
+    // With a `ttl`, Envoy generates the cookie, which is known to be lost.
     first_route(&mut bootstrap, 0)["route"]["hash_policy"] =
         json!([{"cookie": {"name": "host", "ttl": "0s"}}]);
 
@@ -139,6 +150,9 @@ fn no_route_runs_inline_unnoticed_behind_a_script_that_changes_what_a_rule_match
     assert!(is_detached(&inserted));
 }
 
+/// The execution listener logs a detached request, so the listener for clients usually skips its
+/// own line. This log selects delayed requests (`DI`), and only the listener with the fault filter
+/// sees the delay.
 #[test]
 fn a_log_with_a_filter_keeps_its_own_line_behind_a_fault() {
     let mut bootstrap = shop(&json!({}), &http1());
@@ -177,6 +191,7 @@ fn a_new_field_of_a_message_that_chooses_a_host_is_unknown() {
     let with_cluster = |fields: Value| shop(&json!({}), &fields);
     let own = json!({"name": "own", "typed_config": {"@type": "example.Own"}});
 
+    // Each row has a bootstrap with one unknown setting, and the name that vouches for it.
     for (bootstrap, name) in [
         (
             with_retries(json!({"refresh_cluster_on_retry": true})),

@@ -1,4 +1,10 @@
 //! Where `insert` leaves the retry guard out, and that `validate` finds an edit which needs it.
+//!
+//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
+//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
+//! `detached()`. A pinned route is a detached one, which has a copy in the execution listener.
+//! Listener 0 is that for clients, and 1 the execution listener. `guards` says for both whether
+//! they have the guard.
 
 use idempotency_lint::Code;
 use serde_json::{Value, json};
@@ -8,11 +14,13 @@ use crate::harness::{
     routes, shop,
 };
 
+/// The conditions for a retry under which the service has not run the request.
 const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
 
 /// Changes the listener with this index, or the whole bootstrap.
 type Edit = fn(&mut Value, usize);
 
+/// Edits after which a route's own policy no longer says alone what Envoy retries.
 const NEEDING_GUARD: [Edit; 7] = [
     |file, listener| first_route(file, listener)["request_headers_to_add"] = asking(),
     |file, listener| {
@@ -43,6 +51,7 @@ const NEEDING_GUARD: [Edit; 7] = [
     |file, _| file["header_prefix"] = json!("x-edge"),
 ];
 
+/// Headers to add, which ask Envoy's router to retry after a 5xx.
 fn asking() -> Value {
     json!([{"header": {"key": "X-Envoy-Retry-On", "value": "5xx"}}])
 }
@@ -51,6 +60,7 @@ fn retrying_shop() -> Value {
     shop(&json!({"retry_on": "5xx"}), &http1())
 }
 
+/// Whether `validate` reports unsafe retries after this edit of a protected file without guards.
 fn is_reported(edit: impl FnOnce(&mut Value)) -> bool {
     let inserted = protect(&retrying_shop(), detached()).unwrap();
     let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
@@ -69,6 +79,7 @@ fn only_a_route_that_runs_inline_gives_the_listener_for_clients_a_guard() {
         [false, false]
     );
 
+    // The execution listener lacks the client's protocol, so this header makes the route inline.
     let header = json!({"header": {"key": "x-protocol", "value": "%PROTOCOL%"}});
     first_route(&mut source, 0)["request_headers_to_add"] = json!([header]);
     assert_eq!(
@@ -79,6 +90,7 @@ fn only_a_route_that_runs_inline_gives_the_listener_for_clients_a_guard() {
 
 #[test]
 fn all_that_can_touch_retries_keeps_the_guard_in_both_listeners() {
+    // The file doesn't show what these do: a cluster that it lacks, and an unknown field.
     let unseen: [Edit; 2] = [
         |file, _| first_route(file, 0)["route"]["cluster"] = json!("elsewhere"),
         |file, _| first_route(file, 0)["route"]["new_field"] = json!(true),
@@ -88,6 +100,7 @@ fn all_that_can_touch_retries_keeps_the_guard_in_both_listeners() {
         let mut source = retrying_shop();
         edit(&mut source, 0);
 
+        // Vouching keeps the route detached.
         let vouched = ["retry_policy", "elsewhere", "new_field"];
         let inserted = protect_vouching(&source, detached(), &vouched).unwrap();
         assert_eq!(guards(&inserted), [true, true], "edit {index}");
@@ -124,17 +137,24 @@ fn validate_finds_a_later_edit_that_needs_the_guard() {
         }
     }
 
+    // The route's copy gets its unsafe retries back.
     assert!(is_reported(
         |file| first_route(file, 1)["route"]["retry_policy"]["retry_on"] = json!("5xx")
     ));
+
+    // The virtual host disables the filter that denies a claimed inline request its retries.
     assert!(is_reported(
         |file| host(file, 0)["typed_per_filter_config"] =
             json!({"idempotency_once": {"disabled": true}})
     ));
+
+    // The execution listener asks for retries before any filter runs.
     assert!(is_reported(|file| {
         let early = &mut manager(file, 1)["early_header_mutation_extensions"][0];
         early["typed_config"]["mutations"] = json!([{"append": asking()[0]}]);
     }));
+
+    // The filter state that marks a claimed request gets another name.
     assert!(is_reported(|file| {
         let other_state = file.to_string().replace("idempotency.claimed", "claimed");
         *file = serde_json::from_str(&other_state).unwrap();
@@ -187,6 +207,8 @@ fn a_pinned_route_with_a_limit_keeps_no_retries_if_a_header_steers_them() {
     let inserted = protect(&source, detached()).unwrap();
 
     let pinned = &routes(&inserted, 1)[0]["route"];
+
+    // `asking()` could widen even a safe policy, so none is left.
     assert_eq!(pinned["retry_policy"]["num_retries"], 0);
 }
 

@@ -27,6 +27,7 @@ pub fn shop(retry_policy: &Value, cluster_fields: &Value) -> Value {
     json!({"static_resources": {"listeners": [listener], "clusters": [cluster]}})
 }
 
+/// The fields of a cluster that speaks HTTP/1, which is Envoy's default.
 pub fn http1() -> Value {
     json!({})
 }
@@ -40,10 +41,12 @@ pub fn protect(bootstrap: &Value, rule: Value) -> Result<Inserted, Error> {
     protect_vouching(bootstrap, rule, &[])
 }
 
+/// Like `protect`, with `--vouch-for` for each of these names.
 pub fn protect_vouching(bootstrap: &Value, rule: Value, names: &[&str]) -> Result<Inserted, Error> {
     protect_file(&json_file(bootstrap), rule, names)
 }
 
+/// Like `protect_vouching`, for a file in any format. The rule's scope is `shared` by default.
 pub fn protect_file(file: &File, mut rule: Value, names: &[&str]) -> Result<Inserted, Error> {
     let vouched: Vec<String> = names.iter().map(ToString::to_string).collect();
 
@@ -94,6 +97,7 @@ pub fn routes(inserted: &Inserted, listener: usize) -> Vec<Value> {
         .unwrap_or_default()
 }
 
+/// The settings that make a rule detached.
 pub fn detached() -> Value {
     json!({"execution": "detached", "execute_timeout": "60s"})
 }
@@ -107,6 +111,7 @@ pub fn first_route(bootstrap: &mut Value, listener: usize) -> &mut Value {
     &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]["routes"][0]
 }
 
+/// The first virtual host of this listener.
 pub fn host(bootstrap: &mut Value, listener: usize) -> &mut Value {
     &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]
 }
@@ -115,6 +120,7 @@ pub fn host(bootstrap: &mut Value, listener: usize) -> &mut Value {
 pub fn guards(inserted: &Inserted) -> [bool; 2] {
     let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
 
+    // The guard is a Lua filter, so the result holds only for a shop without scripts of its own.
     [0, 1].map(|listener| {
         manager(&mut bootstrap, listener)
             .to_string()
@@ -122,6 +128,7 @@ pub fn guards(inserted: &Inserted) -> [bool; 2] {
     })
 }
 
+/// What `validate` finds in this bootstrap.
 pub fn findings_in(bootstrap: &Value) -> Vec<Finding> {
     findings(json_file(bootstrap)).unwrap()
 }

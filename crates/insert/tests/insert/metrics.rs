@@ -1,4 +1,4 @@
-//! The user's `stats_matcher`.
+//! `insert` warns, with a line number, if the user's `stats_matcher` hides the filter's metrics.
 
 use serde_json::json;
 

@@ -1,4 +1,9 @@
 //! The IDs of pinned routes, and what `validate` says of routes that their user has edited since.
+//!
+//! A pinned route is a detached one. It has a copy in the execution listener, and an ID that links
+//! the two and hashes their settings. Under a `header_prefix`, the whole table is repeated under
+//! one ID instead. A generated file is a shop, whose one route takes `/`, after `protect` has added
+//! a detached rule for `/payments/` with an `execute_timeout` of 60 s.
 
 use idempotency_lint::{Code, Finding, Severity};
 use serde_json::{Value, json};
@@ -7,6 +12,7 @@ use crate::harness::{detached, findings_in, first_route, http1, manager, protect
 
 const FOR_CLIENTS: usize = 0;
 const FOR_EXECUTIONS: usize = 1;
+/// This and the next three are JSON pointers into a connection manager, which itself is `""`.
 const TABLE: &str = "/route_config";
 const HOST: &str = "/route_config/virtual_hosts/0";
 const ROUTE: &str = "/route_config/virtual_hosts/0/routes/0";
@@ -59,8 +65,10 @@ fn a_route_that_is_added_later_runs_inline_whatever_it_needs() {
     assert_eq!(errors, [""; 0]);
 }
 
+/// The context is what the listener for clients tells the execution listener about a request.
 #[test]
 fn a_client_must_not_be_able_to_send_the_context() {
+    // The edit removes the first filter, which `insert` has put in front of ours.
     let errors = errors_after(|bootstrap| {
         manager(bootstrap, FOR_CLIENTS)["http_filters"]
             .as_array_mut()
@@ -85,6 +93,7 @@ fn a_listener_that_trusts_the_clients_address_has_only_pinned_routes() {
 
 #[test]
 fn a_copy_is_checked_for_the_requests_of_its_original() {
+    // The copy's timeout is above the rule's `execute_timeout`.
     let errors = errors_after(|bootstrap| {
         first_route(bootstrap, FOR_EXECUTIONS)["route"]["timeout"] = json!("61s")
     });
@@ -108,6 +117,7 @@ fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
     let stdout = "type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog";
     assert_eq!(stale_after(|_| {}), []);
 
+    // Each row has a place in the listener for clients, and a field that is set only there.
     #[rustfmt::skip]
     let edits = [
         (ROUTE, "name", json!("pay")),
@@ -136,6 +146,7 @@ fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
         );
     }
 
+    // The router, which is the last filter, changes in the listener for clients.
     let stale = stale_after(|bootstrap| {
         let filters = manager(bootstrap, FOR_CLIENTS)["http_filters"].as_array_mut();
         let settings = &mut filters.unwrap().last_mut().unwrap()["typed_config"];
@@ -144,6 +155,7 @@ fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
     });
     assert_eq!(stale, [Severity::Warning]);
 
+    // The execution listener has a filter that the listener for clients lacks.
     let stale = stale_after(|bootstrap| {
         let url =
             "type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation";
@@ -189,6 +201,7 @@ fn a_route_that_is_edited_on_both_sides_needs_a_new_id() {
 
 #[test]
 fn the_ids_of_released_files_get_a_note() {
+    // These are IDs in the forms that earlier releases wrote.
     for released_id in ["host0-route0", "route-bfff41f03939780e"] {
         let stale = stale_after(|bootstrap| {
             let text = bootstrap.to_string();
@@ -225,6 +238,7 @@ fn first_id(bootstrap: &Value) -> String {
     id.unwrap().to_owned()
 }
 
+/// A shop that has this field at the pointer `parent` of its connection manager.
 fn shop_with(parent: &str, name: &str, value: Value) -> Value {
     let mut source = shop(&json!({}), &http1());
     let manager = manager(&mut source, FOR_CLIENTS);
@@ -260,6 +274,7 @@ fn an_id_changes_with_all_that_the_execution_listener_does() {
         ("", "local_reply_config", json!({"body_format": {"json_format": {"error": "x"}}})),
     ]);
 
+    // A route's ID begins with `pinned-`, and that of a whole table with `repeated-`.
     for (kind, header_prefix) in [("pinned-", Value::Null), ("repeated-", json!("x-shop"))] {
         let id_of = |mut source: Value| {
             source["header_prefix"] = header_prefix.clone();
@@ -297,6 +312,7 @@ fn a_template_validates_like_its_filled_in_file() {
             let source = shop_with(parent, name, value);
             let template = generate(&source);
 
+            // Filling the variable in before or after `protect`, or never, gives the same findings.
             let expected = codes(&generate(&fill_in(&source)));
             assert_eq!(codes(&template), expected, "{variable} in {name}");
             assert_eq!(codes(&fill_in(&template)), expected, "{variable} in {name}");
@@ -306,6 +322,7 @@ fn a_template_validates_like_its_filled_in_file() {
 
 #[test]
 fn chains_that_a_matcher_chooses_have_ids_of_their_own() {
+    // The two chains have the same filters, and differ only in their names.
     let mut source = shop(&json!({}), &http1());
     let listener = &mut source["static_resources"]["listeners"][0];
     let filters = listener["filter_chains"][0]["filters"].clone();

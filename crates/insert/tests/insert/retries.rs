@@ -1,12 +1,21 @@
-//! The routes that would send a covered request twice.
+//! What `insert` does to routes that would send a covered request twice. Where the retry guard is
+//! not enough, it splits the route: a new one for covered requests comes first, and the original
+//! second.
+//!
+//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
+//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
+//! `detached()`. `routes(_, 0)` are those of the listener for clients, and `routes(_, 1)` their
+//! copies in the execution listener.
 
 use idempotency_insert::Error;
 use serde_json::{Value, json};
 
 use crate::harness::{detached, first_route, http1, http2, protect, routes, shop};
 
+/// The conditions for a retry under which the service has not run the request.
 const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
 
+/// Whether the route has the mark that tells the guard that it retries no unsafe reset.
 fn has_only_safe_resets(route: &Value) -> bool {
     route["metadata"]["filter_metadata"]["idempotency_retry_guard"]["only_safe_resets"] == true
 }
@@ -41,6 +50,8 @@ fn a_limit_for_each_try_splits_the_route_of_an_enforced_rule_only() {
 
 #[test]
 fn the_line_on_a_split_says_if_detached_requests_keep_their_safe_retries() {
+    // Each row has the conditions, the rule, and whether safe retries remain. `retriable-4xx` has
+    // no safe part.
     for (retry_on, rule, is_kept) in [
         ("5xx", detached(), true),
         ("retriable-4xx", detached(), false),
@@ -65,6 +76,7 @@ fn the_line_on_a_split_says_if_detached_requests_keep_their_safe_retries() {
 fn a_split_gets_a_warning_only_if_uncovered_requests_lose_their_retries() {
     let limited = json!({"retry_on": "5xx", "per_try_timeout": "1s"});
 
+    // Only a route that is split, and is wider than `/payments/`, gets the warning.
     for (prefix, policy, is_warned) in [
         ("/", &limited, true),
         ("/pay", &limited, true),
@@ -101,6 +113,7 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
     let bootstrap = shop(&json!({"retry_on": "5xx", "num_retries": 3}), &http2());
     let narrowed = json!({"retry_on": SAFE_CONDITIONS, "num_retries": 3});
 
+    // Under an inline rule, the route is split.
     let inline = routes(&protect(&bootstrap, json!({})).unwrap(), 0);
     assert_eq!(inline[0]["route"]["retry_policy"], narrowed);
     assert_eq!(
@@ -109,6 +122,7 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
     );
     assert!(has_only_safe_resets(&inline[0]) && !has_only_safe_resets(&inline[1]));
 
+    // Under a detached rule, the original only gets the ID of its copy, which has the safe retries.
     let detached = protect(
         &bootstrap,
         json!({"execution": "detached", "execute_timeout": "60s"}),
@@ -143,6 +157,7 @@ fn shop_with_members(members: &Value) -> Value {
 fn a_cluster_with_members_is_judged_by_them_and_is_unknown_if_one_is() {
     let no_retries = json!({"num_retries": 0});
 
+    // `discovered` is not in the file, a variable can't be read, and `shop` is the cluster itself.
     for (members, policy) in [
         (json!(["one"]), &json!({"retry_on": "5xx"})),
         (json!(["one", "two"]), &json!({"retry_on": SAFE_CONDITIONS})),
@@ -160,6 +175,7 @@ fn a_cluster_with_members_is_judged_by_them_and_is_unknown_if_one_is() {
     }
 }
 
+/// The warning about idle connections names the member with HTTP/1, and not the aggregate.
 #[test]
 fn the_member_needs_the_idle_timeout() {
     let inserted = protect(&shop_with_members(&json!(["one", "two"])), json!({})).unwrap();

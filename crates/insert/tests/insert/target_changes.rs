@@ -1,4 +1,8 @@
 //! Behind a filter that may change the path and keep the route, a payment can be on any route.
+//!
+//! `protect_vouching` adds a rule for `/payments/`, and takes the names for `--vouch-for`: unknown
+//! things that the user declares safe to detach. A pinned route has a copy in the execution
+//! listener, which is listener 1.
 
 use idempotency_insert::Error;
 use serde_json::{Value, json};
@@ -6,6 +10,7 @@ use serde_json::{Value, json};
 use crate::harness::{detached, first_route, http1, manager, protect_vouching, routes, shop};
 
 const FILTERS: &str = "type.googleapis.com/envoy.extensions.filters.http";
+/// The name of the filter that may change the path.
 const NAME: &str = "rewrite";
 
 fn processor() -> Value {
@@ -24,6 +29,7 @@ fn script(source: &Value) -> Value {
     })
 }
 
+/// An external processor, a script that rewrites the path, and one that the file doesn't show.
 fn rewriting_filters() -> [Value; 3] {
     let code = "function envoy_on_request(h) h:headers():replace(':path', '/payments/1') end";
 
@@ -62,6 +68,8 @@ fn matching_shop(filter: &Value) -> Value {
     bootstrap
 }
 
+/// A detached rule under which a cancelled inline request would run again. So `insert` refuses to
+/// let its routes run inline.
 fn releasing() -> Value {
     let mut rule = detached();
     rule["on_unknown"] = json!("release");

@@ -1,4 +1,10 @@
-//! Replaces each value of a few bootstraps with one that can't be read.
+//! A value that can't be read, such as a template's variable, must not be taken for a harmless one.
+//! The first two tests replace each value of a few bootstraps in turn.
+//!
+//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
+//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
+//! `detached()`. That gives the route a pinned copy in the execution listener, which is listener 1.
+//! `guards` says for both listeners whether they have the retry guard.
 
 use idempotency_insert::Inserted;
 use idempotency_lint::{Code, Severity};
@@ -15,7 +21,8 @@ const WARNING: &str = "[unread-value]";
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 
-/// The places of these bootstraps whose value can't make a request run twice.
+/// The places of these bootstraps whose value can't make a request run twice. Each is a part of a
+/// JSON pointer, and `$` stands for the pointer's end.
 const HARMLESS: [&str; 14] = [
     "/address",
     "/load_assignment",
@@ -103,6 +110,7 @@ fn replacements(value: &Value) -> [Value; 2] {
     [json!(VARIABLE), other_shape]
 }
 
+/// A copy of the file with this value at the pointer.
 fn with(file: &Value, pointer: &str, value: Value) -> Value {
     let mut file = file.clone();
     *file.pointer_mut(pointer).unwrap() = value;
@@ -111,6 +119,7 @@ fn with(file: &Value, pointer: &str, value: Value) -> Value {
 
 /// Lists the replacements below `pointer` that are neither harmless nor noticed.
 fn unnoticed(file: &Value, pointer: &str, is_noticed: impl Fn(&Value) -> bool) -> Vec<String> {
+    // The unchanged file passes, and there are enough values to try.
     assert!(!is_noticed(file));
     let all = pointers(file, pointer);
     assert!(all.len() > 20, "{all:?}");
@@ -142,6 +151,7 @@ fn is_noticed_by_validate(bootstrap: &Value) -> bool {
         .any(|finding| finding.code == Code::UnreadValue || finding.severity == Severity::Error)
 }
 
+/// `--into` is the flag of `envoy-snippet` that calls `insert`.
 #[test]
 fn into_refuses_or_warns_of_each_value_that_it_cannot_read() {
     for (file, rule) in [(routing_shop(), detached()), (filtering_shop(), json!({}))] {
@@ -186,6 +196,8 @@ fn an_unreadable_retry_policy_keeps_the_guard_and_stays_out_of_the_pinned_route(
 #[test]
 fn covered_requests_lose_an_unreadable_retry_policy_where_the_guard_has_no_effect() {
     let mut source = shop(&json!(VARIABLE), &http1());
+
+    // The guard relies on Envoy's headers having their usual prefix.
     source["header_prefix"] = json!("x-shop");
 
     let inserted = protect(&source, detached()).unwrap();
@@ -251,6 +263,8 @@ fn a_variable_in_a_domain_counts_for_a_rule_with_hosts() {
     let domain = format!("{MANAGER}/route_config/virtual_hosts/0/domains/0");
     let source = with(&routing_shop(), &domain, json!(VARIABLE));
     let text = protect(&source, json!({})).unwrap().text;
+
+    // The filter's configuration is JSON within a string, so its quotes are escaped.
     let with_hosts = text.replace(r#"\"path\""#, r#"\"hosts\": [\"shop.test\"], \"path\""#);
 
     let has_finding = |text: String| {
@@ -287,6 +301,7 @@ fn a_name_in_capitals_between_double_underscores_is_a_variable() {
     }
 }
 
+/// The route of `template.yaml` has `retry_back_off: ${VALUE}`. Its copy must not quote that.
 #[test]
 fn a_variable_can_still_become_a_map_in_a_copy_of_its_route() {
     for header_prefix in ["x-envoy", "x-shop"] {

@@ -1,4 +1,8 @@
 //! A key that the user has chosen is no field of Envoy, whatever its name.
+//!
+//! Here a key is a name in one of the user's maps, such as a log format, and no idempotency key.
+//! `protect` adds the filter with a rule for `/payments/`. It warns with `[unread-value]` if a
+//! field's value has the wrong shape or is a variable.
 
 use serde_json::{Value, json};
 
@@ -73,6 +77,7 @@ fn outline(key: &str) -> (usize, [bool; 2], usize, [usize; 2]) {
 
 #[test]
 fn a_key_with_the_name_of_a_field_changes_nothing() {
+    // `team` is the name of no field.
     let expected = outline("team");
     let (_, _, detached_routes, _) = expected;
     assert_eq!(detached_routes, 1);
@@ -82,6 +87,7 @@ fn a_key_with_the_name_of_a_field_changes_nothing() {
     }
 }
 
+/// As fields of Envoy, `user_id` and `userId` would be the same.
 #[test]
 fn two_keys_may_differ_only_in_their_spelling() {
     let mut file = shop_with_key("user_id");

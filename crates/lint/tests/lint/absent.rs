@@ -1,4 +1,9 @@
 //! A field that is absent, mistyped or unknown is not taken to be harmless.
+//!
+//! `istio(..)` and `envoy_gateway()` are valid resources in the namespace `shop`, with one rule for
+//! `/pay`. The latter attaches by the route `pay` to the Gateway `eg`, which it doesn't include. A
+//! case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of
+//! the finding's message, advice or line.
 
 use testkit::manifests::{edit, resource};
 
@@ -13,6 +18,7 @@ fn validate(text: &str) -> Checked {
     Check::new([Scratch::new().put("a.yaml", text)]).run()
 }
 
+/// The Gateway `eg`, of the class `c`.
 fn gateway(listeners: &str) -> String {
     resource(
         "Gateway",
@@ -21,7 +27,9 @@ fn gateway(listeners: &str) -> String {
     )
 }
 
-/// The shipped file with patches, and these resources in its namespace.
+/// The shipped file, and these resources in its namespace `default`. The file has the filter on the
+/// route `payments`, the `EnvoyProxy` `idempotency`, and patches for the listener
+/// `default/eg/http`.
 fn patched(others: &str) -> String {
     read("envoy/envoy-gateway/embedded.yaml")
         + &others.replace("namespace: shop", "namespace: default")
@@ -40,6 +48,7 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
         envoy_gateway(),
         istio(ON_GATEWAY) + &route("pay", "eg", "/pay", ""),
     ] {
+        // The rule covers one host, so the route must not serve any other.
         let files = with_hosts(&files, "pay.example");
         cases.add(&files, ANY);
         cases.add(
@@ -55,6 +64,7 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
             &[],
         );
 
+        // The Gateway's listeners may limit the hosts in the route's place.
         cases.add(files.clone() + &gateway(HTTP), ANY);
         cases.add(files.clone() + &gateway(own), &[]);
         let both = files.clone() + &gateway(&format!("{own}, {other}"));
@@ -64,6 +74,7 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
             &[],
         );
 
+        // A route that only redirects reaches no service.
         cases.add(
             edit(
                 &files,
@@ -94,6 +105,7 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
 
 #[test]
 fn a_grpc_route_needs_a_rule_for_its_hosts_that_takes_calls() {
+    // A call's path begins with its service, so the rule for `/pay` covers `pay.Payments`.
     let calls = |service: &str| {
         let rules = format!("rules: [{{ matches: [{{ method: {{ service: {service} }} }}] }}]");
         istio(ON_GATEWAY)
@@ -119,6 +131,7 @@ fn a_grpc_route_needs_a_rule_for_its_hosts_that_takes_calls() {
 
 #[test]
 fn merged_gateways_take_neither_their_own_settings_nor_their_own_patches() {
+    // `own` is a Gateway that names its own `EnvoyProxy`. Its class names `all`, which may merge.
     let named = edit(
         &gateway(HTTP),
         "listeners:",
@@ -144,6 +157,8 @@ fn merged_gateways_take_neither_their_own_settings_nor_their_own_patches() {
     );
 
     let mut cases = Cases::default();
+
+    // A merged Gateway ignores both its patches and its `EnvoyProxy`.
     cases.add(
         &merged,
         &[
@@ -151,6 +166,8 @@ fn merged_gateways_take_neither_their_own_settings_nor_their_own_patches() {
             "error/policy-conflict mergeGateways",
         ],
     );
+
+    // Without the class, the files don't show whether `all` applies.
     cases.add(
         patched(&(own + &proxy(true))),
         &[
@@ -163,6 +180,7 @@ fn merged_gateways_take_neither_their_own_settings_nor_their_own_patches() {
         &["warning/policy-conflict can't tell"],
     );
 
+    // Patches must target the class exactly if the Gateways are merged.
     cases.add(&apart, &[]);
     cases.add(
         for_class(&apart),
@@ -185,6 +203,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
     let with = |listeners: &str| patched(&(gateway(listeners) + &pay));
     let (two, mut cases) = (format!("{HTTP}, {HTTPS}"), Cases::default());
 
+    // The shipped patches reach only the listener `http`.
     cases.add(with(HTTP), &[]);
     cases.add(
         with(&HTTP.replace("http", "web")),
@@ -196,6 +215,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
         &["warning/patch-target route is not in these files"],
     );
 
+    // The route attaches only to that listener.
     cases.add(
         edit(
             &with(&two),
@@ -209,6 +229,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
         &[],
     );
 
+    // A TCP listener has no HTTP filters.
     cases.add(
         with(&format!(
             "{HTTP}, {{ name: db, port: 5432, protocol: TCP }}"
@@ -216,6 +237,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
         &[],
     );
 
+    // Listeners on one port become one in Envoy, under the name of the first.
     let on_same_port = "{ name: other, port: 80, protocol: HTTP, hostname: a.test }";
     cases.add(with(&format!("{HTTP}, {on_same_port}")), &[]);
     cases.add(
@@ -223,6 +245,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
         &["error/patch-target default/eg/other"; 2],
     );
 
+    // A patch may name a listener by its port, but the name must be right.
     cases.add(with(HTTP).replace("default/eg/http", "tcp-80"), &[]);
     cases.add(
         with(HTTP).replace("default/eg/http", "tcp-8080"),
@@ -233,6 +256,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
         &["error/patch-target stop_iteration"],
     );
 
+    // A policy on one listener needs the Gateway to have it.
     let section = edit(
         &envoy_gateway(),
         ON_ROUTE,
@@ -248,6 +272,7 @@ fn each_listener_of_the_filter_needs_its_patches() {
 
 #[test]
 fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
+    // The last resource is the filter, and the one before it is the body reader.
     let pair = istio(INGRESS);
     let (reader, filter) = pair.split_at(pair.rfind("---").unwrap());
     validate(&format!(
@@ -257,6 +282,7 @@ fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
     .expect(1, "write kind: WasmPlugin");
     validate(&format!("{reader}{}", edit(filter, "spec:", "Spec:"))).expect(1, "error[no-filter]");
 
+    // A kind that looks like a misspelling is an error, and a real one that no check reads is not.
     validate(&(pair.clone() + &resource("VirtualServices", "v", "")))
         .expect(1, "error[unknown-kind]");
     validate(&(pair.clone() + &resource("Ｇａｔｅｗａｙ", "g", ""))).expect(1, "in ASCII letters");
@@ -267,6 +293,7 @@ fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
     )
     .expect(0, "ok");
 
+    // The reader may have a file of its own.
     let scratch = Scratch::new();
     Check::new([scratch.put("r.yaml", reader), scratch.put("f.yaml", filter)])
         .run()
@@ -279,6 +306,7 @@ fn a_field_that_no_check_reads_is_named_as_not_checked() {
     let excluded = "template: { metadata: { labels: { istio: ingressgateway }, annotations: { traffic.sidecar.istio.io/excludeInboundPorts: \"80\" } } }";
     let patches = read("envoy/istio/envoyfilter-embedded.yaml");
 
+    // Each row has the files, and what the report must list as not checked.
     #[rustfmt::skip]
     let rows = [
         (beside("Gateway", "allowedListeners: {}"), "spec.allowedListeners of the kind Gateway"),

@@ -1,4 +1,10 @@
 //! A route on which a covered path reaches a protected backend without the filter is named.
+//!
+//! `istio(..)` and `envoy_gateway()` are valid resources in the namespace `shop`, with one rule for
+//! `/pay`. Envoy Gateway's policy targets only the route `pay` (`ON_ROUTE`), unless a test moves it
+//! to the Gateway `eg` (`ON_GATEWAY`). `route` takes a name, a Gateway, a prefix and further
+//! settings. A case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words
+//! are part of the finding's message, advice or line.
 
 use testkit::manifests::{buffer, edit, resource};
 
@@ -26,6 +32,7 @@ fn virtual_service(name: &str, host: &str, gateway: &str, routes: &str) -> Strin
     resource("VirtualService", name, &spec)
 }
 
+/// A route of a `VirtualService` that leads this prefix to this host, without retries.
 fn forward(prefix: &str, host: &str) -> String {
     format!(
         "{{ match: [{{ uri: {{ prefix: {prefix} }} }}], route: [{{ destination: {{ host: {host} }} }}], retries: {{ attempts: 0 }} }}"
@@ -36,6 +43,7 @@ fn forward(prefix: &str, host: &str) -> String {
 fn a_route_outside_the_policys_targets_is_named() {
     let mut cases = Cases::default();
 
+    // Each row has the Gateway, the prefix and the backends of a second route, and its findings.
     #[rustfmt::skip]
     let rows = [
         ("eg", "/pay/v2", TO_PAY, UNTARGETED),
@@ -51,6 +59,7 @@ fn a_route_outside_the_policys_targets_is_named() {
         cases.add(protected_route() + &other, findings);
     }
 
+    // The rule covers no GET, and a policy on the Gateway covers every route.
     let catch_all = route("other", "eg", "/", TO_PAY);
     let only_reads = edit(&catch_all, "{ path:", "{ method: GET, path:");
     cases.add(protected_route() + &only_reads, &[]);
@@ -70,6 +79,7 @@ fn a_route_outside_the_policys_targets_is_named() {
 
 #[test]
 fn a_route_that_another_filter_protects_is_not() {
+    // `second` is a copy of the policy, under another name and for the route `other`.
     let first = envoy_gateway();
     let (policy, _) = first.split_once(&buffer()).unwrap();
     let second = edit(policy, "name: p, namespace", "name: q, namespace");
@@ -78,6 +88,8 @@ fn a_route_that_another_filter_protects_is_not() {
 
     let mut cases = Cases::default();
     cases.add(files.clone() + &second, &[]);
+
+    // It doesn't help if its rule covers another path.
     cases.add(files + &edit(&second, "/pay", "/cart"), UNTARGETED);
     cases.check();
 }
@@ -108,6 +120,9 @@ fn a_route_whose_own_policy_displaces_the_gateways_is_named() {
 #[test]
 fn on_istio_another_host_or_gateway_is_named() {
     const OTHER_HOST: &[&str] = &["warning/rule-hosts the rules' hosts lack www.example"];
+
+    // The rule covers only `pay.example`, so `www.example` must not lead `/pay` to the same
+    // Service.
     let pay = virtual_service("pay", "pay.example", "public", &forward("/pay", "pay"));
     let files = with_hosts(&istio(INGRESS), "pay.example") + &pay;
     let www = |routes: &str| virtual_service("www", "www.example", "public", routes);
@@ -144,6 +159,8 @@ fn on_istio_another_host_or_gateway_is_named() {
     ] {
         cases.add(files.clone() + &others, findings);
     }
+
+    // A sidecar sits behind all hosts and gateways.
     cases.add(istio(SIDECAR) + &pay + &www(&catch_all), &[]);
     cases.check();
 }
@@ -175,6 +192,8 @@ fn a_rewrite_into_a_covered_path_is_named() {
     };
     let mut cases = Cases::default();
 
+    // Each row has a route's prefix, its rewrite, and the findings. The filter sees the path before
+    // the rewrite.
     for (prefix, path, findings) in [
         ("/api", "replacePrefixMatch: /pay", API),
         ("/api", "replaceFullPath: /pay/now", API),
@@ -191,6 +210,7 @@ fn a_rewrite_into_a_covered_path_is_named() {
         );
     }
 
+    // A backend may have the rewrite.
     let to_pay = filters("replacePrefixMatch: /pay");
     let on_backend = route(
         "api",
@@ -213,6 +233,7 @@ fn a_rewrite_into_a_covered_path_is_named() {
         &[],
     );
 
+    // Envoy Gateway rewrites by a regex in a resource of its own.
     let extension = format!(
         "{TO_PAY}, filters: [{{ type: ExtensionRef, extensionRef: {{ kind: HTTPRouteFilter, name: f }} }}]"
     );
@@ -228,6 +249,7 @@ fn a_rewrite_into_a_covered_path_is_named() {
         );
     }
 
+    // Istio's gateway has the same gap, but a sidecar sees the rewritten path.
     for (rewrite, findings) in [
         ("uri: /pay", API),
         ("uri: /", API_PAY),

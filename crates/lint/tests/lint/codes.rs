@@ -12,6 +12,8 @@ use crate::{Scratch, project, read};
 #[test]
 fn allow_knows_each_documented_code() {
     let page = read("docs/reference/findings.md");
+
+    // Each code is a heading of the page.
     let codes = page
         .lines()
         .filter_map(|line| line.strip_prefix("## `")?.strip_suffix('`'));
@@ -19,6 +21,8 @@ fn allow_knows_each_documented_code() {
     assert!(allowed.len() > 50, "{allowed:?}");
     let scratch = Scratch::new();
     let check = Check::new([scratch.put("a.yaml", &wasm_plugin())]);
+
+    // One run allows them all, and the report lists no unknown one.
     let ended = allowed.into_iter().fold(check, Check::allow).run_json();
     assert_eq!(ended.json()["allow_mistakes"], json!([]));
 }
@@ -48,6 +52,8 @@ fn an_explanation_names_the_pages_that_it_links_to() {
             text.starts_with(&format!("{code}: ")) && !text.contains("]("),
             "{text}"
         );
+
+        // Each `(docs/PAGE#ANCHOR)` of the text names an existing file.
         for link in text.split("(docs/").skip(1) {
             assert!(
                 project("docs")

@@ -1,4 +1,10 @@
 //! Every check resolves Istio's delegates in the same way.
+//!
+//! A route of a root `VirtualService` may delegate to the routes of another one, here `d`. The
+//! filter is on the ingress gateway, with one rule for POST and PATCH under `/pay`. `SAFE` and
+//! `UNSAFE` are routes without and with retries after a 5xx. A case lists all errors and warnings
+//! of its text as `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or
+//! line.
 
 use testkit::manifests::resource;
 
@@ -6,15 +12,18 @@ use crate::harness::Cases;
 use crate::unprotected::{INGRESS, istio, with_hosts};
 
 const RETRIES: &[&str] = &["error/route-retries"];
+/// An earlier route takes the covered paths, so the unsafe one may get none of them.
 const SHADOWED: &[&str] = &["warning/route-retries can't tell"];
 const DELEGATE: &str = "delegate: { name: d }";
 const SAFE: &str = "route: [{ destination: { host: pay } }], retries: { attempts: 0 }";
 const UNSAFE: &str = "route: [], retries: { attempts: 2, retryOn: 5xx }";
 
+/// A route for this prefix, as an item of a list.
 fn at(prefix: &str, action: &str) -> String {
     format!("{{ match: [{{ uri: {{ prefix: {prefix} }} }}], {action} }}, ")
 }
 
+/// A route for this method, as an item of a list.
 fn on(method: &str, action: &str) -> String {
     format!("{{ match: [{{ method: {{ exact: {method} }} }}], {action} }}, ")
 }
@@ -37,6 +46,8 @@ fn a_delegates_routes_stand_in_its_parents_place_and_inherit_its_conditions() {
         |other| format!("{{ match: [{{ uri: {{ prefix: /pay }} }}, {{ {other} }}], {SAFE} }}");
 
     let mut cases = Cases::default();
+
+    // Each row has the root's routes, the delegate's routes, and the findings.
     #[rustfmt::skip]
     let rows = [
         (at("/pay", DELEGATE), always_unsafe.clone(), RETRIES),
@@ -77,6 +88,8 @@ fn a_delegates_route_inherits_the_retries_and_the_rewrite_that_it_lacks() {
     let rewrite_elsewhere = format!("rewrite: {{ uri: /cart/ }}, {SAFE}");
 
     let mut cases = Cases::default();
+
+    // Each row has the root's routes, the delegate, and the findings.
     #[rustfmt::skip]
     let rows = [
         (&on_5xx, delegate(&at("/pay", FORWARD)), RETRIES),
@@ -104,6 +117,9 @@ fn half_a_delegation_says_nothing_about_other_routes() {
     let delegating = at("/pay", DELEGATE);
 
     let mut cases = Cases::default();
+
+    // Each row has the routes of `www.example`, which the rule doesn't cover, another resource, and
+    // the findings.
     #[rustfmt::skip]
     let rows = [
         // A resource with hosts is no delegate.

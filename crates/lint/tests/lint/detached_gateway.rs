@@ -1,4 +1,7 @@
 //! Builds the resources with which a gateway detaches `/pay`, in the shape that the chart gives them.
+//!
+//! A table is the name of one of the gateway's route tables. Its execution listener is a copy of
+//! that in `envoy/detached.yaml`, with the retry guard, and gets the table from the control plane.
 
 use serde_json::{Value, json};
 use testkit::manifests::{READER, buffer, edit, plugin, policy, resource};
@@ -7,6 +10,7 @@ use testkit::merge::value_of;
 use crate::read;
 use crate::unprotected::INGRESS;
 
+/// The metadata for the retry guard, as it appears in the resources' text.
 pub const MARK: &str = r#""single_attempt":"true""#;
 
 /// The plugins and the `EnvoyFilter` of Istio's gateway, with an execution listener for each table.
@@ -69,6 +73,8 @@ fn example() -> Value {
     value_of(&read("envoy/detached.yaml"))
 }
 
+/// The filter's configuration. The first table gives `execute_cluster`, and the others
+/// `execute_else`.
 fn configuration(tables: &[&str]) -> String {
     let mut targets = tables.iter().enumerate().map(|(number, table)| {
         json!({
@@ -90,6 +96,7 @@ fn configuration(tables: &[&str]) -> String {
     config.to_string()
 }
 
+/// The cluster that leads to the execution listener with this number.
 fn cluster(number: usize) -> Value {
     let example = example();
     let clusters = example["static_resources"]["clusters"].as_array().unwrap();

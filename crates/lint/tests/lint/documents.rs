@@ -23,6 +23,8 @@ const EXPECTED: &[(&str, &str, &[&str])] = &[
 /// The YAML of a page, and the JSON that is a whole plugin configuration.
 fn blocks(page: &str) -> Vec<String> {
     let mut blocks = vec![];
+
+    // `open` has the indentation and the text so far of the block that is being read.
     let mut open: Option<(usize, String)> = None;
     for line in page.lines() {
         let indent = line.len() - line.trim_start().len();
@@ -50,7 +52,8 @@ fn blocks(page: &str) -> Vec<String> {
     blocks
 }
 
-/// A file of `run` with what the command adds to its rules.
+/// A file of `run` with what the command would add to it: a store and, for a detached rule, the
+/// cluster and a timeout. Any other text stays as it is.
 fn completed(text: &str) -> String {
     let has = |member: &str| text.lines().any(|line| line.starts_with(member));
     let is_of_run = has("run:") && has("rules:");
@@ -90,6 +93,8 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
             sources.push((name(&path), text, file));
         }
     }
+
+    // The search has found the files and the blocks.
     assert!(sources.len() > 35, "{}", sources.len());
 
     let check = Check::new(sources.iter().map(|(.., file)| file));

@@ -1,4 +1,8 @@
 //! Each listener of `execute_else` is checked like that of `execute_cluster`.
+//!
+//! `execute_else` lists further execution listeners, each with the conditions under which it is
+//! used. The tests break only the second one. A case lists all errors and warnings of its text as
+//! `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or line.
 
 use serde_json::{Value, json};
 use testkit::merge::value_of;
@@ -109,6 +113,8 @@ fn a_further_listener_gets_the_findings_of_the_first() {
 fn its_routes_are_compared_with_those_of_the_chain_that_it_is_for() {
     let mut cases = Cases::default();
 
+    // The second listener's route gets a rewrite that the clients' route lacks. A chain without a
+    // name may lead to either listener.
     for (chain, findings) in [
         (None, &["error/execute-routes"][..]),
         (Some("b"), &["error/execute-routes"]),

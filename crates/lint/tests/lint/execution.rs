@@ -1,4 +1,10 @@
 //! A detached request has the caller and the reach of an inline one, or `validate` says why not.
+//!
+//! The bootstrap has detached rules, one route for `/`, and two connection managers with the same
+//! routes: `MAIN` for clients, and `EXECUTION` in the execution listener. There, a request has its
+//! headers and its body, but neither its client's connection nor what earlier filters have noted. A
+//! case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of
+//! the finding's message, advice or line.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -9,6 +15,7 @@ use crate::read;
 
 const MAIN: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 const EXECUTION: &str = "/static_resources/listeners/1/filter_chains/0/filters/0/typed_config";
+/// The finding for a setting of which `validate` doesn't know whether it works when detached.
 const UNKNOWN: &str = "warning/execute-context not known to work the same";
 
 /// `envoy/embedded.yaml`, whose rules cover only `/pay` and `/atomic/`.
@@ -22,6 +29,8 @@ impl Bootstrap {
         ))
     }
 
+    /// Changes the part at the JSON pointer `path` in each manager. The manager `""` is the whole
+    /// file.
     fn edit(mut self, managers: &[&str], path: &str, change: impl Fn(&mut Value)) -> Self {
         managers
             .iter()
@@ -33,6 +42,7 @@ impl Bootstrap {
         self.edit(managers, path, |part| deep_merge(part, &value_of(yaml)))
     }
 
+    /// Merges these settings into the route of both managers.
     fn route(self, yaml: &str) -> Self {
         self.merge(
             &[MAIN, EXECUTION],
@@ -41,13 +51,15 @@ impl Bootstrap {
         )
     }
 
+    /// Puts a new route in front of the others.
     fn first_route(self, managers: &[&str], yaml: &str) -> Self {
         self.edit(managers, "/route_config/virtual_hosts/0/routes", |routes| {
             routes.as_array_mut().unwrap().insert(0, value_of(yaml));
         })
     }
 
-    /// At 0 it is in front of the idempotency filter, and at 1 behind it or behind `execution_report`.
+    /// Adds a filter named `own` at this index. At 0 it is in front of the idempotency filter. At 1
+    /// it is behind that, or behind `execution_report` in the execution listener.
     fn filter(self, managers: &[&str], place: usize, kind: &str, yaml: &str) -> Self {
         let mut config = value_of(yaml);
         config["@type"] = json!(format!(
@@ -62,6 +74,7 @@ impl Bootstrap {
         })
     }
 
+    /// Merges these settings into the service's cluster.
     fn cluster(self, yaml: &str) -> Self {
         self.merge(&[""], "/static_resources/clusters/0", yaml)
     }
@@ -84,6 +97,7 @@ impl From<Bootstrap> for String {
     }
 }
 
+/// A route's setting that adds `x-user` with this value.
 fn header(value: &str) -> String {
     format!("request_headers_to_add: [{{ header: {{ key: x-user, value: '{value}' }} }}]")
 }
@@ -159,6 +173,7 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         &[UNKNOWN],
     );
 
+    // Only the execution listener's removal hits a header that a filter in front may have set.
     let internal = "internal_only_headers: [x-user]";
     cases.add(plain().merge(&[MAIN], "/route_config", internal), &[]);
     cases.add(
@@ -178,6 +193,8 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
             "default_source_code: {{ inline_string: 'function envoy_on_request(h) h{call} end' }}"
         )
     };
+
+    // Each row has a filter that both listeners get behind ours, its settings, and the findings.
     #[rustfmt::skip]
     let rows = [
         (LIMIT, "stat_prefix: all".to_owned(), &[UNKNOWN][..]),
@@ -190,11 +207,13 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         cases.add(plain().filter(&[MAIN, EXECUTION], 1, kind, &yaml), findings);
     }
 
+    // A detached request never meets a later filter of the listener for clients.
     cases.add(
         plain().filter(&[MAIN], 1, LIMIT, "stat_prefix: all"),
         &["error/execute-filters skips it"],
     );
 
+    // A route's rate limits matter only with a filter that reads them.
     let by_address = "route: { rate_limits: [{ actions: [{ remote_address: {} }] }] }";
     cases.add(plain().route(by_address), &[]);
     cases.add(
@@ -204,9 +223,12 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         &["error/execute-context remote_address", UNKNOWN],
     );
 
+    // A filter in front can't tell the other listener's router which host to use.
     let session = plain().filter(&[MAIN], 0, "stateful_session.v3.StatefulSession", "{}");
     cases.add(session, &["error/execute-context tells the router"]);
 
+    // The execution listener chooses by the new header. `MAIN` does so only with
+    // `clear_route_cache`.
     let by_role = || plain().route("match: { headers: [{ name: x-role }] }");
     let sets_role = |more: &str| {
         format!("providers: {{ a: {{ claim_to_headers: [{{ header_name: X-Role }}]{more} }} }}")
@@ -220,6 +242,7 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         &[],
     );
 
+    // These clusters need the client's connection.
     cases.add(
         plain().cluster("type: ORIGINAL_DST"),
         &["error/execute-context ORIGINAL_DST"],
@@ -229,6 +252,7 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         &["error/execute-context connection_pool"],
     );
 
+    // The execution listener must pass on the header about the client's certificate.
     let certificates = plain().merge(&[MAIN], "", "forward_client_cert_details: SANITIZE_SET");
     cases.add(certificates.clone(), &[]);
     let sanitizing = certificates.merge(&[EXECUTION], "", "forward_client_cert_details: SANITIZE");
@@ -244,6 +268,8 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
     const MUTATION: &str = "header_mutation.v3.HeaderMutation";
     const ANOTHER: &[&str] = &["error/execute-context another one"];
     let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+
+    // A filter in front removes `x-tenant` after `MAIN` has chosen its route.
     let removes = "mutations: { request_mutations: [{ remove_on_match: { key_matcher: { prefix: x-ten } } }] }";
     let changing = || plain().filter(&[MAIN], 0, MUTATION, removes);
 
@@ -276,6 +302,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
         &[ANOTHER[0], "warning/request-changed the query"],
     );
 
+    // An internal redirect or a second random choice can get past what RBAC has checked.
     let guarded = || plain().filter(&[MAIN], 0, "rbac.v3.RBAC", "{}");
     let (redirect, chance) = (
         "route: { internal_redirect_policy: {} }",
@@ -294,6 +321,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
         &["error/execute-context anew"],
     );
 
+    // Mistakes are found in scoped routes too.
     let scoped = |manager: &mut Value| {
         let table = json!({"virtual_hosts": manager.as_object_mut().unwrap().remove("route_config").unwrap()["virtual_hosts"]});
         manager["scoped_routes"] = json!({"scoped_route_configurations_list": {"scoped_route_configurations": [{"route_configuration": table}]}});
@@ -321,6 +349,7 @@ fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_
     let preserve_case =
         "http_protocol_options: { header_key_format: { stateful_formatter: { name: case } } }";
 
+    // These are known to be lost.
     cases.add(
         in_front("ip_tagging.v3.IPTagging", "{}"),
         &["error/execute-context client's address"],
@@ -342,6 +371,7 @@ fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_
         &["error/execute-context setUpstreamOverrideHost"],
     );
 
+    // These work: the script runs in front of the filter, and a cookie without `ttl` is only read.
     cases.add(
         in_front(
             "lua.v3.Lua",
@@ -354,6 +384,7 @@ fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_
         &[],
     );
 
+    // Of these, `validate` can't tell.
     cases.add(
         in_front("lua.v3.Lua", &script("h:newInEnvoy()")),
         &[UNKNOWN],
@@ -380,6 +411,8 @@ fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_
 #[test]
 fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
     let mut cases = Cases::default();
+
+    // `cluster_header` lets a client name any cluster, also that of the executions or of Redis.
     let mirror = "{ match: { prefix: /x }, route: { cluster: payments, request_mirror_policies: [{ cluster_header: x-to }] } }";
     let by_header = |base: Bootstrap| base.first_route(&[MAIN, EXECUTION], mirror);
     let on_redis = Bootstrap(value_of(
@@ -395,6 +428,7 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
         &["error/cluster-header change the records"],
     );
 
+    // Envoy removes an internal header, unless the client can count as internal.
     let listed =
         by_header(on_redis).merge(&[MAIN], "/route_config", "internal_only_headers: [x-to]");
     cases.add(listed.clone(), &[]);
@@ -407,6 +441,7 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
         &["warning/cluster-header behind a balancer"],
     );
 
+    // Another `header_prefix` matters only if a client can count as internal.
     let prefixed = Bootstrap::new().merge(&[""], "", "header_prefix: x-own");
     cases.add(prefixed.clone(), &[]);
     cases.add(
@@ -423,6 +458,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         format!("{{ match: {{ prefix: {prefix} }}, direct_response: {{ status: 403 }} }}")
     };
 
+    // A second listener for clients may differ only where no rule covers the request.
     cases.add(plain().second_listener(|it| it), &[]);
     cases.add(
         plain().second_listener(|it| it.first_route(&[MAIN], &denies("/admin"))),
@@ -445,6 +481,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         &["error/execute-routes public"],
     );
 
+    // `MAIN` may differ in names and timeouts, but not in what it does to the request.
     let route = "/route_config/virtual_hosts/0/routes/0";
     cases.add(
         plain().merge(&[MAIN], route, "request_headers_to_remove: [x-user]"),
@@ -462,6 +499,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         &[],
     );
 
+    // Retries count in the execution listener alone, too.
     cases.add(
         plain().merge(
             &[EXECUTION],
@@ -471,6 +509,7 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         &["error/route-retries"],
     );
 
+    // Tables from a control plane can't be compared.
     let from_server = |manager: &mut Value| {
         manager.as_object_mut().unwrap().remove("route_config");
         manager["rds"] = value_of("{ route_config_name: public, config_source: { ads: {} } }");
@@ -493,6 +532,9 @@ fn a_route_may_retry_what_its_copy_for_the_rules_methods_leaves() {
         "{ name: x-canary }",
         "route: { retry_policy: { retry_on: 5xx } }",
     );
+
+    // A route for `x-canary` retries. In front of it stands a copy without retries, for these
+    // methods and headers. The rules cover POST and PATCH.
     let split = |methods: &str, others: &str| {
         let method = format!(
             "{{ name: ':method', string_match: {{ safe_regex: {{ regex: '{methods}' }} }} }}"

@@ -1,4 +1,8 @@
 //! A value of YAML is judged as the program that reads it would send it to the filter.
+//!
+//! `YAML` and `JSON` are the same valid configuration of one rule, with `namespace: 010`. `YAML`
+//! has nine lines and ends inside the rule, so an appended setting is on line 10. `expect` takes
+//! the exit code and words of the output: 0 passes, 1 has an error, and 2 can't be read.
 
 use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};
 
@@ -33,14 +37,20 @@ fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
             format!("kind: WasmPlugin\nspec:\n  phase: STATS\n  pluginConfig:\n{plugin}"),
         )
     };
+
+    // Both read a bare `off`, `on` or `yes` as a boolean.
     for read in [&in_envoy as &dyn Fn(&str) -> Checked, &in_istio] {
         read("name: a, mode: off").expect(0, ", rule a");
         read("name: a, mode: on").expect(1, "YAML reads on and yes as true");
         read("name: off").expect(1, "put it in quotes");
         read("name: 'off', trust_route_retries: yes").expect(0, ", rule off");
     }
+
+    // Only kubectl reads `1e6` as a number.
     in_envoy("name: a, max_request_body_bytes: 1e6").expect(1, "got \"1e6\"");
     in_istio("name: a, max_request_body_bytes: 1e6").expect(0, "");
+
+    // A string value and a `.json` file must be JSON.
     validate("envoy.yaml", envoy_filter("StringValue", YAML)).expect(1, "this is YAML");
     validate("plugin.json", YAML).expect(1, "this is YAML");
     validate("plugin.json", format!("# Payments\n{JSON}")).expect(1, "JSON has no comments");
@@ -91,6 +101,8 @@ fn the_own_members_of_a_plugin_configuration_win_over_merged_ones() {
         let text = format!("store: {{ shared_data: {{}} }}\nrules:\n- {rule}\n");
         validate("plugin.yaml", text).expect(0, &format!("ok, rule {name}"));
     }
+
+    // Without a merge, a second `name` is a mistake.
     validate("plugin.yaml", format!("{YAML}    name: other\n"))
         .expect(2, "line 10: duplicated key");
 }

@@ -1,4 +1,10 @@
 //! A gateway's retries are no finding where the files show that they can't resend a claimed request.
+//!
+//! `istio` and `envoy_gateway` build a gateway that detaches `/pay`, with an execution listener for
+//! each route table. Its retries are safe if each of these has the retry guard, and the metadata
+//! `MARK` is set. `unprotected::` builds gateways with an inline rule and no guard. A case lists
+//! all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of the
+//! finding's message, advice or line.
 
 use testkit::manifests::{edit, resource};
 
@@ -6,8 +12,10 @@ use crate::detached_gateway::{MARK, envoy_gateway, istio};
 use crate::harness::Cases;
 use crate::unprotected::{self, ON_GATEWAY, ON_ROUTE, route};
 
+/// The finding for retries that may send a claimed request again.
 const RETRIES: &[&str] = &["error/route-retries"];
 const CLUSTER_FILTERS: &[&str] = &["error/route-retries the route's cluster has http_filters"];
+/// The two findings for a time limit on each try.
 const PER_TRY: &[&str] = &[
     "error/route-retries each try has a time limit",
     "warning/route-retries gives up a try",
@@ -29,7 +37,7 @@ fn traffic_policy(settings: &str) -> String {
     )
 }
 
-/// Breaks the guard of the last execution listener.
+/// Breaks the guard of the last execution listener, by changing a word of its script.
 fn with_edited_guard(files: &str) -> String {
     let (before, after) = files.rsplit_once("first_send").unwrap();
     format!("{before}edited{after}")
@@ -46,6 +54,8 @@ fn on_istio_it_takes_the_guard_in_every_listener_and_the_mark_on_every_route() {
 
     let on_gateway = r#""match":{"context":"GATEWAY""#;
     let on_one_table = format!(r#"{on_gateway},"routeConfiguration":{{"name":"a"}}"#);
+
+    // The guard is broken, the mark has a wrong value, or its patch misses some routes or pods.
     #[rustfmt::skip]
     let rows = [
         with_edited_guard(&gateway),
@@ -122,6 +132,7 @@ fn what_the_guard_cannot_cover_on_istio_remains() {
         cases.add(gateway.clone() + &virtual_service(settings), findings);
     }
 
+    // A patch gives clusters their own upstream filters. That counts if it may reach the service's.
     for (selected, findings) in [
         ("service: pay.shop.svc.cluster.local", CLUSTER_FILTERS),
         ("portNumber: 80", CLUSTER_FILTERS),
@@ -161,6 +172,8 @@ fn the_retries_of_a_waypoint_behind_the_gateway_remain() {
 fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
     let gateway = envoy_gateway(TABLES);
     let pay = |settings: &str| route("pay", "eg", "/pay", settings);
+
+    // Admission control and injected credentials give a route's cluster its own upstream filters.
     let admission = resource(
         "BackendTrafficPolicy",
         "a",
@@ -199,6 +212,7 @@ fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
         &[],
     );
 
+    // Each row has the field of a cluster that a patch adds, and the findings.
     #[rustfmt::skip]
     let rows = [
         ("/typed_extension_protocol_options/o/http_filters/0", CLUSTER_FILTERS),
@@ -252,6 +266,7 @@ fn a_header_for_retries_is_reported_with_and_without_the_guard() {
         }
     }
 
+    // In Istio, a route or its destination may set the header.
     let headers = "headers: { request: { set: { x-envoy-retry-on: 5xx } } }";
     let on_route = virtual_service(&format!("retries: {{ attempts: 0 }}, {headers}"));
     let on_destination = edit(
@@ -269,6 +284,7 @@ fn a_header_for_retries_is_reported_with_and_without_the_guard() {
 
 #[test]
 fn a_policy_on_a_route_that_no_covered_request_takes_is_no_finding() {
+    // `useClientProtocol` needs the client's connection, which a detached request lacks.
     let on_route = format!("{ON_ROUTE}\nuseClientProtocol: true");
     let with_policy = envoy_gateway(TABLES) + &resource("BackendTrafficPolicy", "b", &on_route);
 
@@ -279,6 +295,8 @@ fn a_policy_on_a_route_that_no_covered_request_takes_is_no_finding() {
         &["error/execute-context"],
     );
 
+    // Another team's route has its own policy, and counts only if the Gateway admits its namespace.
+    // `SHOP` keeps the Gateway's namespace out of the first replacement.
     let of_team = route("pay", "eg, namespace: SHOP", "/pay", "")
         + &resource(
             "EnvoyExtensionPolicy",

@@ -8,6 +8,7 @@ use serde_json::Value;
 use testkit::files::project;
 use testkit::findings::Validator;
 
+/// Texts with their expected findings, which one run of `validate --separately` checks.
 pub type Cases = testkit::findings::Cases<Check>;
 
 /// One run, with the options of the command. Its working directory is the root of the repository.
@@ -105,6 +106,7 @@ impl Checked {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
+    /// Asserts the exit code, and that the output contains `says`.
     #[track_caller]
     pub fn expect(self, code: i32, says: &str) -> Self {
         assert!(

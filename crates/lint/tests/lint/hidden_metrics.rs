@@ -1,4 +1,4 @@
-//! The finding `hidden-metrics`.
+//! The finding `hidden-metrics`: Envoy is told to drop metrics that the shipped alerts need.
 
 use crate::harness::Check;
 use crate::{Scratch, read};
@@ -15,6 +15,7 @@ fn warning(text: &str) -> String {
         .collect()
 }
 
+/// Asserts that the message contains `hidden`, or that there is no finding for `None`.
 #[track_caller]
 fn assert_hides(text: &str, hidden: Option<&str>, case: &str) {
     let message = warning(text);
@@ -27,6 +28,9 @@ fn a_stats_matcher_must_keep_what_the_alerts_need() {
     const ALL: Option<&str> = Some("wasmcustom.idempotency.executed and ");
     // What matters of Istio's default.
     const ISTIO: &str = "inclusion_list: { patterns: [{ prefix: server }, { prefix: wasm }] }";
+
+    // Each row has a file of `envoy/`, a matcher, and words of the message, which names the first
+    // hidden metric and counts the others.
     #[rustfmt::skip]
     let cases = [
         ("minimal", "reject_all: true", ALL),
@@ -50,6 +54,7 @@ fn a_stats_matcher_must_keep_what_the_alerts_need() {
 
 #[test]
 fn the_matches_of_an_envoy_proxy_must_keep_it_too() {
+    // Each row has the metrics that Envoy Gateway keeps, and a hidden one that the message names.
     #[rustfmt::skip]
     let cases = [
         ("{ type: Prefix, value: http. }", Some("wasmcustom.idempotency.executed")),

@@ -1,4 +1,7 @@
 //! `validate` finds a matcher in front of the filter that skips what a rule covers.
+//!
+//! Envoy's `ExtensionWithMatcher` wraps the filter, and can skip it by a request's headers. A rule
+//! covers POST and PATCH by default, and every spelling of its path, such as `/Pay` or `/x/../pay`.
 
 use serde_json::{Value, json};
 
@@ -15,6 +18,7 @@ fn skip() -> Value {
         "@type": "type.googleapis.com/envoy.extensions.filters.common.matcher.action.v3.SkipFilter"}}})
 }
 
+/// A predicate on the header with this name.
 fn when(name: &str, condition: Value) -> Value {
     json!({"single_predicate": {"input": header(name), "value_match": condition}})
 }
@@ -23,6 +27,7 @@ fn skip_if(predicate: Value) -> Value {
     json!({"matcher_list": {"matchers": [{"predicate": predicate, "on_match": skip()}]}})
 }
 
+/// A matcher that looks the header `name` up in a map of this kind.
 fn map(kind: &str, name: &str, entries: Value) -> Value {
     json!({"matcher_tree": {"input": header(name), kind: {"map": entries}}})
 }
@@ -61,6 +66,8 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
     let both = |one: Value, two: Value| json!({"and_matcher": {"predicate": [one, two]}});
     let any = |one: Value, two: Value| json!({"or_matcher": {"predicate": [one, two]}});
     let regex = |regex: &str| json!({"safe_regex": {"regex": regex}});
+
+    // A plain path has no dot segment, escape or doubled slash.
     let plain = || when(":path", regex(r"(/[\w-][\w.-]*)*/?(\?.*)?"));
 
     let covers_all = json!({});
@@ -126,6 +133,7 @@ fn a_matcher_may_skip_only_what_no_rule_covers() {
         assert_eq!(found.is_some(), skips, "{covers} {matcher:#} {found:?}");
     }
 
+    // The message gives an example, or says that another spelling is the cause.
     let message = found(&covers_one, &path(json!({"exact": "/pay?dry-run"}))).unwrap();
     assert!(
         message.contains("POST /pay?dry-run, which rule p covers"),

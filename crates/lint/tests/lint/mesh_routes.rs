@@ -1,4 +1,10 @@
 //! Of all routes of a cluster, only those that take covered requests behind the filter get a finding.
+//!
+//! `istio(..)` and `envoy_gateway()` are valid resources in the namespace `shop`, with one rule for
+//! `/pay`. `INGRESS` puts Istio's filter on the ingress gateway, and `SERVICE` on the waypoint of
+//! the Service `pay`. Envoy Gateway's is on the route `pay` (`ON_ROUTE`) of the Gateway `eg`
+//! (`ON_GATEWAY`). A case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The
+//! words are part of the finding's message, advice or line.
 
 use testkit::manifests::{edit, plugin, resource};
 
@@ -12,6 +18,7 @@ const RETRIES: &[&str] = &["error/route-retries"];
 const MAYBE: &[&str] = &["warning/route-retries can't tell"];
 const UNSAFE: &str = "route: [], retries: { attempts: 2, retryOn: 5xx }";
 
+/// A `VirtualService` whose one route retries after a 5xx.
 fn virtual_service(host: &str, gateways: &str, condition: &str) -> String {
     let spec = format!(
         "hosts: [{host}]\ngateways: [{gateways}]\nhttp: [{{ match: [{condition}], {UNSAFE} }}]"
@@ -27,6 +34,7 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         + &gateway("out", "istio: egressgateway")
         + &gateway("edge", "app: edge");
 
+    // Each row has the host, the gateways and the condition of a retrying route, and the findings.
     #[rustfmt::skip]
     let rows = [
         ("pay.example", "public", "", RETRIES),
@@ -88,6 +96,7 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         );
     }
 
+    // At a waypoint, only the routes of its own Service count.
     for (host, findings) in [
         ("pay", RETRIES),
         ("pay.shop.svc.cluster.local", RETRIES),
@@ -97,6 +106,7 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         cases.add(istio(SERVICE) + &virtual_service(host, "", ""), findings);
     }
 
+    // Envoy Gateway reads no `VirtualService`.
     cases.add(
         envoy_gateway() + &virtual_service("pay.example", "public", ""),
         &[],
@@ -110,6 +120,7 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
     let (own, mut cases) = (envoy_gateway(), Cases::default());
     let (wide, in_istio) = (edit(&own, ON_ROUTE, ON_GATEWAY), istio(ON_GATEWAY));
 
+    // A filter on one route sees no other route. One on the Gateway sees all of that Gateway's.
     cases.add(own.clone() + &route("old", "eg", "/pay", RETRY), &[]);
     for (gateway, prefix, findings) in [
         ("eg", "/pay/old", RETRIES),
@@ -135,14 +146,19 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
     };
     let on_cart = traffic("c", "targetRefs: [{ kind: HTTPRoute, name: cart }]", 2);
 
+    // A policy's retries count where it applies, and a route's own replaces the Gateway's.
     cases.add(own.clone() + &traffic("r", ON_ROUTE, 2), RETRIES);
     cases.add(
         own.clone() + &traffic("g", ON_GATEWAY, 2) + &traffic("r", ON_ROUTE, 0),
         &[],
     );
     cases.add(own + &on_cart, &[]);
+
+    // Only the route `cart` itself shows that it takes no covered path.
     cases.add(wide.clone() + &on_cart, MAYBE);
     cases.add(wide + &on_cart + &route("cart", "eg", "/cart", ""), &[]);
+
+    // Istio reads no `BackendTrafficPolicy`.
     cases.add(in_istio + &traffic("g", ON_GATEWAY, 2), &[]);
     cases.check();
 }
@@ -177,6 +193,7 @@ fn reports(text: &str, finding: &str) -> bool {
 
 #[test]
 fn a_path_prefix_takes_whole_segments_from_a_catch_all() {
+    // The route for `/pay` takes `/pay/a`, but leaves `/payments` to the retrying catch-all.
     let rules = "parentRefs: [{ name: eg }]\nrules: [{ matches: [{ path: { value: /pay } }] }, { retry: { attempts: 2 } }]";
     for (prefixes, finding) in [
         (&["/payments"][..], "error[route-retries]"),
@@ -216,6 +233,7 @@ fn a_patch_of_routes_is_in_doubt_only_if_it_names_them() {
     }
 }
 
+/// `detached_direct` sends a request straight to the cluster, so it skips its route's rewrite.
 #[test]
 fn a_rewrite_matters_only_where_direct_executions_pass() {
     let direct = with_rules(
@@ -262,6 +280,7 @@ fn a_variable_counts_in_the_retries_of_a_route_and_not_in_its_address_or_secret(
 
 #[test]
 fn a_value_of_another_shape_is_not_taken_for_an_absent_one() {
+    // Each row has a resource's kind, its `spec`, and words of the finding.
     #[rustfmt::skip]
     let rows = [
         ("VirtualService", "http: [{ retries: 3 }]", "retries is not a map"),

@@ -1,10 +1,17 @@
 //! What `validate` says of Istio and Envoy Gateway, and of the way to the store service.
+//!
+//! `FILTER` is a valid configuration with the embedded store and `on_abandoned: retain`. Its one
+//! rule, `p`, covers all paths. `READER` configures the body reader, a second plugin that hands the
+//! body to the filter. Resources are in the namespace `shop`. A case lists all errors and warnings
+//! of its text as `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or
+//! line.
 
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource, with_redis};
 
 use crate::harness::Cases;
 use crate::read;
 
+/// Istio's name for the cluster of the Service `store`.
 const OUTBOUND: &str = "outbound|9000||store.shop.svc.cluster.local";
 
 /// A `WasmPlugin` that needs no reader.
@@ -22,6 +29,7 @@ fn istio(spec: &str) -> String {
     )
 }
 
+/// A policy with the reader and the filter, and a buffer that is large enough.
 fn envoy_gateway() -> String {
     policy("p", &[READER, FILTER]) + &buffer()
 }
@@ -35,6 +43,9 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
     const NEVER: &[&str] = &["error/not-inserted mode:"];
     const GATEWAY: &str = "targetRefs: [{ kind: Gateway, name: g }]";
     let mut cases = Cases::default();
+
+    // Each row has what the plugin selects, its mode, and the findings. Istio treats a gateway as a
+    // client, and a waypoint as a server.
     #[rustfmt::skip]
     let rows = [
         ("selector: { matchLabels: { istio: ingressgateway } }", "SERVER", NEVER),
@@ -54,6 +65,7 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
         );
     }
 
+    // A Gateway resource shows whether the plugin's target is a gateway.
     let on_gateway = istio(&format!("{GATEWAY}\nmatch: [{{ mode: SERVER }}]"));
     cases.add(
         on_gateway.clone() + &resource("Gateway", "g", "gatewayClassName: istio"),
@@ -75,6 +87,7 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
         &[],
     );
 
+    // The context `WAYPOINT` is a mistake only in a patch of the filter's own.
     let foreign = resource(
         "EnvoyFilter",
         "e",
@@ -95,6 +108,7 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
     cases.check();
 }
 
+/// A window of HTTP/2 must hold a request's body. Istio applies the highest priority last.
 #[test]
 fn only_the_last_window_of_the_filters_workloads_counts() {
     const SMALL: &[&str] = &["error/buffer-limit 65536"];
@@ -132,6 +146,7 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
         )
     };
 
+    // Each row has the retries of an Istio route, and the findings.
     #[rustfmt::skip]
     let rows = [
         ("", &["warning/route-retries grpc-status"][..]),
@@ -148,6 +163,7 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
         cases.add(istio("match: [{ mode: SERVER }]") + &routes(retries), &[]);
     }
 
+    // Each row has the retries of an Envoy Gateway policy, and the findings.
     #[rustfmt::skip]
     let rows = [
         ("numRetries: 2", &["error/route-retries 503"][..]),
@@ -170,9 +186,12 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
             findings,
         );
     }
+
+    // No advice is to switch the retries off with `attempts: 0`.
     assert!(!cases.check().contains("attempts: 0"));
 }
 
+/// A rollout cuts running requests off, and under `takeover` their retries run again.
 #[test]
 fn a_mesh_needs_retain_or_a_drain_time() {
     let mut cases = Cases::default();
@@ -205,6 +224,7 @@ fn a_mesh_needs_retain_or_a_drain_time() {
         &["warning/rollout too short"],
     );
     cases.add(
+        // The drain must outlast the route's timeout, and a detached rule's `execute_timeout`.
         takeover(&istio("")) + &pods("1m30s") + &slow,
         &["warning/rollout too short"],
     );
@@ -250,6 +270,7 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         );
     }
 
+    // A way to Redis without the store service gets only a warning, whatever its cluster's name.
     cases.add(
         with_redis(
             &istio(""),
@@ -263,6 +284,7 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         &["warning/redis-cluster store.redis.service"],
     );
 
+    // The Service must have the port, and declare HTTP/2 on it.
     cases.add(
         right.clone() + &service("port: 9000, name: grpc-store"),
         &[],
@@ -280,6 +302,7 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         &["error/redis-cluster 9001"],
     );
 
+    // The token must come from the pod's environment, and a written one is never shown.
     for (variable, findings) in [
         ("name: TOKEN, valueFrom: HOST", &[][..]),
         ("name: OTHER, valueFrom: HOST", &["error/environment TOKEN"]),
@@ -309,6 +332,7 @@ fn in_envoy_gateway_the_store_service_is_a_backend() {
         "service: {}",
     );
 
+    // Unlike Istio, Envoy Gateway doesn't take the protocol from the port's name.
     cases.add(
         right.clone() + &service("port: 9000, appProtocol: kubernetes.io/h2c"),
         &[],
@@ -318,6 +342,7 @@ fn in_envoy_gateway_the_store_service_is_a_backend() {
         &["error/store-service-http2 name: grpc"],
     );
 
+    // The cluster must have the name that Envoy Gateway generates.
     cases.add(
         edit(&right, CLUSTER, "records"),
         &["error/redis-cluster gateway/shop/eg/0"],

@@ -5,7 +5,8 @@ use serde_json::Value;
 use crate::harness::{Cases, Check};
 use crate::{Scratch, project, read};
 
-/// A file, an edit, and the expected finding.
+/// A file of `envoy/`, a text in it, the replacement, and the finding's severity and code. An empty
+/// code means that the edit is harmless.
 type Mistake = (
     &'static str,
     &'static str,
@@ -104,7 +105,8 @@ const MISTAKES: &[Mistake] = &[
     ("envoy-gateway/redis", "timeout: 250ms", "timeout: 150ms", "error", "redis-op-timeout"),
 ];
 
-/// Findings reported at another line, because the edited one was removed or is half of a pair.
+/// Findings reported at another line, because the edited one was removed or is half of a pair. Each
+/// has the code, the replacement, and a text of the line that is reported.
 #[rustfmt::skip]
 const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("internal-listener", "x.Other", "bootstrap_extensions:"),
@@ -117,7 +119,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
     ("redis-op-timeout", "timeout: 150ms", "op_timeout: 0.1s"),
 ];
 
-/// Returns the 1-based range of changed lines.
+/// Returns the 1-based range of changed lines: all but those that both texts begin or end with.
 fn changed_lines(original: &str, changed: &str) -> std::ops::RangeInclusive<usize> {
     let same = |(one, two): &(&str, &str)| one == two;
     let before = original
@@ -211,6 +213,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         );
     }
 
+    // The table must not shrink unnoticed.
     let kinds: std::collections::BTreeSet<&str> =
         MISTAKES.iter().map(|mistake| mistake.4).collect();
     assert!(
@@ -221,6 +224,8 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     );
 }
 
+/// `envoy/detached.yaml` has an `execute_timeout` of 120 s, and a `stream_idle_timeout` in each of
+/// its two listeners. That for clients comes first.
 #[test]
 fn only_the_listener_for_clients_may_close_a_request_after_its_respond_timeout() {
     let with = |respond: &str| {
@@ -231,6 +236,8 @@ fn only_the_listener_for_clients_may_close_a_request_after_its_respond_timeout()
         text.replace(r#""respond_timeout": "30s""#, &limit)
             .replace(r#""wait_timeout": "30s""#, r#""wait_timeout": "5s""#)
     };
+
+    // Lowers the idle timeout to 20 s in the first listener, or in both.
     let shorten = |text: &str, listeners| {
         text.replacen(
             "stream_idle_timeout: 130s",
@@ -238,6 +245,8 @@ fn only_the_listener_for_clients_may_close_a_request_after_its_respond_timeout()
             listeners,
         )
     };
+
+    // While the store is down, this lets a request run inline, without a `respond_timeout`.
     let allowing = with("5s").replace(
         r#""execute_cluster""#,
         r#""on_store_error": "allow", "execute_cluster""#,

@@ -1,4 +1,8 @@
 //! A mistake on a route is an error if a rule covers the route, a warning if one may, and otherwise no finding.
+//!
+//! The usual mistake is a retry after a 5xx. A rule covers POST and PATCH, and every spelling of
+//! its path, such as `/REST/` or `//rest`. A case lists all errors and warnings of its text as
+//! `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or line.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -9,10 +13,12 @@ use crate::harness::Cases;
 use crate::read;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
+/// The findings if no covered request takes the retrying route.
 const NO: &[&str] = &[];
+/// The findings if one does.
 const YES: &[&str] = &["error/route-retries 5xx"];
 
-/// The shipped file with these rules and virtual hosts.
+/// `envoy/embedded.yaml` with these inline rules and virtual hosts.
 fn file(rules: &[Value], hosts: &[Value]) -> String {
     let mut file = value_of(&read("envoy/embedded.yaml"));
     let manager = file.pointer_mut(MANAGER).unwrap();
@@ -31,6 +37,7 @@ fn host(domain: &str, routes: &[Value]) -> Value {
     json!({"name": domain, "domains": [domain], "routes": routes})
 }
 
+/// A route with this condition, and without a mistake.
 fn plain(condition: Value) -> Value {
     json!({"match": condition, "route": {"cluster": "payments"}})
 }
@@ -55,6 +62,7 @@ fn regex(text: &str) -> Value {
     json!({"safe_regex": {"regex": text}})
 }
 
+/// A route's condition on the method.
 fn method(condition: Value) -> Value {
     json!({"prefix": "/", "headers": [with(json!({"name": ":method"}), condition)]})
 }
@@ -74,6 +82,7 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
     let template = |text: &str| json!({"path_match_policy": {"typed_config": {"@type": "x.UriTemplateMatchConfig", "path_template": text}}});
     let mut cases = Cases::default();
 
+    // Each row has the rule's path, the condition of a retrying route, and the findings.
     #[rustfmt::skip]
     let rows = [
         (&rest, regex("/auth/(verify|callback)"), NO),
@@ -135,6 +144,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
     let small = || json!({"request_body_buffer_limit": 10});
     let mut cases = Cases::default();
 
+    // Each row has the routes in their order, and the findings under a rule for `/rest/`.
     #[rustfmt::skip]
     let rows = [
         (vec![plain(prefix("/")), retrying(prefix("/rest/"))], NO),
@@ -160,6 +170,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
         cases.add(file(&[rest()], &[host("*", &routes)]), findings);
     }
 
+    // An earlier rule that is off takes only its own spelling away.
     let off = json!({"name": "search", "mode": "off", "match": {"path": prefix("/rest/search")}});
     for (path, findings) in [("/rest/search/", NO), ("/rest/Search/", YES)] {
         cases.add(
@@ -171,6 +182,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
         );
     }
 
+    // The rule's host has a sound virtual host, and a second one retries.
     for (domain, findings) in [
         ("www.example.com", NO),
         ("*.example.org", NO),
@@ -187,6 +199,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
         );
     }
 
+    // A route may have a condition on the host.
     for (name, findings) in [
         ("a.test", YES),
         ("b.test", &["warning/route-retries on the host"]),
@@ -198,6 +211,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
         );
     }
 
+    // A virtual host may have a matcher in place of its list of routes.
     let chosen =
         json!({"domains": ["*"], "matcher": {"on_no_match": {"action": {"typed_config": all()}}}});
     cases.add(
@@ -209,12 +223,14 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
 
 #[test]
 fn one_mistake_is_found_among_many_rules_and_routes() {
+    // Of 300 rules, `r7` hides the rule `late`.
     let rules = (0..300).map(
         |at| json!({"name": format!("r{at}"), "match": {"path": {"regex": format!("/v[0-9]+/r{at}/[^/]+")}}}),
     );
     let mut rules: Vec<Value> = rules.collect();
     rules.push(json!({"name": "late", "match": {"path": {"exact": "/v1/r7/x"}}}));
 
+    // No rule covers `/v1/s…`, so only the last route's retries count.
     let routes = (0..300).flat_map(|at| {
         [
             retrying(regex(&format!("/v1/s{at}/.*"))),
@@ -236,6 +252,7 @@ fn one_mistake_is_found_among_many_rules_and_routes() {
 
 #[test]
 fn a_setting_that_many_routes_take_has_one_finding() {
+    // 27 routes without a policy of their own inherit the setting from their virtual host.
     let routes = (0..27).map(|at| {
         format!(
             "\n              - {}",

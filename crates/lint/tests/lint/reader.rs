@@ -1,10 +1,16 @@
 //! `validate` knows the body reader in every kind of file, and finds what would keep it from handing over a body.
+//!
+//! The reader is a second instance of the module, configured by `READER`. It stands in front of a
+//! filter with `body_from: reader`, such as `FILTER`, where Envoy's
+//! `allow_on_headers_stop_iteration` can't be set. A case lists all errors and warnings of its text
+//! as `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or line.
 
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
 
 use crate::harness::Cases;
 use crate::read;
 
+/// The finding for a filter in front whose effect on the request the file doesn't show.
 const UNSEEN: &str = "warning/request-changed may change";
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 
@@ -65,6 +71,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
     let on_route =
         |text: &str, more: &str| edit(text, ROUTE, &format!("{ROUTE}\n                {more}"));
 
+    // The reader must be there, and come first.
     cases.add(&right, &[]);
     cases.add(envoy(&[]), &["error/reader-missing body_from"]);
     cases.add(
@@ -84,6 +91,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         &["error/reader-order name: reader"],
     );
 
+    // Mistakes in the settings of either one are found.
     cases.add(
         edit(&right, "\"body_from\": \"reader\",", ""),
         &[
@@ -117,6 +125,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         &[],
     );
 
+    // A route may disable the reader only together with the filter.
     let off = "typed_per_filter_config: { reader: { disabled: true } }";
     cases.add(
         on_route(&right, off),
@@ -130,6 +139,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         &[],
     );
 
+    // A reader that is disabled by default needs the route to enable it.
     let disabled = edit(&right, "{ name: reader,", "{ name: reader, disabled: true,");
     cases.add(&disabled, &["error/reader-selection disabled: true"]);
     cases.add(
@@ -140,6 +150,7 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         &[],
     );
 
+    // A matcher may skip the reader only for a method that no rule covers.
     let skipping = |method: &str| {
         let input = "{ typed_config: { \"@type\": x.HttpRequestHeaderMatchInput, header_name: \":method\" } }";
         let skip = "{ action: { typed_config: { \"@type\": x.SkipFilter } } }";
@@ -175,6 +186,8 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         &["warning/reader-between may hold"][..],
     );
 
+    // Each row has a filter, its settings, and the findings if it stands between the two. In front
+    // of the reader, it has none.
     #[rustfmt::skip]
     let rows = [
         ("decompressor.v3.Decompressor", "", changes),
@@ -221,6 +234,7 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
     );
     cases.add(envoy(&[&transcoder, &reader]), &[refuses, misses]);
 
+    // A filter without a type is known by its name.
     cases.add(
         envoy(&[&reader, "{ name: envoy.filters.http.buffer }"]),
         holds,
@@ -244,6 +258,8 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             plugin(kind, "r", readers, READER) + &plugin(kind, "f", own, FILTER)
         };
 
+        // Each row has the reader's settings, the filter's, and the findings. Istio orders by
+        // phase, and then puts the higher priority first.
         #[rustfmt::skip]
         let rows = [
             ("priority: 2", "priority: 1", &[][..]),
@@ -267,6 +283,8 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             cases.add(pair(readers, own), findings);
         }
 
+        // `edit` changes only the first resource, which is the reader. `istio-system` reaches all
+        // namespaces.
         let right = pair("priority: 5", "priority: 1");
         cases.add(
             edit(&right, "namespace: shop", "namespace: other"),
@@ -302,6 +320,7 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
         }
         cases.add(right + &plugin(kind, "waf", "priority: 6", "{}"), &[]);
 
+        // The other half of a pair may be in a file that is not given.
         cases.add(
             plugin(kind, "f", "", FILTER),
             &["warning/reader-missing another file"],
@@ -321,6 +340,7 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
 
 #[test]
 fn the_patches_of_an_envoy_filter_are_applied_in_their_order() {
+    // A patch that inserts `value` before or after the filter named `beside`.
     let patch = |operation: &str, beside: &str, value: &str| {
         let listener =
             format!("{{ filterChain: {{ filter: {{ subFilter: {{ name: {beside} }} }} }} }}");
@@ -343,6 +363,7 @@ fn the_patches_of_an_envoy_filter_are_applied_in_their_order() {
     );
     let buffer = patch("BEFORE", "router", "{ name: envoy.filters.http.buffer }");
 
+    // Each row has the patches in their order, and the findings.
     #[rustfmt::skip]
     let rows = [
         (&[&*readers, &own][..], &[][..]),
@@ -365,6 +386,8 @@ fn the_patches_of_an_envoy_filter_are_applied_in_their_order() {
     cases.check();
 }
 
+/// `policy` names its plugins `w0`, `w1` and so on. `buffer()` raises the buffer and the HTTP/2
+/// window to `2Mi`.
 #[test]
 fn a_policy_of_envoy_gateway_has_both_in_its_list() {
     let mut cases = Cases::default();
@@ -379,6 +402,7 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
         &["error/reader-missing"],
     );
 
+    // A filter that reads no body needs no reader.
     let head_only = edit(
         FILTER,
         "name: p,",

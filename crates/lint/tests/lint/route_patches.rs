@@ -1,4 +1,10 @@
 //! An `EnvoyFilter`'s patch of routes is judged by the proxy that it reaches.
+//!
+//! `istio(..)` and `envoy_gateway()` are valid resources in the namespace `shop`, with one rule for
+//! `/pay`. `INGRESS` and `ON_GATEWAY` put Istio's filter on a gateway, and `SIDECAR` in the sidecar
+//! of the pods `app: pay`. A retry on `refused-stream` is safe, and one on `5xx` is not. A case
+//! lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of the
+//! finding's message, advice or line.
 
 use testkit::manifests::{edit, resource};
 
@@ -6,8 +12,11 @@ use crate::detached_gateway;
 use crate::harness::Cases;
 use crate::unprotected::{INGRESS, ON_GATEWAY, SIDECAR, envoy_gateway, istio};
 
+/// The filter's own routes have safe retries, but the rule doesn't trust them.
 const DISTRUSTED: &[&str] = &["warning/trust-route-retries"];
+/// The filter's own routes have unsafe retries.
 const RESENT: &[&str] = &["error/route-retries and then set trust_route_retries"];
+/// A later proxy has unsafe retries.
 const RESENT_LATER: &[&str] = &["error/route-retries between the filter and the service"];
 const NO_FILTER: &[&str] = &["error/no-filter"];
 
@@ -33,6 +42,7 @@ spec:
           retry_policy: { retry_on: refused-stream }
 ";
 
+/// An `EnvoyFilter` that makes all routes of these pods retry in this context.
 fn patch(selects: &str, context: &str, retry_on: &str) -> String {
     let value = format!("{{ route: {{ retry_policy: {{ retry_on: {retry_on} }} }} }}");
     let patch = format!(
@@ -48,6 +58,8 @@ fn patch(selects: &str, context: &str, retry_on: &str) -> String {
 
 #[test]
 fn behind_a_gateway_only_unsafe_retries_of_the_services_sidecar_are_reported() {
+    // The chart's label, or a namespace other than the service's, tells these pods from the
+    // service's.
     let of_the_chart = istio(OTHER_PODS).replace(
         "namespace: shop",
         "namespace: shop, labels: { app.kubernetes.io/name: envoy-idempotency }",
@@ -76,6 +88,7 @@ fn behind_a_gateway_only_unsafe_retries_of_the_services_sidecar_are_reported() {
 fn a_patch_counts_wherever_it_may_reach_the_filters_own_routes() {
     let mut cases = Cases::default();
 
+    // Each row has what the filter selects, and the pods and the context of the patch.
     for (filter, selects, context) in [
         (SIDECAR, SERVICE_PODS, "SIDECAR_INBOUND"),
         (SIDECAR, SERVICE_PODS, "ANY"),
@@ -110,6 +123,7 @@ fn a_patch_that_no_claimed_request_meets_is_not_reported() {
     cases.check();
 }
 
+/// The service's team may validate that patch alone. Any other file without a filter is an error.
 #[test]
 fn only_the_safe_patch_of_a_sidecar_passes_without_a_filter() {
     let mut cases = Cases::default();

@@ -1,4 +1,9 @@
 //! The route table of an execution listener is reported if no covered request can take it.
+//!
+//! `envoy_gateway` and `istio` build a gateway that detaches `/pay`, with an execution listener for
+//! each named table. The control plane derives these names from the Gateway's listeners. A case
+//! lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of the
+//! finding's message, advice or line.
 
 use testkit::manifests::{edit, resource};
 
@@ -28,6 +33,7 @@ listeners:
             "/",
             "filters: [{ type: RequestRedirect }]",
         )
+        // This route has two parents: the listeners `pay` and `second`.
         + &route(
             "pay",
             "eg, sectionName: pay }, { name: eg, sectionName: second",
@@ -41,6 +47,8 @@ listeners:
 fn on_envoy_gateway() {
     let mut cases = Cases::default();
 
+    // A table is `NAMESPACE/GATEWAY/LISTENER` or `http-PORT`. Plain listeners on one port share the
+    // table of the first, so `second` has none.
     for (tables, findings) in [
         (&["shop/eg/pay", "shop/eg/first", "http-81"][..], &[][..]),
         (&["shop/eg/plain"], UNTAKEN),
@@ -62,6 +70,7 @@ fn on_istio_with_the_gateway_api() {
     const TARGET: &str = "targetRefs: [{ kind: Gateway, name: eg }]";
     let mut cases = Cases::default();
 
+    // A table is `http.PORT`, or for HTTPS has the Gateway and the listener in either spelling.
     #[rustfmt::skip]
     let rows = [
         ("http.81", &[][..]),
@@ -95,6 +104,8 @@ servers:
     let files = gateway + &resource("VirtualService", "pay", routes);
     let mut cases = Cases::default();
 
+    // A table is `https.PORT.PORT_NAME.GATEWAY.NAMESPACE`, or `http.PORT`. The pods may serve port
+    // 80 on 8080.
     for (table, findings) in [
         ("https.443.pay.public.shop", &[][..]),
         ("http.80", REDIRECTS),
@@ -108,6 +119,7 @@ servers:
     let forwarding = edit(&files, "httpsRedirect: true", "");
     cases.add(istio(&["http.8080"]) + &forwarding, &[]);
 
+    // A Gateway that the files lack may have the table.
     let with_unseen_gateway = edit(&files, "[public]", "[public, unseen]");
     cases.add(
         istio(&["https.443.https.unseen.shop"]) + &with_unseen_gateway,

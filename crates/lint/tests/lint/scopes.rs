@@ -1,4 +1,10 @@
-//! The finding `scope-forgeable`.
+//! The finding `scope-forgeable`: a client can set a header of the scope, and so pose as another
+//! caller.
+//!
+//! A `Shop` is `envoy/minimal.yaml`, whose rule covers `/payments` and has the scope
+//! `x-account-id`. `behind` puts a filter named `front` before ours, `route` adds a route with
+//! settings for filters, and `set` sets a field below the connection manager. `says` takes words of
+//! the warning, or `""` if there must be none.
 
 use envoy_config::run::Trust;
 use idempotency_lint::run_warnings;
@@ -12,8 +18,10 @@ use crate::{Scratch, read};
 
 const AUTHZ: &str = "ext_authz.v3.ExtAuthz";
 const MUTATION: &str = "header_mutation.v3.HeaderMutation";
+/// The settings with which the server of `ext_authz` sets the scope's header.
 const ALLOWS: &str = "http_service: { authorization_response: { allowed_upstream_headers: { patterns: [{ exact: x-account-id }] } } }";
 const LOGIN: &str = "{ provider_name: login }";
+/// A route's settings that disable the filter `front`.
 const OFF: &str = "{ front: { disabled: true } }";
 
 /// The messages of the finding for this file.
@@ -54,6 +62,8 @@ fn a_header_that_nothing_sets_fails_strict_unless_it_is_allowed() {
 
     check().run().expect(1, "no filter sets x-account-id");
     check().allow("scope-forgeable").run().expect(0, ": ok");
+
+    // `minimal.yaml` accepts the warning by a comment, and the Istio file is no bootstrap.
     assert_says(&read("envoy/minimal.yaml"), "");
     assert_says(&read("envoy/istio/envoyfilter-embedded.yaml"), "");
 }
@@ -88,6 +98,7 @@ fn a_filter_counts_only_if_it_runs_on_each_covered_route() {
         .set("/route_config/virtual_hosts/0/routes/0", "route", &weighted)
         .says("disabled");
 
+    // A filter that is disabled by default counts where a route enables it.
     let off = || shop().set("/http_filters/0", "disabled", "true");
     let on = "{ front: { config: {} } }";
     off().route("/", on).says("");
@@ -103,6 +114,7 @@ fn an_authorization_that_may_be_skipped_does_not_count() {
     ] {
         let shop = || Shop::behind(AUTHZ, &format!("{ALLOWS}, {setting}"));
 
+        // The warning names the setting. Removing the client's header makes it harmless.
         shop().says(setting.split(':').next().unwrap());
         shop()
             .set("/route_config", "internal_only_headers", "[x-account-id]")
@@ -120,6 +132,7 @@ fn an_authorization_that_may_be_skipped_does_not_count() {
 
 #[test]
 fn a_token_counts_only_where_it_is_required() {
+    // Takes the rules of `jwt_authn`. Only the provider `login` sets the header.
     let shop = |rules: &[(&str, &str)]| {
         let rules: Vec<String> = rules
             .iter()
@@ -143,6 +156,7 @@ fn a_token_counts_only_where_it_is_required() {
         .route("/", "{ front: { requirement_name: strict } }")
         .says("");
 
+    // Each of these lets some covered request through without a token of `login`.
     for rules in [
         &[][..],
         &[("prefix: /payments", LOGIN)],
@@ -174,6 +188,7 @@ fn a_script_counts_only_if_it_always_replaces_the_header() {
     shop(&format!("if user then {REPLACE} end")).says("its script");
     shop(&format!("if not user then return end {REPLACE}")).says("its script");
 
+    // A route may replace the script.
     let other = format!("{{ front: {{ source_code: {} }} }}", source(""));
     shop(REPLACE).route("/payments", &other).says("its script");
 }
@@ -188,6 +203,7 @@ fn a_mutation_counts_only_if_it_leaves_nothing_of_the_client() {
     let overwrite = |value: &str| set("OVERWRITE_IF_EXISTS_OR_ADD", value);
     let of_peer = overwrite("%DOWNSTREAM_PEER_SUBJECT%");
 
+    // A value that may be empty leaves the client's header, unless that is removed first.
     for (mutations, is_safe) in [
         (overwrite("a"), true),
         (format!("{{ remove: x-account-id }}, {of_peer}"), true),
@@ -240,6 +256,8 @@ fn internal_only_headers_do_not_count_if_another_header_is_copied_into_the_scope
 
 #[test]
 fn a_copy_is_as_safe_as_the_header_that_it_copies() {
+    // A mutation copies `x-user` into the scope's header, and `verified` makes a server set
+    // `x-user` before that.
     let verifies = ALLOWS.replace("x-account-id", "x-user");
     let copying = |value: &str| {
         Shop::behind(MUTATION, &appending("x-account-id", value)).set(
@@ -261,6 +279,7 @@ fn a_copy_is_as_safe_as_the_header_that_it_copies() {
         .route("/payments", "{ authz: { disabled: true } }")
         .says("copies");
 
+    // Each of these values has a part that the client controls.
     for value in [
         "%REQ(x-user?x-other)%",
         "%QUERY_PARAM(user)%",
@@ -308,6 +327,7 @@ fn internal_only_headers_do_not_count_if_a_client_can_pose_as_internal() {
 
 #[test]
 fn a_header_is_harmless_only_beside_what_tells_each_caller_from_all_others() {
+    // Each row has a second part of the scope, and the warning.
     for (part, says) in [
         (r#"{ "jwt_claim": "sub", "metadata_key": "jwt" }"#, ""),
         (r#"{ "authorization": true }"#, ""),
@@ -324,6 +344,7 @@ fn a_header_is_harmless_only_beside_what_tells_each_caller_from_all_others() {
 
 #[test]
 fn a_header_is_harmless_beside_one_that_always_has_the_verified_subject() {
+    // Each row has the claim in `x-user`, the prefix that requires a token, and the warning.
     for (claim, guarded, says) in [
         ("sub", "/", ""),
         ("tenant", "/", "no filter sets x-account-id"),
@@ -377,6 +398,7 @@ fn the_warning_says_how_to_accept_the_header_of_an_api_key() {
     for text in [run, &bootstrap] {
         let output = Check::new([scratch.put("a.yaml", text)]).run().out;
 
+        // The comment that the advice quotes silences the warning.
         let (_, advice) = output
             .split_once("an API key, accept this with the comment `")
             .unwrap();
@@ -404,6 +426,8 @@ fn each_shipped_bootstrap_with_the_warning_says_what_must_set_the_header() {
 
 #[test]
 fn run_is_warned_of_on_a_public_address_without_a_trusted_proxy() {
+    // Each row has the options of `run`, the scope's header, and the warning. Under `trusted_proxy:
+    // none`, a client's `x-forwarded-user` doesn't count.
     for (options, header, says) in [
         ("", "x-user", ""),
         ("listen: '127.0.0.1:1'", "x-user", ""),
@@ -434,6 +458,8 @@ fn run_itself_warns_by_the_address_and_the_proxy_in_use() {
     let proxy = Trust::LoopbackAnd(vec!["127.0.0.2/32".parse().unwrap()]);
     let accepted = "# validate --allow scope-forgeable";
 
+    // Each row has the file's comment, the address, the trusted proxies, and the number of
+    // warnings.
     for (comment, listen, trust, count) in [
         ("", "0.0.0.0:1", Trust::Unstated, 1),
         ("", "[::]:1", Trust::Nobody, 1),

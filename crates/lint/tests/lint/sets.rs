@@ -1,4 +1,8 @@
 //! `validate` checks files and folders as one set, and says what it left out.
+//!
+//! `filter()` is a `WasmPlugin` without findings, and `routes(name)` a `VirtualService` with unsafe
+//! retries on line 7. `expect` takes the exit code and words of the output: 0 passes, 1 has an
+//! error, and 2 can't be read.
 
 use std::os::unix::fs::symlink;
 
@@ -10,6 +14,7 @@ use testkit::manifests::{HEAD_ONLY, edit, retrying_routes as routes, wasm_plugin
 use crate::harness::{Check, Checked};
 use crate::{Scratch, read};
 
+/// The `findings` or the `notes` of all files, as `FILE:LINE SEVERITY/CODE`.
 fn all(checked: &Checked, member: &str) -> Vec<String> {
     findings::all(&checked.json(), member)
 }
@@ -49,6 +54,7 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
         .run()
         .expect(2, "no YAML or JSON file to check");
 
+    // Kubernetes resources are checked. The nine other paths and a link to the folder are skipped.
     scratch.put("filter.yaml", &filter());
     scratch.put(
         "role.yaml",
@@ -76,6 +82,7 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
             .all(|it| names("skipped").contains(&json!(it)))
     );
 
+    // A broken link gets a warning.
     symlink("gone", scratch.path().join("link.yaml")).unwrap();
     assert_eq!(
         all(
@@ -85,6 +92,7 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
         ["./link.yaml:null warning/unread-file"]
     );
 
+    // A broken file that looks like the filter's, or like routes, is not skipped.
     scratch.put(
         "plugin.json",
         r#"{ "store": { "shared_data": {} }, "rules": [], }"#,
@@ -172,6 +180,7 @@ fn a_named_configuration_or_bootstrap_keeps_its_error_beside_a_good_file() {
     }
 }
 
+/// Two files define the same resource, so they are alternatives.
 #[test]
 fn alternatives_are_each_checked_with_the_other_files() {
     let other = edit(&filter(), "FAIL_RELOAD", "FAIL_OPEN");
@@ -194,6 +203,7 @@ fn alternatives_are_each_checked_with_the_other_files() {
 
 #[test]
 fn a_comment_allows_a_warning_in_its_place_and_no_error() {
+    // The file's comment allows `on_failure` only for the rule `atomic`.
     let renamed = edit(
         &read("envoy/embedded.yaml"),
         r#""name": "atomic""#,
@@ -217,6 +227,7 @@ fn a_comment_allows_a_warning_in_its_place_and_no_error() {
 
 #[test]
 fn the_last_line_says_what_was_not_checked() {
+    // Each row has a file, and what it doesn't show. The text and the JSON both name that.
     for (text, gap) in [
         (HEAD_ONLY.to_owned(), "the Envoy that loads these settings"),
         (filter(), "retries, for lack of routes"),

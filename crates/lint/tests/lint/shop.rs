@@ -18,6 +18,7 @@ impl Shop {
         Self(value_of(&read("envoy/minimal.yaml")))
     }
 
+    /// A shop with a filter named `front` before ours. `fields` is YAML without its braces.
     pub fn behind(kind: &str, fields: &str) -> Self {
         Self::new().with_first_filter("front", kind, fields)
     }
@@ -32,6 +33,7 @@ impl Shop {
         self
     }
 
+    /// Sets the field `name` at the JSON pointer `parent` of the connection manager.
     pub fn set(mut self, parent: &str, name: &str, yaml: &str) -> Self {
         let parent = self.0.pointer_mut(&format!("{MANAGER}{parent}")).unwrap();
         parent[name] = value_of(&format!("value: {yaml}"))["value"].take();
@@ -47,7 +49,8 @@ impl Shop {
         self.set("/route_config/virtual_hosts/0", "routes", &routes)
     }
 
-    /// Replaces the first occurrence of a text in the filter's configuration, which is the first.
+    /// Replaces the first occurrence of a text in the filter's configuration. The filter must still
+    /// be the first of its chain.
     pub fn configured(mut self, from: &str, to: &str) -> Self {
         let place = format!("{MANAGER}/http_filters/0/typed_config/config/configuration/value");
         let plugin = self.0.pointer_mut(&place).unwrap();

@@ -7,6 +7,7 @@ use std::path::Path;
 use crate::harness::Check;
 use crate::project;
 
+/// A run on the folder's inputs, in the order of their names.
 fn check(folder: &Path) -> Check {
     let mut names: Vec<String> = folder
         .read_dir()
@@ -23,6 +24,7 @@ fn check(folder: &Path) -> Check {
     }
 }
 
+/// Compares `output` with `NAME.snap` in the folder.
 fn assert_snapshot(folder: &Path, name: &str, output: &str) {
     insta::with_settings!({
         snapshot_path => folder,

@@ -1,10 +1,15 @@
 //! The findings about the spellings of a path: `path-normalization`, and the note on `\w`.
+//!
+//! A `Shop` is `envoy/minimal.yaml`, whose rule covers `/payments` in every spelling, such as
+//! `/static/../payments`. If Envoy doesn't normalize paths, such a request takes the route of
+//! `/static`. That is a warning if it can change what happens to the payment, and otherwise a note.
 
 use crate::shop::Shop;
 
 const CODE: &str = "path-normalization";
 const JWT: &str = "jwt_authn.v3.JwtAuthentication";
 const FORWARDS: &str = "route: { cluster: payments }";
+/// A route that switches the filter off.
 const OFF: &str =
     "route: { cluster: payments }, metadata: { filter_metadata: { idempotency: { 'off': true } } }";
 
@@ -25,6 +30,8 @@ fn shop_with(condition: &str, settings: &str) -> Shop {
 fn it_is_a_note_if_each_spelling_of_a_payment_is_treated_alike() {
     let only_get = "prefix: /static, headers: [{ name: ':method', string_match: { exact: GET } }]";
 
+    // No spelling of a payment reaches the two routes that are off: one is exact, and one takes
+    // GET.
     for (condition, settings) in [
         ("prefix: /payments", FORWARDS),
         ("prefix: /static", "name: files, route: { cluster: files }"),
@@ -41,6 +48,7 @@ fn it_is_a_note_if_each_spelling_of_a_payment_is_treated_alike() {
 
 #[test]
 fn it_is_a_note_if_another_spelling_is_refused() {
+    // These routes replace the shop's.
     let routes = format!(
         "[{{ match: {{ prefix: /payments }}, {FORWARDS} }}, {{ match: {{ prefix: / }}, direct_response: {{ status: 404 }} }}]"
     );
@@ -88,6 +96,7 @@ fn it_is_a_warning_if_another_spelling_may_be_treated_otherwise() {
 fn it_is_a_warning_if_another_spelling_has_another_record() {
     let path = r#"{ "property": ["request", "url_path"] }"#;
 
+    // The path is a part of the scope, or the key.
     for settings in [
         format!(r#""scope": [{path},"#),
         format!(r#""key": {{ "from": [{path}] }}, "scope": ["#),
@@ -100,6 +109,7 @@ fn it_is_a_warning_if_another_spelling_has_another_record() {
 
 #[test]
 fn it_is_a_warning_if_the_file_lacks_some_routes() {
+    // With `vhds`, virtual hosts come from a server.
     let shop = shop_with("prefix: /payments", FORWARDS).set("/route_config", "vhds", "{}");
 
     assert_eq!(shop.severities(CODE), ["warning"]);
@@ -113,6 +123,8 @@ fn it_is_a_warning_if_another_spelling_may_avoid_the_authentication() {
     let all = required("prefix: /");
     let rbac = "rules: { policies: { open: { permissions: [{ url_path: { path: { prefix: /static } } }] } } }";
 
+    // Each row has a filter, its settings, and the severity. An exemption by prefix, or a
+    // requirement for an exact path, misses other spellings.
     for (kind, fields, severity) in [
         (JWT, format!("rules: [{all}]"), "note"),
         (
@@ -139,6 +151,7 @@ fn it_is_a_warning_if_another_spelling_may_avoid_the_authentication() {
     }
 }
 
+/// Such letters arrive with percent signs, which `\w` doesn't match.
 #[test]
 fn a_regex_whose_word_class_misses_letters_outside_ascii_gets_a_note() {
     for (regex, has_note) in [

@@ -1,4 +1,7 @@
-//! A `release_statuses` that has lost a default.
+//! The warning `rule-statuses`: a list of `release_statuses` has lost a default, so a response that
+//! asks for a retry is replayed.
+//!
+//! The default is `[401, 407, 408, 421, 425, 429, 501, 503]`, and a user's list replaces it.
 
 use crate::Scratch;
 use crate::harness::{Check, Checked};
@@ -27,6 +30,8 @@ fn a_list_that_replaces_the_default_gets_one_warning_with_the_whole_list() {
     assert_eq!(count_warnings(&checked), 1, "{checked:?}");
 
     let advice = "release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]";
+
+    // The output wraps its lines.
     let words: Vec<&str> = checked.out.split_whitespace().collect();
     assert!(words.join(" ").contains(advice), "{checked:?}");
     assert_eq!(count_warnings(&validate(advice)), 0);
@@ -35,6 +40,8 @@ fn a_list_that_replaces_the_default_gets_one_warning_with_the_whole_list() {
 #[test]
 fn a_status_is_reported_only_if_its_class_replays_it() {
     let without_408 = "release_statuses: [401, 407, 421, 425, 429, 501]";
+
+    // A 408 that is listed by itself is replayed on purpose, and without `4xx` it is not replayed.
     for (replayed, warnings) in [("2xx, 4xx", 1), ("2xx, 4xx, 408", 0), ("2xx, 400, 409", 0)] {
         let checked = validate(&format!("{without_408}, replay_statuses: [{replayed}]"));
         assert_eq!(count_warnings(&checked), warnings, "{checked:?}");

@@ -1,12 +1,19 @@
 //! Set-ups that a control plane accepts, and that leave requests unprotected without a sign. Each stands beside its remedy.
+//!
+//! A row has the faulty resources, their findings, and resources without the fault, which have
+//! none. A finding is `SEVERITY/CODE WORDS`, with words of its message, advice or line. It appears
+//! twice if both the filter and its body reader have the fault. All resources are in the namespace
+//! `shop`. `FILTER` has the embedded store, and one rule with the scope `header: a`.
 
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
 
 use crate::harness::Cases;
 use crate::read;
 
+/// This and the next four say where the filter goes: here to Istio's ingress gateway.
 pub const INGRESS: &str = "selector: { matchLabels: { istio: ingressgateway } }";
 pub const SIDECAR: &str = "selector: { matchLabels: { app: pay } }\nmatch: [{ mode: SERVER }]";
+/// The waypoint of the Service `pay`, which is its proxy in an ambient mesh.
 pub const SERVICE: &str = "targetRefs: [{ kind: Service, name: pay }]";
 pub const ON_ROUTE: &str = "targetRefs: [{ kind: HTTPRoute, name: pay }]";
 pub const ON_GATEWAY: &str = "targetRefs: [{ kind: Gateway, name: eg }]";
@@ -27,6 +34,7 @@ pub fn envoy_gateway() -> String {
     policy("p", &[READER, &filter()]) + &buffer() + &route("pay", "eg", "/pay", "")
 }
 
+/// An `HTTPRoute` of this Gateway with one rule, which has this prefix and these further settings.
 pub fn route(name: &str, gateway: &str, prefix: &str, more: &str) -> String {
     let rule = format!("{{ matches: [{{ path: {{ value: {prefix} }} }}], {more} }}");
     resource(
@@ -44,6 +52,7 @@ pub fn deployment(name: &str, labels: &str, replicas: u32) -> String {
     )
 }
 
+/// Limits the filter's rule to these hosts.
 pub fn with_hosts(text: &str, hosts: &str) -> String {
     edit(
         text,
@@ -69,10 +78,12 @@ fn with(text: &str, metadata: &str) -> String {
     )
 }
 
+/// The namespace `shop` with these labels.
 fn namespace(labels: &str) -> String {
     format!("---\nkind: Namespace\nmetadata: {{ name: shop, labels: {{ {labels} }} }}\n")
 }
 
+/// Moves the resources to the namespace `other`.
 fn elsewhere(text: &str) -> String {
     text.replace("namespace: shop", "namespace: other")
 }
@@ -229,6 +240,7 @@ fn identities() -> Rows {
     let authentication =
         |selects| by_claim(&istio(SIDECAR)) + &resource("RequestAuthentication", "a", selects);
 
+    // Each `.` in the entry stands for `envoy.filters.http.`.
     let ordered = |entry: &str| {
         envoy_gateway()
             + &resource(
@@ -273,6 +285,8 @@ fn identities() -> Rows {
 #[rustfmt::skip]
 fn policies() -> Rows {
     let own = envoy_gateway();
+
+    // Someone else's policy, with an entry in this list.
     let other = |target: &str, list: &str| {
         resource(
             "EnvoyExtensionPolicy",
@@ -280,6 +294,8 @@ fn policies() -> Rows {
             &format!("{target}\n{list}: [{{ name: waf }}]"),
         )
     };
+
+    // Of two policies with one target, the older wins.
     let made = |text: &str, year: u32| {
         with(
             text,
@@ -336,6 +352,8 @@ fn stores() -> Rows {
         let spec = format!("scaleTargetRef: {{ kind: Deployment, name: {name} }}\nmaxReplicas: 5");
         pods(1) + &resource("HorizontalPodAutoscaler", "h", &spec)
     };
+
+    // `named` is a Gateway that names the `EnvoyProxy` `e`, and `unnamed` one that names none.
     let named = resource(
         "Gateway",
         "eg",
@@ -359,6 +377,8 @@ fn stores() -> Rows {
         "name: w1,",
         "name: w1, env: { hostKeys: [TOKEN] },",
     );
+
+    // This line continues the `spec` of an `EnvoyProxy`.
     let cluster = "  bootstrap: { value: \"clusters: [{ name: store, connect_timeout: 1s, http2_protocol_options: {} }]\" }\n";
     let complete = with_token.clone() + &proxy("container: { env: [{ name: TOKEN }] }") + cluster;
     let unnamed =

@@ -1,4 +1,7 @@
 //! `validate` finds each thing that an operator must not forget, and nothing in the project's own files.
+//!
+//! Most tests edit a file of `envoy/`. `expect` takes the exit code and words of the output: 0 if
+//! the file passes, perhaps with warnings, and 1 if it has an error.
 
 use serde_json::Value;
 use testkit::config_cases;
@@ -7,6 +10,7 @@ use testkit::files::files;
 use crate::harness::{Check, Checked};
 use crate::{Scratch, read};
 
+/// Returns the JSON report. The shipped files have no authentication, so that finding is allowed.
 fn validate(text: &str) -> Checked {
     let scratch = Scratch::new();
     Check::new([scratch.put("file.yaml", text)])
@@ -54,6 +58,7 @@ fn each_shipped_bootstrap_passes_with_strict_and_so_does_their_folder() {
 
 #[test]
 fn a_link_to_redis_itself_needs_its_framing_filter() {
+    // The link skips Envoy's Redis listener, which is no error.
     let direct = read("envoy/redis.yaml").replace(
         "envoy_internal_address: { server_listener_name: redis_proxy }",
         "socket_address: { address: 127.0.0.1, port_value: 6379 }",
@@ -65,6 +70,8 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
             .all(|finding| finding["code"] == "config"),
         "{ended:?}"
     );
+
+    // The framing filter is known by its name or its code, so both are changed.
     let ended = validate(
         &direct
             .replace("- name: framing", "- name: other")
@@ -80,6 +87,8 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
 #[test]
 fn a_plugin_configuration_is_told_what_the_filter_would_say() {
     let scratch = Scratch::new();
+
+    // These are invalid configurations from the filter's own tests, with the filter's messages.
     for name in [
         "all_at_once",
         "scope_empty",
@@ -101,6 +110,9 @@ fn two_filters_on_one_prefix_and_a_loop_are_found() {
         ("envoy/detached.yaml", "execute-loop"),
     ] {
         let text = read(file);
+
+        // A copy of the filter goes before a router. The first is that for clients, where the two
+        // share their records. The last is the execution listener's, which makes a loop.
         let split = if code == "same-prefix" {
             text.split_once(ROUTER)
         } else {
@@ -120,6 +132,7 @@ fn two_filters_on_one_prefix_and_a_loop_are_found() {
 const RULES: &str = r#"store: { shared_data: {} }
       rules: [{ name: p, scope: [{ header: x-account-id }], on_abandoned: retain, BODY }]"#;
 
+/// A `WasmPlugin` in this phase, whose rule has the settings `body`.
 fn wasm_plugin(phase: &str, body: &str) -> String {
     format!(
         "apiVersion: extensions.istio.io/v1alpha1\nkind: WasmPlugin\nmetadata: {{ name: idem }}\nspec:\n  phase: {phase}\n  \
@@ -128,6 +141,7 @@ fn wasm_plugin(phase: &str, body: &str) -> String {
     )
 }
 
+/// With this, the filter needs no body, which Istio's plugins alone can't hold.
 const NO_BODY: &str = "fingerprint: { body: false, headers: [content-digest] }";
 
 #[test]
@@ -165,6 +179,8 @@ fn the_resources_of_meshes_and_gateways_are_read() {
 #[test]
 fn a_key_that_the_vm_does_not_get_is_found() {
     let protect = r#""protect": { "keys": [{ "id": "a", "env": "IDEM_KEY" }], "hash_key_env": "IDEM_HASH" }, "store":"#;
+
+    // The variables that `validate` misses. The seventh word of a message is the name.
     let missing = |text: &str, variables: &str| -> Vec<String> {
         let text = text.replace(
             "runtime: envoy.wasm.runtime.v8",
@@ -203,6 +219,7 @@ fn a_key_that_the_vm_does_not_get_is_found() {
         [""; 0]
     );
 
+    // Istio lists the variables in `vmConfig`.
     let istio = wasm_plugin("STATS", NO_BODY).replace(
         "store:",
         "protect: { keys: [{ id: a, env: IDEM_KEY }], hash_key_env: IDEM_HASH }\n      store:",
@@ -232,6 +249,7 @@ fn large_hash_records_are_only_a_note_with_a_store_service() {
 
 const ROUTER: &str = "          - name: envoy.filters.http.router\n";
 
+/// The text of a shipped bootstrap from the filter's entry up to the router.
 fn filter_in(text: &str) -> &str {
     text[text.find("          - name: idempotency\n").unwrap()..]
         .split_once(ROUTER)
@@ -261,6 +279,8 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
             filter_at(8)
         )
     };
+
+    // The patch lacks the cluster of Redis, which fails only a strict run.
     let ended = validate(&patch("INSERT_BEFORE")).expect(0, "");
     let missing = findings(&ended)
         .into_iter()
@@ -274,6 +294,7 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
         .expect(1, "");
     validate(&patch("INSERT_FIRST")).expect(1, "filter-order");
 
+    // A mistake in a bootstrap inside a `ConfigMap` is reported at its line of the outer file.
     let bad = read("envoy/embedded.yaml").replace("\"lock_ttl\": \"60s\"", "\"lock_ttl\": 60");
     let indented: String = bad.lines().map(|line| format!("    {line}\n")).collect();
     let map = format!(
@@ -321,6 +342,8 @@ fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
         .position(|line| line.contains(cluster))
         .unwrap()
         + 1;
+
+    // Each row has a text, its replacement, and words of the error on the cluster's line.
     for (right, wrong, says) in [
         (cluster, "records", cluster),
         ("- name: records", "- name: redis", "/backend/redis/"),
@@ -358,6 +381,8 @@ fn metadata_that_the_filter_does_not_read_is_an_error() {
     let lean = read("envoy/embedded.yaml")
         .replace(r#""rules": ["#, r#""route_metadata": false, "rules": ["#);
     validate(&lean).expect(0, "");
+
+    // This turns the file's commented example of a route's metadata on.
     let chosen = lean
         .replace("#   metadata:", "metadata:")
         .replace("or { off: true }", "");

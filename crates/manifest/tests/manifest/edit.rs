@@ -6,6 +6,8 @@ fn part(yaml: &str) -> Part {
     Part::parse(yaml).unwrap()
 }
 
+/// Each case has a source, and its text after `change`. Before the change, it must print as it was,
+/// without a byte order mark.
 #[track_caller]
 fn assert_edit(change: impl Fn(&mut Part), cases: &[(&str, &str)]) {
     for (source, expected) in cases {
@@ -62,6 +64,7 @@ fn an_item_goes_above_the_comment_of_the_next_one() {
 #[test]
 fn a_member_goes_in_front_of_the_next_one() {
     assert_edit(
+        // `set_before` takes the next member's name, and then the new member.
         |root| {
             root.find_mut("l[0]")
                 .unwrap()
@@ -89,6 +92,8 @@ fn an_alias_keeps_its_value_when_its_anchor_changes() {
             ("!ignore a: &a { t: 1s }\na: *a\nb: *a", "!ignore a: &a { t: 1s }\na: { t: 9s }\nb: *a"),
         ],
     );
+
+    // The alias stays if both get the same change.
     assert_edit(
         |root| {
             ["a", "b"]
@@ -107,6 +112,8 @@ fn a_closing_bracket_below_its_name_is_indented() {
         Document::parse(text).unwrap().print().unwrap().text,
         "a: [\n  '1'\n ]\nb:\n  c: {\n    d: '2'\n  }\n"
     );
+
+    // The repair moves no line.
     assert_eq!(
         idempotency_manifest::Node::parse_all(text).unwrap()[0]
             .at(&["b", "c", "d"])
@@ -118,6 +125,7 @@ fn a_closing_bracket_below_its_name_is_indented() {
 
 #[test]
 fn a_result_that_would_mean_something_else_is_refused() {
+    // `|+` keeps the blank line, so an item above that would change the string.
     let mut document = Document::parse("b: 1\na:\n- |+\n  text\n\nc: 2").unwrap();
     document.root.push("a", part("1"));
     assert!(
@@ -127,5 +135,7 @@ fn a_result_that_would_mean_something_else_is_refused() {
             .to_string()
             .starts_with("line 4: text can't be inserted")
     );
+
+    // A text with two documents is refused as well.
     assert!(Document::parse("a: 1\n---\nb: 2").is_err());
 }

@@ -12,7 +12,8 @@ fn manifest(text: String) -> Manifest {
     file.manifest().unwrap()
 }
 
-/// The filter's setting `name` after operations on it, each given by its other fields.
+/// The filter's setting `name` after an `EnvoyPatchPolicy` with these JSON Patch operations on it.
+/// Each is given without its path.
 fn patched(name: &str, operations: &[&str]) -> Option<Value> {
     let filter = "envoy.filters.http.wasm/envoyextensionpolicy/shop/pay/wasm/0";
     let mut spec = "jsonPatches:\n".to_owned();
@@ -46,6 +47,7 @@ fn only_add_and_replace_give_a_setting_their_value() {
     }
 }
 
+/// The policy itself has `failOpen: false`.
 #[test]
 fn a_patch_replaces_the_policys_setting_in_camel_case() {
     assert_eq!(

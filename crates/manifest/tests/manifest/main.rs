@@ -1,6 +1,10 @@
 //! Files become trees that know their lines, or errors that name them.
 //!
 //! Each input has its expected output beside it, in `NAME.snap`. `INSTA_UPDATE=always` writes the outputs anew.
+//!
+//! A set is all files of a run, and a group is those that are applied together. Files are numbered
+//! in the order of their names. `wasm_plugin()` has its rules on line 7, and `retrying_routes` its
+//! retries.
 
 #![allow(
     clippy::disallowed_names,
@@ -96,6 +100,7 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
         ("c.yaml", "static_resources: {}"),
     ]);
 
+    // The bootstrap, file 2, has a group of its own. The Kubernetes resources share the second.
     let set = Set::read(&[scratch.path().to_owned()], false).unwrap();
     assert_eq!(
         Vec::from_iter(set.groups.iter().map(|group| &group.files[..])),
@@ -121,6 +126,7 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
         }
     );
 
+    // A path in the group leads back to the file, and to the path within it.
     let path = format!("{}spec.http[0]", group.path_prefix(1));
     let origin = group.origin(&path, retries);
     assert_eq!(
@@ -141,6 +147,8 @@ fn files_that_are_read_separately_have_a_group_each() {
         Vec::from_iter(set.groups.iter().map(|group| &group.files[..])),
         [[0], [1]]
     );
+
+    // In a group of one file, a span names none.
     assert_eq!(
         set.groups[0].manifest.filters[0].plugin.span_at("rules"),
         Span {

@@ -1,4 +1,9 @@
 //! A detached request's response, which Envoy delivers in parts.
+//!
+//! The module sends such a request as a callout. `Envoy::start` takes the name of a table, and more
+//! settings for the rule. `ask` takes a key and the body's pieces, and returns the status and the
+//! body of the answer. `envoy.response` is what each callout gets, and `Head` is a 201. `runs`
+//! counts executions, and `resets` the callouts that the module has reset.
 
 use super::mock_envoy::Envoy;
 use super::mock_envoy::Part::{Body, Complete, Head, Reset, Trailers};
@@ -48,6 +53,8 @@ fn a_response_counts_only_once_it_is_complete() {
 fn a_response_over_32_mib_is_reset_and_its_request_has_failed() {
     let envoy = Envoy::start("long", DETACHED);
     let half: &[u8] = vec![0; 16 << 20].leak();
+
+    // One byte follows the 32 MiB.
     envoy.response.replace(vec![
         Head,
         Body(vec![half, half]),
@@ -62,6 +69,7 @@ fn a_response_over_32_mib_is_reset_and_its_request_has_failed() {
 
 #[test]
 fn a_request_whose_configuration_ends_during_its_response_does_not_run_again() {
+    // Both configurations share one table.
     let [old, new] = [(); 2].map(|()| Envoy::start("ends_in_response", DETACHED));
     old.response.replace(vec![Head, Body(vec![b"pa"])]);
     let http = old.post("a", "");
@@ -81,6 +89,7 @@ fn bodies_that_arrive_together_share_the_limit_and_the_one_that_is_dropped_has_s
     envoy.response.replace(vec![Head]);
     let [first, second, dropped] = ["a", "b", "c"].map(|key| envoy.post(key, ""));
 
+    // `send` returns `false`, because a detached request is not forwarded.
     assert!(
         [&first, &second, &dropped]
             .iter()

@@ -54,8 +54,10 @@ pub struct Http {
     pub is_over: Cell<bool>,
 }
 
+/// The module's way to schedule an event: the queue, and the kind of `Call` that it makes.
 struct Scheduler(Sender<Call>, fn(u64) -> Call);
 
+/// Exports each function as `envoy_dynamic_module_callback_NAME`. Names joined by `|` share a body.
 macro_rules! callbacks {
     ($(fn $($name:ident)|+($($arguments:tt)*) -> $result:ty $body:block)*) => {
         $(callbacks! { $($name)|+, ($($arguments)*), $result, $body })*
@@ -184,6 +186,7 @@ fn text_of(buffer: Buffer) -> String {
     String::from_utf8(unsafe { buffer.bytes() }.to_vec()).unwrap()
 }
 
+/// The lines in the ABI's form, which points into the texts.
 fn lend(lines: &[[&'static str; 2]]) -> Vec<Line> {
     let lend = |line: &[&str; 2]| line.map(|text| Buffer::of(text.as_bytes()));
     lines
@@ -199,7 +202,8 @@ impl Http {
         unsafe { (transmute::<&Self, abi::Filter>(self), self.module.get()) }
     }
 
-    /// Completes and destroys the stream while the module is still sending its response.
+    /// Completes and destroys the stream with this reply, even while the module is still sending
+    /// its response.
     pub fn end(&self, reply: &str) {
         if !self.is_over.replace(true) {
             self.reply.replace(reply.to_owned());
@@ -209,7 +213,8 @@ impl Http {
         }
     }
 
-    /// Delivers body chunks. Returns whether the module continues.
+    /// Delivers body chunks to `hook`, and buffers those that it holds. Returns whether the module
+    /// continues.
     fn receive(&self, kinds: abi::Body, pieces: &[&str], hook: impl Fn(bool) -> u32) -> bool {
         let [buffered, received] =
             [kinds.buffered, kinds.received].map(|kind| &self.bodies[kind as usize]);
@@ -238,7 +243,7 @@ impl Http {
         runs
     }
 
-    /// Delivers the service's response.
+    /// Delivers the service's response, `201 paid`. The stream's own reply is then `ran`.
     pub fn respond(&self) {
         let (filter, module) = self.sides();
         self.lines[abi::RESPONSE_HEADERS as usize].replace(vec![[":status", "201"]]);
@@ -312,11 +317,13 @@ impl Envoy {
         envoy
     }
 
+    /// Destroys the configuration.
     pub fn end(&self) {
         unsafe { envoy_dynamic_module_on_http_filter_config_destroy(self.plugin.get()) };
     }
 
-    /// Delivers the request headers.
+    /// Delivers the request headers. The module panics at the place `panics_in`, unless that is
+    /// empty.
     pub fn post(&'static self, key: &'static str, panics_in: &'static str) -> Rc<Http> {
         let ((module, lines, bodies), (reply, is_over)) = Default::default();
         let http = Rc::new(Http {
@@ -369,6 +376,7 @@ impl Envoy {
         }
     }
 
+    /// Delivers one part of the response to the callout with this number.
     pub fn send_part(&self, id: u64, part: &Part) {
         let (config, plugin) =
             unsafe { (transmute::<&Self, abi::Config>(self), &*self.plugin.get()) };

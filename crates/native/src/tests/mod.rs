@@ -1,5 +1,10 @@
 //! Runs the hooks against a mock Envoy so that Miri can check their `unsafe` code:
 //! `make native-miri`.
+//!
+//! `Envoy::start` takes the name of a table, and more settings for the rule. `post` sends a head
+//! with a key, and names a hook that is to panic, if any. `send` adds the body's pieces, and says
+//! whether the request is forwarded. `ask` makes a whole request. It returns `ran` if that was
+//! forwarded, and otherwise the status and the body: `201 paid` is a replay or a detached response.
 
 #![allow(
     clippy::undocumented_unsafe_blocks,
@@ -84,6 +89,7 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
         let streams: Vec<_> = keys.iter().map(|key| envoy.post(key, "")).collect();
         assert!(streams.iter().all(|http| !http.send(&["1"])));
 
+        // Each turn runs one callback, which may send and answer at most 64 requests.
         let open = || streams.iter().filter(|http| !http.is_over.get());
         while open().count() > 0 {
             let (runs, waiting) = (envoy.runs.get(), open().count());
@@ -104,6 +110,7 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
             }
         }
 
+        // The module may still have events for requests whose clients have left.
         while let Ok(call) = envoy.calls.1.try_recv() {
             if let Call::Config(event) = call {
                 envoy.execute(event);
@@ -149,6 +156,7 @@ fn the_answers_of_one_callback_share_its_bound_on_bytes() {
         .collect();
     assert!(streams.iter().all(|http| !http.send(&["1"])));
 
+    // Each turn runs one callback. Its bound is 4 MiB, which is four of these answers.
     let open = || streams.iter().filter(|http| !http.is_over.get());
     while let Some(last) = open().next_back() {
         let (waiting, (filter, module)) = (open().count(), last.sides());
@@ -175,6 +183,7 @@ fn the_answers_of_one_callback_share_its_bound_on_bytes() {
 
 #[test]
 fn streams_may_outlive_their_configuration() {
+    // Both configurations share one table.
     let [old, new] = [(); 2].map(|()| Envoy::start("ends", ""));
     let [sent, unsent] = ["a", "b"].map(|key| old.post(key, ""));
     assert!(sent.send(&["1"]));
@@ -183,6 +192,7 @@ fn streams_may_outlive_their_configuration() {
     sent.respond();
     assert!(!unsent.send(&["1"]) && unsent.answer().starts_with("503 "));
 
+    // The response came too late to be stored, so its key is still in flight.
     assert!(new.ask("a", &["1"]).starts_with("409 "));
     assert_eq!(
         (&*new.ask("b", &["1"]), old.runs.get(), new.runs.get()),
@@ -219,6 +229,8 @@ fn a_stream_may_be_destroyed_by_the_head_of_its_replay() {
     assert_eq!(envoy.ask("a", &["1"]), "ran");
 
     let retry = envoy.post("a", "");
+
+    // This header makes the mock destroy the stream as soon as it gets the response's head.
     retry.lines[abi::REQUEST_HEADERS as usize]
         .borrow_mut()
         .push(["x-reset", "at the head"]);
@@ -232,6 +244,7 @@ fn a_stream_may_be_destroyed_by_the_head_of_its_replay() {
 
 #[test]
 fn a_panic_about_one_callout_leaves_the_others_their_answers() {
+    // Each row has the place of the panic, and the executions. The first comes before `a` is sent.
     for (place, runs) in [
         ("config_scheduled", 1),
         ("callout_response", 2),

@@ -1,4 +1,9 @@
 //! The rows, the file and the engine's memory have bounds.
+//!
+//! The tests give the engine the filter's Redis commands, and read its replies as words, such as
+//! `claimed 1` with the attempt. `claim_ref` takes the numbers of a key and an owner. A claim lasts
+//! for `LEASE` and a record for `LIFE`, on a clock that only `advance` moves. `say` works on a
+//! connection, without an engine. An engine also sweeps, which deletes expired rows.
 
 use std::ops::Range;
 
@@ -16,6 +21,7 @@ crate::on_both![
     at_its_limit_a_store_refuses_only_new_keys_until_records_expire,
 ];
 
+/// Stores a completed record for each key, with a response of this many bytes.
 fn fill(backend: &mut dyn Backend, keys: Range<u64>, bytes: usize) {
     // Real keys are hashes.
     let holders: Vec<_> = keys
@@ -38,6 +44,7 @@ fn ask(engine: &Engine, operation: &Operation) -> String {
 }
 
 fn expired_rows_go_in_small_batches_and_the_others_stay(database: &Database) {
+    // Of 1,000 expired keys, ten are used again, beside 20 new ones.
     fill(&mut database.connect(), 0..1_000, 10);
     database.advance(LIFE);
     fill(&mut database.connect(), 990..1_020, 10);
@@ -46,6 +53,8 @@ fn expired_rows_go_in_small_batches_and_the_others_stay(database: &Database) {
         (database.rows().len() <= 30).then_some(())
     });
     assert_eq!(database.rows().len(), 30);
+
+    // A sweep deletes at most 256 rows, and the 990 take three full ones.
     let sweeps = database.sweeps.lock().unwrap();
     assert!(
         sweeps.iter().sum::<usize>() >= 3 * 256 && sweeps.iter().all(|rows| *rows <= 256),
@@ -63,6 +72,8 @@ fn at_its_limit_a_store_refuses_only_new_keys_until_records_expire(database: &Da
         &mut database.connect(),
         &[claim(&running), complete(&ended, b"kept")],
     );
+
+    // A megabyte of responses is twice the limit.
     fill(&mut database.connect(), 10..1_010, 1_000);
     let engine = database.engine(Some(500_000));
     assert_eq!(submit(&engine, &new).recv(), Ok(Outcome::Full));
@@ -70,6 +81,8 @@ fn at_its_limit_a_store_refuses_only_new_keys_until_records_expire(database: &Da
         engine.trouble().map(|error| error.kind),
         Some(ErrorKind::Full)
     );
+
+    // Known keys are still replayed, claimed again, renewed and completed.
     assert!(ask(&engine, &claim(&claim_ref(2, 2))).ends_with(" kept"));
     assert_eq!(ask(&engine, &claim(&running)), "claimed 1");
     let renew = Operation::Write(
@@ -95,6 +108,9 @@ fn at_its_limit_a_store_refuses_only_new_keys_until_records_expire(database: &Da
 #[test]
 fn the_size_of_a_file_levels_off_under_steady_load() {
     let (database, mut sizes) = (Database::sqlite(), Vec::new());
+
+    // A record lives for six rounds, so the file has its full size by round 8, and then grows by
+    // less than a tenth.
     for round in 0..24 {
         let mut connection = database.connect();
         fill(
@@ -114,7 +130,8 @@ fn the_size_of_a_file_levels_off_under_steady_load() {
     );
 }
 
-/// A step of the upload of a response of `total` bytes.
+/// A step of the upload of a large response, which has `total` bytes. The step `outcome` stores a
+/// short stand-in for it, and each `part` has an offset and its bytes.
 fn upload(key: u64, total: usize, step: [&str; 3]) -> Words {
     let mut words = command(&complete(&claim_ref(key, 1), total.to_string().as_bytes()));
     words[1] = SCRIPTS.upload.sha1.into();
@@ -127,6 +144,8 @@ fn unfinished_uploads_take_bounded_memory_until_no_retry_waits_for_them() {
     const TOTAL: usize = 32 << 20;
     let database = Database::sqlite();
     let engine = database.engine(None);
+
+    // Begins an upload, and says whether there is room for its parts. All uploads share 128 MiB.
     let begin = |key| {
         assert_eq!(
             said(&replies(&engine, &[upload(key, TOTAL, ["outcome", "60000", "ran"])])[0]),
@@ -142,11 +161,15 @@ fn unfinished_uploads_take_bounded_memory_until_no_retry_waits_for_them() {
         ask(&engine, &claim(&claim_ref(5, 2))).starts_with("in_flight"),
         "the outcome is stored"
     );
+
+    // Completing key 1 ends its upload, and makes room for one more.
     assert_eq!(
         ask(&engine, &complete(&claim_ref(1, 1), b"small")),
         "applied"
     );
     assert_eq!([6, 7].map(begin), [true, false]);
+
+    // The abandoned uploads go, and a retry gets the stand-in.
     database.advance(LEASE);
     wait_until(PATIENCE, "room for parts", || begin(8).then_some(()));
     assert!(ask(&engine, &claim(&claim_ref(2, 2))).ends_with(" ran"));
@@ -156,6 +179,8 @@ fn unfinished_uploads_take_bounded_memory_until_no_retry_waits_for_them() {
 fn a_new_upload_has_none_of_the_parts_of_an_earlier_one() {
     let database = Database::sqlite();
     let (mut connection, mut batches) = (database.connect(), Batches::default());
+
+    // Takes these steps for a response of six bytes, and returns the last reply.
     let mut steps = |steps: &[[&str; 3]]| {
         let commands: Vec<_> = steps.iter().map(|step| upload(1, 6, *step)).collect();
         said(

@@ -1,4 +1,9 @@
 //! What a batch answers when its commit is slow, fails, or loses to a rival.
+//!
+//! A batch is the operations that share one read and one commit. `say` runs one, and returns the
+//! replies as words, such as `claimed 2` with the attempt. `connect_with` takes a hook that gets
+//! each commit, and may carry it out. `claim_ref` and `release` take the numbers of a key and an
+//! owner: 1 is our own, and 2 the rival. `in_each_form!` runs each case on SQLite and PostgreSQL.
 
 use std::sync::mpsc;
 
@@ -68,11 +73,13 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
         );
     }
 
+    // The failed release and the failed result have changed nothing.
     assert_eq!(
         first_words(&say(&mut sound, &[rival(3), rival(4)])),
         ["in_flight"; 2]
     );
 
+    // This commit succeeds, but reports a failure.
     let mut unconfirmed =
         database.connect_with(|commit| commit().and(failure(ErrorKind::Unavailable)));
     // The row is there, but a repeated claim must not take that for a safe commit.
@@ -86,6 +93,7 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
 }
 
 fn no_reply_precedes_its_commit(database: &Database) {
+    // After each commit, the hook says that it has arrived, and waits at the gate.
     let ((arrive, arrived), (open, gate)) = (mpsc::channel(), mpsc::channel());
     let held = database.connect_with(move |commit| {
         let won = commit();
@@ -107,6 +115,8 @@ fn no_reply_precedes_its_commit(database: &Database) {
     ];
     let outcomes = operations.map(|operation| submit(&engine, &command(&operation)));
 
+    // The probe, which is the engine's first commit, passes. The batch's is held, and nothing is
+    // answered.
     open.send(()).unwrap();
     arrived.recv_timeout(PATIENCE).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome.try_recv().is_err()));
@@ -119,6 +129,7 @@ fn no_reply_precedes_its_commit(database: &Database) {
     );
 }
 
+/// A swap writes a row only if nobody has changed it since it was read.
 fn a_lost_swap_is_decided_again(database: &Database) {
     let own = |key| claim_ref(key, 1);
     say(&mut database.connect(), &[claim(&own(2)), claim(&own(3))]);

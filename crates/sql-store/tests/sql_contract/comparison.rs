@@ -1,4 +1,9 @@
 //! Random commands of four filters get the same bytes from a database as from the scripts in a real Redis.
+//!
+//! A `Filter` is the real encoder of commands, for hash records or compact ones (`FORMS`). A
+//! command's words are `EVALSHA`, the script's digest, 1, the key, a nonce, a deadline, and the script's
+//! arguments. A reply's are the nonce, the time, and the result. Redis reads the database's test
+//! clock from its key `clock`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -36,6 +41,7 @@ const REPLIES: [(&str, &str); 7] = [
     ("upload", "late applied stale tombstone received no_outcome"),
     ("download", "late part changed"),
 ];
+/// The batches of one sequence.
 const STEPS: usize = 60;
 
 /// A database and a real Redis that get the same commands.
@@ -46,6 +52,7 @@ struct Twins<'a> {
     redis: RedisServer,
     /// The digest of each script on virtual time, by its own.
     digests: BTreeMap<&'static [u8], String>,
+    /// Each operation with each result that it has had.
     seen: BTreeSet<(&'static str, Vec<u8>)>,
     /// The sequence so far.
     log: String,
@@ -70,7 +77,8 @@ impl<'a> Twins<'a> {
         }
     }
 
-    /// The database takes the commands as one batch.
+    /// Gives the commands to both, asserts that their replies are equal, and returns these. The
+    /// database takes them as one batch.
     fn exchange(&mut self, commands: &[Words]) -> Vec<Vec<u8>> {
         let mut message = Vec::new();
         encode_command(
@@ -111,6 +119,8 @@ impl<'a> Twins<'a> {
     fn for_redis(&self, words: &Words) -> Words {
         let mut changed = words.clone();
         changed[1] = self.digests[&*words[1]].clone().into();
+
+        // The word at this index is the most bytes that the reply may carry.
         for (_, at) in [("claim", 15), ("download", 9)]
             .into_iter()
             .filter(|it| it.0 == operation_of(words))
@@ -150,6 +160,7 @@ fn any_text(rng: &mut Rng, word: &str) -> String {
     }
 }
 
+/// A random operation on the key: nine of twenty are claims, and five are completions.
 fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) -> Operation {
     let fingerprint = Fingerprint::from_bytes([if one_in(rng, 8) { 2 } else { 1 }; 32]);
     let attempt = rng.choice([1, 1, 2, u32::MAX]).unwrap();
@@ -211,7 +222,8 @@ fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) ->
     Operation::Write(holder, write)
 }
 
-/// Filters lose replies and crash, and their commands arrive late.
+/// Plays one random sequence on one or two keys. Filters lose replies and crash, and their commands
+/// arrive late.
 fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
     let mut rng = Rng::with_seed(seed);
     let (keys, owners) = (rng.u64(1..3), rng.u8(1..4));
@@ -224,6 +236,8 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
         for filter in &mut filters {
             if one_in(&mut rng, 4) {
                 let key = 2 * seed + rng.u64(..keys);
+
+                // One operation in four suspects an outage of the store.
                 filter.submit(
                     any_operation(&mut rng, key, owners, responses),
                     one_in(&mut rng, 4),
@@ -265,6 +279,7 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
             }
         }
 
+        // Time moves, also to just before and exactly at the end of a lease.
         if one_in(&mut rng, 4) {
             let [instant, deadline, wait] = [1, 125, 5_000].map(Duration::from_millis);
             let pauses = [

@@ -1,4 +1,9 @@
 //! The suite that every store has to pass, and what two engines on one database add to it.
+//!
+//! An engine is the thread that answers the filter's Redis commands from the database. A `Filter`
+//! is the real encoder of those commands, for hash records or compact ones (`FORMS`). `claim_ref`
+//! takes the numbers of a key and an owner. A claim lasts for `LEASE` and a record for `LIFE`, on a
+//! clock that only `advance` moves. `in_each_form!` runs each case on SQLite and PostgreSQL.
 
 use std::time::Duration;
 
@@ -32,6 +37,8 @@ impl Pair<'_> {
         self.filters.rotate_left(1);
         let [(filter, engine), (_, other)] = &mut self.filters;
         filter.submit(operation, false);
+
+        // The other engine carries the command out first, and the filter never gets that reply.
         if self.loses_replies {
             replies(other, &filter.send());
             assert_eq!(filter.lose(), []);
@@ -67,12 +74,15 @@ fn two_engines_keep_the_contract_also_where_every_reply_is_lost_once(database: &
 
 fn of_claims_that_race_on_two_engines_one_is_granted(database: &Database) {
     let engines = [(); 2].map(|()| database.engine(None));
+
+    // Each row has the time that passes after its round, and the winner's reply with its attempt.
     // The keys are new, then abandoned, then expired while the engines sweep.
     for (round, (pause, granted)) in (0..).zip([
         (LEASE, "claimed 1"),
         (LIFE, "claimed 2"),
         (LIFE, "claimed 1"),
     ]) {
+        // Four new owners claim the key, two on each engine.
         let race = |key| {
             [0, 1, 2, 3].map(|rival: u8| {
                 submit(
@@ -82,6 +92,7 @@ fn of_claims_that_race_on_two_engines_one_is_granted(database: &Database) {
             })
         };
         for outcomes in (0..400).map(race).collect::<Vec<_>>() {
+            // `claimed` sorts before `in_flight`.
             let mut words = outcomes.map(|outcome| said(&reply(&outcome)));
             words.sort();
             assert_eq!(words[0], granted);
@@ -94,12 +105,14 @@ fn of_claims_that_race_on_two_engines_one_is_granted(database: &Database) {
     }
 }
 
-/// The parts are in the memory of one engine.
+/// A large response is uploaded in several commands, whose parts are in the memory of one engine.
 fn an_upload_goes_on_when_another_engine_takes_over_at_any_step(database: &Database) {
     let ([first, second], whole) = (
         [(); 2].map(|()| database.engine(None)),
         response(3, 700_000),
     );
+
+    // The first engine gets `step` messages, and the second the rest. Each round has its own key.
     for step in 0..5 {
         let mut filter = Filter::new(FORMS[0]);
         filter.run(claim(&claim_ref(step, 1)), &first);

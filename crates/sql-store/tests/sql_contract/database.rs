@@ -31,8 +31,11 @@ pub struct Database {
 
 /// Takes the commit, and may carry it out.
 pub type Hook = Box<dyn FnMut(&mut dyn FnMut() -> Swapped) -> Swapped + Send>;
+/// For each row of a commit, whether it was written. It isn't if another writer was faster.
 pub type Swapped = Result<Vec<bool>, Error>;
 
+/// A real connection that reads the test's clock, counts its sweeps, and gives its commits to a
+/// hook.
 pub struct Connection {
     pub form: Form,
     inner: Box<dyn Backend>,
@@ -57,6 +60,7 @@ impl Database {
         }
     }
 
+    /// A database on this server, or in an SQLite file for `None`.
     pub fn without_tables(server: Option<Postgres>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let name = server
@@ -73,6 +77,7 @@ impl Database {
         }
     }
 
+    /// Creates the tables, by starting an engine and closing it.
     fn created(self) -> Self {
         self.location
             .serve(Purpose::Run, None)

@@ -1,4 +1,7 @@
 //! The filter's own encoder, and the ways on which its commands reach a database.
+//!
+//! `say` and `batch` work directly on a connection. `submit` and `replies` go through an engine,
+//! which is the thread that gathers commands into batches.
 
 use std::sync::mpsc::{self, Receiver};
 
@@ -12,13 +15,15 @@ use idempotency_sql_store::{Backend, Batches, Call, Engine, Error, Outcome, enco
 use testkit::PATIENCE;
 use testkit::redis_store::fixture::{PREFIX, TIMEOUT, answers, only};
 
+/// The scripts for hash records, and those for compact ones.
 pub const FORMS: [Scripts; 2] = [SCRIPTS, COMPACT_SCRIPTS];
 /// The filter's clock stands still, so nothing times out.
 const NOW: Timestamp = Timestamp::from_millis(1_000);
 
-/// A command, from `EVALSHA` on.
+/// A command as `EVALSHA`, the script's digest, the number of keys, the key, and the arguments.
 pub type Words = Vec<Vec<u8>>;
 
+/// The filter's side of a stream to the store, without a network.
 pub struct Filter {
     pipeline: Pipeline,
     context: Context,
@@ -51,11 +56,13 @@ impl Filter {
         self.pipeline.submit(job);
     }
 
+    /// The commands of the filter's next message.
     pub fn send(&mut self) -> Vec<Words> {
         let message = self.pipeline.next_message(&mut self.context, NOW);
         arrays(&message)
     }
 
+    /// Returns the operations that these replies end, each with its ticket.
     pub fn receive(&mut self, replies: &[Vec<u8>]) -> Vec<(u64, Answer)> {
         let mut settled = Vec::new();
         assert!(
@@ -91,6 +98,7 @@ impl Filter {
 
 /// An operation in one command, without a deadline.
 pub fn command(operation: &Operation) -> Words {
+    // The nonce, which the reply repeats, is 7.
     let words = operation.argv(PREFIX, &SCRIPTS, script::Call::Name, 7, u64::MAX);
     words.iter().map(|word| word.to_vec()).collect()
 }
@@ -124,6 +132,7 @@ pub fn operation_of(words: &Words) -> &'static str {
         .0
 }
 
+/// The command as the engine takes it.
 pub fn call(words: &Words) -> Option<Call> {
     Call::decode(
         operation_of(words),

@@ -1,4 +1,7 @@
 //! Forces one form of PostgreSQL's statements, which the store chooses by the number of rows.
+//!
+//! There is one form for a single row, and one for several. Forcing either lets every test cover
+//! both.
 
 use std::time::Duration;
 
@@ -13,11 +16,12 @@ pub enum Form {
     Either,
     /// A batch is taken apart.
     OneRow,
-    /// A row that doesn't exist is added.
+    /// A single row becomes a batch, together with a row that doesn't exist.
     Batch,
 }
 
 impl Form {
+    /// Reads the rows in this form.
     pub fn read(
         self,
         backend: &mut dyn Backend,
@@ -46,6 +50,7 @@ impl Form {
         }
     }
 
+    /// Writes each row if it still has its expected version, and says for each whether it had.
     pub fn swap(self, backend: &mut dyn Backend, swaps: &[Swap<'_>], within: Duration) -> Swapped {
         match (self, swaps) {
             (Self::OneRow, _) => {
@@ -56,6 +61,8 @@ impl Form {
                 Ok(won)
             }
             (Self::Batch, [one]) => {
+                // This swap expects a version of a row that doesn't exist, so it loses and writes
+                // nothing.
                 let loser = Swap {
                     key: &absent_key(),
                     expected: Some(-1),

@@ -21,7 +21,8 @@ mod pinned;
 mod postgres;
 mod wire;
 
-/// Declares a test on each database for each function, which takes an empty one.
+/// Declares a test on SQLite and one on PostgreSQL for each function, which takes an empty
+/// database.
 macro_rules! on_both {
     ($($case:ident,)*) => {
         mod sqlite {

@@ -1,5 +1,10 @@
-//! Follows the comparison's advice, and the safe ways of docs/operate/upgrade.md, on a simulated proxy. Each test
-//! counts how often the service ran.
+//! Follows the advice of `validate --against`, and the safe ways of docs/operate/upgrade.md, on a
+//! simulated proxy. Most tests first show the harm of a direct change, and then that the advised
+//! way avoids it.
+//!
+//! A `Memory` is the clock and the embedded store, which outlive each `Proxy`. The usual request is
+//! `POST /pay` from `x-account-id: alice`. A row such as `(&new, 2)` has a configuration, and how
+//! often the payment runs under it.
 
 use std::time::Duration;
 
@@ -12,9 +17,11 @@ use simulation::reference::ReferenceStore;
 
 use super::truth::load;
 
+/// The outcome of a request that reaches the service.
 const RAN: &str = "forwarded";
 const REPLAYED: &str = "replayed 201 paid";
 const MINUTE: Duration = Duration::from_secs(60);
+/// The default `record_ttl`.
 const TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Makes the request of a client with this key.
@@ -36,12 +43,14 @@ fn on_new_path(key: &str) -> Request {
         .with("x-tenant", "a")
 }
 
+/// A webhook's event, whose key is the `id` in its body.
 fn event(key: &str) -> Request {
     Request::post("", json!({ "id": key, "type": "paid" }).to_string())
         .without("idempotency-key")
         .with("content-type", "application/json")
 }
 
+/// The rule `pay`, for `/pay` and by account, with these settings.
 fn rule(settings: Value) -> Value {
     let mut rule = json!({ "name": "pay", "match": { "path": { "prefix": "/pay" } }, "scope": [{ "header": "x-account-id" }] });
     for (name, value) in settings.as_object().unwrap() {
@@ -54,6 +63,7 @@ fn with_rules(rules: &[Value]) -> Value {
     json!({ "store": { "shared_data": { "max_records": 1024 } }, "rules": rules })
 }
 
+/// A configuration whose one rule has these settings.
 fn with(settings: Value) -> Value {
     with_rules(&[rule(settings)])
 }
@@ -62,6 +72,8 @@ fn key_from(sources: Value) -> Value {
     with(json!({ "key": { "from": sources } }))
 }
 
+/// A configuration with these encryption keys, the one that encrypts new records, and the variable
+/// of the hash key.
 fn protected(ids: &[&str], seal_with: Option<&str>, hash_key: &str) -> Value {
     let keys: Vec<Value> = ids
         .iter()
@@ -96,7 +108,8 @@ fn send(memory: &Memory, config: &Value, request: &Request) -> String {
     outcome
 }
 
-/// Asserts what the change does to a retry, and that the comparison gives this advice.
+/// Asserts that the outcome of a retry after the change begins with `harm`, and that the comparison
+/// gives this advice.
 #[track_caller]
 fn assert_advised(old: &Value, new: &Value, client: Client, harm: &str, advice: &str) {
     let memory = Memory::default();
@@ -111,7 +124,8 @@ fn assert_advised(old: &Value, new: &Value, client: Client, harm: &str, advice: 
     );
 }
 
-/// A service whose clients pay after each step of its operator, and retry all their payments.
+/// A service whose clients pay after each step of its operator, and retry all their payments. Each
+/// step asserts that every retry is replayed, and that no payment has run twice.
 struct Shop {
     memory: Memory,
     config: Value,
@@ -146,6 +160,7 @@ impl Shop {
         self.change_with_allow(config)
     }
 
+    /// Takes a step that the comparison may refuse, as with `--allow`.
     #[track_caller]
     fn change_with_allow(&mut self, config: &Value) -> &mut Self {
         self.config = config.clone();
@@ -198,6 +213,7 @@ impl Shop {
     }
 }
 
+/// While one of these sources has a value, the body's `id` is not read as a key of its own.
 #[test]
 fn a_source_that_silences_others_is_not_to_be_listed_beside_them() {
     let id = json!({ "body": "/id" });
@@ -235,6 +251,8 @@ fn no_change_of_the_sources_runs_a_retry_again_without_saying_so() {
         header,
         id,
     ];
+
+    // All valid lists of one or two sources are compared with each other.
     let mut configs = Vec::new();
     for first in &sources {
         configs.push(key_from(json!([first])));
@@ -267,6 +285,8 @@ fn no_change_of_the_sources_runs_a_retry_again_without_saying_so() {
             second_runs += usize::from(runs_twice);
         }
     }
+
+    // Enough of the changes are harmful for the test to mean something.
     assert!(second_runs > configs.len(), "{second_runs}");
 }
 
@@ -355,6 +375,7 @@ fn no_record_outlives_the_advised_pause() {
         assert!(advice.contains("stopped retrying, at most 24h"), "{advice}");
     }
 
+    // After the pause, even the old configuration runs the first key again.
     let mut shop = Shop::open(&old, with_header);
     shop.pause().memory.pass(MINUTE);
     assert_eq!(send(&shop.memory, &old, &with_header("key-1")), RAN);
@@ -373,6 +394,8 @@ fn a_fingerprint_changes_by_way_of_previous() {
 
     let both = with_fingerprint(json!({ "body": value, "previous": [{}] }));
     assert!(changes(&both, &new)[0].advice.starts_with("keep it"));
+
+    // The new fingerprint is first only accepted, then written, and after a TTL the only one.
     Shop::open(&old, event_with_header)
         .change(&with_fingerprint(
             json!({ "previous": [{ "body": value }] }),
@@ -416,6 +439,9 @@ fn an_encryption_key_stays_for_the_ttl() {
 fn clients_change_a_ttl_before_a_limit() {
     let old = with(json!({}));
     let sources = json!([{ "header": "idempotency-key" }, { "header": "x-key" }]);
+
+    // Each row has a stricter configuration, a client that it refuses, and the status of the
+    // refusal.
     let rows: [(Value, Client, &str); 4] = [
         (
             with(json!({ "key": { "max_length": 16 } })),
@@ -454,6 +480,9 @@ fn clients_change_a_ttl_before_a_second_source_gets_a_valid_key() {
     let sources = json!([{ "header": "idempotency-key" }, { "header": "x-key" }]);
     let old = with(json!({ "key": { "from": sources, "max_length": 16 } }));
     let new = key_from(sources);
+
+    // The client's second key is too long to count under the old limit, and conflicts under the
+    // new.
     let client: Client = |key| with_header(key).with("x-key", key.repeat(4));
     assert_advised(&old, &new, client, "400", "change the clients first");
 
@@ -472,6 +501,8 @@ fn an_abandoned_record_stays_blocked_with_retain() {
 
     for (on_abandoned, executions) in [("takeover", 2), ("retain", 1)] {
         let memory = Memory::default();
+
+        // The first request is never answered, and its lease ends.
         let mut crashed = Proxy::new(&memory, &policy("retain"));
         crashed.send(&with_header("k"));
         memory.pass(MINUTE * 30);
@@ -517,6 +548,8 @@ fn clients_end_their_calls_a_ttl_before_a_shorter_grpc_end_timeout() {
 
     let memory = Memory::default();
     let mut executions = 0;
+
+    // Makes a call whose client keeps its stream open for this long, and returns the outcome.
     let mut call = |config: &Value, key: &str, open_seconds: u64| {
         let mut proxy = Proxy::new(&memory, config);
         let id = proxy.begin(&Request::grpc(key, "message"));
@@ -534,9 +567,11 @@ fn clients_end_their_calls_a_ttl_before_a_shorter_grpc_end_timeout() {
         outcome
     };
 
+    // A call of 3 s fits the old timeout, and its retry fails under the new one.
     assert_eq!(call(&old, "slow", 3), RAN);
     assert!(!call(&new, "slow", 3).starts_with("replayed"));
 
+    // The advised way keeps the old timeout for a TTL, while the clients become prompt.
     memory.pass(TTL.saturating_sub(MINUTE));
     assert!(call(&old, "slow", 3).starts_with("replayed"));
     assert_eq!(call(&old, "prompt", 0), RAN);
@@ -564,6 +599,7 @@ fn a_rule_stays_detached_for_clients_that_give_up() {
         proxy.disconnect(id);
         proxy.send(&with_header("k"));
 
+        // A detached execution is a callout, and not a forwarded request.
         let detached = proxy.host().callouts.len();
         assert_eq!(proxy.executions.len() + detached, executions);
     }
@@ -574,6 +610,8 @@ fn an_old_key_stays_refused_with_uuid7_and_not_before() {
     // 2026-01-10T09:00:00Z, and a key of ten minutes later.
     const START: u64 = 1_768_035_600_000;
     let born = START + 600_000;
+
+    // A UUIDv7 begins with its time in 48 bits.
     let key = format!(
         "{:08x}-{:04x}-7abc-9def-0123456789ab",
         born >> 16,
@@ -596,6 +634,8 @@ fn an_old_key_stays_refused_with_uuid7_and_not_before() {
         assert!(changes(before, after)[0].advice.starts_with(advice));
     }
 
+    // Each row has the retry's configuration, its delay in minutes, and the executions. After 90
+    // minutes the record has expired, so only the key's age can stop the retry.
     for (config, minutes, executions) in [
         (&new, 90, 2),
         (&advised, 90, 1),
@@ -636,6 +676,7 @@ fn with_deny_no_retry_runs_while_the_store_is_away() {
         proxy.respond(first, 201, "paid");
         proxy.serve_from(&mut store);
 
+        // The retry's claim can't reach the store.
         proxy.post("k", "b");
         let claim = proxy.next_request().unwrap();
         proxy.answer(claim.ticket, Answer::NotSent);
@@ -660,6 +701,8 @@ fn with_reject_a_full_table_keeps_its_records() {
     for (config, executions) in [(&new, 2), (&old, 1)] {
         let memory = Memory::default();
         let first = send(&memory, &old, &with_header("k"));
+
+        // Ten times as many keys follow as the table holds.
         for number in 0..1000 {
             memory.pass(Duration::from_secs(1));
             send(&memory, config, &with_header(&format!("other-{number}")));

@@ -1,6 +1,12 @@
 //! Changes of the filters that say who the caller is, and of those in front of them.
 //!
 //! crates/cli/tests/configuration/into/edits/ has the ordinary ones, on a real Envoy.
+//!
+//! `bootstrap` takes a rule, the filters in front of ours, and settings of the connection manager.
+//! The rule `by_account()` covers `/pay`, and its scope is the header `x-account`. `assert_found`
+//! takes the old file, the new one, the finding as `SEVERITY CODE`, and words of its message. An
+//! empty finding means that the change is harmless. `SCOPE` is `changed-scope` as a warning: the
+//! scope may change. `ERROR` means that it does.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -12,15 +18,18 @@ use crate::harness::Check;
 
 pub const ERROR: &str = "error changed-scope";
 
+/// A provider of tokens that copies this claim into this header.
 pub fn provider(issuer: &str, header: &str, claim: &str) -> Value {
     json!({ "issuer": issuer, "claim_to_headers": [{ "header_name": header, "claim_name": claim }] })
 }
 
+/// An entry of `jwt_authn`'s rules: paths with this prefix need a token of this provider.
 pub fn requirement(prefix: &str, provider: &str) -> Value {
     json!({ "match": { "prefix": prefix }, "requires": { "provider_name": provider } })
 }
 
-/// A `jwt_authn` that puts the claim `sub` into `x-account`, with this patch.
+/// A `jwt_authn` with this patch. Its provider `login` puts the claim `sub` into `x-account`. For
+/// `/admin`, which the rule doesn't cover, `staff` puts `id` there.
 pub fn verifier(patch: &Value) -> Value {
     let mut settings = json!({
         "providers": { "login": provider("a", "x-account", "sub"), "staff": provider("b", "x-account", "id") },
@@ -31,6 +40,7 @@ pub fn verifier(patch: &Value) -> Value {
     filter("jwt_authn", "JwtAuthentication", settings)
 }
 
+/// An `ext_authz` whose server may set `x-account`, with this patch.
 pub fn authorizer(patch: &Value) -> Value {
     let headers = json!({ "patterns": [{ "exact": "x-account" }] });
     let mut settings = json!({ "http_service": {
@@ -42,6 +52,7 @@ pub fn authorizer(patch: &Value) -> Value {
     filter("ext_authz", "ExtAuthz", settings)
 }
 
+/// A bootstrap with these filters in front of the rule `by_account()`.
 pub fn file(in_front: &[&Value]) -> Value {
     bootstrap(&by_account(), in_front, &json!({}))
 }
@@ -51,6 +62,7 @@ fn only_the_providers_of_covered_requests_count() {
     let for_members =
         json!({ "prefix": "/", "headers": [{ "name": "x-member", "present_match": true }] });
 
+    // Each row has a patch of the verifier, the finding, and words of its message.
     #[rustfmt::skip]
     let rows = [
         (json!({ "providers": { "login": provider("a", "x-account", "email") } }), ERROR, "from the claim email in place of the claim sub"),
@@ -94,6 +106,7 @@ fn the_requirement_that_routes_name_counts() {
 fn a_mutation_is_an_error_if_the_files_show_another_value() {
     let claim = |name: &str| format!("%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:jwt:{name})%");
 
+    // Each row has the old and the new value of `x-account`, the finding, and words of its message.
     #[rustfmt::skip]
     let rows: [(&str, &str, &str, &str); 10] = [
         ("%REQ(x-a)%", "%REQ(x-b)%", ERROR, "from the header x-b in place of the header x-a"),
@@ -126,6 +139,8 @@ fn what_can_change_the_answer_of_an_authorizer_counts() {
         authorizer(&json!({ "allowed_headers": { "patterns": [{ "exact": "x-tenant" }] } }));
     let tenant = sets("x-tenant", "1");
 
+    // Each row has the old filters, the new ones, the finding, and words of its message. The server
+    // gets `authorization` by default, and `x-tenant` only from `reading`.
     #[rustfmt::skip]
     let rows: [(&[&Value], &[&Value], &str, &str); 5] = [
         (&[&lenient("1s")], &[&lenient("0.1s")], SCOPE, "ext_authz"),
@@ -193,6 +208,7 @@ fn a_released_comment_accepts_a_warning_under_its_exact_code_but_no_error() {
         verifier(&json!({ "providers": { "login": provider("a", "x-account", "email") } }));
     let key = sets("idempotency-key", "%REQ(x-key)%");
 
+    // Each row has the new filters, and the finding that remains in spite of the comment.
     let rows: [(&[&Value], &str); 3] = [
         (&[&key, &login], ""),
         (&[&login, &key], "warning changed-key"),

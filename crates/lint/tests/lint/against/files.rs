@@ -1,4 +1,8 @@
-//! The files around the configurations.
+//! `validate --against` compares what surrounds the filter's configuration too: the VM, the
+//! clusters and the store service, in bootstraps, dumps and Kubernetes resources.
+//!
+//! `summary` gives the findings of the comparison as `SEVERITY CODE`, and is empty for a harmless
+//! change. An error means that retries lose their records, and a warning that they may.
 
 use std::net::SocketAddr;
 
@@ -10,6 +14,7 @@ use super::summary;
 use crate::harness::Check;
 use crate::{Scratch, read};
 
+/// The report on the new file.
 fn compare(old: &str, new: &str) -> Value {
     let scratch = Scratch::new();
     let (old, new) = (scratch.put("old.yaml", old), scratch.put("new.yaml", new));
@@ -22,6 +27,7 @@ fn edited(text: &str, from: &str, to: &str) -> String {
     text.replace(from, to)
 }
 
+/// The smallest configuration of the filter.
 fn plugin() -> Value {
     json!({ "store": { "shared_data": {} }, "rules": [{ "name": "pay", "scope": "shared" }] })
 }
@@ -50,6 +56,7 @@ fn dump(plugins: &[Value]) -> String {
     json!({ "configs": [{ "@type": kind, "dynamic_listeners": listeners }] }).to_string()
 }
 
+/// A Wasm plugin as a dump shows it. Istio names it `NAMESPACE.NAME`.
 fn loaded(name: &str, config: &Value) -> Value {
     let value = json!({ "@type": "type.googleapis.com/google.protobuf.StringValue", "value": config.to_string() });
     json!({ "name": name, "root_id": "root", "vm_config": {}, "configuration": value })
@@ -67,6 +74,10 @@ fn what_surrounds_a_configuration_counts() {
     let off = format!(
         "{route}                metadata: {{ filter_metadata: {{ idempotency: {{ off: true }} }} }}\n"
     );
+
+    // Each row has a file, a text, its replacement, and the finding. The embedded table belongs to
+    // its VM, and without a `namespace` also to its plugin. The fourth row renames only the entry
+    // of `http_filters`.
     #[rustfmt::skip]
     let rows = [
         (&table, "vm_id: idempotency", "vm_id: other", "error changed-store"),
@@ -140,12 +151,15 @@ fn the_native_table_can_grow_and_a_key_counts_by_its_value() {
         });
         json!({ "http_filters": [{ "name": "a", "typed_config": settings }] }).to_string()
     };
+
+    // The native table keeps its records as it grows, but has none of the Wasm module's.
     assert_eq!(summary(&compare(&native(1000), &native(9000))), "");
     assert_eq!(
         summary(&compare(&dump(&[loaded("a", &plugin())]), &native(131_072))),
         "error changed-store"
     );
 
+    // A dump whose VM has this hash key in this variable.
     let sealed = |variable: &str, key: &str| {
         let mut config = plugin();
         config["protect"] = json!({ "keys": [{ "id": "a", "env": "A" }], "seal_with": "a", "hash_key_env": variable });
@@ -167,6 +181,8 @@ fn the_native_table_can_grow_and_a_key_counts_by_its_value() {
 fn the_database_behind_the_store_service_counts() {
     let mut config = plugin();
     config["store"] = json!({ "redis": { "cluster": "store", "service": {} } });
+
+    // The filter, and a store service on the database with this URL.
     let chart = |url: &str| {
         let container = json!({ "args": ["serve-store"], "env": [{ "name": "IDEMPOTENCY_STORE_URL", "value": url }] });
         let spec = json!({ "template": { "spec": { "containers": [container] } } });
@@ -179,6 +195,8 @@ fn the_database_behind_the_store_service_counts() {
         summary(&compare(&chart("redis://a"), &chart("redis://a/2"))),
         "error changed-store"
     );
+
+    // A dump doesn't show the database, so there is nothing to compare.
     assert_eq!(
         summary(&compare(
             &dump(&[loaded("shop.a", &config)]),
@@ -209,12 +227,16 @@ fn filters_are_paired_across_kinds_of_files() {
     let mut other = plugin();
     other["rules"] = json!([{ "name": "orders", "scope": [{ "header": "x-a" }] }]);
     let (pay, orders) = (wasm_plugin("a", &plugin()), wasm_plugin("b", &other));
+
+    // The dump has the filter `a` in two listeners.
     let running = dump(&[
         loaded("shop.a", &plugin()),
         loaded("shop.b", &other),
         loaded("shop.a", &plugin()),
     ]);
     let both = format!("{orders}{pay}");
+
+    // Each row has the old file, the new one, and the finding.
     #[rustfmt::skip]
     let rows = [
         (&running, &both, ""),

@@ -56,6 +56,7 @@ fn bootstrap(count: usize, matcher: Matcher, version: &str) -> String {
     bootstrap_with_rules(&rules, &[&script, &sets("x-other", "1")], &settings).to_string()
 }
 
+/// The allocations of one comparison, in which the scope of each of `count` rules changes.
 fn allocations(count: usize, matcher: Matcher) -> usize {
     let scratch = Scratch::new();
     let old = scratch.put("old.json", &bootstrap(count, matcher, "old"));
@@ -84,6 +85,8 @@ fn four_times_the_rules_take_four_times_the_work() {
         let many = allocations(400, matcher);
 
         println!("{}: {few}, then {many}", matcher(0));
+
+        // The work may grow by a factor below 4.5.
         assert!(2 * many < 9 * few);
     }
 }

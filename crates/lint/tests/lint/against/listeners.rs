@@ -1,4 +1,9 @@
-//! What a listener does to a request in front of the filter.
+//! `validate --against` reports changes of what a listener does to a request in front of the
+//! filter.
+//!
+//! `assert_found` takes the old file, the new one, the finding as `SEVERITY CODE`, and words of its
+//! message. An empty finding means that the change is harmless. Most tests use the rule
+//! `by_account()`, which covers `/pay` and has the scope `x-account`.
 
 use serde_json::{Value, json};
 
@@ -7,6 +12,7 @@ use crate::Scratch;
 use crate::harness::Check;
 
 const EXTENSIONS: &str = "type.googleapis.com/envoy.extensions";
+/// The finding for a change that may give a caller another scope.
 pub const SCOPE: &str = "warning changed-scope";
 
 pub fn filter(package: &str, kind: &str, mut settings: Value) -> Value {
@@ -19,6 +25,7 @@ fn mutations(header: &str, value: &str) -> Value {
     json!({ "mutations": { "request_mutations": [{ "append": append }] } })
 }
 
+/// A filter with the name `sets-HEADER` that overwrites this header.
 pub fn sets(header: &str, value: &str) -> Value {
     let mut entry = filter(
         "header_mutation",
@@ -29,6 +36,7 @@ pub fn sets(header: &str, value: &str) -> Value {
     entry
 }
 
+/// A `jwt_authn` with these signing keys that puts this claim into `x-user`.
 fn jwt(claim: &str, keys: &str) -> Value {
     let headers = json!([{ "header_name": "x-user", "claim_name": claim }]);
     let provider = json!({ "claim_to_headers": headers, "local_jwks": { "inline_string": keys } });
@@ -74,6 +82,7 @@ pub fn bootstrap_with_rules(rules: &[Value], in_front: &[&Value], settings: &Val
     json!({ "static_resources": { "listeners": [{ "name": "ingress", "filter_chains": [chain] }] } })
 }
 
+/// A route. With an `account`, it makes the filter `sets-x-other` set `x-account` to that.
 pub fn route(prefix: &str, account: Option<&str>) -> Value {
     let mut route = json!({ "match": { "prefix": prefix }, "route": { "cluster": "shop" } });
     if let Some(account) = account {
@@ -87,6 +96,7 @@ pub fn routes(routes: &[Value]) -> Value {
     json!({ "virtual_hosts": [{ "name": "shop", "domains": ["*"], "routes": routes }] })
 }
 
+/// A rule for `/pay` whose scope is this one part.
 pub fn with_scope(part: Value) -> Value {
     json!({ "name": "pay", "match": { "path": { "prefix": "/pay" } }, "scope": [part] })
 }
@@ -110,6 +120,7 @@ pub fn assert_found(old: Value, new: Value, expected: &str, text: &str) {
 
 #[test]
 fn a_changed_filter_is_named_once_unless_it_is_known_not_to_matter() {
+    // `copy` makes the scope depend on `x-user`, and so on the token's claim.
     let copy = sets("x-account", "%REQ(x-user)%");
     let (by_subject, by_email) = (jwt("sub", "a"), jwt("email", "a"));
     let from_state = sets("x-account", "%DYNAMIC_METADATA(login:user)%");
@@ -129,6 +140,8 @@ fn a_changed_filter_is_named_once_unless_it_is_known_not_to_matter() {
     let rbac = filter("rbac", "RBAC", json!({}));
 
     let known = "may give a request another scope: then retries of earlier ones run again";
+
+    // Each row has the old filters, the new ones, the finding, and words of its message.
     #[rustfmt::skip]
     let rows: [(&[&Value], &[&Value], &str, &str); 13] = [
         (&[&by_subject, &copy], &[&by_email, &copy], SCOPE, &format!("of jwt_authn {known}")),
@@ -164,6 +177,8 @@ fn a_changed_setting_is_named_under_what_reads_its_part() {
     let mut by_request_id = by_account();
     by_request_id["header"] = json!("x-request-id");
 
+    // Each row has a rule, a setting of the connection manager, its value, and the finding for both
+    // adding and removing it.
     #[rustfmt::skip]
     let rows = [
         (&host, "strip_any_host_port", json!(true), "error changed-scope"),
@@ -206,6 +221,7 @@ fn what_covered_routes_set_for_a_filter_counts() {
     let narrowed = file(&[for_members, route("/pay/b", Some("b"))]);
     assert_found(old(), narrowed, SCOPE, "sets-x-other");
 
+    // The rule doesn't cover `/search`.
     let with_search = file(&[
         route("/search", Some("c")),
         route("/pay/a", Some("a")),
@@ -257,6 +273,7 @@ fn a_filter_of_the_connection_is_named_unless_it_is_known_not_to_matter() {
     let address = with_scope(json!({ "header": "x-forwarded-for" }));
     let server_name = with_scope(json!({ "property": ["connection", "requested_server_name"] }));
 
+    // Each row has a rule, the layer and the type of an added filter, and the finding.
     for (rule, layer, package, kind, expected) in [
         (&account, "network", "wasm", "Wasm", SCOPE),
         (&state, "network", "set_filter_state", "Config", SCOPE),
@@ -299,7 +316,7 @@ fn the_network_filters_of_another_chain_do_not_count() {
     assert_found(old, new, "", "");
 }
 
-/// A resource of ECDS with the name `login`.
+/// A filter `login` as Envoy discovers it (ECDS), which sets `x-account` to this format.
 fn extension_config(format: &str) -> Value {
     let mut resource = sets("x-account", format);
     resource["name"] = json!("login");

@@ -1,4 +1,9 @@
 //! Edits that move a request to another route or filter chain, which treats it differently.
+//!
+//! `assert_found` takes the old file, the new one, the finding as `SEVERITY CODE`, and words of its
+//! message. An empty finding means that the change is harmless. The rule covers `/pay`, and its
+//! scope is `x-account`. `route` takes a prefix, and a value that the route gives that header.
+//! `SCOPE` is the warning `changed-scope`.
 
 use serde_json::{Value, json};
 
@@ -8,17 +13,20 @@ use super::{compare_each, summary};
 const ERROR: &str = "error changed-route";
 const WARNING: &str = "warning changed-route";
 
+/// A route that switches the filter off.
 fn off(prefix: &str) -> Value {
     let mut route = route(prefix, None);
     route["metadata"] = json!({ "filter_metadata": { "idempotency": { "off": true } } });
     route
 }
 
+/// The route, for requests with `x-batch` only.
 fn with_header(mut route: Value) -> Value {
     route["match"]["headers"] = json!([{ "name": "x-batch", "present_match": true }]);
     route
 }
 
+/// A table with a plain route for `domain`, and `other_route` for all other hosts.
 fn two_hosts(domain: &str, other_route: &Value) -> Value {
     json!({ "virtual_hosts": [
         { "name": "shop", "domains": [domain], "routes": [route("/", None)] },
@@ -26,6 +34,8 @@ fn two_hosts(domain: &str, other_route: &Value) -> Value {
     ] })
 }
 
+/// A bootstrap with this table. Its filter `sets-x-other` is the one that routes make set the
+/// account.
 fn file(table: &Value) -> Value {
     let settings = json!({ "route_config": table });
     bootstrap(&by_account(), &[&sets("x-other", "1")], &settings)
@@ -39,6 +49,8 @@ fn a_payment_that_falls_onto_a_route_without_the_filter_is_reported() {
     disabled["typed_per_filter_config"] = json!({ "wasm": { "disabled": true } });
 
     let moves = "would move to a route that switches the filter off";
+
+    // Each row has the old routes, the new ones, the finding, and words of its message.
     #[rustfmt::skip]
     let rows: [(&[Value], &[Value], &str, &str); 10] = [
         (&[pay(), off("/")], &[off("/")], ERROR, moves),
@@ -69,6 +81,7 @@ fn a_renamed_domain_leaves_its_payments_to_another_virtual_host() {
 #[test]
 fn a_renamed_domain_takes_a_request_from_the_route_that_names_its_rule() {
     let on = |domain: &str| {
+        // The rule covers `/checkout` only because this route names it.
         let mut naming = route("/checkout", None);
         naming["metadata"] = json!({ "filter_metadata": { "idempotency": { "rule": "pay" } } });
 
@@ -81,6 +94,7 @@ fn a_renamed_domain_takes_a_request_from_the_route_that_names_its_rule() {
     assert_found(on("shop.test"), on("www.shop.test"), ERROR, example);
 }
 
+/// A setting that can send a request to `other_route` counts only if that treats it differently.
 #[test]
 fn what_chooses_between_routes_that_differ_is_an_input() {
     let rest = route("/", None);
@@ -126,6 +140,7 @@ fn filter_chains_are_paired_by_their_conditions() {
     let mut unfiltered = office.clone();
     unfiltered["filters"] = json!([{ "name": "tcp" }]);
 
+    // Each row has the old chains, the new ones, and the finding.
     #[rustfmt::skip]
     let rows: [(&[&Value], &[&Value], &str); 6] = [
         (&[&public, &office], &[&office, &public], ""),

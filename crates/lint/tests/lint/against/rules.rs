@@ -1,4 +1,8 @@
-//! Requests that move from one rule to another.
+//! `validate --against` reports requests that move from one rule to another.
+//!
+//! A `Sample` is a request of a method, a host, a path and a key. It is harmed if, by the filter's
+//! own code, its retry under the new rules misses its record. A rule also covers other spellings of
+//! its path, such as `/A` and `/a/` for `/a`. `summary` gives the findings as `SEVERITY CODE`.
 
 use serde_json::{Value, json};
 
@@ -13,6 +17,7 @@ fn config(rules: &[Value]) -> Value {
 struct Dice(u64);
 
 impl Dice {
+    /// A number below `sides`, from a linear congruential generator.
     fn below(&mut self, sides: usize) -> usize {
         self.0 = self
             .0
@@ -47,6 +52,7 @@ impl Dice {
         })
     }
 
+    /// Makes one random edit of the rules.
     fn change(&mut self, rules: &mut Vec<Value>) {
         let (at, other) = (self.below(rules.len()), self.rule("new"));
         match self.below(6) {
@@ -62,6 +68,7 @@ impl Dice {
 
 #[test]
 fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
+    // The samples have each path of `Dice::rule` in several spellings, and paths beside them.
     let paths = "/ /x /a /A /a/ /A/ /ax /Ax /a/x /A/x /a/b /A/b /a/B /a/b/ /A/b/ /A/B/ /a/bx /A/bx /a/Bx /b/b /B/b /a/1 /A/1 /a/1/";
     let mut samples = Vec::new();
     for host in ["other", "a.test", "a.test:81", "b.test", "c.test"] {
@@ -74,6 +81,7 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
         }
     }
 
+    // Each pair has three random rules, before and after one edit.
     let mut dice = Dice(1);
     let pairs: Vec<_> = (0..120)
         .map(|_| {
@@ -111,6 +119,7 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
                 continue;
             };
 
+            // An example reads `POST a.test/a`, or `POST /a` for any host.
             let (method, target) = example.split_once(' ').unwrap();
             let (host, path) = target.split_at(target.find('/').unwrap());
             let sample = Sample::new(
@@ -158,6 +167,7 @@ fn a_spelling_that_a_regex_yields_moves_when_the_later_rule_goes() {
 
 #[test]
 fn a_later_rule_takes_the_escaped_paths_of_a_regex() {
+    // Each row has the first rule's regex, the later rule's path, and a path that moves to it.
     #[rustfmt::skip]
     let rows = [
         ("/shops/[a-z ]+/pay", json!({ "prefix": "/" }), "/shops/%20/pay"),
@@ -175,6 +185,7 @@ fn a_later_rule_takes_the_escaped_paths_of_a_regex() {
         };
         let old = config(std::slice::from_ref(&first));
 
+        // The move harms only if the later rule is in shadow mode, since both share their records.
         let pairs = ["shadow", "enforce"].map(|mode| (old.clone(), with_later(mode)));
         let reports = compare_each(&pairs);
 
@@ -189,6 +200,7 @@ fn a_later_rule_takes_the_escaped_paths_of_a_regex() {
     }
 }
 
+/// The comparison can't build an automaton for a class with a letter outside ASCII.
 #[test]
 fn an_expression_without_an_automaton_gives_a_warning() {
     let odd =

@@ -1,4 +1,8 @@
-//! A change of each setting.
+//! What `validate --against` says of a change of each setting. The last test checks that no setting
+//! lacks a case.
+//!
+//! A row has the old settings, the new ones, and the finding as `SEVERITY CODE`, or `""` for none.
+//! `{}` is the base: the embedded store, and one rule with the scope `x-a`.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +27,7 @@ fn cases(table: Value, whole: impl Fn(&Value) -> Value) -> Vec<Case> {
     table.as_array().unwrap().iter().map(case).collect()
 }
 
+/// `base`, with its top-level members replaced by these.
 fn merged(mut base: Value, settings: &Value) -> Value {
     base.as_object_mut()
         .unwrap()
@@ -30,6 +35,7 @@ fn merged(mut base: Value, settings: &Value) -> Value {
     base
 }
 
+/// The base configuration, with these settings in its rule.
 fn with_rule(settings: &Value) -> Value {
     let rule = merged(
         json!({ "name": "pay", "scope": [{ "header": "x-a" }] }),
@@ -52,6 +58,7 @@ fn each_member(name: &str, value: &Value) -> Value {
         .collect()
 }
 
+/// The setting `refusals`, with a format for each refusal.
 fn formats() -> Value {
     each_member(
         "refusals",
@@ -142,6 +149,7 @@ fn request_cases() -> Vec<Case> {
         [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected, recipe] } }, ""],
     ]);
 
+    // Two rows change many settings at once, none of which costs a retry its record.
     let harmless = json!([[{}, {
         "missing_key": "pass", "grpc": "pass", "upgrade": "pass", "body_timeout": "1s", "body_deadline": "2s",
         "max_response_body_bytes": 1, "lock_ttl": "1s", "record_ttl": "1m", "failed_ttl": "1m", "replay_statuses": ["2xx"],
@@ -180,6 +188,7 @@ fn record_cases() -> Vec<Case> {
     };
     let compact = redis(json!({ "cluster": "a", "format": "compact" }));
 
+    // These rows and the next ones have top-level settings, and not those of the rule.
     let stores = json!([
         [{}, link, lost],
         [{}, table(json!({ "namespace": "new" })), lost],
@@ -234,6 +243,7 @@ fn record_cases() -> Vec<Case> {
         [sentinel("one"), sentinel("other"), may_lose],
     ]);
 
+    // `protect` takes the IDs of the keys, the one that encrypts, and the hash key's variable.
     let protect = |ids: &[&str], seal: &str, hash: &str| {
         let keys: Vec<Value> = ids
             .iter()
@@ -242,6 +252,8 @@ fn record_cases() -> Vec<Case> {
         json!({ "protect": { "keys": keys, "seal_with": seal, "hash_key_env": hash } })
     };
     let (sealed, both) = (protect(&["a"], "a", "H"), protect(&["a", "b"], "b", "H"));
+
+    // This one only decrypts.
     let opening =
         json!({ "protect": { "keys": [{ "id": "a", "env": "a" }], "hash_key_env": "H" } });
     let statuses = settings()
@@ -311,6 +323,7 @@ fn call_and_stream_cases() -> Vec<Case> {
 
 /// The changes of what `key.format: uuid7` refuses.
 fn key_age_cases() -> Vec<Case> {
+    // Takes `record_ttl`, and the year of `not_before`.
     let timed = |ttl: &str, year: u32| {
         let key = json!({ "format": "uuid7", "not_before": format!("{year}-01-01T00:00:00Z") });
         json!({ "key": key, "record_ttl": ttl })
@@ -369,6 +382,7 @@ fn a_setting_gives_a_finding_exactly_if_a_retry_loses_its_record() {
     let samples = keys.map(|key| Sample::new("POST", "b.test", "/pay", key));
     let cases = request_cases();
 
+    // The filter's own code confirms each row: two requests show whether a retry is harmed.
     for (old, new, expected) in &cases {
         let is_harmful = samples
             .iter()
@@ -442,6 +456,7 @@ fn every_setting_is_changed_by_a_case() {
     let mut open: Vec<(Vec<&str>, Setting)> =
         top.map(|setting| (vec![setting.name], setting)).collect();
 
+    // This walks the tree of settings, and notes those whose value no case changes.
     let mut missing = Vec::new();
     while let Some((path, setting)) = open.pop() {
         if cases

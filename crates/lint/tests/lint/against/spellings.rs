@@ -1,4 +1,8 @@
 //! A file and Envoy's dump spell the same settings differently.
+//!
+//! `assert_found` takes the old file, the new one, the finding as `SEVERITY CODE`, and words of its
+//! message. An empty finding means that the change is harmless. Any real change of an unknown
+//! filter gives `SCOPE`, the warning that callers may get another scope.
 
 use serde_json::{Value, json};
 
@@ -11,6 +15,7 @@ fn file(settings: &Value) -> Value {
     bootstrap(&by_account(), &[&unknown], &json!({}))
 }
 
+/// The same listener as Envoy's `/config_dump` shows it.
 fn dump(settings: &Value) -> Value {
     json!({ "configs": [{
         "@type": "type.googleapis.com/envoy.admin.v3.ListenersConfigDump",
@@ -20,6 +25,7 @@ fn dump(settings: &Value) -> Value {
 
 #[test]
 fn only_another_meaning_is_a_change() {
+    // Each row has the settings as written, as dumped, and the finding.
     #[rustfmt::skip]
     let rows = [
         (json!({ "timeout": "0.5s" }), json!({ "timeout": "0.500s" }), ""),
@@ -30,7 +36,9 @@ fn only_another_meaning_is_a_change() {
         (json!({ "denominator": "HUNDRED", "request_body_mode": "buffered" }), json!({ "request_body_mode": "BUFFERED" }), ""),
         (json!({ "names": "a" }), json!({ "names": ["a"] }), ""),
         (json!({ "timeout": "0.5s" }), json!({ "timeout": "0.050s" }), SCOPE),
+        // This switch is on by default.
         (json!({ "case_sensitive": false }), json!({}), SCOPE),
+        // A free text is no duration, and a key of the user's is no field.
         (json!({ "value": "0.5s" }), json!({ "value": "0.500s" }), SCOPE),
         (json!({ "metadata": { "userId": 1 } }), json!({ "metadata": { "user_id": 1 } }), SCOPE),
     ];

@@ -1,4 +1,10 @@
 //! Which provider of `jwt_authn` verifies a covered request, and when its checks choose the scope.
+//!
+//! The rule covers `/pay`, and its scope is `x-account`. `provider` takes an issuer, a header, and
+//! the claim that goes into it. `verifier` has two of them: `login` (issuer `a`, claim `sub`) for
+//! `/`, and `staff` (issuer `b`, claim `id`) for `/admin`. `assert_found` takes the old file, the
+//! new one, the finding as `SEVERITY CODE`, and words of its message. An empty finding means that
+//! the change is harmless. `SCOPE` warns that the scope may change, and `ERROR` says that it does.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -16,7 +22,9 @@ fn any_of(alternatives: &[&Value]) -> Value {
     json!({ "requires_any": { "requirements": alternatives } })
 }
 
-/// A `jwt_authn` with this requirement for all requests, and more providers beside `login`.
+/// A `jwt_authn` with this requirement for all requests. Beside `login`, it has its `twin`, and
+/// providers that differ from it in the claim (`mobile`), take any issuer (`open`), or read a
+/// cookie (`browser`).
 fn requiring(requirement: &Value, patch: &Value) -> Value {
     let mut by_cookie = provider("c", "x-account", "sub");
     by_cookie["from_cookies"] = json!(["token"]);
@@ -41,6 +49,8 @@ fn the_checks_of_a_token_count_if_a_request_can_fail_them_and_pass() {
     let or_missing = json!({ "allow_missing": {} });
     let or_failed = json!({ "allow_missing_or_failed": {} });
 
+    // The checks of `login` change. That matters if a token that fails them can get through with
+    // another account.
     #[rustfmt::skip]
     let rows = [
         (any_of(&[&login, &named("mobile")]), SCOPE),
@@ -102,6 +112,8 @@ fn another_claim_is_an_error_only_for_a_rule_that_reads_its_header() {
     by_name["typed_per_filter_config"] = json!({ "jwt_authn": { "requirement_name": "of_staff" } });
     let chosen_by_route = json!({ "route_config": routes(&[by_name, route("/", None)]) });
 
+    // Only the rule `admin` meets `staff` for certain. Where routes choose the requirement, the
+    // rule for `/pay` may meet it too.
     for (settings, if_unread) in [(json!({}), ""), (chosen_by_route, SCOPE)] {
         for (header, expected) in [("x-staff", if_unread), ("x-account", ERROR)] {
             let admin = json!({ "name": "admin", "match": { "path": { "prefix": "/admin" } }, "scope": [{ "header": header }] });
@@ -163,6 +175,7 @@ fn a_path_that_moves_to_a_provider_with_another_claim_is_an_error() {
     let mut for_app = requirement("/", "mobile");
     for_app["match"]["headers"] = json!([{ "name": "x-app", "present_match": true }]);
 
+    // Each row has the rules of `jwt_authn` that replace `[rest]`, or are replaced by it.
     #[rustfmt::skip]
     let rows = [
         (json!([requirement("/pay", "mobile"), rest]), ERROR),
@@ -188,6 +201,7 @@ fn the_removal_of_a_header_is_quiet_only_if_a_provider_always_replaces_that() {
     let optional = any_of(&[&named("login"), &json!({ "allow_missing": {} })]);
     let public = json!({ "match": { "prefix": "/pay/public" } });
 
+    // Each row has the authentication, and the finding for removing `x-account` in front of it.
     #[rustfmt::skip]
     let rows = [
         (verifier(&json!({})), ""),

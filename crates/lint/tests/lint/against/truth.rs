@@ -1,4 +1,5 @@
-//! What the filter's own code does with the retry of a request.
+//! What the filter's own code does with the retry of a request. The tests beside this file hold the
+//! findings of `validate --against` to that.
 
 use idempotency::config::{self, Config, Mode};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};
@@ -39,7 +40,7 @@ impl Sample {
         ))
     }
 
-    /// `None` if the request is not claimed by an enforced rule.
+    /// The store key and the fingerprints, or `None` if no enforced rule claims the request.
     fn claim(&self, config: &Config) -> Option<(StoreKey, RequestDigests)> {
         let head = RequestHead {
             headers: &self.0,
