@@ -67,7 +67,7 @@ impl Workers {
     }
 
     /// Claims the key with this number, for the owner with that number.
-    fn take(&mut self, key: u32, owner: u8) -> Result<ClaimReply, StoreError> {
+    fn claim_key(&mut self, key: u32, owner: u8) -> Result<ClaimReply, StoreError> {
         let ClaimRef {
             key,
             owner,
@@ -103,7 +103,7 @@ impl Workers {
 
     /// Returns a completed record's status, body length and header count.
     fn kept(&mut self, key: u32) -> (u16, Option<usize>, usize) {
-        let reply = self.take(key, 0xff).unwrap();
+        let reply = self.claim_key(key, 0xff).unwrap();
         let ClaimReply::Completed { response, .. } = reply else {
             panic!("{key}: {reply:?}")
         };
@@ -162,18 +162,24 @@ fn the_table_keeps_the_contract() {
 fn a_full_table_refuses_new_keys_until_a_record_expires() {
     let mut workers = Workers::open(100, 1 << 20, WhenFull::Reject);
     for key in 0..100 {
-        assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
+        assert_eq!(
+            workers.claim_key(key, 1),
+            Ok(ClaimReply::Claimed { attempt: 1 })
+        );
         assert_eq!(workers.complete(key, 1, 10), Ok(WriteReply::Applied));
     }
 
-    assert_eq!(workers.take(100, 1), Err(StoreError::Full));
+    assert_eq!(workers.claim_key(100, 1), Err(StoreError::Full));
     assert_eq!(workers.kept(7), (201, Some(10), 1));
 
     workers.advance(LIFE);
     for key in 100..200 {
-        assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
+        assert_eq!(
+            workers.claim_key(key, 1),
+            Ok(ClaimReply::Claimed { attempt: 1 })
+        );
     }
-    assert_eq!(workers.take(200, 1), Err(StoreError::Full));
+    assert_eq!(workers.claim_key(200, 1), Err(StoreError::Full));
 }
 
 #[test]
@@ -182,17 +188,20 @@ fn completed_records_make_room_where_they_may_and_running_ones_never_do() {
 
     // The first 50 keys stay in flight.
     for key in 0..50 {
-        workers.take(key, 1).unwrap();
+        workers.claim_key(key, 1).unwrap();
     }
 
     for key in 50..5_000 {
-        assert_eq!(workers.take(key, 1), Ok(ClaimReply::Claimed { attempt: 1 }));
+        assert_eq!(
+            workers.claim_key(key, 1),
+            Ok(ClaimReply::Claimed { attempt: 1 })
+        );
         assert_eq!(workers.complete(key, 1, 10), Ok(WriteReply::Applied));
     }
 
     for key in 0..50 {
         assert!(
-            matches!(workers.take(key, 2), Ok(ClaimReply::InFlight { .. })),
+            matches!(workers.claim_key(key, 2), Ok(ClaimReply::InFlight { .. })),
             "{key}"
         );
     }
@@ -212,7 +221,7 @@ fn a_response_without_room_leaves_a_tombstone() {
     // Responses have 1,000 bytes in all, so one of 900 fits.
     let mut workers = Workers::open(100, MIN_BYTES_PER_RECORD * 100 + 1_000, WhenFull::Reject);
     for key in 0..100 {
-        workers.take(key, 1).unwrap();
+        workers.claim_key(key, 1).unwrap();
     }
 
     assert_eq!(workers.complete(0, 1, 900), Ok(WriteReply::Applied));
@@ -243,7 +252,7 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
         WhenFull::EvictCompleted,
     );
     for key in 0..100 {
-        workers.take(key, 1).unwrap();
+        workers.claim_key(key, 1).unwrap();
         assert_eq!(workers.complete(key, 1, 1_000), Ok(WriteReply::Applied));
     }
 
@@ -255,7 +264,7 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
 
     // A response that can never fit evicts nothing.
     workers.advance(LIFE);
-    workers.take(100, 1).unwrap();
+    workers.claim_key(100, 1).unwrap();
     assert_eq!(
         workers.complete(100, 1, 1 << 20),
         Ok(WriteReply::AppliedAsTombstone)

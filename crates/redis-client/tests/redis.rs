@@ -312,18 +312,23 @@ async fn a_server_that_became_a_replica_is_left_for_the_one_that_its_address_lea
     road.abort();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn sentinels_lead_to_the_new_primary() {
-    let mut old = testkit::Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
-    let of = format!("127.0.0.1 {}", old.addr().port());
-    let new = testkit::Redis::start_with(&["--replicaof", &of]).await;
+async fn until_in_sync(replica: &testkit::Redis) {
     poll_until(testkit::PATIENCE, "the replica is in sync", async || {
-        new.command("INFO replication")
+        replica
+            .command("INFO replication")
             .await
             .contains("master_link_status:up")
             .then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sentinels_lead_to_the_new_primary() {
+    let mut old = testkit::Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
+    let of = format!("127.0.0.1 {}", old.addr().port());
+    let new = testkit::Redis::start_with(&["--replicaof", &of]).await;
+    until_in_sync(&new).await;
 
     let sentinel = Sentinel::of(&old).await;
     let dead_sentinel = testkit::Port::new();
@@ -366,13 +371,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
     .await;
     new.ask(&["ACL", "SETUSER", "default", "-publish"]).await;
 
-    poll_until(testkit::PATIENCE, "the replica is in sync", async || {
-        new.command("INFO replication")
-            .await
-            .contains("master_link_status:up")
-            .then_some(())
-    })
-    .await;
+    until_in_sync(&new).await;
 
     // With a quorum of 9, no Sentinel begins a failover by itself.
     let (stale, leader) = tokio::join!(Sentinel::of(&old), Sentinel::of(&old));

@@ -2,14 +2,13 @@
 //!
 //! The origin is a service without protection, so a run ends after two requests: the first, and a
 //! retry that runs again. `curl` makes the command of a payment by `x-account-id: alice`. `expect`
-//! takes words of the output, and the exit code: 1 for a failed check, 2 for a wrong command, 3 for
-//! a run that can't go on, and 5 for a lack of consent.
+//! takes the exit code, and words of the output.
 
 use testkit::cli::{Cli, run};
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::verify::curl;
-use testkit::{Behaviour, Origin, Port, Reply};
+use testkit::{Behaviour, Origin, Port, Reply, exit};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
@@ -17,11 +16,11 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     let request = curl(origin.addr(), "/");
 
     // Nobody confirms, the user declines, or it is a dry run.
-    run(&["verify", "--curl", &request]).expect(5, "at most 35 executions");
+    run(&["verify", "--curl", &request]).expect(exit::UNCONFIRMED, "at most 35 executions");
     Cli::new(&["verify", "--curl", &request])
         .ask()
         .answer("no")
-        .expect(5, "not confirmed");
+        .expect(exit::UNCONFIRMED, "not confirmed");
     run(&["verify", "--curl", &request, "--dry-run"]).expect(0, "up to 20 times");
 
     // Each row has an addition that makes the curl command doubtful, and words of the error.
@@ -35,7 +34,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         ("-X GET", "needs no key"),
         ("--resolve x", "HOST:PORT:ADDRESS"),
     ] {
-        run(&["verify", "--yes", "--curl", &format!("{request} {more}")]).expect(2, says);
+        run(&["verify", "--yes", "--curl", &format!("{request} {more}")]).expect(exit::USAGE, says);
     }
 
     // The error names the wrong flag. The other caller is wrong because it is the request's own.
@@ -47,7 +46,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         "--junit=/dev/null/x",
     ] {
         run(&["verify", "--yes", "--curl", &request, wrong])
-            .expect(2, wrong.split('=').next().unwrap());
+            .expect(exit::USAGE, wrong.split('=').next().unwrap());
     }
 
     // The service's counter of executions can't be reached.
@@ -59,18 +58,23 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         &request,
         &format!("--count=http://{}", closed.addr()),
     ])
-    .expect(3, "Nothing was sent");
+    .expect(exit::UNREACHABLE, "Nothing was sent");
     assert_eq!(origin.requests().len(), 0);
 
     // Only consent sends the request and its retry.
     Cli::new(&["verify", "--curl", &request])
         .ask()
         .answer("yes")
-        .expect(1, "Likely cause");
+        .expect(exit::FINDINGS, "Likely cause");
     assert_eq!(origin.requests().len(), 2);
+}
 
-    // A run can't go on if the service is down, doesn't answer, or answers with too much.
-    run(&["verify", "--yes", "--curl", &curl(closed.addr(), "/")]).expect(3, "refused");
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_ends_if_the_service_is_down_silent_or_answers_with_too_much() {
+    let (origin, closed) = (Origin::start().await, Port::new());
+
+    run(&["verify", "--yes", "--curl", &curl(closed.addr(), "/")])
+        .expect(exit::UNREACHABLE, "refused");
 
     origin.hold("/held");
     Cli::new(&[
@@ -81,12 +85,12 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         &curl(origin.addr(), "/held"),
     ])
     .run_watched()
-    .expect(3, "checking retry")
-    .expect(3, "--timeout");
+    .expect(exit::UNREACHABLE, "checking retry")
+    .expect(exit::UNREACHABLE, "--timeout");
 
     origin.respond("/huge", Reply::ok(vec![b'a'; 9 << 20]));
     run(&["verify", "--yes", "--curl", &curl(origin.addr(), "/huge")])
-        .expect(3, "larger than 8 MiB");
+        .expect(exit::UNREACHABLE, "larger than 8 MiB");
 }
 
 /// `REAL` marks the user's own key, which a fresh one must replace.
@@ -103,7 +107,7 @@ async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
         Cli::new(&[&["verify", "--yes"], more].concat())
             .env("IDEMPOTENCY_VERIFY_CURL", format!("@{file}"))
             .run()
-            .expect(1, "ran again");
+            .expect(exit::FINDINGS, "ran again");
 
         let seen = origin.requests().pop().unwrap();
         assert!(

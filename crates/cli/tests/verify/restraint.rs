@@ -8,7 +8,7 @@
 
 use testkit::cli::run;
 use testkit::verify::{Run, Service, curl, mock};
-use testkit::{Behaviour, Reply};
+use testkit::{Behaviour, Reply, exit};
 
 use super::command;
 
@@ -52,24 +52,24 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
     service
         .verify(&curl(service.origin.addr(), "/conflict"), &["COUNT"])
         .fails("retry", "ran again")
-        .ended(1, 2);
+        .ended(exit::FINDINGS, 2);
 
     // `/lying` runs a retry again, and marks it as a replay. `x-constant` is the same in all
     // responses, so it tells no executions apart.
     verify(&service, "/lying", &[])
         .await
         .fails("retry", "another body")
-        .ended(1, 2);
+        .ended(exit::FINDINGS, 2);
     verify(&service, "/lying", &["--distinct=x-constant"])
         .await
         .fails("retry", "another body")
-        .ended(1, 2);
+        .ended(exit::FINDINGS, 2);
 
     // `/careless` does that only for a key that is too long.
     verify(&service, "/careless", &[])
         .await
         .fails("malformed-key", "another body")
-        .ended(1, 4);
+        .ended(exit::FINDINGS, 4);
 
     // `/doubling` runs a request twice if its key is missing or too long, or if it is bob's.
     for (check, skip) in [
@@ -85,7 +85,7 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
         .await;
         run.has(check, "fail", "ran 2 times")
             .has("race", "skipped", "stopped")
-            .ended(1, 4);
+            .ended(exit::FINDINGS, 4);
     }
 }
 
@@ -97,7 +97,7 @@ async fn misleading_responses_decide_no_verdict() {
     verify(&service, "/leaking", &["COUNT", untimed])
         .await
         .fails("malformed-key", "but it ran")
-        .ended(1, 3);
+        .ended(exit::FINDINGS, 3);
 
     // `/single` refuses every key but the first, so its other refusals prove nothing.
     let single = verify(&service, "/single", &["--skip=race"]).await;
@@ -130,7 +130,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     // and without it the number of retries is bounded.
     hang_up(&service, "/slow-conflicting", &[], "fail", "got 409")
         .await
-        .ended(1, 6);
+        .ended(exit::FINDINGS, 6);
     hang_up(
         &service,
         "/slow-conflicting",
@@ -139,7 +139,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
         "ran 2 times",
     )
     .await
-    .ended(1, 4);
+    .ended(exit::FINDINGS, 4);
 
     // This path never runs the request whose client hangs up.
     hang_up(
@@ -158,7 +158,7 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
         .ended(0, 3);
     hang_up(&service, "/slow-unknown", &["--strict"], "pass", "424")
         .await
-        .ended(1, 3);
+        .ended(exit::FINDINGS, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -169,7 +169,7 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
     // record is `kept`.
     hang_up(&service, "/slow-freeing", &["COUNT"], "fail", "ran 2 times")
         .await
-        .ended(1, 4);
+        .ended(exit::FINDINGS, 4);
     hang_up(
         &service,
         "/slow-freeing-kept",
@@ -186,16 +186,15 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
         .ended(0, 6);
     hang_up(&service, "/slow-broken", &["COUNT"], "fail", "ran 2 times")
         .await
-        .ended(1, 4);
+        .ended(exit::FINDINGS, 4);
 }
 
-/// `REAL` marks the user's own key. A run that sends fails at its first retry: it has the exit code
-/// 1, and two executions. A dry run has the code 0, and a refused one 2.
+/// `REAL` marks the user's own key. A run that sends fails at its first retry, after two executions.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
     let service = Service::start(command).await;
     // `code` is the exit code, and `executions` is how many requests reach the service.
-    let ran = |rest: &str, more: &[&str], code, says: &str, executions| {
+    let assert_run = |rest: &str, more: &[&str], code, says: &str, executions| {
         let (request, before) = (
             format!("curl http://{}/ {rest}", service.origin.addr()),
             service.origin.requests().len(),
@@ -210,10 +209,10 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
     let last = || service.origin.requests().pop().unwrap();
 
     // The output says where the fresh key goes.
-    ran(
+    assert_run(
         "-d a=1 -H 'Idempotency-Token: REAL'",
         &[],
-        1,
+        exit::FINDINGS,
         "replace the header idempotency-token",
         2,
     );
@@ -226,10 +225,10 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
     );
 
     // A field whose name only resembles that of a key stays as it is.
-    ran(
+    assert_run(
         "-d idempotency_ttl=60",
         &[],
-        1,
+        exit::FINDINGS,
         "The header idempotency-key is added",
         2,
     );
@@ -238,7 +237,7 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         (&b"idempotency_ttl=60"[..], true)
     );
 
-    ran(
+    assert_run(
         "-d idempotency_key=REAL",
         &["--dry-run"],
         0,
@@ -255,8 +254,8 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         r#"--json '{"event_id":"REAL"}'"#,
         "-H 'content-type: text/xml' -d '<IdempotencyKey>REAL</IdempotencyKey>'",
     ] {
-        ran(doubtful, &[], 1, "is sent as it is", 2);
-        ran(
+        assert_run(doubtful, &[], exit::FINDINGS, "is sent as it is", 2);
+        assert_run(
             doubtful,
             &["--dry-run", "--key-header=Idempotency-Key"],
             0,
@@ -265,30 +264,30 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         );
     }
 
-    ran(
+    assert_run(
         "-d a=1 -H 'Request-Id: REAL'",
         &["--key-header=request"],
-        1,
+        exit::FINDINGS,
         "such as the header request-id,",
         2,
     );
-    ran(
+    assert_run(
         r#"--json '{"id":7}'"#,
         &[],
-        1,
+        exit::FINDINGS,
         "such as the field \"id\", is sent as it is",
         2,
     );
-    ran(
+    assert_run(
         "-d a=1 -H 'X-Request-Id: trace'",
         &[],
-        1,
+        exit::FINDINGS,
         "such as the header x-request-id,",
         2,
     );
 
     // A nested `id` and an `order_id` are not taken for keys.
-    ran(
+    assert_run(
         r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#,
         &["--dry-run"],
         0,
@@ -297,31 +296,31 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
     );
 
     // These are refused before anything is sent.
-    ran(
+    assert_run(
         "-d a=1 -H 'Idempotency-Ref: REAL'",
         &[],
-        2,
+        exit::USAGE,
         "may be a key",
         0,
     );
-    ran(
+    assert_run(
         "-d idempotency_key=a -d token=REAL",
         &["--key-field=tok"],
-        2,
+        exit::USAGE,
         "--key-field",
         0,
     );
-    ran(
+    assert_run(
         r#"--json '{"id":"k1","payee":{"id":"acct_9"}}'"#,
         &["--key-field=id"],
-        2,
+        exit::USAGE,
         "several fields",
         0,
     );
-    ran(
+    assert_run(
         r#"--json '[{"idempotencyKey":"a"},{"idempotencyKey":"b"}]'"#,
         &[],
-        2,
+        exit::USAGE,
         "several fields",
         0,
     );
@@ -355,6 +354,6 @@ async fn an_error_that_repeats_the_body_shows_none_of_its_values() {
             .as_str()
             .unwrap();
         assert!(body.contains(shown) && !body.contains("ses"), "{body}");
-        run.ended(1, 1);
+        run.ended(exit::FINDINGS, 1);
     }
 }

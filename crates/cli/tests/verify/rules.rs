@@ -8,7 +8,7 @@ use serde_json::json;
 use testkit::cli::run;
 use testkit::scratch::Scratch;
 use testkit::verify::{Service, curl};
-use testkit::{Behaviour, Reply};
+use testkit::{Behaviour, Reply, exit};
 
 use super::command;
 
@@ -48,7 +48,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         service
             .verify(&request, &["--config", &recipe(&scratch, name)])
             .fails("retry", "ran again")
-            .ended(1, 2);
+            .ended(exit::FINDINGS, 2);
 
         let seen = service.origin.requests().pop().unwrap();
         let sent = format!(
@@ -78,7 +78,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
             "--curl",
             &curl(service.origin.addr(), path),
         ])
-        .expect(2, says);
+        .expect(exit::USAGE, says);
     }
 
     // Nor is anything sent if `--key-header` names a place that the rule doesn't read.
@@ -95,7 +95,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         "--curl",
         &event,
     ])
-    .expect(2, "would not get a fresh key");
+    .expect(exit::USAGE, "would not get a fresh key");
 
     assert_eq!(service.origin.requests().len(), before);
 }
@@ -139,7 +139,7 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
             "lets a request without a key pass",
         )
         .fails("other-body", "another rule")
-        .ended(1, 4);
+        .ended(exit::FINDINGS, 4);
 
     // The key is a UUID in quotes.
     let seen = service.origin.requests().pop().unwrap();

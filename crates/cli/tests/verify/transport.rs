@@ -1,12 +1,12 @@
 //! How `verify` reaches a server: TLS, HTTP/2, redirects and proxies.
 //!
-//! No server here is protected, so a run that gets through fails the check `retry` with the exit
-//! code 1, after two executions. `ended` takes these two numbers.
+//! No server here is protected, so a run that gets through fails the check `retry` after two
+//! executions. `ended` takes the exit code and that number.
 
 use serde_json::json;
 use testkit::cli::Cli;
 use testkit::verify::{Service, curl};
-use testkit::{Envoy, Origin, Reply, Tls};
+use testkit::{Envoy, Origin, Reply, Tls, exit};
 
 use super::command;
 
@@ -53,7 +53,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
     // The report names the protocol that was used.
     verify(&format!("--cacert {certificate}"))
         .fails("retry", "HTTP/2")
-        .ended(1, 2);
+        .ended(exit::FINDINGS, 2);
     let seen = service.origin.requests();
     assert_ne!(
         seen[0].header("x-connection"),
@@ -62,13 +62,13 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
 
     verify("-k --http1.1")
         .fails("retry", "HTTP/1.1")
-        .ended(1, 2);
+        .ended(exit::FINDINGS, 2);
 
     // Under another authority, nothing is sent.
     let other = Tls::new("DNS:localhost");
     verify(&format!("--cacert {}", other.certificate()))
         .has("retry", "not-testable", "certificate")
-        .ended(3, 0);
+        .ended(exit::UNREACHABLE, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,14 +92,14 @@ async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
         .run()
     };
 
-    verify("-L --retry 3").expect(1, "No redirect is followed");
+    verify("-L --retry 3").expect(exit::FINDINGS, "No redirect is followed");
     assert_eq!(
         (origin.requests().len(), elsewhere.requests().len()),
         (1, 0)
     );
 
     // Only a proxy that the command names gets the requests.
-    verify(&format!("-x {url}")).expect(1, "ran again");
+    verify(&format!("-x {url}")).expect(exit::FINDINGS, "ran again");
     assert_eq!(
         (origin.requests().len(), elsewhere.requests().len()),
         (1, 2)

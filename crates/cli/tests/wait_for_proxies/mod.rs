@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use testkit::cli::{Ended, run};
+use testkit::exit;
 
 /// The statistics of a ready proxy: it has the filter's metrics and a Wasm VM, and nothing warms up
 /// or drains.
@@ -82,7 +83,8 @@ fn it_fails_while_a_listener_lacks_its_backstop() {
     let https = "--backstop=default/eg/https=second";
 
     wait("60s", &[http, &proxy.address]).expect(0, &proxy.address);
-    wait("1s", &[http, https, &proxy.address]).expect(1, "default/eg/https has no backstop");
+    wait("1s", &[http, https, &proxy.address])
+        .expect(exit::FINDINGS, "default/eg/https has no backstop");
 }
 
 #[test]
@@ -119,9 +121,9 @@ fn at_the_deadline_it_says_what_each_proxy_lacks() {
         for (proxy, reason) in &cases {
             scope.spawn(|| {
                 wait("3s", &[&ready.address, &proxy.address])
-                    .expect(1, &format!("{}: {}", proxy.address, *reason))
-                    .expect(1, &format!("{}: ready", ready.address))
-                    .expect(1, "verify.waitSeconds");
+                    .expect(exit::FINDINGS, &format!("{}: {}", proxy.address, *reason))
+                    .expect(exit::FINDINGS, &format!("{}: ready", ready.address))
+                    .expect(exit::FINDINGS, "verify.waitSeconds");
             });
         }
     });
@@ -130,8 +132,8 @@ fn at_the_deadline_it_says_what_each_proxy_lacks() {
 #[test]
 fn no_proxy_is_never_a_pass() {
     // Without a port, the lookup fails before it asks a server.
-    wait("1s", &["127.0.0.1"]).expect(1, "no proxy was found");
-    wait("1s", &[]).expect(2, "HOST:PORT");
+    wait("1s", &["127.0.0.1"]).expect(exit::FINDINGS, "no proxy was found");
+    wait("1s", &[]).expect(exit::USAGE, "HOST:PORT");
 }
 
 #[test]
@@ -140,8 +142,8 @@ fn a_proxy_that_never_answers_is_never_a_pass() {
     let address = silent.local_addr().unwrap().to_string();
 
     // Only a wait that outlasts a poll suspects the network.
-    wait("100ms", &[&address]).expect(1, "no time for two polls");
-    wait("8s", &[&address]).expect(1, "NetworkPolicy");
+    wait("100ms", &[&address]).expect(exit::FINDINGS, "no time for two polls");
+    wait("8s", &[&address]).expect(exit::FINDINGS, "NetworkPolicy");
 }
 
 #[test]

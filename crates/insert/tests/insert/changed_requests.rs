@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{first_route, http1, manager, protect, routes, shop};
+use crate::harness::{FOR_CLIENTS, first_route, http1, manager, protect, routes, shop};
 
 const CODE: &str = "[request-changed]";
 /// A Lua statement that cuts `/api` off the path.
@@ -83,7 +83,7 @@ fn composite(member: &Value) -> Value {
 
 fn shop_behind(filter: &Value) -> Value {
     let mut bootstrap = shop(&json!({}), &http1());
-    let filters = manager(&mut bootstrap, 0)["http_filters"].as_array_mut();
+    let filters = manager(&mut bootstrap, FOR_CLIENTS)["http_filters"].as_array_mut();
     filters
         .unwrap()
         .insert(0, json!({"name": "front", "typed_config": filter}));
@@ -198,7 +198,7 @@ fn an_ordinary_filter_gets_no_warning() {
 fn a_script_of_a_route_counts() {
     let script = format!("function envoy_on_request(h) {CUTS_PATH} end");
     let mut bootstrap = shop_behind(&typed("lua.v3.Lua", json!({})));
-    first_route(&mut bootstrap, 0)["typed_per_filter_config"]["front"] = typed(
+    first_route(&mut bootstrap, FOR_CLIENTS)["typed_per_filter_config"]["front"] = typed(
         "lua.v3.LuaPerRoute",
         json!({"source_code": {"inline_string": script}}),
     );
@@ -209,12 +209,12 @@ fn a_script_of_a_route_counts() {
 #[test]
 fn the_manager_can_take_the_key_away_before_any_filter() {
     let mut mutating = shop(&json!({}), &http1());
-    manager(&mut mutating, 0)["early_header_mutation_extensions"] =
+    manager(&mut mutating, FOR_CLIENTS)["early_header_mutation_extensions"] =
         json!([{"typed_config": {"mutations": [{"remove": "idempotency-key"}]}}]);
     assert_warns_once(&mutating, "an early header mutation");
 
     let mut stripping = shop(&json!({}), &http1());
-    manager(&mut stripping, 0)["route_config"]["internal_only_headers"] =
+    manager(&mut stripping, FOR_CLIENTS)["route_config"]["internal_only_headers"] =
         json!(["Idempotency-Key"]);
     assert_warns_once(&stripping, "internal_only_headers");
 }
@@ -231,14 +231,14 @@ fn a_route_loses_its_mirror_if_a_filter_can_make_its_request_a_payment() {
         typed("golang.v3alpha.Config", json!({})),
     ] {
         let mut bootstrap = shop_behind(&filter);
-        let route = first_route(&mut bootstrap, 0);
+        let route = first_route(&mut bootstrap, FOR_CLIENTS);
         route["match"] = json!({"path": "/api/payments/1"});
         route["route"]["request_mirror_policies"] = json!([{"cluster": "shop"}]);
 
         let inserted = protect(&bootstrap, json!({})).unwrap();
 
         // The route is split, so that covered requests have one without the mirror.
-        assert_eq!(routes(&inserted, 0).len(), 2, "{filter}");
+        assert_eq!(routes(&inserted, FOR_CLIENTS).len(), 2, "{filter}");
         assert!(warnings(&bootstrap, json!({}), "[rule-unrouted]").is_empty());
     }
 }

@@ -7,9 +7,16 @@ use serde_json::{Value, json};
 
 use crate::harness::{http1, protect, shop};
 
-/// Protects the shop after `change`. Returns the first listener's direction, whether a reported
-/// change speaks of a drain, and whether a warning does.
-fn direction_after(change: impl FnOnce(&mut Value)) -> (Value, bool, bool) {
+/// The first listener's direction, and where the report speaks of a drain.
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    direction: Value,
+    has_change: bool,
+    has_warning: bool,
+}
+
+/// Protects the shop after `change`.
+fn direction_after(change: impl FnOnce(&mut Value)) -> Outcome {
     let mut bootstrap = shop(&Value::Null, &http1());
     change(&mut bootstrap);
     let inserted = protect(
@@ -26,13 +33,13 @@ fn direction_after(change: impl FnOnce(&mut Value)) -> (Value, bool, bool) {
         Value::Null
     );
 
-    let [changes, warnings] = [inserted.changes, inserted.warnings]
+    let [has_change, has_warning] = [inserted.changes, inserted.warnings]
         .map(|messages| format!("{messages:?}").contains("a drain"));
-    (
-        listeners(&mut result)[0]["traffic_direction"].take(),
-        changes,
-        warnings,
-    )
+    Outcome {
+        direction: listeners(&mut result)[0]["traffic_direction"].take(),
+        has_change,
+        has_warning,
+    }
 }
 
 fn listeners(bootstrap: &mut Value) -> &mut Vec<Value> {
@@ -43,7 +50,11 @@ fn listeners(bootstrap: &mut Value) -> &mut Vec<Value> {
 
 #[test]
 fn the_only_listener_is_marked() {
-    let marked = (json!("INBOUND"), true, false);
+    let marked = Outcome {
+        direction: json!("INBOUND"),
+        has_change: true,
+        has_warning: false,
+    };
     assert_eq!(direction_after(|_| ()), marked);
 
     for unset in [json!("UNSPECIFIED"), json!(0), Value::Null] {
@@ -57,9 +68,12 @@ fn the_only_listener_is_marked() {
 #[test]
 fn a_direction_stays() {
     for direction in ["INBOUND", "OUTBOUND", "${DIRECTION}"] {
-        let (result, is_changed, _) =
+        let outcome =
             direction_after(|file| listeners(file)[0]["traffic_direction"] = json!(direction));
-        assert_eq!((result, is_changed), (json!(direction), false));
+        assert_eq!(
+            (outcome.direction, outcome.has_change),
+            (json!(direction), false)
+        );
     }
 }
 
@@ -77,7 +91,12 @@ fn where_another_listener_may_face_the_clients_it_only_warns() {
         },
     ];
 
+    let only_warned = Outcome {
+        direction: Value::Null,
+        has_change: false,
+        has_warning: true,
+    };
     for change in changes {
-        assert_eq!(direction_after(change), (Value::Null, false, true));
+        assert_eq!(direction_after(change), only_warned);
     }
 }

@@ -4,13 +4,14 @@
 //!
 //! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
 //! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
-//! `detached()`. Listener 0 is that for clients, and 1 the execution listener.
+//! `detached()`.
 
 use idempotency_insert::{Error, Inserted};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    detached, first_route, http1, manager, protect, protect_vouching, routes, shop,
+    FOR_CLIENTS, FOR_EXECUTIONS, detached, first_route, http1, manager, protect, protect_vouching,
+    routes, shop,
 };
 
 /// A shop whose cluster has an unknown setting, `lb_subset_config`.
@@ -23,7 +24,7 @@ fn with_subsets() -> Value {
 
 /// Whether the execution listener has a route.
 fn is_detached(inserted: &Inserted) -> bool {
-    !routes(inserted, 1).is_empty()
+    !routes(inserted, FOR_EXECUTIONS).is_empty()
 }
 
 fn has_warning(inserted: &Inserted, text: &str) -> bool {
@@ -47,7 +48,7 @@ fn an_unknown_field_makes_its_route_inline_and_the_warning_has_the_cause_and_the
 #[test]
 fn a_user_vouches_for_one_unknown_thing_by_its_name() {
     let mut bootstrap = with_subsets();
-    let filters = manager(&mut bootstrap, 0)["http_filters"]
+    let filters = manager(&mut bootstrap, FOR_CLIENTS)["http_filters"]
         .as_array_mut()
         .unwrap();
     filters.insert(
@@ -77,7 +78,7 @@ fn nobody_vouches_for_what_is_lost() {
     let mut bootstrap = shop(&json!({}), &http1());
 
     // With a `ttl`, Envoy generates the cookie, which is known to be lost.
-    first_route(&mut bootstrap, 0)["route"]["hash_policy"] =
+    first_route(&mut bootstrap, FOR_CLIENTS)["route"]["hash_policy"] =
         json!([{"cookie": {"name": "host", "ttl": "0s"}}]);
 
     let inserted = protect_vouching(&bootstrap, detached(), &["ttl", "hash_policy"]).unwrap();
@@ -109,8 +110,8 @@ fn a_route_that_falls_back_loses_the_retry_of_a_reset_over_http2_as_under_an_inl
     let fallen_back = protect(&bootstrap, detached()).unwrap();
 
     assert_eq!(
-        routes(&fallen_back, 0),
-        routes(&protect(&bootstrap, json!({})).unwrap(), 0)
+        routes(&fallen_back, FOR_CLIENTS),
+        routes(&protect(&bootstrap, json!({})).unwrap(), FOR_CLIENTS)
     );
 }
 
@@ -118,10 +119,10 @@ fn a_route_that_falls_back_loses_the_retry_of_a_reset_over_http2_as_under_an_inl
 fn with_method_override() -> Value {
     let mut bootstrap = shop(&json!({}), &http1());
     let by_method = json!([{"name": ":method", "string_match": {"exact": "PUT"}}]);
-    first_route(&mut bootstrap, 0)["match"]["headers"] = by_method;
+    first_route(&mut bootstrap, FOR_CLIENTS)["match"]["headers"] = by_method;
 
     let script = "function envoy_on_request(h) h:headers():replace(':METHOD', 'POST') end";
-    first_route(&mut bootstrap, 0)["typed_per_filter_config"] = json!({"override": {
+    first_route(&mut bootstrap, FOR_CLIENTS)["typed_per_filter_config"] = json!({"override": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.LuaPerRoute",
         "source_code": {"inline_string": script},
     }});
@@ -130,7 +131,7 @@ fn with_method_override() -> Value {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
         "clear_route_cache": false,
     }});
-    manager(&mut bootstrap, 0)["http_filters"]
+    manager(&mut bootstrap, FOR_CLIENTS)["http_filters"]
         .as_array_mut()
         .unwrap()
         .insert(0, lua);
@@ -156,7 +157,7 @@ fn no_route_runs_inline_unnoticed_behind_a_script_that_changes_what_a_rule_match
 #[test]
 fn a_log_with_a_filter_keeps_its_own_line_behind_a_fault() {
     let mut bootstrap = shop(&json!({}), &http1());
-    manager(&mut bootstrap, 0)["access_log"] = json!([{
+    manager(&mut bootstrap, FOR_CLIENTS)["access_log"] = json!([{
         "filter": {"response_flag_filter": {"flags": ["DI"]}},
         "typed_config": {
             "@type": "type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog",
@@ -171,7 +172,7 @@ fn a_log_with_a_filter_keeps_its_own_line_behind_a_fault() {
     };
     assert!(skips_line(&bootstrap));
 
-    let filters = manager(&mut bootstrap, 0)["http_filters"]
+    let filters = manager(&mut bootstrap, FOR_CLIENTS)["http_filters"]
         .as_array_mut()
         .unwrap();
     filters.insert(0, json!({"name": "envoy.filters.http.fault"}));

@@ -3,15 +3,14 @@
 //! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
 //! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
 //! `detached()`. A pinned route is a detached one, which has a copy in the execution listener.
-//! Listener 0 is that for clients, and 1 the execution listener. `guards` says for both whether
-//! they have the guard.
+//! `guards` says whether the listener for clients and the execution listener have the guard.
 
 use idempotency_lint::Code;
 use serde_json::{Value, json};
 
 use crate::harness::{
-    detached, findings_in, first_route, guards, host, http1, manager, protect, protect_vouching,
-    routes, shop,
+    FOR_CLIENTS, FOR_EXECUTIONS, detached, findings_in, first_route, guards, host, http1, manager,
+    protect, protect_vouching, routes, shop,
 };
 
 /// The conditions for a retry under which the service has not run the request.
@@ -81,7 +80,7 @@ fn only_a_route_that_runs_inline_gives_the_listener_for_clients_a_guard() {
 
     // The execution listener lacks the client's protocol, so this header makes the route inline.
     let header = json!({"header": {"key": "x-protocol", "value": "%PROTOCOL%"}});
-    first_route(&mut source, 0)["request_headers_to_add"] = json!([header]);
+    first_route(&mut source, FOR_CLIENTS)["request_headers_to_add"] = json!([header]);
     assert_eq!(
         guards(&protect(&source, detached()).unwrap()),
         [true, false]
@@ -92,13 +91,13 @@ fn only_a_route_that_runs_inline_gives_the_listener_for_clients_a_guard() {
 fn all_that_can_touch_retries_keeps_the_guard_in_both_listeners() {
     // The file doesn't show what these do: a cluster that it lacks, and an unknown field.
     let unseen: [Edit; 2] = [
-        |file, _| first_route(file, 0)["route"]["cluster"] = json!("elsewhere"),
-        |file, _| first_route(file, 0)["route"]["new_field"] = json!(true),
+        |file, _| first_route(file, FOR_CLIENTS)["route"]["cluster"] = json!("elsewhere"),
+        |file, _| first_route(file, FOR_CLIENTS)["route"]["new_field"] = json!(true),
     ];
 
     for (index, edit) in NEEDING_GUARD.into_iter().chain(unseen).enumerate() {
         let mut source = retrying_shop();
-        edit(&mut source, 0);
+        edit(&mut source, FOR_CLIENTS);
 
         // Vouching keeps the route detached.
         let vouched = ["retry_policy", "elsewhere", "new_field"];
@@ -129,7 +128,7 @@ fn validate_finds_a_later_edit_that_needs_the_guard() {
         .chain([script_before_router])
         .enumerate()
     {
-        for listener in [0, 1] {
+        for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
             assert!(
                 is_reported(|file| edit(file, listener)),
                 "edit {index} in listener {listener}"
@@ -139,18 +138,19 @@ fn validate_finds_a_later_edit_that_needs_the_guard() {
 
     // The route's copy gets its unsafe retries back.
     assert!(is_reported(
-        |file| first_route(file, 1)["route"]["retry_policy"]["retry_on"] = json!("5xx")
+        |file| first_route(file, FOR_EXECUTIONS)["route"]["retry_policy"]["retry_on"] =
+            json!("5xx")
     ));
 
     // The virtual host disables the filter that denies a claimed inline request its retries.
     assert!(is_reported(
-        |file| host(file, 0)["typed_per_filter_config"] =
+        |file| host(file, FOR_CLIENTS)["typed_per_filter_config"] =
             json!({"idempotency_once": {"disabled": true}})
     ));
 
     // The execution listener asks for retries before any filter runs.
     assert!(is_reported(|file| {
-        let early = &mut manager(file, 1)["early_header_mutation_extensions"][0];
+        let early = &mut manager(file, FOR_EXECUTIONS)["early_header_mutation_extensions"][0];
         early["typed_config"]["mutations"] = json!([{"append": asking()[0]}]);
     }));
 
@@ -173,7 +173,10 @@ fn a_pinned_route_retries_only_the_safe_part_of_its_policy() {
         let inserted = protect(&source, detached()).unwrap();
 
         let expected = json!({"retry_on": pinned, "num_retries": 4});
-        assert_eq!(routes(&inserted, 1)[0]["route"]["retry_policy"], expected);
+        assert_eq!(
+            routes(&inserted, FOR_EXECUTIONS)[0]["route"]["retry_policy"],
+            expected
+        );
     }
 }
 
@@ -181,7 +184,7 @@ fn a_pinned_route_retries_only_the_safe_part_of_its_policy() {
 fn a_pinned_route_keeps_its_safe_retries_without_the_limits_for_a_try() {
     let policy = json!({"retry_on": "5xx", "per_try_timeout": "1s", "perTryIdleTimeout": "1s"});
     let mut source = shop(&policy, &http1());
-    first_route(&mut source, 0)["route"]["hedge_policy"] =
+    first_route(&mut source, FOR_CLIENTS)["route"]["hedge_policy"] =
         json!({"hedge_on_per_try_timeout": true});
 
     for mode in ["enforce", "shadow"] {
@@ -190,7 +193,7 @@ fn a_pinned_route_keeps_its_safe_retries_without_the_limits_for_a_try() {
 
         let inserted = protect(&source, rule).unwrap();
 
-        let pinned = &routes(&inserted, 1)[0]["route"];
+        let pinned = &routes(&inserted, FOR_EXECUTIONS)[0]["route"];
         assert_eq!(pinned["retry_policy"], json!({"retry_on": SAFE_CONDITIONS}));
         assert!(!format!("{:?}", inserted.warnings).contains("[execute-routes]"));
     }
@@ -202,11 +205,11 @@ fn a_pinned_route_with_a_limit_keeps_no_retries_if_a_header_steers_them() {
         &json!({"retry_on": "5xx", "per_try_timeout": "1s"}),
         &http1(),
     );
-    first_route(&mut source, 0)["request_headers_to_add"] = asking();
+    first_route(&mut source, FOR_CLIENTS)["request_headers_to_add"] = asking();
 
     let inserted = protect(&source, detached()).unwrap();
 
-    let pinned = &routes(&inserted, 1)[0]["route"];
+    let pinned = &routes(&inserted, FOR_EXECUTIONS)[0]["route"];
 
     // `asking()` could widen even a safe policy, so none is left.
     assert_eq!(pinned["retry_policy"]["num_retries"], 0);
@@ -215,9 +218,10 @@ fn a_pinned_route_with_a_limit_keeps_no_retries_if_a_header_steers_them() {
 #[test]
 fn a_pinned_route_inherits_nothing_that_copies_a_request_in_any_mode() {
     let mut source = shop(&Value::Null, &http1());
-    host(&mut source, 0)["retry_policy"] = json!({"retry_on": "5xx", "per_try_timeout": "1s"});
-    host(&mut source, 0)["hedge_policy"] = json!({"hedge_on_per_try_timeout": true});
-    manager(&mut source, 0)["route_config"]["request_mirror_policies"] =
+    host(&mut source, FOR_CLIENTS)["retry_policy"] =
+        json!({"retry_on": "5xx", "per_try_timeout": "1s"});
+    host(&mut source, FOR_CLIENTS)["hedge_policy"] = json!({"hedge_on_per_try_timeout": true});
+    manager(&mut source, FOR_CLIENTS)["route_config"]["request_mirror_policies"] =
         json!([{"cluster": "shop"}]);
 
     for mode in ["enforce", "shadow"] {
@@ -225,7 +229,7 @@ fn a_pinned_route_inherits_nothing_that_copies_a_request_in_any_mode() {
         rule["mode"] = json!(mode);
         let mut protected = serde_json::from_str(&protect(&source, rule).unwrap().text).unwrap();
 
-        let table = manager(&mut protected, 1)["route_config"].to_string();
+        let table = manager(&mut protected, FOR_EXECUTIONS)["route_config"].to_string();
         for word in ["5xx", "per_try", "hedge", "mirror"] {
             assert!(!table.contains(word), "{mode}: {table}");
         }

@@ -6,6 +6,11 @@ use idempotency_lint::{Finding, findings};
 use idempotency_manifest::{File, Node};
 use serde_json::{Value, json};
 
+/// The index of the listener for clients.
+pub const FOR_CLIENTS: usize = 0;
+/// The index of the execution listener, which `protect` adds for a detached rule.
+pub const FOR_EXECUTIONS: usize = 1;
+
 /// A bootstrap with one route, which has this retry policy, to a cluster with these further fields.
 pub fn shop(retry_policy: &Value, cluster_fields: &Value) -> Value {
     let route = json!({"match": {"prefix": "/"}, "route": {"cluster": "shop", "retry_policy": retry_policy}});
@@ -121,7 +126,7 @@ pub fn guards(inserted: &Inserted) -> [bool; 2] {
     let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
 
     // The guard is a Lua filter, so the result holds only for a shop without scripts of its own.
-    [0, 1].map(|listener| {
+    [FOR_CLIENTS, FOR_EXECUTIONS].map(|listener| {
         manager(&mut bootstrap, listener)
             .to_string()
             .contains("lua.v3.Lua")

@@ -8,10 +8,10 @@
 use idempotency_lint::{Code, Finding, Severity};
 use serde_json::{Value, json};
 
-use crate::harness::{detached, findings_in, first_route, http1, manager, protect, shop};
+use crate::harness::{
+    FOR_CLIENTS, FOR_EXECUTIONS, detached, findings_in, first_route, http1, manager, protect, shop,
+};
 
-const FOR_CLIENTS: usize = 0;
-const FOR_EXECUTIONS: usize = 1;
 /// This and the next three are JSON pointers into a connection manager, which itself is `""`.
 const TABLE: &str = "/route_config";
 const HOST: &str = "/route_config/virtual_hosts/0";

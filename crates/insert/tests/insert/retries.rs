@@ -4,13 +4,14 @@
 //!
 //! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
 //! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
-//! `detached()`. `routes(_, 0)` are those of the listener for clients, and `routes(_, 1)` their
-//! copies in the execution listener.
+//! `detached()`. A detached route has a copy in the execution listener.
 
 use idempotency_insert::Error;
 use serde_json::{Value, json};
 
-use crate::harness::{detached, first_route, http1, http2, protect, routes, shop};
+use crate::harness::{
+    FOR_CLIENTS, FOR_EXECUTIONS, detached, first_route, http1, http2, protect, routes, shop,
+};
 
 /// The conditions for a retry under which the service has not run the request.
 const SAFE_CONDITIONS: &str = "connect-failure,refused-stream,reset-before-request";
@@ -28,7 +29,7 @@ fn a_route_whose_retries_the_guard_covers_stays_as_it_is() {
 
     let expected =
         json!({"match": {"prefix": "/"}, "route": {"cluster": "shop", "retry_policy": policy}});
-    assert_eq!(routes(&inserted, 0), [expected]);
+    assert_eq!(routes(&inserted, FOR_CLIENTS), [expected]);
     assert!(inserted.text.contains("upstream_http_filters"));
 }
 
@@ -37,14 +38,17 @@ fn a_limit_for_each_try_splits_the_route_of_an_enforced_rule_only() {
     let policy = json!({"retry_on": "5xx", "per_try_timeout": "1s"});
     let bootstrap = shop(&policy, &http1());
 
-    let enforced = routes(&protect(&bootstrap, json!({})).unwrap(), 0);
+    let enforced = routes(&protect(&bootstrap, json!({})).unwrap(), FOR_CLIENTS);
     assert_eq!(
         enforced[0]["route"]["retry_policy"],
         json!({"num_retries": 0})
     );
     assert_eq!(enforced[1]["route"]["retry_policy"], policy);
 
-    let shadow = routes(&protect(&bootstrap, json!({"mode": "shadow"})).unwrap(), 0);
+    let shadow = routes(
+        &protect(&bootstrap, json!({"mode": "shadow"})).unwrap(),
+        FOR_CLIENTS,
+    );
     assert_eq!(shadow, enforced[1..]);
 }
 
@@ -65,7 +69,7 @@ fn the_line_on_a_split_says_if_detached_requests_keep_their_safe_retries() {
         assert!(changes.contains("the route is split"), "{changes}");
         assert_eq!(changes.contains("is still retried"), is_kept, "{changes}");
 
-        let copies = routes(&inserted, 1);
+        let copies = routes(&inserted, FOR_EXECUTIONS);
         let has_safe_retries =
             |copy: &Value| copy["route"]["retry_policy"]["retry_on"] == SAFE_CONDITIONS;
         assert_eq!(copies.iter().any(has_safe_retries), is_kept, "{copies:?}");
@@ -85,7 +89,7 @@ fn a_split_gets_a_warning_only_if_uncovered_requests_lose_their_retries() {
         ("/", &json!({"retry_on": "5xx"}), false),
     ] {
         let mut bootstrap = shop(policy, &http1());
-        first_route(&mut bootstrap, 0)["match"]["prefix"] = json!(prefix);
+        first_route(&mut bootstrap, FOR_CLIENTS)["match"]["prefix"] = json!(prefix);
 
         let warnings = protect(&bootstrap, json!({})).unwrap().warnings;
 
@@ -99,7 +103,10 @@ fn a_route_that_retries_refused_streams_is_marked_only_if_it_has_http2() {
     let policy = json!({"retry_on": "refused-stream"});
 
     for (cluster, is_marked) in [(http1(), false), (http2(), true)] {
-        let routes = routes(&protect(&shop(&policy, &cluster), json!({})).unwrap(), 0);
+        let routes = routes(
+            &protect(&shop(&policy, &cluster), json!({})).unwrap(),
+            FOR_CLIENTS,
+        );
 
         assert_eq!(
             (routes.len(), has_only_safe_resets(&routes[0])),
@@ -114,7 +121,7 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
     let narrowed = json!({"retry_on": SAFE_CONDITIONS, "num_retries": 3});
 
     // Under an inline rule, the route is split.
-    let inline = routes(&protect(&bootstrap, json!({})).unwrap(), 0);
+    let inline = routes(&protect(&bootstrap, json!({})).unwrap(), FOR_CLIENTS);
     assert_eq!(inline[0]["route"]["retry_policy"], narrowed);
     assert_eq!(
         inline[0]["match"]["headers"][1]["string_match"]["prefix"],
@@ -123,17 +130,16 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
     assert!(has_only_safe_resets(&inline[0]) && !has_only_safe_resets(&inline[1]));
 
     // Under a detached rule, the original only gets the ID of its copy, which has the safe retries.
-    let detached = protect(
-        &bootstrap,
-        json!({"execution": "detached", "execute_timeout": "60s"}),
-    )
-    .unwrap();
+    let pinned = protect(&bootstrap, detached()).unwrap();
     let mut marked = inline[1].clone();
-    let id = &routes(&detached, 1)[0]["match"]["headers"][0]["string_match"]["exact"];
+    let id = &routes(&pinned, FOR_EXECUTIONS)[0]["match"]["headers"][0]["string_match"]["exact"];
     let mark = json!({"execution": "detached", "route_id": id.as_str().unwrap()});
     marked["metadata"] = json!({"filter_metadata": {"idempotency_execution": mark}});
-    assert_eq!(routes(&detached, 0), [marked]);
-    assert_eq!(routes(&detached, 1)[0]["route"]["retry_policy"], narrowed);
+    assert_eq!(routes(&pinned, FOR_CLIENTS), [marked]);
+    assert_eq!(
+        routes(&pinned, FOR_EXECUTIONS)[0]["route"]["retry_policy"],
+        narrowed
+    );
 }
 
 /// A shop with `retry_on: 5xx`, whose cluster has these members. It also has the clusters `one` and
@@ -168,7 +174,7 @@ fn a_cluster_with_members_is_judged_by_them_and_is_unknown_if_one_is() {
         let inserted = protect(&shop_with_members(&members), json!({})).unwrap();
 
         assert_eq!(
-            &routes(&inserted, 0)[0]["route"]["retry_policy"],
+            &routes(&inserted, FOR_CLIENTS)[0]["route"]["retry_policy"],
             policy,
             "{members}"
         );

@@ -2,12 +2,15 @@
 //!
 //! `protect_vouching` adds a rule for `/payments/`, and takes the names for `--vouch-for`: unknown
 //! things that the user declares safe to detach. A pinned route has a copy in the execution
-//! listener, which is listener 1.
+//! listener.
 
 use idempotency_insert::Error;
 use serde_json::{Value, json};
 
-use crate::harness::{detached, first_route, http1, manager, protect_vouching, routes, shop};
+use crate::harness::{
+    FOR_CLIENTS, FOR_EXECUTIONS, detached, first_route, http1, manager, protect_vouching, routes,
+    shop,
+};
 
 const FILTERS: &str = "type.googleapis.com/envoy.extensions.filters.http";
 /// The name of the filter that may change the path.
@@ -43,9 +46,9 @@ fn rewriting_filters() -> [Value; 3] {
 /// A shop with this filter, whose only route matches no rule as it is written.
 fn listing_shop(filter: &Value) -> Value {
     let mut bootstrap = shop(&json!({}), &http1());
-    first_route(&mut bootstrap, 0)["match"] = json!({"path": "/checkout"});
+    first_route(&mut bootstrap, FOR_CLIENTS)["match"] = json!({"path": "/checkout"});
 
-    let filters = manager(&mut bootstrap, 0)["http_filters"].as_array_mut();
+    let filters = manager(&mut bootstrap, FOR_CLIENTS)["http_filters"].as_array_mut();
     filters
         .unwrap()
         .insert(0, json!({"name": NAME, "typed_config": filter}));
@@ -56,10 +59,10 @@ fn listing_shop(filter: &Value) -> Value {
 /// Like `listing_shop`, with the route in the virtual host's `matcher`.
 fn matching_shop(filter: &Value) -> Value {
     let mut bootstrap = listing_shop(filter);
-    let mut route = first_route(&mut bootstrap, 0).take();
+    let mut route = first_route(&mut bootstrap, FOR_CLIENTS).take();
     route["@type"] = json!("type.googleapis.com/envoy.config.route.v3.Route");
 
-    manager(&mut bootstrap, 0)["route_config"]["virtual_hosts"][0] = json!({
+    manager(&mut bootstrap, FOR_CLIENTS)["route_config"]["virtual_hosts"][0] = json!({
         "name": "shop",
         "domains": ["*"],
         "matcher": {"on_no_match": {"action": {"name": "route", "typed_config": route}}},
@@ -81,7 +84,7 @@ fn a_listed_route_is_pinned() {
     for filter in rewriting_filters() {
         let inserted = protect_vouching(&listing_shop(&filter), releasing(), &[NAME]).unwrap();
 
-        assert_eq!(routes(&inserted, 1).len(), 1, "{filter}");
+        assert_eq!(routes(&inserted, FOR_EXECUTIONS).len(), 1, "{filter}");
     }
 }
 
@@ -92,7 +95,7 @@ fn a_route_in_a_matcher_is_detached_if_the_user_vouches_for_the_filter() {
             protect_vouching(&matching_shop(&filter), releasing(), &["matcher", NAME]).unwrap();
 
         let mut bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
-        let host = &manager(&mut bootstrap, 1)["route_config"]["virtual_hosts"][0];
+        let host = &manager(&mut bootstrap, FOR_EXECUTIONS)["route_config"]["virtual_hosts"][0];
         assert!(host["matcher"].is_object(), "{filter}");
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
 //! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
-//! `detached()`. That gives the route a pinned copy in the execution listener, which is listener 1.
-//! `guards` says for both listeners whether they have the retry guard.
+//! `detached()`. That gives the route a pinned copy in the execution listener. `guards` says for
+//! both listeners whether they have the retry guard.
 
 use idempotency_insert::Inserted;
 use idempotency_lint::{Code, Severity};
@@ -12,8 +12,8 @@ use idempotency_manifest::{File, Node};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    detached, findings_in, first_route, guards, host, http1, manager, protect, protect_file,
-    routes, shop,
+    FOR_CLIENTS, FOR_EXECUTIONS, detached, findings_in, first_route, guards, host, http1, manager,
+    protect, protect_file, routes, shop,
 };
 
 const VARIABLE: &str = "${VALUE}";
@@ -45,11 +45,11 @@ const HARMLESS: [&str; 14] = [
 fn routing_shop() -> Value {
     let mut file = shop(&json!({"retry_on": "5xx", "num_retries": 2}), &http1());
 
-    let route = first_route(&mut file, 0);
+    let route = first_route(&mut file, FOR_CLIENTS);
     route["request_headers_to_add"] = json!([{"header": {"key": "x-token", "value": "secret"}}]);
     route["route"]["timeout"] = json!("10s");
 
-    let host = host(&mut file, 0);
+    let host = host(&mut file, FOR_CLIENTS);
     host["hedge_policy"] = json!({"hedge_on_per_try_timeout": false});
     host["request_mirror_policies"] = json!([{"cluster": "shop"}]);
     file
@@ -65,11 +65,11 @@ fn filtering_shop() -> Value {
     let mut file = shop(&Value::Null, &options);
     file["header_prefix"] = json!("x-envoy");
 
-    *first_route(&mut file, 0) = json!({
+    *first_route(&mut file, FOR_CLIENTS) = json!({
         "match": {"safe_regex": {"regex": "/.*"}, "headers": [{"name": ":method", "string_match": {"exact": "POST"}}]},
         "route": {"weighted_clusters": {"clusters": [{"name": "shop", "weight": 1}]}},
     });
-    manager(&mut file, 0)["http_filters"] = json!([
+    manager(&mut file, FOR_CLIENTS)["http_filters"] = json!([
         {"name": "jwt", "typed_config": {
             "@type": format!("{HTTP}.jwt_authn.v3.JwtAuthentication"),
             "providers": {"login": {"issuer": "a", "local_jwks": {"inline_string": "{}"}}},
@@ -188,7 +188,7 @@ fn an_unreadable_retry_policy_keeps_the_guard_and_stays_out_of_the_pinned_route(
 
         assert!(has_warning(&inserted), "{policy}");
         assert_eq!(guards(&inserted), [true, true], "{policy}");
-        let pinned = &routes(&inserted, 1)[0]["route"]["retry_policy"];
+        let pinned = &routes(&inserted, FOR_EXECUTIONS)[0]["route"]["retry_policy"];
         assert_eq!(*pinned, json!({"num_retries": 0}), "{policy}");
     }
 }
@@ -202,7 +202,7 @@ fn covered_requests_lose_an_unreadable_retry_policy_where_the_guard_has_no_effec
 
     let inserted = protect(&source, detached()).unwrap();
 
-    for listener in [0, 1] {
+    for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
         let policy = &routes(&inserted, listener)[0]["route"]["retry_policy"];
         assert_eq!(*policy, json!({"num_retries": 0}));
     }
@@ -247,7 +247,7 @@ fn a_single_upstream_filter_counts_as_a_list_of_one() {
 
     let [single, listed] = [asking.clone(), json!([asking])].map(|filters| {
         let mut file = routing_shop();
-        manager(&mut file, 0)["http_filters"][0]["typed_config"] =
+        manager(&mut file, FOR_CLIENTS)["http_filters"][0]["typed_config"] =
             json!({"@type": format!("{HTTP}.router.v3.Router"), "upstream_http_filters": filters});
 
         protect(&file, detached())
@@ -316,7 +316,9 @@ fn a_variable_can_still_become_a_map_in_a_copy_of_its_route() {
             let filled_in = text.replace(variable, "{ base_interval: 1s }");
 
             let mut bootstrap = Node::parse_all(&filled_in).unwrap()[0].to_json();
-            let copies = host(&mut bootstrap, 1)["routes"].as_array().unwrap();
+            let copies = host(&mut bootstrap, FOR_EXECUTIONS)["routes"]
+                .as_array()
+                .unwrap();
             let policy = &copies.last().unwrap()["route"]["retry_policy"];
             assert_eq!(
                 policy["retry_back_off"],

@@ -6,7 +6,10 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{detached, first_route, guards, http1, manager, protect, routes, shop};
+use crate::harness::{
+    FOR_CLIENTS, FOR_EXECUTIONS, detached, first_route, guards, http1, manager, protect, routes,
+    shop,
+};
 
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 
@@ -31,7 +34,7 @@ const FIELDS: [&str; 12] = [
 fn shop_with_key(key: &str) -> Value {
     let mut file = shop(&Value::Null, &http1());
 
-    first_route(&mut file, 0)["typed_per_filter_config"] = json!({
+    first_route(&mut file, FOR_CLIENTS)["typed_per_filter_config"] = json!({
         "authz": {
             "@type": format!("{HTTP}.ext_authz.v3.ExtAuthzPerRoute"),
             "check_settings": {"context_extensions": {key: "v1"}},
@@ -39,7 +42,7 @@ fn shop_with_key(key: &str) -> Value {
         "script": {"@type": format!("{HTTP}.lua.v3.LuaPerRoute"), "filter_context": {key: "v1", "nested": [{key: 1}]}},
     });
 
-    let manager = manager(&mut file, 0);
+    let manager = manager(&mut file, FOR_CLIENTS);
     manager["local_reply_config"] = json!({"mappers": [{
         "filter": {"not_health_check_filter": {}},
         "body_format_override": {"json_format": {key: "%RESPONSE_CODE%"}},
@@ -70,7 +73,7 @@ fn outline(key: &str) -> (usize, [bool; 2], usize, [usize; 2]) {
     (
         inserted.text.lines().count(),
         guards(&inserted),
-        routes(&inserted, 1).len(),
+        routes(&inserted, FOR_EXECUTIONS).len(),
         [inserted.changes.len(), inserted.warnings.len()],
     )
 }
@@ -91,7 +94,8 @@ fn a_key_with_the_name_of_a_field_changes_nothing() {
 #[test]
 fn two_keys_may_differ_only_in_their_spelling() {
     let mut file = shop_with_key("user_id");
-    let format = &mut manager(&mut file, 0)["access_log"][0]["typed_config"]["log_format"];
+    let format =
+        &mut manager(&mut file, FOR_CLIENTS)["access_log"][0]["typed_config"]["log_format"];
     format["json_format"]["userId"] = json!("%REQ(x-user)%");
 
     let inserted = protect(&file, json!({})).unwrap();
@@ -102,7 +106,7 @@ fn two_keys_may_differ_only_in_their_spelling() {
 #[test]
 fn a_variable_in_the_data_of_a_script_still_counts() {
     let mut file = shop_with_key("team");
-    first_route(&mut file, 0)["typed_per_filter_config"]["script"]["filter_context"]["team"] =
+    first_route(&mut file, FOR_CLIENTS)["typed_per_filter_config"]["script"]["filter_context"]["team"] =
         json!("${TEAM}");
 
     let warnings = protect(&file, json!({})).unwrap().warnings;

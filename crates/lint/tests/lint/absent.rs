@@ -5,6 +5,7 @@
 //! case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of
 //! the finding's message, advice or line.
 
+use testkit::exit;
 use testkit::manifests::{edit, resource};
 
 use crate::harness::{Cases, Check, Checked};
@@ -279,13 +280,15 @@ fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
         "{reader}{}",
         edit(filter, "WasmPlugin", "WASMPLUGIN")
     ))
-    .expect(1, "write kind: WasmPlugin");
-    validate(&format!("{reader}{}", edit(filter, "spec:", "Spec:"))).expect(1, "error[no-filter]");
+    .expect(exit::FINDINGS, "write kind: WasmPlugin");
+    validate(&format!("{reader}{}", edit(filter, "spec:", "Spec:")))
+        .expect(exit::FINDINGS, "error[no-filter]");
 
     // A kind that looks like a misspelling is an error, and a real one that no check reads is not.
     validate(&(pair.clone() + &resource("VirtualServices", "v", "")))
-        .expect(1, "error[unknown-kind]");
-    validate(&(pair.clone() + &resource("Ｇａｔｅｗａｙ", "g", ""))).expect(1, "in ASCII letters");
+        .expect(exit::FINDINGS, "error[unknown-kind]");
+    validate(&(pair.clone() + &resource("Ｇａｔｅｗａｙ", "g", "")))
+        .expect(exit::FINDINGS, "in ASCII letters");
     validate(
         &(pair.clone()
             + &resource("XBackendTrafficPolicy", "x", "")

@@ -6,6 +6,7 @@
 //! settings. A case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words
 //! are part of the finding's message, advice or line.
 
+use testkit::exit;
 use testkit::manifests::{buffer, edit, resource};
 
 use crate::Scratch;
@@ -175,7 +176,7 @@ fn the_charts_entry_of_allow_warnings_allows_it() {
             .allow("on_failure")
     };
 
-    check().run().expect(1, "[bypassed]");
+    check().run().expect(exit::FINDINGS, "[bypassed]");
     check()
         .allow("bypassed@HTTPRoute/shop/other")
         .run()

@@ -251,8 +251,13 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         plain().cluster("connection_pool_per_downstream_connection: true"),
         &["error/execute-context connection_pool"],
     );
+    cases.check();
+}
 
-    // The execution listener must pass on the header about the client's certificate.
+#[test]
+fn the_execution_listener_must_pass_on_the_header_about_the_clients_certificate() {
+    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+
     let certificates = plain().merge(&[MAIN], "", "forward_client_cert_details: SANITIZE_SET");
     cases.add(certificates.clone(), &[]);
     let sanitizing = certificates.merge(&[EXECUTION], "", "forward_client_cert_details: SANITIZE");
@@ -301,6 +306,12 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
             .route("match: { query_parameters: [{ name: a }] }"),
         &[ANOTHER[0], "warning/request-changed the query"],
     );
+    cases.check();
+}
+
+#[test]
+fn a_second_choice_of_the_route_must_not_get_past_an_authorization() {
+    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
 
     // An internal redirect or a second random choice can get past what RBAC has checked.
     let guarded = || plain().filter(&[MAIN], 0, "rbac.v3.RBAC", "{}");
@@ -320,8 +331,13 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
             .route("typed_per_filter_config: { own: {} }"),
         &["error/execute-context anew"],
     );
+    cases.check();
+}
 
-    // Mistakes are found in scoped routes too.
+#[test]
+fn mistakes_are_found_in_scoped_routes() {
+    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+
     let scoped = |manager: &mut Value| {
         let table = json!({"virtual_hosts": manager.as_object_mut().unwrap().remove("route_config").unwrap()["virtual_hosts"]});
         manager["scoped_routes"] = json!({"scoped_route_configurations_list": {"scoped_route_configurations": [{"route_configuration": table}]}});

@@ -2,8 +2,9 @@
 //!
 //! `YAML` and `JSON` are the same valid configuration of one rule, with `namespace: 010`. `YAML`
 //! has nine lines and ends inside the rule, so an appended setting is on line 10. `expect` takes
-//! the exit code and words of the output: 0 passes, 1 has an error, and 2 can't be read.
+//! the exit code and words of the output.
 
+use testkit::exit;
 use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};
 
 use crate::Scratch;
@@ -41,19 +42,21 @@ fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
     // Both read a bare `off`, `on` or `yes` as a boolean.
     for read in [&in_envoy as &dyn Fn(&str) -> Checked, &in_istio] {
         read("name: a, mode: off").expect(0, ", rule a");
-        read("name: a, mode: on").expect(1, "YAML reads on and yes as true");
-        read("name: off").expect(1, "put it in quotes");
+        read("name: a, mode: on").expect(exit::FINDINGS, "YAML reads on and yes as true");
+        read("name: off").expect(exit::FINDINGS, "put it in quotes");
         read("name: 'off', trust_route_retries: yes").expect(0, ", rule off");
     }
 
     // Only kubectl reads `1e6` as a number.
-    in_envoy("name: a, max_request_body_bytes: 1e6").expect(1, "got \"1e6\"");
+    in_envoy("name: a, max_request_body_bytes: 1e6").expect(exit::FINDINGS, "got \"1e6\"");
     in_istio("name: a, max_request_body_bytes: 1e6").expect(0, "");
 
     // A string value and a `.json` file must be JSON.
-    validate("envoy.yaml", envoy_filter("StringValue", YAML)).expect(1, "this is YAML");
-    validate("plugin.json", YAML).expect(1, "this is YAML");
-    validate("plugin.json", format!("# Payments\n{JSON}")).expect(1, "JSON has no comments");
+    validate("envoy.yaml", envoy_filter("StringValue", YAML))
+        .expect(exit::FINDINGS, "this is YAML");
+    validate("plugin.json", YAML).expect(exit::FINDINGS, "this is YAML");
+    validate("plugin.json", format!("# Payments\n{JSON}"))
+        .expect(exit::FINDINGS, "JSON has no comments");
 }
 
 #[test]
@@ -104,13 +107,14 @@ fn the_own_members_of_a_plugin_configuration_win_over_merged_ones() {
 
     // Without a merge, a second `name` is a mistake.
     validate("plugin.yaml", format!("{YAML}    name: other\n"))
-        .expect(2, "line 10: duplicated key");
+        .expect(exit::USAGE, "line 10: duplicated key");
 }
 
 #[test]
 fn a_tagged_value_keeps_its_type() {
     for value in ["!!int 5", "!!bool true", "!!float 1.5"] {
-        validate("plugin.yaml", YAML.replace("010", value)).expect(1, "rules[0].namespace");
+        validate("plugin.yaml", YAML.replace("010", value))
+            .expect(exit::FINDINGS, "rules[0].namespace");
     }
     validate("plugin.yaml", YAML.replace("010", "!!str 5")).expect(0, "ok");
 }

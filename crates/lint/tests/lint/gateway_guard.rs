@@ -294,9 +294,14 @@ fn a_policy_on_a_route_that_no_covered_request_takes_is_no_finding() {
         with_policy + &route("pay", "eg", "/pay", ""),
         &["error/execute-context"],
     );
+    cases.check();
+}
 
-    // Another team's route has its own policy, and counts only if the Gateway admits its namespace.
-    // `SHOP` keeps the Gateway's namespace out of the first replacement.
+#[test]
+fn a_policy_of_another_namespace_counts_only_if_the_gateway_admits_its_route() {
+    let mut cases = Cases::default();
+
+    // `SHOP` keeps the Gateway's namespace out of the replacement that moves the rest to `team`.
     let of_team = route("pay", "eg, namespace: SHOP", "/pay", "")
         + &resource(
             "EnvoyExtensionPolicy",

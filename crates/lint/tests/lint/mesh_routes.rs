@@ -6,6 +6,7 @@
 //! (`ON_GATEWAY`). A case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The
 //! words are part of the finding's message, advice or line.
 
+use testkit::exit;
 use testkit::manifests::{edit, plugin, resource};
 
 use crate::Scratch;
@@ -95,6 +96,12 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
             findings,
         );
     }
+    cases.check();
+}
+
+#[test]
+fn a_virtual_service_counts_at_the_waypoint_of_its_service_and_not_in_envoy_gateway() {
+    let mut cases = Cases::default();
 
     // At a waypoint, only the routes of its own Service count.
     for (host, findings) in [
@@ -300,6 +307,9 @@ fn a_value_of_another_shape_is_not_taken_for_an_absent_one() {
         let scratch = Scratch::new();
         let file = scratch.put("a.yaml", &(istio(INGRESS) + &resource(kind, "v", spec)));
 
-        Check::new([file]).strict().run().expect(1, message);
+        Check::new([file])
+            .strict()
+            .run()
+            .expect(exit::FINDINGS, message);
     }
 }

@@ -13,6 +13,9 @@ use crate::read;
 
 /// Istio's name for the cluster of the Service `store`.
 const OUTBOUND: &str = "outbound|9000||store.shop.svc.cluster.local";
+/// The finding for a plugin whose mode fits none of its proxies.
+const NEVER: &[&str] = &["error/not-inserted mode:"];
+const GATEWAY: &str = "targetRefs: [{ kind: Gateway, name: g }]";
 
 /// A `WasmPlugin` that needs no reader.
 fn istio(spec: &str) -> String {
@@ -40,8 +43,6 @@ fn service(port: &str) -> String {
 
 #[test]
 fn a_plugin_that_istio_never_inserts_is_an_error() {
-    const NEVER: &[&str] = &["error/not-inserted mode:"];
-    const GATEWAY: &str = "targetRefs: [{ kind: Gateway, name: g }]";
     let mut cases = Cases::default();
 
     // Each row has what the plugin selects, its mode, and the findings. Istio treats a gateway as a
@@ -64,6 +65,12 @@ fn a_plugin_that_istio_never_inserts_is_an_error() {
             findings,
         );
     }
+    cases.check();
+}
+
+#[test]
+fn other_resources_and_settings_show_that_istio_never_inserts_a_plugin() {
+    let mut cases = Cases::default();
 
     // A Gateway resource shows whether the plugin's target is a gateway.
     let on_gateway = istio(&format!("{GATEWAY}\nmatch: [{{ mode: SERVER }}]"));

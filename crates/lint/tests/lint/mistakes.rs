@@ -148,9 +148,9 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     }
 
     // The unchanged files follow the changed ones.
-    let right: std::collections::BTreeSet<&str> =
-        MISTAKES.iter().map(|mistake| mistake.0).collect();
-    files.extend(right.iter().map(|file| {
+    let unchanged: std::collections::BTreeSet<&str> =
+        MISTAKES.iter().map(|(file, ..)| *file).collect();
+    files.extend(unchanged.iter().map(|file| {
         project(format!("envoy/{file}.yaml"))
             .to_str()
             .unwrap()
@@ -162,7 +162,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         .allow("on_failure")
         .allow("scope-forgeable")
         .run_json()
-        .expect(1, "")
+        .expect(exit::FINDINGS, "")
         .json();
     let found = |index: usize| ended["files"][index]["findings"].as_array().unwrap();
 
@@ -172,7 +172,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         let changed = original.replacen(from, to, 1);
         let elsewhere = ELSEWHERE
             .iter()
-            .find(|other| (other.0, other.1) == (*code, *to));
+            .find(|(its_code, replacement, _)| (*its_code, *replacement) == (*code, *to));
         let lines = match elsewhere {
             Some((.., text)) => {
                 let line = changed
@@ -185,7 +185,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
             None => changed_lines(&original, &changed),
         };
 
-        let is_it = |finding: &Value| {
+        let is_expected = |finding: &Value| {
             let line = finding["line"].as_u64().unwrap_or_default() as usize;
             finding["code"] == *code && finding["severity"] == *severity && lines.contains(&line)
         };
@@ -193,7 +193,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
             found(index).is_empty()
         } else {
             let notes = ended["files"][index]["notes"].as_array().unwrap();
-            found(index).iter().chain(notes).any(is_it)
+            found(index).iter().chain(notes).any(is_expected)
         };
 
         if !ok {
@@ -205,7 +205,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
 
-    for (index, file) in right.iter().enumerate() {
+    for (index, file) in unchanged.iter().enumerate() {
         assert!(
             found(MISTAKES.len() + index).is_empty(),
             "{file}: {:#?}",
@@ -214,8 +214,7 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     }
 
     // The table must not shrink unnoticed.
-    let kinds: std::collections::BTreeSet<&str> =
-        MISTAKES.iter().map(|mistake| mistake.4).collect();
+    let kinds: std::collections::BTreeSet<&str> = MISTAKES.iter().map(|(.., code)| *code).collect();
     assert!(
         MISTAKES.len() >= 70 && kinds.len() >= 40,
         "{} mistakes of {} kinds",

@@ -62,14 +62,17 @@ fn without_detached_rules(text: &str) -> String {
         .collect()
 }
 
+/// Adds this setting to the route of a file from `envoy`.
+fn on_route(text: &str, more: &str) -> String {
+    const ROUTE: &str = "- match: { prefix: \"/\" }";
+    edit(text, ROUTE, &format!("{ROUTE}\n                {more}"))
+}
+
 #[test]
 fn a_chain_needs_the_reader_in_front_of_the_filter() {
-    const ROUTE: &str = "- match: { prefix: \"/\" }";
     const ROUTER: &str = "- name: envoy.filters.http.router";
     let (reader, mut cases) = (wasm("reader", READER), Cases::default());
     let right = envoy(&[&reader]);
-    let on_route =
-        |text: &str, more: &str| edit(text, ROUTE, &format!("{ROUTE}\n                {more}"));
 
     // The reader must be there, and come first.
     cases.add(&right, &[]);
@@ -124,6 +127,13 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         ),
         &[],
     );
+    cases.check();
+}
+
+#[test]
+fn the_reader_must_run_for_each_request_that_the_filter_covers() {
+    let (reader, mut cases) = (wasm("reader", READER), Cases::default());
+    let right = envoy(&[&reader]);
 
     // A route may disable the reader only together with the filter.
     let off = "typed_per_filter_config: { reader: { disabled: true } }";

@@ -9,6 +9,7 @@
 use envoy_config::run::Trust;
 use idempotency_lint::run_warnings;
 use idempotency_manifest::File;
+use testkit::exit;
 use testkit::files::files;
 use testkit::merge::value_of;
 
@@ -60,7 +61,9 @@ impl Shop {
 fn a_header_that_nothing_sets_fails_strict_unless_it_is_allowed() {
     let check = || Check::new(["envoy/embedded.yaml"]).strict();
 
-    check().run().expect(1, "no filter sets x-account-id");
+    check()
+        .run()
+        .expect(exit::FINDINGS, "no filter sets x-account-id");
     check().allow("scope-forgeable").run().expect(0, ": ok");
 
     // `minimal.yaml` accepts the warning by a comment, and the Istio file is no bootstrap.

@@ -1,12 +1,12 @@
 //! `validate` checks files and folders as one set, and says what it left out.
 //!
 //! `filter()` is a `WasmPlugin` without findings, and `routes(name)` a `VirtualService` with unsafe
-//! retries on line 7. `expect` takes the exit code and words of the output: 0 passes, 1 has an
-//! error, and 2 can't be read.
+//! retries on line 7. `expect` takes the exit code and words of the output.
 
 use std::os::unix::fs::symlink;
 
 use serde_json::{Value, json};
+use testkit::exit;
 use testkit::files::files;
 use testkit::findings;
 use testkit::manifests::{HEAD_ONLY, edit, retrying_routes as routes, wasm_plugin as filter};
@@ -30,7 +30,7 @@ fn lists_are_read_at_any_depth() {
         Scratch::with_files(&[("filter.yaml", &filter()), ("list.json", &list.to_string())]);
 
     Check::in_folder(scratch.path(), &["."]).run().expect(
-        1,
+        exit::FINDINGS,
         "error[route-retries] line 1, items[0]: items[0]: spec.http[0]",
     );
 }
@@ -52,7 +52,7 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
 
     Check::in_folder(scratch.path(), &["."])
         .run()
-        .expect(2, "no YAML or JSON file to check");
+        .expect(exit::USAGE, "no YAML or JSON file to check");
 
     // Kubernetes resources are checked. The nine other paths and a link to the folder are skipped.
     scratch.put("filter.yaml", &filter());
@@ -99,12 +99,12 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
     );
     Check::in_folder(scratch.path(), &["."])
         .run()
-        .expect(1, "./plugin.json: 1 error");
+        .expect(exit::FINDINGS, "./plugin.json: 1 error");
 
     scratch.put("routes.yaml", "kind: VirtualService\nspec: [");
     Check::in_folder(scratch.path(), &["."])
         .run()
-        .expect(2, "./routes.yaml");
+        .expect(exit::USAGE, "./routes.yaml");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_named_file_of_another_tool_is_an_error_only_alone() {
     );
     Check::in_folder(scratch.path(), &["package.json"])
         .run()
-        .expect(1, "error[config]");
+        .expect(exit::FINDINGS, "error[config]");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn a_named_configuration_or_bootstrap_keeps_its_error_beside_a_good_file() {
         let scratch = Scratch::with_files(&[("filter.yaml", &filter()), (name, text)]);
         Check::in_folder(scratch.path(), &["filter.yaml", name])
             .run()
-            .expect(1, error);
+            .expect(exit::FINDINGS, error);
     }
 }
 
@@ -219,10 +219,10 @@ fn a_comment_allows_a_warning_in_its_place_and_no_error() {
     Check::in_folder(scratch.path(), &["renamed.yaml"])
         .strict()
         .run()
-        .expect(1, "on_failure");
+        .expect(exit::FINDINGS, "on_failure");
     Check::in_folder(scratch.path(), &["hidden.yaml"])
         .run()
-        .expect(1, "error[route-retries]");
+        .expect(exit::FINDINGS, "error[route-retries]");
 }
 
 #[test]

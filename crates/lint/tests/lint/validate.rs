@@ -1,10 +1,11 @@
 //! `validate` finds each thing that an operator must not forget, and nothing in the project's own files.
 //!
-//! Most tests edit a file of `envoy/`. `expect` takes the exit code and words of the output: 0 if
-//! the file passes, perhaps with warnings, and 1 if it has an error.
+//! Most tests edit a file of `envoy/`. `expect` takes the exit code and words of the output. A file
+//! with only warnings passes.
 
 use serde_json::Value;
 use testkit::config_cases;
+use testkit::exit;
 use testkit::files::files;
 
 use crate::harness::{Check, Checked};
@@ -78,7 +79,7 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
             .replace("inline_bytes: \"AGFz", "inline_bytes: \"BGFz"),
     );
     assert!(
-        findings(&ended.expect(1, ""))
+        findings(&ended.expect(exit::FINDINGS, ""))
             .iter()
             .any(|finding| finding["code"] == "redis-link-framing")
     );
@@ -97,7 +98,7 @@ fn a_plugin_configuration_is_told_what_the_filter_would_say() {
     ] {
         let ended = Check::new([scratch.put_case(name)])
             .run_json()
-            .expect(1, "");
+            .expect(exit::FINDINGS, "");
         let told = fields(&ended, ["path", "message"], ": ");
         assert_eq!(told, config_cases::named(name).messages, "{name}");
     }
@@ -119,7 +120,8 @@ fn two_filters_on_one_prefix_and_a_loop_are_found() {
             text.rsplit_once(ROUTER)
         };
         let (before, after) = split.unwrap();
-        let ended = validate(&[before, filter_in(&text), ROUTER, after].concat()).expect(1, "");
+        let ended = validate(&[before, filter_in(&text), ROUTER, after].concat())
+            .expect(exit::FINDINGS, "");
         assert!(
             findings(&ended)
                 .iter()
@@ -175,12 +177,18 @@ fn the_resources_of_meshes_and_gateways_are_read() {
     );
 }
 
+/// The name in a message such as "the VM has no environment variable NAME, so …".
+fn variable_in(finding: &Value) -> String {
+    let message = finding["message"].as_str().unwrap();
+    message.split([' ', ',']).nth(6).unwrap().to_owned()
+}
+
 /// Envoy loads such a configuration, and the filter refuses it.
 #[test]
 fn a_key_that_the_vm_does_not_get_is_found() {
     let protect = r#""protect": { "keys": [{ "id": "a", "env": "IDEM_KEY" }], "hash_key_env": "IDEM_HASH" }, "store":"#;
 
-    // The variables that `validate` misses. The seventh word of a message is the name.
+    // The variables that `validate` misses.
     let missing = |text: &str, variables: &str| -> Vec<String> {
         let text = text.replace(
             "runtime: envoy.wasm.runtime.v8",
@@ -190,17 +198,7 @@ fn a_key_that_the_vm_does_not_get_is_found() {
         let found = findings(&ended)
             .into_iter()
             .filter(|finding| finding["code"] == "environment");
-        found
-            .map(|finding| {
-                finding["message"]
-                    .as_str()
-                    .unwrap()
-                    .split([' ', ','])
-                    .nth(6)
-                    .unwrap()
-                    .to_owned()
-            })
-            .collect()
+        found.map(|finding| variable_in(&finding)).collect()
     };
     let text = read("envoy/embedded.yaml").replace("\"store\":", protect);
     let listed = |variables: &str| {
@@ -291,8 +289,8 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
     Check::new([Scratch::new().put("file.yaml", &patch("INSERT_BEFORE"))])
         .strict()
         .run_json()
-        .expect(1, "");
-    validate(&patch("INSERT_FIRST")).expect(1, "filter-order");
+        .expect(exit::FINDINGS, "");
+    validate(&patch("INSERT_FIRST")).expect(exit::FINDINGS, "filter-order");
 
     // A mistake in a bootstrap inside a `ConfigMap` is reported at its line of the outer file.
     let bad = read("envoy/embedded.yaml").replace("\"lock_ttl\": \"60s\"", "\"lock_ttl\": 60");
@@ -300,7 +298,7 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
     let map = format!(
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {{ name: envoy }}\ndata:\n  envoy.yaml: |\n{indented}"
     );
-    let ended = validate(&map).expect(1, "write \\\"60s\\\" for seconds");
+    let ended = validate(&map).expect(exit::FINDINGS, "write \\\"60s\\\" for seconds");
     let line = findings(&ended)[0]["line"].as_u64().unwrap() as usize;
     assert!(
         map.lines()
@@ -350,7 +348,7 @@ fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
         ("name: eg }", "name: public }", "/gateway/default/public/0"),
         ("gateway: { dialect", "# gateway: { dialect", "needs TCP"),
     ] {
-        let found = findings(&validate(&shipped.replace(right, wrong)).expect(1, ""));
+        let found = findings(&validate(&shipped.replace(right, wrong)).expect(exit::FINDINGS, ""));
         let finding = found
             .iter()
             .find(|finding| finding["code"] == "redis-cluster")
@@ -366,7 +364,7 @@ fn a_backend_of_envoy_gateway_needs_an_http_gateway_and_the_generated_name() {
 fn an_http_gateway_needs_an_http_cluster_and_not_the_link() {
     for (cluster, code, says) in [
         ("payments", 0, ""),
-        ("redis-link", 1, "leads to a Redis listener"),
+        ("redis-link", exit::FINDINGS, "leads to a Redis listener"),
     ] {
         let store = format!(
             r#""cluster": "{cluster}", "gateway": {{"dialect": "webdis", "authority": "webdis"}}"#
@@ -386,7 +384,7 @@ fn metadata_that_the_filter_does_not_read_is_an_error() {
     let chosen = lean
         .replace("#   metadata:", "metadata:")
         .replace("or { off: true }", "");
-    let found = findings(&validate(&chosen).expect(1, ""));
+    let found = findings(&validate(&chosen).expect(exit::FINDINGS, ""));
     assert!(
         found.iter().any(|finding| finding["code"] == "route-rule"),
         "{found:?}"

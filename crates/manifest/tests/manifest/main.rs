@@ -101,7 +101,8 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
     ]);
 
     // The bootstrap, file 2, has a group of its own. The Kubernetes resources share the second.
-    let set = Set::read(&[scratch.path().to_owned()], false).unwrap();
+    let separately = false;
+    let set = Set::read(&[scratch.path().to_owned()], separately).unwrap();
     assert_eq!(
         Vec::from_iter(set.groups.iter().map(|group| &group.files[..])),
         [&[2][..], &[0, 1]]
@@ -142,7 +143,8 @@ fn files_that_are_read_separately_have_a_group_each() {
         ("b.yaml", &retrying_routes("pay")),
     ]);
 
-    let set = Set::read(&[scratch.path().to_owned()], true).unwrap();
+    let separately = true;
+    let set = Set::read(&[scratch.path().to_owned()], separately).unwrap();
     assert_eq!(
         Vec::from_iter(set.groups.iter().map(|group| &group.files[..])),
         [[0], [1]]

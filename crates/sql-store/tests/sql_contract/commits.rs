@@ -3,7 +3,7 @@
 //! A batch is the operations that share one read and one commit. `say` runs one, and returns the
 //! replies as words, such as `claimed 2` with the attempt. `connect_with` takes a hook that gets
 //! each commit, and may carry it out. `claim_ref` and `release` take the numbers of a key and an
-//! owner: 1 is our own, and 2 the rival. `in_each_form!` runs each case on SQLite and PostgreSQL.
+//! owner. `in_each_form!` runs each case on SQLite and PostgreSQL.
 
 use std::sync::mpsc;
 
@@ -21,6 +21,9 @@ crate::in_each_form![
     no_reply_precedes_its_commit,
     a_lost_swap_is_decided_again,
 ];
+
+const OWN: u8 = 1;
+const RIVAL: u8 = 2;
 
 fn failure(kind: ErrorKind) -> Swapped {
     Err(Error {
@@ -41,7 +44,10 @@ fn first_words(replies: &[String]) -> Vec<&str> {
 }
 
 fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
-    let (own, rival) = (|key| claim_ref(key, 1), |key| claim(&claim_ref(key, 2)));
+    let (own, rival) = (
+        |key| claim_ref(key, OWN),
+        |key| claim(&claim_ref(key, RIVAL)),
+    );
     let mut sound = database.connect();
     // Key 1 is abandoned, 2 is completed, 3 and 4 are in flight, and 5 is new.
     say(&mut sound, &[claim(&own(1)), complete(&own(2), b"kept")]);
@@ -54,7 +60,7 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
         let (operations, expected): (Vec<_>, Vec<_>) = [
             (rival(1), "in_flight"),
             (rival(2), "completed"),
-            (release(3, 1), error),
+            (release(3, OWN), error),
             (rival(3), "in_flight"),
             (complete(&own(4), b"lost"), error),
             (rival(4), "in_flight"),
@@ -105,13 +111,13 @@ fn no_reply_precedes_its_commit(database: &Database) {
 
     // While its probe is held, the calls gather for one batch.
     arrived.recv_timeout(PATIENCE).unwrap();
-    let (own, rival) = (claim_ref(1, 1), claim(&claim_ref(1, 2)));
+    let (own, rival) = (claim_ref(1, OWN), claim(&claim_ref(1, RIVAL)));
     let operations = [
         claim(&own),
         rival.clone(),
         complete(&own, b"kept"),
         rival,
-        release(2, 1),
+        release(2, OWN),
     ];
     let outcomes = operations.map(|operation| submit(&engine, &command(&operation)));
 
@@ -131,7 +137,7 @@ fn no_reply_precedes_its_commit(database: &Database) {
 
 /// A swap writes a row only if nobody has changed it since it was read.
 fn a_lost_swap_is_decided_again(database: &Database) {
-    let own = |key| claim_ref(key, 1);
+    let own = |key| claim_ref(key, OWN);
     say(&mut database.connect(), &[claim(&own(2)), claim(&own(3))]);
     database.advance(LEASE);
 
@@ -140,8 +146,8 @@ fn a_lost_swap_is_decided_again(database: &Database) {
     let mut overtaken = database.connect_with(move |commit| {
         if let Some(mut other) = other.take() {
             let first = [
-                claim(&claim_ref(1, 2)),
-                claim(&claim_ref(2, 2)),
+                claim(&claim_ref(1, RIVAL)),
+                claim(&claim_ref(2, RIVAL)),
                 complete(&own(3), b"kept"),
             ];
             assert_eq!(
@@ -154,8 +160,8 @@ fn a_lost_swap_is_decided_again(database: &Database) {
 
     let operations = [
         claim(&own(1)),
-        release(2, 1),
-        claim(&claim_ref(3, 2)),
+        release(2, OWN),
+        claim(&claim_ref(3, RIVAL)),
         claim(&own(4)),
     ];
     assert_eq!(

@@ -721,16 +721,21 @@ fn with_mcp_a_retry_gets_its_response_under_its_new_id() {
     let (old, new) = (with_mcp(true), with_mcp(false));
     assert!(changes(&old, &new)[0].advice.starts_with("keep mcp: true"));
 
-    let json = ("content-type", "application/json");
+    let (name, value) = ("content-type", "application/json");
     let call = |id: u32| {
         let body = json!({ "jsonrpc": "2.0", "id": id, "method": "tools/call" });
-        Request::post("k", body.to_string()).with(json.0, json.1)
+        Request::post("k", body.to_string()).with(name, value)
     };
     for (config, has_new_id) in [(&new, false), (&old, true)] {
         let memory = Memory::default();
         let mut first = Proxy::new(&memory, &old);
         let id = first.send(&call(1));
-        first.respond_with(id, 200, &[json], br#"{"jsonrpc":"2.0","id":1,"result":{}}"#);
+        first.respond_with(
+            id,
+            200,
+            &[(name, value)],
+            br#"{"jsonrpc":"2.0","id":1,"result":{}}"#,
+        );
 
         let mut next = Proxy::new(&memory, config);
         let retry = next.send(&call(2));

@@ -86,7 +86,7 @@ fn request_cases() -> Vec<Case> {
         json!({ "header": "x-b" }),
         json!({ "header": "idempotency-key" }),
     );
-    let [scope, source, print, limit] = [
+    let [scope, source, fingerprint, limit] = [
         "error changed-scope",
         "error changed-key",
         "error changed-fingerprint",
@@ -140,12 +140,12 @@ fn request_cases() -> Vec<Case> {
     ]);
 
     let fingerprints = json!([
-        [{}, { "fingerprint": { "authority": false } }, print],
-        [{}, { "fingerprint": { "body": false } }, print],
+        [{}, { "fingerprint": { "authority": false } }, fingerprint],
+        [{}, { "fingerprint": { "body": false } }, fingerprint],
         [{}, { "fingerprint": { "body": { "as": "bytes" } } }, ""],
-        [{ "fingerprint": { "headers": ["x-a", "x-b"] } }, { "fingerprint": { "headers": ["x-b", "x-a"] } }, print],
+        [{ "fingerprint": { "headers": ["x-a", "x-b"] } }, { "fingerprint": { "headers": ["x-b", "x-a"] } }, fingerprint],
         [{ "fingerprint": selected }, { "fingerprint": { "body": { "as": "value", "include": ["/type", "/id"] } } }, ""],
-        [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected] } }, print],
+        [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected] } }, fingerprint],
         [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected, recipe] } }, ""],
     ]);
 
