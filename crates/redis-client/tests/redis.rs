@@ -207,7 +207,7 @@ async fn a_command_is_unsent_only_if_it_never_runs() {
         "{outcomes:?}"
     );
 
-    // Only the first `INCR` has run.
+    // Even once the way is mended, only the first `INCR` has run.
     relay.lead_to(server.addr());
     until_done(&client, &["GET", "runs"]).await;
     assert_eq!(server.ask(&["GET", "runs"]).await, "1");

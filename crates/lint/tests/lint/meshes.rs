@@ -230,8 +230,9 @@ fn a_mesh_needs_retain_or_a_drain_time() {
         takeover(&istio("")) + &pods("5s"),
         &["warning/rollout too short"],
     );
+
+    // The drain must outlast the route's timeout, and a detached rule's `execute_timeout`.
     cases.add(
-        // The drain must outlast the route's timeout, and a detached rule's `execute_timeout`.
         takeover(&istio("")) + &pods("1m30s") + &slow,
         &["warning/rollout too short"],
     );
