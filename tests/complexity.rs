@@ -2,6 +2,9 @@
 //!
 //! Both sizes are timed alternately in thread CPU time, and the fastest run counts, so machine load does not matter.
 //! The bound lies between 4 (linear) and 16 (quadratic) to allow for cache misses and sorting.
+//!
+//! Each `assert_linear` has a name, the size to start with, a function that makes an input of a
+//! size, and the work to time.
 
 #![allow(
     clippy::unwrap_used,
@@ -98,12 +101,14 @@ fn thread_time() -> Duration {
     )
 }
 
+/// Loads a configuration whose only rule has these settings.
 fn plugin(rule: &str) -> Config {
     let json =
         format!(r#"{{"store": {{"shared_data": {{}}}}, "rules": [{{"name": "r", {rule}}}]}}"#);
     load(json.as_bytes()).unwrap_or_else(|errors| panic!("{errors}"))
 }
 
+/// Makes `count` headers, each from its index.
 fn lines(count: usize, line: impl Fn(usize) -> (String, String)) -> HeaderBlock {
     HeaderBlock::from_pairs((0..count).map(line))
 }
@@ -115,6 +120,8 @@ fn the_key_header() {
         format: KeyFormat::Any,
         syntax: KeySyntax::Lenient,
     };
+
+    // Each piece is repeated inside a quoted key, which is a String of RFC 8941.
     for (what, piece) in [
         ("a key", "a"),
         ("a String", "\\\""),
@@ -143,6 +150,8 @@ fn requests() {
            "match": {"path": {"regex": "/(a|b|[^?]+/)*(c+)+d"}}"#,
     );
     let rule = &config.rules[0];
+    // All that the filter does with a request's head: fingerprint, scope, and the choice of the
+    // rule.
     let take = |headers: &HeaderBlock| {
         let head = RequestHead {
             headers,
@@ -163,6 +172,7 @@ fn requests() {
         ));
     };
 
+    // Long queries, whose pairs the fingerprint sorts.
     let target = |path: String| HeaderBlock::from_pairs([(":path", path)]);
     assert_linear(
         "one name",
@@ -189,6 +199,7 @@ fn requests() {
         take,
     );
 
+    // Paths on which a regex engine that backtracks would be slow.
     assert_linear(
         "a path that nearly matches",
         300,
@@ -202,6 +213,7 @@ fn requests() {
         take,
     );
 
+    // Many or long headers.
     assert_linear(
         "lines",
         300,
@@ -230,6 +242,8 @@ fn keys_in_bodies_without_a_canonical_form() {
         attributes: &NoAttributes,
     };
 
+    // Each body is a `{`, the repeated piece and a `%`, so it is neither valid JSON nor a valid
+    // form.
     for piece in [
         "[",
         "\"a\":{",
@@ -258,6 +272,7 @@ fn grpc_messages() {
         ("content-type", "application/grpc"),
         ("grpc-encoding", "deflate"),
     ]);
+    // Fingerprints a message, and asserts that it was compared as a value.
     let take = |body: &Vec<u8>| {
         let head = RequestHead {
             headers: &headers,
@@ -268,6 +283,7 @@ fn grpc_messages() {
         assert_eq!(hasher.finish().unfit, None);
     };
 
+    // Protobuf writes a map's entry as a message with the key in field 1 and the value in field 2.
     let entry =
         |key: usize, value: &[u8]| field(1, [field(1, key.to_string()), field(2, value)].concat());
     let map = |size: usize| {
@@ -283,6 +299,7 @@ fn grpc_messages() {
     };
     assert_linear("nested maps", 100, nested, take);
 
+    // These bytes are the fields 1 and 2 without content, and then a group within a group.
     assert_linear(
         "empty messages",
         500,
@@ -299,6 +316,7 @@ fn grpc_messages() {
     let deflated = |size| {
         let digits: String = (0..size).map(|number: usize| number.to_string()).collect();
         let bytes = miniz_oxide::deflate::compress_to_vec_zlib(&field(1, digits), 1);
+        // A frame's first byte says that it is compressed.
         [&[1], &frame(bytes)[1..]].concat()
     };
     assert_linear("a compressed message", 4000, deflated, take);
@@ -335,6 +353,7 @@ fn header_maps_and_response_heads() {
     };
     assert_linear("lines and connection options", 800, named, keep);
 
+    // The same names with two values: the replay's own head, and the one that Envoy has made of it.
     let heads = |size| {
         let of = |value: &str| lines(size, |at| (format!("n{at:07}"), value.to_owned()));
         (of("own"), of("made"))
@@ -346,6 +365,7 @@ fn header_maps_and_response_heads() {
 
 #[test]
 fn kept_responses() {
+    // A response with `size` headers and `size` chunks.
     let encoded = |size: usize| {
         let name = b"n";
         let mut encoder = ResponseEncoder::begin(
@@ -375,6 +395,7 @@ fn kept_responses() {
             ". ".repeat(size)
         )
     };
+    // Here the number of bodies grows, and each is short.
     assert_linear(
         "a proxy's text",
         100_000,
@@ -415,6 +436,7 @@ fn redis_answers() {
         100_000,
         |size| {
             [
+                // The reply's last string lacks a byte, so each piece finds it incomplete.
                 format!("*2\r\n:1\r\n${}\r\n", size + 1).into_bytes(),
                 vec![b'a'; size],
             ]
@@ -464,7 +486,8 @@ fn configurations() {
     let exact = r#"{"name": "r#", "scope": "shared", "match": {"path": {"exact": "/#"}}}"#;
     let load_text = |json: &String| drop(black_box(load(json.as_bytes())));
 
-    // The items replace ITEMS, and each item's index replaces its #.
+    // Each row has a name, the first size, a configuration and an item. The items replace ITEMS,
+    // and each item's index replaces its #.
     for (what, start, whole, item) in [
         ("unknown members", 1_000, "{ITEMS}".to_owned(), r#""unknown#": #"#),
         ("members of strange names", 100, "{ITEMS}".to_owned(), &strange),
@@ -496,6 +519,7 @@ fn configurations() {
         load_text,
     );
 
+    // A configuration as a protobuf `Struct`, with unknown members only.
     let tree = |size: usize| {
         let value = |at: usize| prost_types::Value {
             kind: Some(prost_types::value::Kind::NumberValue(f64::from(
@@ -536,6 +560,7 @@ impl Store for Down {
 fn outboxes() {
     let config = plugin(r#""scope": "shared""#);
     let now = Timestamp::from_millis(1_000);
+    // The bytes in which an outbox that ends leaves `size` pending writes to its successor.
     let spilled = |size: usize| {
         let mut outbox = Outbox::new(1 << 20);
         for at in 0..size {
@@ -556,7 +581,7 @@ fn outboxes() {
         while outbox.flush(&mut Down, now, &mut |_| {}) {}
         assert!(outbox.take_due(now).is_none());
 
-        // Leave the writes pending. Retries are paced.
+        // The store is down, so all writes are still pending. Each comes due once as time passes.
         let (mut later, mut out) = (now.after(Duration::from_secs(1)), 0);
         while outbox.take_due(later).is_some() {
             later = later.after(Duration::from_secs(1));

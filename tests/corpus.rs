@@ -1,5 +1,9 @@
 //! Checks the properties of `make fuzz` on every input under `fuzz/corpus/`, and on its truncations and single-byte
 //! mutations.
+//!
+//! A *property* is a function that takes any bytes, and panics if the filter mishandles them.
+//! `TARGETS` lists each with its name, which is also that of its fuzz target and of its folder of
+//! inputs.
 
 #![allow(
     clippy::unwrap_used,
@@ -17,6 +21,7 @@ use std::path::{Path, PathBuf};
 use properties::TARGETS;
 use testkit::files::{project, read};
 
+/// The names in a folder, without extensions.
 fn names(folder: &Path) -> BTreeSet<String> {
     let stem = |path: PathBuf| path.file_stem().and_then(OsStr::to_str).unwrap().to_owned();
     fs::read_dir(folder)
@@ -96,10 +101,13 @@ mod large {
             let mut random = simulation::Rng::new(1);
             let mut draw = |below: usize| random.below(below.max(1));
             let inputs = inputs(target);
+            // A property gets at most 2,000 neighbours, and an input at most 60.
             let neighbours = (2_000 / inputs.len()).min(60);
             for (path, bytes) in inputs {
                 for _ in 0..neighbours {
                     let mut other = bytes.clone();
+                    // A neighbour has one to three changes: a cut, a byte inserted, removed or
+                    // replaced, or a flipped bit.
                     for _ in 0..=draw(3) {
                         let at = draw(other.len());
                         let special = SPECIAL[draw(SPECIAL.len())];

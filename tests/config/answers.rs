@@ -1,4 +1,8 @@
-//! What the settings for refusals and for the service's headers come to.
+//! What the settings for refusals and for the service's headers mean once they are loaded.
+//!
+//! A refusal's *format* is a JSON body with placeholders such as `${status}`, which `VALUES` fills
+//! here. `good(name)` loads the case `=== name` of this folder's text files, and `refusal` returns
+//! the errors of a configuration.
 
 use std::time::Duration;
 
@@ -19,10 +23,12 @@ const VALUES: RefusalValues<'static> = RefusalValues {
     record: None,
 };
 
+/// A configuration in which every refusal has this body.
 fn with_body(body: &str) -> String {
     with_rule(&format!(r#""refusals": {{"default": {{"body": {body}}}}}"#))
 }
 
+/// The body of the first rule's refusal `in-flight`.
 fn rendered(config: &Config, values: &RefusalValues<'_>) -> String {
     String::from_utf8(
         config
@@ -44,7 +50,9 @@ fn a_placeholder_is_a_value_alone_and_text_within_text() {
         (r#"["${status}", "${retry_after}", "${reason}", "${refusal}"]"#, r#"[409,2,null,"in-flight"]"#),
         (r#""${status}${reason}: ${title} ${instance}""#, r#""409: T urn:i""#),
         (r#"["${detail}", "${detail}!"]"#, r#"["say \"${title}\"\n","say \"${title}\"\n!"]"#),
+        // `$${` stands for a literal `${`.
         (r#"["$${status}", "$$${a} $ {} $$", "$${${title}}"]"#, r#"["${status}","$${a} $ {} $$","${T}"]"#),
+        // The names of members are never filled in, and their order stays.
         (r#"{"z": {}, "${a}\"": [], "b": [true, null, ""]}"#, r#"{"z":{},"${a}\"":[],"b":[true,null,""]}"#),
         ("[1.0, -7, 0.25, 18446744073709551615]", "[1,-7,0.25,18446744073709551615]"),
     ] {
@@ -55,11 +63,13 @@ fn a_placeholder_is_a_value_alone_and_text_within_text() {
     }
 }
 
+/// Envoy can pass the configuration as a protobuf `Struct`, which has only doubles and no order.
 #[test]
 fn a_struct_gives_integers_and_one_order_of_members() {
     let tree = serde_json::from_str(&with_body(r#"{"a": 1, "c": [-40001, 1.5]}"#)).unwrap();
     let mut bytes = properties::encode_struct(tree);
-    // The encoder sorts, and Envoy doesn't: rename the first member.
+    // The encoder sorts members, and Envoy doesn't. Renaming "a" to "z" in the bytes puts them out
+    // of order; its name follows a tag and a length.
     let name = bytes
         .windows(4)
         .position(|field| field == b"\x0a\x01a\x12")
@@ -71,6 +81,7 @@ fn a_struct_gives_integers_and_one_order_of_members() {
         r#"{"c":[-40001,1.5],"z":1}"#
     );
 
+    // Unlike JSON, a `Struct` can hold NaN.
     let number = bytes
         .windows(8)
         .position(|bits| bits == 1.5_f64.to_le_bytes())
@@ -84,6 +95,7 @@ fn a_struct_gives_integers_and_one_order_of_members() {
 #[rustfmt::skip]
 fn a_body_may_reach_its_bounds() {
     let text = |part: &str, times| json!(part.repeat(times)).to_string();
+    // The bounds are 4,096 bytes with the two quotes, 32 placeholders, and 16 levels.
     for body in [
         text("a", 4094),
         text("${title}", 32),
@@ -133,6 +145,8 @@ proptest! {
 
 #[test]
 fn the_nearest_level_gives_the_status_and_the_format() {
+    // The top level sets the statuses of mismatch, in flight and failed, and `defaults` changes in
+    // flight to 503. Of the rules, only the second sets statuses: 412 and 200.
     let config = good("refusals_at_each_level");
     let levels = [
         &config.refusals,
@@ -156,6 +170,8 @@ fn the_nearest_level_gives_the_status_and_the_format() {
     ];
     assert_eq!(levels.map(statuses), expected);
 
+    // Each body names the level and the kind for which the case sets it. The rows are the levels
+    // again.
     let bodies = |refusals: &Refusals| {
         let body = |kind| {
             serde_json::from_slice::<String>(&refusals.format(kind).unwrap().render(&VALUES))
@@ -172,6 +188,7 @@ fn the_nearest_level_gives_the_status_and_the_format() {
     ];
     assert_eq!(levels.map(bodies), expected);
 
+    // Only the top level's format for in flight names a content type.
     let types =
         ["in-flight", "failed"].map(|kind| &config.refusals.format(kind).unwrap().content_type);
     assert_eq!(
@@ -186,6 +203,7 @@ fn the_nearest_level_gives_the_status_and_the_format() {
 #[test]
 fn every_refusal_with_a_status_can_have_a_format() {
     let settings = idempotency::config::settings();
+    // The names of a setting's members.
     let names = |name| {
         let setting = settings
             .iter()
@@ -207,6 +225,8 @@ fn every_refusal_with_a_status_can_have_a_format() {
 
 #[test]
 fn only_a_listed_origin_is_allowed() {
+    // The first rule lists `HTTPS://Shop.example:443`, `https://*.example.com` and
+    // `http://[::1]:3000`. The second has `*`.
     let config = good("cors");
     let [listed, any] = [0, 1].map(|index| config.rules[index].refusals.cors.as_ref().unwrap());
     assert_eq!((listed.credentials, any.credentials), (true, false));
@@ -239,6 +259,7 @@ fn only_a_listed_origin_is_allowed() {
         );
     }
 
+    // Even `*` allows no origin that is empty, has a line break, or is too long.
     for origin in ["", "https://a\r\nb", &"a".repeat(301)] {
         assert!(!any.allows(origin.as_bytes()), "{origin}");
     }
@@ -246,6 +267,7 @@ fn only_a_listed_origin_is_allowed() {
 
 #[test]
 fn the_services_headers_arrive_in_lower_case() {
+    // `defaults` sets `max_ttl: 7d`. The second rule names `X-Outcome` and `Stripe-Should-Retry`.
     let config = good("control");
     let max_ttl = Some(Duration::from_hours(168));
     let control = |header: &str, release_success| {
@@ -291,6 +313,7 @@ fn all_of_this_is_off_by_default() {
 
 #[test]
 fn a_rule_may_limit_what_defaults_leave_unlimited() {
+    // `defaults` has "unlimited", and the second rule has 1000.
     let rules = good("any_size").rules;
     assert!(rules[0].takes_any_size() && !rules[1].takes_any_size());
     assert_eq!(rules[1].max_request_body_bytes, 1000);

@@ -1,4 +1,6 @@
 //! The settings for gRPC calls and event streams reach the rule.
+//!
+//! `good(name)` loads the case `=== name` of this folder's text files.
 
 use std::time::Duration;
 
@@ -25,6 +27,7 @@ fn a_setting_arrives_from_the_rule_or_from_defaults_and_the_rule_wins() {
         last_event: Some("data: [DONE]".to_owned()),
     };
 
+    // The cases have these settings in the rule, in `defaults`, and in both.
     for name in ["grpc_full", "grpc_full_in_defaults", "grpc_full_in_both"] {
         let config = good(name);
         let rule = &config.rules[0];
@@ -44,6 +47,7 @@ fn a_setting_arrives_from_the_rule_or_from_defaults_and_the_rule_wins() {
 
 #[test]
 fn a_rule_without_the_settings_has_neither_calls_nor_streams() {
+    // The fourth rule of "grpc" has `grpc: pass`.
     assert_eq!(
         (
             &good("minimal").rules[0].grpc_calls,
@@ -52,6 +56,7 @@ fn a_rule_without_the_settings_has_neither_calls_nor_streams() {
         (&None, &None)
     );
 
+    // The first rule has `event_streams: {}`, and the second has nothing.
     let streams: Vec<_> = good("event_streams")
         .rules
         .iter()
@@ -63,6 +68,7 @@ fn a_rule_without_the_settings_has_neither_calls_nor_streams() {
 #[test]
 fn a_status_that_is_written_in_one_list_leaves_the_default_of_the_other() {
     let config = good("grpc");
+    // The gRPC codes that a rule replays, and those that it releases.
     let lists = |rule: usize| {
         let calls = config.rules[rule].grpc_calls.as_ref().unwrap();
         assert_eq!(calls.end_timeout, Duration::from_secs(1));
@@ -73,7 +79,10 @@ fn a_status_that_is_written_in_one_list_leaves_the_default_of_the_other() {
         })
     };
 
+    // The first rule has the defaults.
     assert_eq!(lists(0), [vec![0, 3, 5, 6, 7, 9, 10, 11], vec![12, 16]]);
+    // The second releases only ABORTED (10), which is then no longer replayed.
     assert_eq!(lists(1), [vec![0, 3, 5, 6, 7, 9, 11], vec![10]]);
+    // The third replays only OK (0) and UNIMPLEMENTED (12), which is then no longer released.
     assert_eq!(lists(2), [vec![0, 12], vec![16]]);
 }

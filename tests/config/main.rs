@@ -1,6 +1,9 @@
 //! One configuration per mistake, with the exact text an operator reads; valid ones with their exact warnings.
 //!
 //! The cases are the text files of this folder, in the format of [`testkit::config_cases`].
+//!
+//! Each begins with `=== name`. "minimal" sets only a store and a rule's name and scope, and "full"
+//! gives the settings values of its own, which the tests here repeat.
 
 #![allow(
     clippy::disallowed_names,
@@ -24,11 +27,13 @@ use idempotency::config::{
 };
 use testkit::config_cases;
 
+/// Loads the case of this name, which must be accepted.
 fn good(name: &str) -> Config {
     let json = &config_cases::named(name).input;
     load(json.as_bytes()).unwrap_or_else(|errors| panic!("{name} was refused:\n{errors}"))
 }
 
+/// The errors for a configuration, which must be refused.
 fn refusal(json: &str) -> String {
     load(json.as_bytes())
         .map(|config| format!("{config:?}"))
@@ -147,6 +152,7 @@ fn what_is_left_out_has_the_documented_default() {
     assert_eq!(rule.lock_ttl, Duration::from_secs(60));
     assert_eq!(rule.record_ttl, Duration::from_secs(86_400));
     assert_eq!(rule.failed_ttl, Duration::from_secs(86_400));
+
     for (status, meaning) in [
         (200, StatusMeaning::Replay),
         (302, StatusMeaning::Replay),
@@ -164,6 +170,7 @@ fn what_is_left_out_has_the_documented_default() {
         rule.statuses.release,
         [401, 407, 408, 421, 425, 429, 501, 503]
     );
+
     assert_eq!(rule.on_failure, OnFailure::Retain);
     assert_eq!(rule.on_unknown, OnFailure::Retain);
     assert_eq!(rule.on_abandoned, OnAbandoned::Takeover);
@@ -259,6 +266,7 @@ fn every_setting_arrives_where_it_belongs() {
     assert_eq!(rule.record_ttl, Duration::from_secs(3600));
     assert_eq!(rule.failed_ttl, Duration::from_secs(60));
     assert_eq!(
+        // The classes are 1xx to 5xx.
         rule.statuses.replay_classes,
         [false, true, false, false, true]
     );
@@ -329,6 +337,7 @@ fn a_server_is_named_by_its_url() {
         min_replicas: 0,
     };
     assert_eq!(redis("redis_server").server, Some(server));
+
     let urls = ["redis://10.0.0.1:26379", "redis://10.0.0.2:26379"]
         .map(str::to_owned)
         .to_vec();
@@ -350,12 +359,14 @@ fn a_gateway_says_its_dialect_and_what_it_wants_to_hear() {
         token_env: None,
     };
     assert_eq!(gateway("redis_webdis"), webdis);
+
     let upstash = GatewayConfig {
         dialect: Dialect::UpstashResp2,
         authority: "eu1-example.upstash.io".to_owned(),
         token_env: Some("UPSTASH_REDIS_REST_TOKEN".to_owned()),
     };
     assert_eq!(gateway("redis_upstash"), upstash.clone());
+
     let own = GatewayConfig {
         dialect: Dialect::UpstashBase64,
         token_env: Some("TOKEN".to_owned()),
@@ -371,6 +382,7 @@ fn the_store_service_and_the_replicas_arrive_where_they_belong() {
         token_env: None,
     };
     assert_eq!(redis("redis_service").service, Some(default));
+
     let own = ServiceConfig {
         authority: "store.shop".to_owned(),
         token_env: Some("TOKEN".to_owned()),
@@ -390,6 +402,7 @@ fn a_body_reader_has_its_role_and_nothing_else() {
     ] {
         assert!(!is_body_reader(other.as_bytes()), "{other}");
     }
+
     assert_eq!(
         [
             good("minimal").body_from,
@@ -408,6 +421,7 @@ fn a_detached_rule_retains_what_was_abandoned_unless_it_says_otherwise() {
     );
     assert_eq!(config.limits.detached_bytes, 1_310_720);
     assert_eq!(config.statuses.execution_unavailable, 429);
+
     let rules: Vec<_> = config
         .rules
         .iter()
@@ -417,6 +431,7 @@ fn a_detached_rule_retains_what_was_abandoned_unless_it_says_otherwise() {
         timeout: Duration::from_millis(millis),
     };
     let expected = [
+        // The first two rules are detached, and only the second sets `on_abandoned`.
         (detached(30_000), OnAbandoned::Retain),
         (detached(100), OnAbandoned::Takeover),
         (Execution::Inline, OnAbandoned::Takeover),
@@ -437,6 +452,8 @@ fn camel_case_doubles_and_settings_in_defaults_mean_the_same() {
 
 #[test]
 fn a_rule_takes_from_defaults_what_it_does_not_set() {
+    // The first rule sets nothing. The second sets its scope, `lock_ttl`, `key.max_length` and
+    // `fingerprint.headers`.
     let config = good("defaults");
     let [first, second] = config.rules.as_slice() else {
         panic!("two rules")
@@ -482,9 +499,10 @@ fn release_wins_over_a_class_that_is_replayed() {
 #[test]
 fn the_store_sustains_its_records_over_the_longest_record_ttl_in_force() {
     let config = good("sustained");
-    // 7200 records; 1h in force, 24h switched off, 2h in force.
+    // 7,200 records last for 2 h, the longest `record_ttl` of a rule that is not off: one key a
+    // second.
     assert_eq!(config.sustained_keys_per_100_seconds(), Some(100));
-    // Records of a rule in shadow take up room too.
+    // Records of a rule in shadow take up room too: the default 131,072 over 1 h.
     let shadow = good("shadow");
     assert_eq!(shadow.rules[0].mode, Mode::Shadow);
     assert_eq!(shadow.sustained_keys_per_100_seconds(), Some(3640));

@@ -1,4 +1,8 @@
 //! Which paths a loaded rule covers.
+//!
+//! A rule that protects also covers other *spellings* of its path, which a service may take for the
+//! same: another case, escapes, a slash at the end, dot segments and parameters. A rule with `mode:
+//! off` is an *exemption*.
 
 use idempotency::config::{Config, load};
 use idempotency::http::authority::Authority;
@@ -14,6 +18,7 @@ fn rule(name: &str, mode: &str, kind: &str, path: &str) -> Value {
     json!({"name": name, "mode": mode, "scope": "shared", "match": {"path": {kind: path}}})
 }
 
+/// The name of the rule that covers a POST to this path.
 fn covering<'c>(config: &'c Config, path: &str) -> Option<&'c str> {
     let path = path.as_bytes();
     let route = RouteOverride::None;
@@ -28,6 +33,7 @@ fn covering<'c>(config: &'c Config, path: &str) -> Option<&'c str> {
 
 #[test]
 fn a_rule_covers_each_spelling_and_each_has_its_beginning() {
+    // Each row has the kind of matcher, its text, a path that it covers, and one that it doesn't.
     for (kind, written, covered, other) in [
         ("regex", "/w/[^A-Z]+", "/w/abc", "/x/abc"),
         ("regex", "/w/[^[:upper:]0-9]+/", "/w/abc", "/w/1"),
@@ -66,6 +72,7 @@ fn a_rule_covers_each_spelling_and_each_has_its_beginning() {
         ("prefix", "/caf%C3%A9/", "/caf%c3%a9", "/cafe"),
     ] {
         let config = config(&[rule("r", "enforce", kind, written)]);
+        // A matcher's beginning is the text with which all its paths start.
         let beginning = config.rules[0].matcher.path.beginning().to_lowercase();
         assert!(covered.starts_with(&beginning), "{written}: {beginning}");
 
@@ -96,6 +103,8 @@ fn a_verbose_or_large_regex_covers_what_it_matches() {
     }
 }
 
+/// `kept` matched the first rule in 0.6.0. `gained` matches it only since then, so it stays with a
+/// later rule that covers it.
 #[test]
 fn a_request_keeps_the_rule_that_it_had_in_0_6_0() {
     for (written, kept, gained) in [("/w/[^A-Z]+", "/w/1", "/w/abc"), ("^/a/$", "/a/", "/a")] {
@@ -112,6 +121,8 @@ fn a_request_keeps_the_rule_that_it_had_in_0_6_0() {
     }
 }
 
+/// In 0.7.0 the first rule didn't match the escaped path, so it stays with a later rule that covers
+/// it.
 #[test]
 fn a_request_keeps_the_rule_that_it_had_in_0_7_0() {
     for (mode, later, expected) in [

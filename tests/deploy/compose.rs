@@ -1,4 +1,4 @@
-//! The compose file.
+//! `deploy/compose.yaml` is valid, and fits the files that it mounts. No container starts here.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,8 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
     let compose = documents_of("deploy/compose.yaml").remove(0);
     let validator = validator("tests/schemas/compose-spec.json");
     assert_eq!(mistakes(&validator, &compose), Vec::<String>::new());
+
+    // The schema can refuse something.
     let mut misspelt = compose.clone();
     misspelt["services"]["envoy"]["volume"] = json!([]);
     assert!(!mistakes(&validator, &misspelt).is_empty());
@@ -23,10 +25,13 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
         services["envoy"]["image"],
         format!("envoyproxy/envoy:v{}", version.trim())
     );
+
+    // A volume is a file of the repository, mounted read-only, or a named volume.
     let mut mounted = BTreeSet::new();
     for (name, service) in services {
         for volume in service["volumes"].as_array().into_iter().flatten() {
             let (source, target) = volume.as_str().unwrap().split_once(':').unwrap();
+            // Paths are relative to `deploy/`.
             let Some(file) = source
                 .strip_prefix("./")
                 .map(|file| format!("deploy/{file}"))
@@ -48,6 +53,8 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
             );
             assert!(target.ends_with(":ro"), "{name}: {volume} can be written");
         }
+
+        // A service depends only on services of this file.
         for other in service["depends_on"].as_object().into_iter().flatten() {
             assert!(
                 services.contains_key(other.0),
@@ -56,12 +63,14 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
             );
         }
     }
+
     let expected = [
         "deploy/envoy.yaml",
         "deploy/payments.py",
         "dist/idempotency.wasm",
     ];
     assert_eq!(mounted, expected.map(str::to_owned).into());
+
     // The configuration finds the services by their names, and the module below the folder that it is mounted in.
     let envoy = read("deploy/envoy.yaml");
     for name in [
@@ -73,6 +82,7 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
         assert!(envoy.contains(name), "{name}");
     }
     assert_eq!(services["envoy"]["working_dir"], "/etc/envoy");
+
     // An evicted record would run again.
     assert!(
         services["redis"]["command"]

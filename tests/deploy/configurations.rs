@@ -1,4 +1,5 @@
-//! Envoy's files are those of their templates, and each plugin configuration loads.
+//! The shipped Envoy files equal what the templates of `crates/envoy-config` make, and each plugin
+//! configuration in them loads.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use idempotency::config;
@@ -22,7 +23,8 @@ fn the_shipped_configurations_are_those_of_their_parts() {
     }
 }
 
-/// The link's gRPC framing module is embedded as unreadable base64.
+/// The link embeds a small Wasm module for its gRPC framing, as base64 that nobody can review. It
+/// must be what its source compiles to.
 #[test]
 fn the_framing_of_the_link_is_its_source() {
     let module = wat::parse_file(project("crates/envoy-config/parts/framing.wat")).unwrap();
@@ -40,6 +42,8 @@ pub fn plugin_configurations(value: &Value, found: &mut Vec<String>) {
         Value::Object(fields) => {
             for (name, field) in fields {
                 match name.as_str() {
+                    // Istio's resources and Envoy Gateway's have the configuration as YAML, under
+                    // these two names.
                     "pluginConfig" => found.push(field.to_string()),
                     "config" if field["rules"].is_array() => found.push(field.to_string()),
                     _ => plugin_configurations(field, found),
@@ -67,6 +71,7 @@ fn every_plugin_configuration_that_is_shipped_loads() {
             .iter()
             .for_each(|document| plugin_configurations(document, &mut found));
 
+        // A body reader's configuration has only its role, and nothing to load.
         for text in found
             .iter()
             .filter(|text| !config::is_body_reader(text.as_bytes()))
@@ -82,5 +87,6 @@ fn every_plugin_configuration_that_is_shipped_loads() {
         }
     }
 
+    // The search itself must keep finding them.
     assert!(count >= 12, "only {count} were found");
 }

@@ -1,4 +1,5 @@
-//! The resources for Istio and Envoy Gateway.
+//! The Kubernetes resources of `envoy/istio/` and `envoy/envoy-gateway/` would be accepted by a
+//! cluster, and have safe defaults.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -72,6 +73,7 @@ fn mesh_resources_match_their_schemas() {
 
 /// What a cluster refuses beside its schemas: the validation rules of Envoy Gateway's `EnvoyExtensionPolicySpec`, `EnvoyPatchPolicySpec`,
 /// `ExtensionBackend`, `WasmCodeSource` and `DynamicModuleSource` (api/v1alpha1 of envoyproxy/gateway), and that a policy stands where its target does.
+/// Returns the first rule that the document breaks.
 fn gateway_refuses(document: &Value) -> Option<&'static str> {
     let spec = &document["spec"];
     let targets: Vec<&Value> = spec["targetRefs"]
@@ -153,6 +155,7 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
             if document["kind"] == "EnvoyExtensionPolicy" {
                 policies += 1;
 
+                // Each of these changes breaks a rule, which shows that the check can fail.
                 let changed = |pointer: &str, value: Value| {
                     let mut changed = document.clone();
                     *changed.pointer_mut(pointer).unwrap() = value;
@@ -173,6 +176,7 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
         }
     }
 
+    // The folder has four such policies, and none was skipped.
     assert_eq!(policies, 4);
 }
 
@@ -180,6 +184,7 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
 #[test]
 fn meshes_take_no_503_no_408_and_no_expired_lease_for_not_processed() {
     let mut with_filter = MESHES.map(resource_files).concat();
+    // This file has no filter.
     with_filter.retain(|path| !path.ends_with("sidecar-retries.yaml"));
 
     for path in with_filter {

@@ -21,6 +21,7 @@ pub fn validator(path: &str) -> Validator {
     Validator { schemas, index }
 }
 
+/// What the schema finds wrong with the document; empty if it is valid.
 pub fn mistakes(validator: &Validator, document: &Value) -> Vec<String> {
     match validator.schemas.validate(document, validator.index) {
         Ok(()) => Vec::new(),

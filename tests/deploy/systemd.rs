@@ -1,11 +1,12 @@
-//! The systemd unit.
+//! The systemd units of `deploy/`: valid, hardened, and slow enough to stop without cutting off an
+//! execution.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
 use testkit::files::read;
 
-/// `key=value` lines by section.
+/// Each `key=value` line as its section, its key and its value.
 fn unit_lines(text: &str) -> Vec<(String, String, String)> {
     let (mut section, mut lines) = (String::new(), vec![]);
     for line in text
@@ -35,6 +36,7 @@ fn unit_lines(text: &str) -> Vec<(String, String, String)> {
 fn the_systemd_unit_is_valid_and_hardened() {
     let text = read("deploy/envoy-idempotency.service");
     let lines = unit_lines(&text);
+    // All values of a key in the section `[Service]`.
     let service = |key: &str| -> Vec<&str> {
         lines
             .iter()
@@ -42,6 +44,7 @@ fn the_systemd_unit_is_valid_and_hardened() {
             .map(|line| line.2.as_str())
             .collect()
     };
+
     assert_eq!(
         lines
             .iter()
@@ -49,6 +52,7 @@ fn the_systemd_unit_is_valid_and_hardened() {
             .collect::<BTreeSet<_>>(),
         ["Install", "Service", "Unit"].into()
     );
+
     for (key, value) in [
         ("DynamicUser", "yes"),
         ("NoNewPrivileges", "yes"),
@@ -60,12 +64,14 @@ fn the_systemd_unit_is_valid_and_hardened() {
     ] {
         assert_eq!(service(key), [value], "{key}");
     }
+
     // A bad configuration never replaces a running one, and a misspelt field is an error.
     assert!(service("ExecStartPre")[0].contains("--mode validate"));
     assert!(service("ExecStart")[0].contains("--reject-unknown-dynamic-fields"));
     assert!(service("ExecStop")[0].contains("/drain_listeners?inboundonly&graceful"));
 
-    // Each wait of the stop outlasts an execution, and ends before systemd cuts it off.
+    // The stop has two waits, each under `timeout SECONDS`. Each outlasts an execution, and ends
+    // before systemd cuts it off.
     let execute_seconds = 120;
     assert!(read("envoy/redis.yaml").contains(r#""execute_timeout": "2m""#));
     let stop_seconds: u64 = service("TimeoutStopSec")[0].parse().unwrap();
@@ -79,7 +85,7 @@ fn the_systemd_unit_is_valid_and_hardened() {
         assert!(execute_seconds < seconds && seconds < stop_seconds);
     }
 
-    // systemd checks the binaries, and Envoy may be elsewhere here.
+    // `systemd-analyze` wants the programs to exist, so the copy that it checks names `/bin/sh`.
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("envoy-idempotency.service");
     let verify = |text: &str| {
@@ -98,6 +104,8 @@ fn the_systemd_unit_is_valid_and_hardened() {
         )
     };
     assert_eq!(verify(&text), (true, String::new()));
+
+    // It does find a mistake.
     let (_, complaint) = verify(&text.replace("ProtectSystem=strict", "ProtectSystme=strict"));
     assert!(complaint.contains("ProtectSystme"), "{complaint}");
 }
@@ -121,6 +129,7 @@ fn the_advice_on_low_ports_names_every_setting_in_the_way() {
         let text = read(unit);
         let (_, below) = text.split_once(advice).expect(unit);
 
+        // The three settings follow the advice directly, and occur nowhere else.
         for (line, setting) in below.lines().zip(settings) {
             let assignment = format!("{setting}=");
             assert!(line.starts_with(&assignment), "{unit}: {line}");

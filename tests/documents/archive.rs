@@ -1,4 +1,7 @@
 //! What a release cites leads to the right place in the archive's manual. `make book` checks the book.
+//!
+//! Messages and alerts of a release cite pages, which may have moved since. The release archive has
+//! a *stub* at each former place, with links to the new one. A *place* is `PAGE` or `PAGE#ANCHOR`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +11,9 @@ use testkit::files::{project, read};
 
 use crate::page::Page;
 
+/// Each row is a place that a release cites.
 const CITED: &str = "tests/documents/cited.txt";
+/// Each row has a former place and its new one.
 const REDIRECTS: &str = "scripts/redirects.txt";
 
 #[test]
@@ -16,6 +21,7 @@ fn the_archive_has_every_page_and_heading_that_a_release_cites() {
     let archive = write_manual();
 
     for place in rows(CITED) {
+        // This panics if the place is missing.
         locate(archive.path(), &place);
     }
 }
@@ -64,6 +70,7 @@ fn write_manual() -> TempDir {
     folder
 }
 
+/// The lines of a table, without blank ones and comments.
 fn rows(table: &str) -> Vec<String> {
     let rows: Vec<String> = read(table)
         .lines()
@@ -98,6 +105,7 @@ fn links_of_section(stub: &Path, anchor: &str) -> Vec<String> {
         .find(|section| section.lines().next() == Some(heading))
         .unwrap();
 
+    // A link's target stands between `](` and `)`.
     section
         .split("](")
         .skip(1)

@@ -10,6 +10,7 @@ const GUIDES: [&str; 2] = ["docs/guides/clients.md", "docs/de/clients.md"];
 
 #[test]
 fn the_guides_name_the_filters_headers_and_no_others() {
+    // The words of a text that begin like one of the filter's headers.
     let our_headers_in = |text: &str| -> BTreeSet<String> {
         let lower = text.to_lowercase();
         let words = lower.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
@@ -22,6 +23,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
 
     // This header goes to services, which have their own page.
     let to_services = "x-idempotency-attempt";
+    // The headers that the filter sends are the values of the constants `…_HEADER` in `src/`.
     let source: String = files("src", "rs").iter().map(read).collect();
     let constants = source.split("_HEADER: &str = \"").skip(1);
     let sent: BTreeSet<String> = constants
@@ -29,6 +31,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
         .collect();
     assert!(sent.contains(to_services) && sent.len() >= 3, "{sent:?}");
 
+    // Two more are settings, so their names are the defaults of a rule.
     let minimal = br#"{"store": {"shared_data": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     let rule = config::load(minimal).unwrap().rules.remove(0);
     let mut required: BTreeSet<String> = [
@@ -36,6 +39,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
         rule.replay_header.to_lowercase(),
     ]
     .into();
+
     // The headers of Envoy and of the execution listener are not the filter's.
     let others = ["x-envoy-", "x-idempotency-execution-"];
     let to_clients = |name: &String| {
@@ -44,6 +48,7 @@ fn the_guides_name_the_filters_headers_and_no_others() {
     required.extend(sent.into_iter().filter(to_clients));
 
     for guide in GUIDES {
+        // A word that ends in a hyphen is a prefix, and no header.
         let told: BTreeSet<String> = our_headers_in(&read(guide))
             .into_iter()
             .filter(|word| !word.ends_with('-'))

@@ -23,6 +23,7 @@ fn every_command_that_is_shown_exists() {
             let line = line.split(" #").next().unwrap();
             let words: Vec<&str> = line.split_whitespace().collect();
 
+            // The word after `make` is a target, and the word after `idempotency` a subcommand.
             for pair in words.windows(2) {
                 if pair[0] == "make" && !pair[1].contains('=') {
                     assert!(targets.contains_key(pair[1]), "{here}: no target");
@@ -39,6 +40,7 @@ fn every_command_that_is_shown_exists() {
                 }
             }
 
+            // A path may stand within quotes or other syntax of the shell.
             for word in words
                 .iter()
                 .flat_map(|word| word.split(['"', '\'', '$', '(', ')', '<', '@', ':']))
@@ -54,7 +56,8 @@ fn every_command_that_is_shown_exists() {
     assert!(count > 5, "only {count} targets and files are named");
 }
 
-/// The subcommands of the `idempotency` command.
+/// The subcommands of the `idempotency` command: the variants of its enum `Subcommand` in kebab
+/// case, read from the source.
 fn subcommands() -> BTreeSet<String> {
     let text = read("crates/cli/src/main.rs");
     let body = text
@@ -80,6 +83,7 @@ fn subcommands() -> BTreeSet<String> {
 }
 
 /// Loads a documented plugin configuration, which may omit its rules or store.
+/// Returns `false` for JSON that is no plugin configuration, and panics if one is refused.
 fn accepted(page: &str, json: &str) -> bool {
     let mut value: Value =
         serde_json::from_str(json).unwrap_or_else(|error| panic!("{page}: {error}\n{json}"));

@@ -6,6 +6,7 @@ use crate::page::{Page, pages};
 
 #[test]
 fn each_german_page_has_the_code_of_its_original() {
+    // Diagrams are translated, so they may differ.
     let code = |page: &Page| -> Vec<(String, String)> {
         page.code
             .iter()
@@ -17,6 +18,8 @@ fn each_german_page_has_the_code_of_its_original() {
         .into_iter()
         .partition(|page| page.path.starts_with("docs/de"));
     assert!(!german.is_empty());
+
+    // The original has the same file name, in one of three folders.
     for page in german {
         let name = page.path.file_name().unwrap().to_str().unwrap();
         let named = |folder| {

@@ -17,6 +17,7 @@ fn every_link_and_anchor_leads_somewhere() {
     for page in &pages {
         for link in &page.links {
             let here = format!("{}: {link}", page.name());
+            // A link to the outside is only checked for its form.
             if let Some(rest) = link.strip_prefix("https://") {
                 let host = rest.split('/').next().unwrap();
                 assert!(
@@ -48,6 +49,7 @@ fn every_link_and_anchor_leads_somewhere() {
         }
     }
 
+    // The parser must keep finding anchors.
     assert!(anchors > 10, "only {anchors} anchors are linked");
 }
 
@@ -69,6 +71,7 @@ fn the_contents_have_every_page() {
 
 #[test]
 fn what_the_messages_and_the_shipped_files_cite_exists() {
+    // Group 1 is the page, and group 2 its anchor, if any.
     let citation = regex::Regex::new(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?").unwrap();
     let folders = [
         "crates",

@@ -1,4 +1,6 @@
-//! The files, make targets and tests that the pages name exist.
+//! The files, make targets and tests that the pages and the CI workflows name exist.
+//!
+//! A page names something by putting it in backticks.
 
 use std::path::PathBuf;
 
@@ -26,6 +28,7 @@ fn every_file_that_is_named_exists() {
     for (path, text) in documents() {
         for word in text.split('`').skip(1).step_by(2) {
             if is_path(word) && !word.contains([' ', '*', '<', '$']) {
+                // A test is named as `file::function`.
                 let file = word.split("::").next().unwrap();
                 assert!(project(file).exists(), "{}: {word}", path.display());
             }
@@ -61,6 +64,7 @@ fn the_workflows_only_call_make_targets() {
 
     for path in workflows {
         let text = read(&path);
+        // What follows each `run:`, with its leading space.
         let commands: Vec<&str> = text
             .lines()
             .filter_map(|line| Some(line.split_once(" run:")?.1))
@@ -97,7 +101,8 @@ fn every_test_that_is_named_exists() {
                 .find(&format!("fn {name}("))
                 .unwrap_or_else(|| panic!("{here}: no such function"));
 
-            // A test, or a case in a list that a macro turns into tests.
+            // It is a test by an attribute since the last blank line, or a case in a list that a
+            // macro turns into tests.
             let attributes = source[..at].rsplit("\n\n").next().unwrap();
             let has_list = ["cases![", "in_both_forms![", "in_each_form![", "on_both!"]
                 .iter()
@@ -124,6 +129,7 @@ fn every_row_of_the_evidence_cites_a_test() {
     let page = "docs/dev/evidence.md";
     let text = read(page);
     let tables = text.split("\n\n").filter(|part| part.starts_with('|'));
+    // The first two lines of a table are its heading and its rule.
     let rows: Vec<&str> = tables.flat_map(|table| table.lines().skip(2)).collect();
     assert!(!rows.is_empty(), "{page} has no rows");
 
@@ -148,6 +154,7 @@ fn named_tests(text: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
+/// The path and the text of each page that is checked.
 fn documents() -> Vec<(PathBuf, String)> {
     let files = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs"]
         .map(|path| files(path, "md"))

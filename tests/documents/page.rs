@@ -79,6 +79,7 @@ impl Page {
                 .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
             let anchor: String = kept.map(|c| if c == ' ' { '-' } else { c }).collect();
 
+            // A repeated heading gets the suffix -1, then -2, and so on.
             let count = seen
                 .entry(anchor.clone())
                 .and_modify(|count| *count += 1)

@@ -1,4 +1,7 @@
 //! The chart's values that the guides copy say what the rule for payments says.
+//!
+//! That *rule* is the first YAML block of `docs/guides/payments.md`. The *values* are the Helm
+//! chart's examples `payments-TARGET.yaml`, one for each kind of proxy.
 
 use serde_json::{Value, json};
 use testkit::files::read;
@@ -13,6 +16,7 @@ const TARGETS: [&str; 4] = ["gateway", "sidecar", "waypoint", "envoy-gateway"];
 fn the_guides_values_have_the_rule_for_payments_in_shadow_mode() {
     let rule = rule_for_payments();
     let prefix = &rule["match"]["path"]["prefix"];
+    // The values add one label to the rule's.
     let mut labels = rule["labels"].as_array().unwrap().clone();
     labels.push(json!({"name": "order", "from": {"body": "/order_id"}}));
     let defaults = json!({
@@ -52,6 +56,7 @@ fn the_rule_has_no_setting_besides_those_of_the_values_and_the_chart() {
         rule.as_object_mut().unwrap().remove(name);
     }
 
+    // What is left is what the chart sets for `detached: true`.
     let of_detached_chart = json!({
         "execution": "detached",
         "in_flight": "wait",

@@ -4,6 +4,7 @@
 
 use idempotency_transport::read_password;
 
+/// Reads the password from a file with this content.
 fn password_in(content: &[u8]) -> Result<String, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, content).unwrap();
@@ -23,6 +24,7 @@ fn an_error_names_the_cause_and_not_the_password() {
     let too_long = "secret".repeat(11_000);
 
     for (content, cause) in [
+        // The first two bytes are the byte order mark of UTF-16.
         (&b"\xff\xfesecret"[..], "save it as UTF-8"),
         (b"secret\xff", "the password is not UTF-8"),
         (too_long.as_bytes(), "larger than the limit of 64 KiB"),

@@ -1,4 +1,5 @@
-//! A self-signed certificate that is trusted as it is still needs the right name, dates and purpose.
+//! A *pinned* certificate, which is self-signed and trusted as it is, still needs the right name,
+//! dates and purpose.
 
 #![allow(clippy::unwrap_used, missing_docs)]
 
@@ -55,7 +56,9 @@ fn a_pinned_certificate_needs_its_name_and_its_dates() {
 
     assert!(accepts(&own, &own, "127.0.0.1", 0));
     assert!(!accepts(&own, &own, "127.0.0.2", 0));
+    // The common name doesn't count beside an alternative name.
     assert!(!accepts(&own, &own, "subject.test", 0));
+    // It has expired in three days, and wasn't valid yesterday.
     assert!(!accepts(&own, &own, "127.0.0.1", 3));
     assert!(!accepts(&own, &own, "127.0.0.1", -1));
 }
@@ -71,6 +74,7 @@ fn without_alternative_names_its_common_name_counts() {
 #[test]
 fn a_lookalike_and_the_certificate_of_a_client_are_refused() {
     let own = self_signed(&[]);
+    // It has the same name, and another key.
     let lookalike = self_signed(&[]);
     let of_client = self_signed(&["extendedKeyUsage=clientAuth"]);
 

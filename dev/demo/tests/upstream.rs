@@ -1,4 +1,5 @@
-//! `make run UPSTREAM=HOST:PORT`.
+//! `make run UPSTREAM=HOST:PORT` puts the demo in front of a user's own service, and keeps its
+//! records over a crash.
 
 #![allow(clippy::unwrap_used, missing_docs, reason = "a test ends by panicking")]
 
@@ -24,6 +25,7 @@ async fn a_request_that_was_running_at_a_crash_does_not_run_again() {
         Port::new(),
         tempfile::tempdir().unwrap(),
     );
+    // Each start uses the same folder, and so the same records.
     let start = async || {
         let mut demo = Command::new(env!("CARGO_BIN_EXE_demo"));
         demo.current_dir(&folder)
@@ -39,6 +41,8 @@ async fn a_request_that_was_running_at_a_crash_does_not_run_again() {
         .await;
         process
     };
+
+    // The demo is killed while the service holds the payment.
     origin.on("/pay", Behaviour::first_waits(&Barrier::new()));
     let (key, request) = new_payment("/pay");
     let mut process = start().await;
@@ -54,6 +58,7 @@ async fn a_request_that_was_running_at_a_crash_does_not_run_again() {
     })
     .await;
 
+    // After a restart, the retry gets 409 until the lease ends, and then 424.
     let _process = start().await;
     let status = poll_until(AFTER_THE_LEASE, "the lease ends", async || {
         let response = send_once(port.addr(), Protocol::Http1, &request)

@@ -1,4 +1,8 @@
 //! The storm's clients, which send, retry and disconnect, and record all results in the ledger.
+//!
+//! An *operation* is all that is sent with one key, and a *try* is one request of it. Tries may
+//! have different bodies, the *variants*: 0 is the usual one, and 1 provokes a mismatch. The
+//! *ledger* is the record of the storm that the audit reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -12,6 +16,7 @@ use testkit::*;
 
 use super::upstream::{EXECUTION_HEADER, mix};
 
+/// Tells the upstream which Envoy a request has passed.
 pub const ENVOY_HEADER: &str = "x-chaos-envoy";
 
 /// A client's deadline for one operation.
@@ -21,6 +26,7 @@ const PATIENT: Duration = Duration::from_secs(6);
 /// The number of old keys that a client retries.
 const REMEMBERED: usize = 40;
 
+/// What all clients share.
 pub struct Crowd {
     pub seed: u64,
     pub ledger: Arc<Ledger>,
@@ -30,7 +36,7 @@ pub struct Crowd {
     pub leisure: Duration,
 }
 
-/// A request without a body.
+/// The variant without a body.
 const BARE: u8 = 2;
 pub const VARIANTS: [u8; 3] = [0, 1, BARE];
 
@@ -51,6 +57,7 @@ struct Shape {
     leaves: Leaves,
 }
 
+/// When the client disconnects.
 #[derive(Clone, Copy)]
 enum Leaves {
     Never,
@@ -98,8 +105,10 @@ impl Crowd {
         }
     }
 
+    /// Sends a new key, at times beside rival clients.
     async fn operation(&self, key: &str, rule: Rule, rng: &mut Rng, connections: &mut Connections) {
-        // Other clients with the same key retry like the first: past the lease of a slow run, too.
+        // A third of the keys get one to three rivals with the same body, and a tenth one with
+        // another. They retry like the first client: past the lease of a slow run, too.
         let mut variants = vec![0; if rng.one_in(3) { 1 + rng.below(3) } else { 0 }];
         variants.extend(rng.one_in(10).then_some(1));
         let beside = all_at_once(variants.into_iter().map(|variant| {
@@ -130,6 +139,7 @@ impl Crowd {
 
         self.until_final(key, rule, 0, rng, connections).await;
 
+        // Some operations end with one more retry, or with another body.
         for variant in [0, 1] {
             if rng.one_in(3) {
                 let shape = Shape {
@@ -141,6 +151,7 @@ impl Crowd {
         }
     }
 
+    /// A try with the usual body, through any Envoy and protocol.
     fn shape(&self, rng: &mut Rng) -> Shape {
         Shape {
             envoy: rng.below(self.envoys.len()),
@@ -150,6 +161,7 @@ impl Crowd {
         }
     }
 
+    /// Retries until the answer is final, the operation's time is up, or the storm ends.
     async fn until_final(
         &self,
         key: &str,
@@ -209,6 +221,7 @@ impl Crowd {
             .await
     }
 
+    /// Makes one try, on an open connection if there is one.
     async fn attempt(
         &self,
         key: &str,
@@ -260,6 +273,7 @@ impl Crowd {
             .body(request_body(key, shape.variant))
     }
 
+    /// Runs `send` with the ID of a new try, and writes its result into the ledger.
     async fn recorded(&self, key: &str, shape: Shape, send: impl AsyncFnOnce(u64) -> Got) -> Got {
         let begun = self.ledger.begin_try(shape.envoy, shape.variant);
         let got = send(begun.id).await;

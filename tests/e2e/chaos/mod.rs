@@ -3,6 +3,9 @@
 //!
 //! `make test-full` runs a short storm on each store, `make chaos MINUTES=30` a long one; `SEED=` repeats the choices of a run,
 //! as far as real processes allow.
+//!
+//! A *storm* is one such run (`storm.rs`). A *run* is an execution at the upstream, and a *try* a
+//! client's request. A VM *traps* when it crashes, which a build for tests does on request.
 
 mod clients;
 mod report;
@@ -19,6 +22,7 @@ use testkit::{Store, native};
 use self::report::{Summary, table};
 use self::storm::{LOCK_TTL, MIN_RUNS, Plan, Storm};
 
+/// A storm of a few seconds, or a long one if `CHAOS_MINUTES` is set.
 fn plan(store: Store) -> Plan {
     let seed = variable("CHAOS_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
     let short = Plan {
@@ -69,6 +73,7 @@ async fn survive(store: Store) -> Summary {
     let title = format!(
         "Chaos on {store:?}: {} s, {} Envoy(s) of {} workers, {} clients, CHAOS_SEED={}",
         begin.elapsed().as_secs(),
+        // There is one entry for each Envoy.
         history.rests.len(),
         plan.workers,
         plan.clients,
@@ -80,6 +85,7 @@ async fn survive(store: Store) -> Summary {
     assert!(verdict.findings.is_empty(), "{}", verdict.report());
     assert!(
         !history.lives.is_empty(),
+        // "Weighed" means that its memory was measured twice.
         "no process lived long enough to be weighed"
     );
 
@@ -110,11 +116,14 @@ async fn survive(store: Store) -> Summary {
         &["envoy killed and restarted", "listener reloaded"],
     );
 
+    // Only the Wasm module has a VM.
     if !native::is_asked_for(0) {
         assert_happened(
             &summary,
             &["vm trapped at a request", "vm trapped at a response"],
         );
+
+        // The upstream only asks for a trap at a response. The log must show that one happened.
         let logged = history.traps_logged;
         let at_requests = summary.fault("vm trapped at a request");
         assert!(
@@ -144,6 +153,7 @@ mod storms {
                 "reply of redis swapped",
             ],
         );
+        // Only the Wasm module has a link.
         if !native::is_asked_for(0) {
             assert_happened(&summary, &["listeners of the link replaced"]);
         }

@@ -1,4 +1,5 @@
-//! The summary table of a storm.
+//! Counts what happened in a storm, and prints it as a table. `mod.rs` asserts on the counts by
+//! their names.
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
@@ -12,7 +13,9 @@ pub type Counts = BTreeMap<String, usize>;
 #[derive(Debug, Default)]
 pub struct Summary {
     pub faults: Counts,
+    /// The clients' requests, by how each ended.
     pub tries: Counts,
+    /// The whole responses among those, by their kind.
     pub answers: Counts,
     pub executions: usize,
     pub attempts_beyond_first: usize,
@@ -84,9 +87,11 @@ fn answer_name(answer: &Answer) -> String {
     }
 }
 
+/// Prints one row for each count: its section, its name and its number.
 pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdict) -> String {
     let mut text = format!("\n{title}\n");
     let mut last = "";
+    // Only a section's first row shows its name.
     let mut row = |section: &'static str, what: &str, count: &dyn Display| {
         let section = if std::mem::replace(&mut last, section) == section {
             ""
@@ -124,6 +129,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
         &summary.overlapping,
     );
 
+    // A licence is a reason for which the audit allows a key to run again.
     for (licence, what) in [
         (
             Licence::Released,
@@ -141,6 +147,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
         );
     }
 
+    // A life is the time from an Envoy's warm-up to its end.
     for life in &history.lives {
         let what = format!(
             "Envoy {}, {} s, {} traps",
@@ -155,6 +162,7 @@ pub fn table(title: &str, history: &History, summary: &Summary, verdict: &Verdic
         );
     }
 
+    // These gauges were read after the storm, once the filter was idle.
     for rest in &history.rests {
         let what = format!(
             "Envoy {}, {} traps in its life: in_flight, outbox",

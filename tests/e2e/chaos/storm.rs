@@ -1,4 +1,9 @@
 //! Runs a storm: starts the processes, injects faults, and finally retries every key.
+//!
+//! It has three stages: `start`, `rage`, in which clients send and each *act* injects a fault, and
+//! `calm`. On Redis there are two Envoys, each behind a relay that can delay and damage its
+//! traffic; on the embedded store there is one. A *trap* is a crash of a VM, and a *push* a
+//! listener update.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,11 +56,13 @@ pub struct Plan {
     pub leisure: Duration,
 }
 
+/// One Envoy, over all its restarts.
 struct Running {
     envoy: Envoy,
     /// The relay to Redis.
     relay: Option<Relay>,
     booted: Millis,
+    /// The time and the resident bytes at the end of this process's warm-up.
     warm: Option<(Millis, u64)>,
     /// Traps in the log when this process was started.
     traps_before: usize,
@@ -71,14 +78,16 @@ pub struct Storm {
     redis: Option<Redis>,
     /// Stops with the storm.
     _origin: Origin,
+    /// The memory of each process between its warm-up and its end.
     lives: Vec<Life>,
+    /// The crashes that no act has asked for.
     crashes: Vec<String>,
     pushes: u64,
     pushed_at: Instant,
     traps: usize,
 }
 
-/// What the storm does next.
+/// What the storm does next. A `usize` is the number of an Envoy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Act {
     Kill(usize),
@@ -87,6 +96,7 @@ enum Act {
     Reload(usize),
     /// Pauses Redis briefly, or for longer than a lease.
     Pause(Duration),
+    /// Kills Redis, and starts it again.
     Restart,
     Delay(usize, Duration),
     Damage(usize, Damage),
@@ -176,9 +186,11 @@ impl Storm {
     /// Injects faults until the deadline, using each kind once per round.
     async fn rage(&mut self) {
         let end = Instant::now() + self.plan.length;
+        // The bag has the acts that are left of this round. One that misses goes back into it.
         let mut bag = Vec::new();
         let mut round = 0;
 
+        // The storm outlasts its time to finish the first round, or to reach enough runs.
         while Instant::now() < end
             || round == 1 && !bag.is_empty()
             || self.runs() <= MIN_RUNS && Instant::now() < end + PATIENCE * 2
@@ -324,6 +336,7 @@ impl Storm {
                 let trapped = self
                     .within_a_second(|storm| storm.traps_logged() > before)
                     .await;
+                // If it is still armed, the upstream has sent no response that traps.
                 if self.upstream.armed.swap(0, Ordering::Relaxed) > 0 {
                     return false;
                 }
@@ -430,6 +443,7 @@ impl Storm {
         }
     }
 
+    /// Notes how the memory of this Envoy has grown, if it has lived beyond its warm-up.
     fn end_life(&mut self, at: usize) {
         let running = &mut self.envoys[at];
         let Some((from, rss_begin)) = running.warm.take() else {
@@ -471,6 +485,8 @@ impl Storm {
                 .map(|running| running.envoy.metric("in_flight")),
         )
         .await;
+
+        // Each key is retried with the body of its first try.
         let keys: Vec<(String, Rule, u8)> = {
             let keys = self.ledger.keys();
             let asked = |(key, history): (&String, &KeyHistory)| {
@@ -490,6 +506,7 @@ impl Storm {
             rests.push(self.rest(at, in_flight_before).await);
         }
 
+        // No VM has trapped by itself.
         for (at, running) in self.envoys.iter().enumerate() {
             let log = running.envoy.log_text();
             let (asked, trapped) = (traps_of(&running.envoy), log.matches(TRAPPED).count());
@@ -530,6 +547,8 @@ impl Storm {
             let metric = async |name: &str| running.envoy.metric(name).await;
             let (in_flight, outbox) = (metric("in_flight").await, metric("outbox").await);
             let traps = traps_of(&running.envoy) - running.traps_before;
+            // A trapped VM never takes its requests out of the gauges, so they can't return to
+            // zero.
             let at_rest = if traps == 0 {
                 in_flight + outbox == 0
             } else {
@@ -562,7 +581,8 @@ impl Storm {
 }
 
 impl Crowd {
-    /// Asks every Envoy for the key until it answers.
+    /// Asks every Envoy for the key until it answers. A key that stays undecided is noted as
+    /// *wedged*.
     async fn has_to_answer(&self, key: &str, rule: Rule, variant: u8) {
         for envoy in 0..self.envoys.len() {
             let begin = Instant::now();

@@ -1,4 +1,7 @@
 //! The storm's upstream, which records each run and sends a unique, seeded response.
+//!
+//! A *run* is one execution of a key. Its [`Plan`] follows from the seed, the key and the run's
+//! number, and its response has a *mark* by which the audit tells whose response a client got.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,6 +16,7 @@ use testkit::*;
 use super::clients::{ENVOY_HEADER, VARIANTS, request_body};
 
 pub const EXECUTION_HEADER: &str = "x-execution";
+/// The rules' `max_response_body_bytes`.
 pub const MAX_KEPT: usize = 32 * 1024;
 /// Marks a body that matches no variant.
 const NO_VARIANT: u8 = 255;
@@ -29,6 +33,7 @@ pub struct Upstream {
     pub calm: AtomicBool,
 }
 
+/// How one run goes.
 struct Plan {
     status: u16,
     length: usize,
@@ -60,7 +65,9 @@ impl Upstream {
         Behaviour::func(move |seen, nth| Arc::clone(&upstream).answer(seen, nth))
     }
 
+    /// Records the `nth` run of a key in the ledger, and answers as its plan says.
     async fn answer(self: Arc<Self>, seen: Seen, nth: usize) -> Reply {
+        // `by` is the ID of the client's try. A request that didn't arrive whole is no run.
         let Some(by) = seen
             .header(TRY_HEADER)
             .and_then(|by| by.parse().ok())
@@ -109,7 +116,8 @@ impl Upstream {
         let reply = Reply::status(plan.status).header("content-type", "text/plain");
         let reply = reply.header(EXECUTION_HEADER, &mark);
 
-        // A callout's response skips the filter, so the header would be stored and every replay would trap.
+        // A detached response skips the filter, so the header that traps would be stored, and every
+        // replay would trap.
         let passes = !seen.path.starts_with("/detached");
         let reply = if plan.end == PlannedEnd::Whole && passes && self.traps() {
             let envoy = seen

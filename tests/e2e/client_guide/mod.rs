@@ -3,6 +3,10 @@
 //!
 //! The examples run unmodified. Go and Java run only if `GO_PATH` and
 //! `JAVAC_PATH` are set, as `make clients` does.
+//!
+//! An *intent* is one operation with one key. A client retries it until it has an *answer* of the
+//! service, a *rejection* (nothing ran), or an *unsettled* outcome (it may have run). Each language
+//! has a small driver in this folder, which takes intents and prints their outcomes.
 
 mod sdks;
 #[path = "../../../examples/clients/send.rs"]
@@ -31,9 +35,13 @@ struct Intent {
     path: String,
     key: String,
     body: &'static str,
+    /// The value of `x-account-id`, which names the caller.
     account: Option<&'static str>,
+    /// How long one try may take.
     timeout: Duration,
+    /// How long the client keeps retrying.
     patience: Duration,
+    /// Whether an earlier process of the client may have sent it already.
     resent: bool,
 }
 
@@ -145,6 +153,7 @@ impl Language {
     }
 }
 
+/// Runs a driver, and returns what it prints.
 async fn run(name: &str, program: &Path, arguments: &[PathBuf], intents: &[String]) -> String {
     let mut command = Command::new(program);
     command
@@ -161,6 +170,7 @@ async fn run(name: &str, program: &Path, arguments: &[PathBuf], intents: &[Strin
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// The driver for Rust, which calls the example in this process.
 fn send_by_rust(intent: &Intent) -> Value {
     let mut request = Request::post(&intent.path)
         .key(&intent.key)
@@ -203,7 +213,8 @@ fn send_by_rust(intent: &Intent) -> Value {
     }
 }
 
-/// The guide's languages; the programs live in `folder`.
+/// Writes the examples and their drivers into `folder`, compiles those that need it, and returns
+/// the languages.
 fn languages(folder: &Path) -> Vec<Language> {
     let compile = |program: &Path, arguments: &[&str]| {
         process::run(
@@ -273,7 +284,8 @@ fn languages(folder: &Path) -> Vec<Language> {
     languages
 }
 
-/// Starts the filter in front of a faulty service. Paths under `/detached` execute detached.
+/// Starts the filter in front of the service. It covers `/inline` and `/detached`, and keeps
+/// responses of up to 64 bytes.
 async fn payments(origin: &Origin) -> Envoy {
     let detached = json!({"execution": "detached", "execute_timeout": "30s"});
     let plugin = json!({
@@ -500,8 +512,11 @@ const MARKED: [u16; 4] = [200, 403, 409, 503];
 /// What the reference tells a client to do about a refusal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Advice {
+    /// Retry with the same key.
     Again,
+    /// Report that nothing ran.
     Reject,
+    /// Report an unsettled outcome.
     Reconcile,
 }
 
@@ -512,6 +527,8 @@ fn refusals() -> Vec<(String, u16, Advice)> {
         .lines()
         .filter(|line| line.starts_with("| [`"))
         .map(|row| {
+            // The columns are the refusal as a link, its status, its gRPC status and
+            // `x-should-retry`.
             let cells: Vec<&str> = row.split('|').map(str::trim).collect();
             let kind = cells[1].split('`').nth(1).unwrap();
             let advice = match (kind, cells[4]) {

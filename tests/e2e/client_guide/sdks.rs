@@ -1,4 +1,8 @@
 //! Runs the guide's code for the real `stripe` and `openai` packages against each kind of refusal.
+//!
+//! The SDKs retry twice by themselves, so a refusal that asks for a retry is sent three times.
+//! `Case::new(path, (2, 1))` expects that Envoy gets two requests, and the service one. A path
+//! begins with the name of its rule in [`api`].
 
 use std::time::Duration;
 
@@ -17,7 +21,7 @@ struct Case {
     /// Begins with the name of a rule.
     path: String,
     key: &'static str,
-    /// One call for each, with the same key.
+    /// The body of each call. All have the same key, and the last one's outcome counts.
     texts: Vec<String>,
     /// The exception of each SDK, its code and a part of its message; `None` for a success.
     error: Option<([&'static str; 2], &'static str, &'static str)>,
@@ -68,6 +72,7 @@ impl Case {
     }
 }
 
+// The exception that each of `SDKS` raises for a kind of refusal.
 const BAD_KEY: [&str; 2] = ["IdempotencyError", "BadRequestError"];
 const BAD_REQUEST: [&str; 2] = ["InvalidRequestError", "BadRequestError"];
 const CONFLICT: [&str; 2] = ["APIError", "ConflictError"];
@@ -79,6 +84,8 @@ fn provoked(origin: &Origin) -> Vec<Case> {
     let done = || Reply::ok(r#"{"id": "done"}"#).header("content-type", "application/json");
     origin.respond("/", done());
     origin.respond("/plain/broken/", Reply::status(500));
+
+    // The first execution outlasts the rule's `execute_timeout`.
     for path in ["/retain/", "/release/"] {
         origin.on(
             path,
@@ -116,14 +123,17 @@ fn provoked(origin: &Origin) -> Vec<Case> {
         Case::new("/own-format", (2, 1))
             .sends(&["a", "b"])
             .raises(CONFLICT, "reused", mismatch),
+        // The SDK retries the 500, and that retry is refused.
         Case::new("/plain/broken", (2, 1)).raises(OTHER, "failed", "It may have taken effect"),
         Case::new("/forgetful", (2, 1)).sends(&["a", "a"]).raises(
             CONFLICT,
             "response-not-kept",
             "answered 200",
         ),
+        // After the timeout, one rule keeps the key and the other releases it.
         Case::new("/retain", (1, 1)).raises(SERVER, "failed", "did not answer in time"),
         Case::new("/release", (2, 2)),
+        // The service says that it has not processed the first request.
         Case::new("/busy", (2, 2)),
         Case::new("/no-such-rule", (1, 0)).raises(
             SERVER,
@@ -136,6 +146,8 @@ fn provoked(origin: &Origin) -> Vec<Case> {
 /// The refusals that these SDKs can't provoke, or that need a store in trouble. The service sends the filter's own bytes, under no rule.
 fn relayed(origin: &Origin) -> Vec<Case> {
     let config = config::load(default_plugin().to_string().as_bytes()).unwrap();
+
+    // Each row has a refusal, the SDKs' exceptions, and how often they send the request.
     #[rustfmt::skip]
     let refusals = [
         (Problem::InvalidRequest { why: "The host is ambiguous".to_owned() }, BAD_REQUEST, 1),
@@ -249,7 +261,8 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     let origin = Origin::start().await;
     let mut cases = provoked(&origin);
     cases.extend(relayed(&origin));
-    // Two calls at once. The one that comes second is refused until it gives up.
+    // Two calls at once. One runs, and the other is refused three times and gives up: four
+    // requests.
     let twin = || Case::new("/plain/twins", (4, 1));
     cases.extend([
         twin(),
@@ -257,6 +270,7 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     ]);
 
     let envoy = api(&origin).await;
+    // Counts the lines of the access log with this status and path. An empty status matches all.
     let logged = |status: &str, path: &str| {
         envoy
             .access_log_lines()
@@ -269,6 +283,7 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
         let (twins, barrier) = (format!("/plain/twins/{sdk}/"), Barrier::new());
         let done = Reply::ok(r#"{"id": "done"}"#).header("content-type", "application/json");
         origin.on(&twins, Behaviour::Barrier(barrier.clone(), done));
+        // The service holds the first twin until the other has had its three refusals.
         let open = async {
             // The installation comes first, so this has no deadline of its own: it ends with the calls.
             while logged("409 ", &twins) < 3 {
@@ -281,7 +296,7 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     }))
     .await;
 
-    // The only worker logs in order.
+    // The only worker logs in order, so the log is complete once it has this request.
     send_once(envoy.addr(), Protocol::Http1, &Request::post("/last"))
         .await
         .unwrap();

@@ -1,4 +1,9 @@
-//! How each build starts, ends, and answers other protocols.
+//! How the Wasm module and the native one take a new configuration, run the files of old releases,
+//!
+//! ECDS lets Envoy replace one filter's configuration while it runs, here from a file. Each version
+//! in these tests has another replay header, such as `x-second`, by which it is recognized. A
+//! *root* is the Wasm context of one configuration.
+//! and refuse gRPC.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -15,6 +20,7 @@ struct Ecds {
     _redis: Redis,
 }
 
+/// The file from which ECDS reads the filter.
 struct Filter {
     folder: TempDir,
     store: Store,
@@ -43,6 +49,7 @@ impl Filter {
 }
 
 impl Ecds {
+    /// Starts with the version `x-first`.
     async fn start(store: Store, is_native: bool) -> Self {
         let (origin, redis) = (Origin::start().await, Redis::start().await);
         let filter = Filter {
@@ -90,10 +97,12 @@ impl Ecds {
         eventually("the new configuration", is_active).await;
     }
 
+    /// Starts a payment whose client leaves. The service holds it at the barrier that is returned.
     async fn leave(&self) -> (String, Request, Barrier) {
         leave_during_execution(&self.envoy, &self.origin, Protocol::Http1).await
     }
 
+    /// Asserts that the execution still runs, and that its retry gets 200 once the service answers.
     async fn assert_finishes(&self, (key, request, barrier): (String, Request, Barrier)) {
         assert_eq!(
             ask(&self.envoy, Protocol::Http1, &request).await.kind(),
@@ -111,7 +120,8 @@ impl Ecds {
         );
     }
 
-    /// The result is recorded, long before the lease would end.
+    /// Asserts that the execution was cut off, and recorded as failed long before its lease would
+    /// end.
     async fn assert_is_reset(&self, (key, request, _barrier): (String, Request, Barrier)) {
         let retry = ask_until_decided(&self.envoy, Protocol::Http1, &request)
             .await
@@ -138,6 +148,7 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
             .wait_log("a replaced configuration has ended", PATIENCE)
             .await;
 
+        // The version that has ended can come back.
         ecds.update("x-first", json!({})).await;
         ecds.envoy.settled().await;
         ecds.envoy.assert_sound().await;
@@ -176,7 +187,8 @@ async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_faile
     .await;
 }
 
-/// A bootstrap as a release shipped it, in front of this service.
+/// A bootstrap as a release shipped it, in front of this service. `configurations.txt` has each
+/// file below a line `======== PATH`.
 fn released(version: &str, path: &str, origin: &Origin) -> Value {
     let all = files::read(format!(
         "crates/cli/tests/released/{version}/configurations.txt"
@@ -189,6 +201,7 @@ fn released(version: &str, path: &str, origin: &Origin) -> Value {
     bootstrap
 }
 
+/// That release's file lists the host calls that the module may use, and today's needs no others.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_capabilities_of_version_0_2_are_enough() {
     let origin = Origin::start().await;
@@ -209,6 +222,7 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
 
     let mut bootstrap = released("0.1.0", "envoy/redis.yaml", &origin);
     move_cluster(&mut bootstrap, "redis", redis.addr());
+    // The link's socket gets a name that no other test uses.
     replace_text(
         &mut bootstrap,
         "@idempotency-redis",
@@ -236,6 +250,7 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     assert!(envoy.log_contains("the role request_end_hold is deprecated"));
 
+    // Today's module protects twenty payments at once over the old link.
     all_at_once(["/pay", "/large"].repeat(10).into_iter().map(async |path| {
         let (key, request) = new_payment(path);
         let first = ask(&envoy, Protocol::Http1, &request).await;
@@ -255,6 +270,7 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         envoy.log_text()
     );
 
+    // The link still answers raw Redis commands, as the old filter sent them.
     let commands = "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n*1\r\n$4\r\nQUIT\r\n";
     assert_eq!(
         ask(
@@ -276,6 +292,7 @@ mod also_native {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_refused_grpc_call_gets_the_status_of_an_error() {
         let (envoy, origin) = Envoy::builder().with_origin().await;
+        // The default rule refuses gRPC, with a key or without. Status 2 is UNKNOWN.
         for content_type in ["application/grpc", "application/grpc+proto"] {
             let (key, request) = new_payment("/shop.Payments/Pay");
             let call = request.header("content-type", content_type);
@@ -290,6 +307,7 @@ mod also_native {
             assert_eq!(origin.executions_of(&key), 0);
         }
 
+        // A refusal of plain HTTP has no gRPC status.
         let plain = ask(&envoy, Protocol::Http2, &Request::post("/pay")).await;
         assert_eq!(
             (plain.kind(), plain.header("grpc-status")),
@@ -306,6 +324,7 @@ mod also_native {
         let staying =
             HeldRequest::start(&ecds.envoy, &ecds.origin, Protocol::Http1, "/stays").await;
 
+        // An execution whose client stays survives in both builds.
         ecds.update("x-second", json!({})).await;
         let (key, ..) = staying.finish().await;
         assert_eq!(ecds.origin.executions_of(&key), 1);

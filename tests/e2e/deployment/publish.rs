@@ -1,4 +1,7 @@
-//! What `make publish` asks of skopeo and `gh`, for which stand-ins keep their arguments.
+//! What `make publish` asks of skopeo and `gh`.
+//!
+//! Stand-ins take their place, in the folder `seen`. They write their arguments to `seen/calls`,
+//! and the files of the release to `seen/attached/`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,6 +16,7 @@ use super::release::packed_with_commands;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
+/// Runs the script with the stand-ins of `seen` first in its `PATH`.
 fn publish(release: &Path, tag: &str, seen: &Path) -> Output {
     Command::new(project("scripts/publish.sh"))
         .arg(release)
@@ -40,14 +44,20 @@ fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() 
     for program in ["gh", "skopeo"] {
         symlink(project("tests/publish-stand-in.sh"), seen.join(program)).unwrap();
     }
+
+    // A tag of another version is refused before any call.
     let refusal = |tag| String::from_utf8(publish(release.path(), tag, seen).stderr).unwrap();
     assert!(refusal("v0.0.1").contains("v0.0.1 is not the version"));
     assert!(!seen.join("calls").exists());
 
+    // The right tag is published, and the token is in no argument.
     let output = publish(release.path(), &tag, seen);
     assert!(output.status.success(), "{output:?}");
     let calls = read(seen.join("calls"));
     assert!(!calls.contains("the-token"), "{calls}");
+
+    // The notes link to the manual at the tag, and name both images, which are pushed in lower
+    // case.
     let notes = read(seen.join("attached/notes.md"));
     let manual = format!("](http://127.0.0.1:1/Team/Repo/blob/{tag}/docs/");
     assert!(
@@ -61,6 +71,8 @@ fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() 
             "{calls}{notes}"
         );
     }
+
+    // The attached sums are right, and cover these files.
     let checked = run(Command::new("sha256sum")
         .args(["--check", "SHA256SUMS"])
         .current_dir(seen.join("attached")));
@@ -76,6 +88,7 @@ fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() 
     ];
     assert_eq!(attached, expected.iter().map(String::as_str).collect());
 
+    // A release that has changed since it was packed is refused without a further call.
     fs::write(release.path().join("idempotency.wasm"), "changed").unwrap();
     assert!(refusal(&tag).contains("has changed since make dist"));
     assert_eq!(read(seen.join("calls")), calls);

@@ -1,4 +1,8 @@
 //! What `make dist` packs: the image layouts and the chart, taken apart by other tools; the bill of materials; the licences.
+//!
+//! An image layout is OCI's folder format: `index.json` leads to a manifest, and that to a
+//! configuration and layers. Each step is a *descriptor*, with the digest and size of a file in
+//! `blobs/`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -18,7 +22,8 @@ fn script(name: &str) -> Command {
     command
 }
 
-/// A release of the module under test.
+/// Packs a release of the module under test into a new folder. `change` adds arguments for
+/// `dist.py`.
 fn packed(change: impl FnOnce(&mut Command)) -> tempfile::TempDir {
     packed_by("pack", change)
 }
@@ -37,7 +42,7 @@ fn packed_by(action: &str, change: impl FnOnce(&mut Command)) -> tempfile::TempD
     out
 }
 
-/// The same with stand-ins for the CLI of each machine, and for the CAs of its image.
+/// Packs a release with stand-ins for the CLI of each machine, and for the CAs of its image.
 pub(super) fn packed_with_commands<'a>(
     action: &str,
     machines: impl IntoIterator<Item = &'a str>,
@@ -90,6 +95,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         json!({"imageLayoutVersion": "1.0.0"})
     );
 
+    // The index names one manifest, by the version.
     let index = json_of(&read("index.json"));
     assert_eq!(
         index["mediaType"],
@@ -130,6 +136,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         .count();
     assert_eq!(blobs, 3, "manifest, configuration, layer");
 
+    // The layer has one file, and nothing that depends on who packed it, or when.
     let gzipped = blob(&image, layer);
     // gzip, deflate, no flags, time 0.
     assert_eq!(gzipped[..8], [0x1f, 0x8b, 8, 0, 0, 0, 0, 0]);
@@ -155,6 +162,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         ]
     );
 
+    // The configuration names the digest of the unpacked layer.
     run(Command::new("gzip").args(["-dk"]).arg(at("layer.tar.gz")));
     let config = json_of(&blob(&image, &manifest["config"]));
     let tar = std::fs::read(at("layer.tar")).unwrap();
@@ -163,6 +171,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         json!({"type": "layers", "diff_ids": [digest(&tar)]})
     );
 
+    // That file is the module, and protects a payment in Envoy.
     run(Command::new("tar")
         .arg("-xf")
         .arg(at("layer.tar"))
@@ -207,15 +216,18 @@ fn make_images_packs_the_two_images_for_one_machine_and_the_chart_and_nothing_el
 }
 
 /// Runs this action of `dist.py` with a stand-in for each machine's command, and returns what it has written.
+/// `machines` has each one's name for Linux and for OCI.
 fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile::TempDir {
     let out = packed_with_commands(action, machines.iter().map(|(machine, _)| *machine));
     let scratch = tempfile::tempdir().unwrap();
+    // The descriptor to which an image's `index.json` leads.
     let tagged = |image: &Path| {
         json_of(&std::fs::read(image.join("index.json")).unwrap())["manifests"][0].take()
     };
     let unpacked =
         |archive: &Path, name: &str| run(Command::new("tar").arg("-xzOf").arg(archive).arg(name));
 
+    // The command's image has a manifest for each machine, with its executable and the CAs.
     let image = out.path().join("command-image");
     let index = json_of(&blob(&image, &tagged(&image)));
     assert_eq!(index["manifests"].as_array().unwrap().len(), machines.len());
@@ -251,6 +263,7 @@ fn assert_images_and_chart(action: &str, machines: &[(&str, &str)]) -> tempfile:
         );
     }
 
+    // The chart's values pin both images.
     let chart = out.path().join(format!(
         "envoy-idempotency-{}.tgz",
         env!("CARGO_PKG_VERSION")
@@ -295,6 +308,7 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
         assert!(check(out.path()).unwrap().status.success());
     }
 
+    // The sums list every file but themselves.
     let listed: BTreeSet<String> = sums
         .lines()
         .map(|line| line.split_once("  ").unwrap().1.to_owned())
@@ -408,6 +422,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
     std::fs::write(out.path().join("broken.json"), broken.to_string()).unwrap();
     assert!(!check(&out.path().join("broken.json")).status.success());
 
+    // The bill has the module's hash.
     let module = std::fs::read(Wasm::Dist.path()).unwrap();
     let hash =
         json!([{"alg": "SHA-256", "content": digest(&module).trim_start_matches("sha256:")}]);
@@ -416,6 +431,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
         hash
     );
 
+    // Its linked crates are those that Cargo reports.
     let linked = of_scope(&bom, "required");
     assert!(linked.len() > 10, "{linked:?}");
     assert_eq!(linked, crates_in("envoy-idempotency", &["wasm32-wasip1"]));
@@ -426,6 +442,7 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
             .any(|each| each.starts_with("serde_derive@"))
     );
 
+    // Each crate has the checksum of its entry in `Cargo.lock`.
     let lock = std::fs::read_to_string(repository().join("Cargo.lock")).unwrap();
     for component in bom["components"].as_array().unwrap() {
         let checksum = component["hashes"][0]["content"].as_str().unwrap();
@@ -487,6 +504,8 @@ fn every_crate_of_the_module_is_under_an_allowed_licence_whose_text_is_shipped()
             .status
             .success()
     };
+
+    // The check itself tells allowed licence expressions from others.
     for (expression, expected) in [
         ("MIT", true),
         ("MIT/Apache-2.0", true),

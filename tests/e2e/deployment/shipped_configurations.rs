@@ -1,4 +1,8 @@
 //! The configurations of `envoy/` and `deploy/`, run as they are shipped.
+//!
+//! `shipped` loads a file, and points the named clusters at the test's servers; `payments` is the
+//! service. `Envoy::shipped` runs the result. *The table* is the README's "What a retry gets". ECDS
+//! lets Envoy replace one filter's configuration while it runs.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,6 +24,7 @@ fn unhurried_link(bootstrap: &mut Value) {
     slow_down_link(bootstrap, "8s", "3s");
 }
 
+/// Sets the filter's timeout for Redis, and that of the link's `redis_proxy` for one command.
 fn slow_down_link(bootstrap: &mut Value, timeout: &str, op_timeout: &str) {
     replace_text(
         bootstrap,
@@ -67,7 +72,8 @@ async fn the_configurations_that_need_no_more_run_a_key_once() {
             assert_runs_once(&envoy, &origin, path).await;
         }
 
-        // The two files that are named `detached` execute `/streams/` inline.
+        // Of the three payments, the two files that are named `detached` execute `/streams/`
+        // inline.
         let detached = envoy.stat("wasmcustom.idempotency.detached").await;
         assert_eq!(
             detached,
@@ -77,6 +83,7 @@ async fn the_configurations_that_need_no_more_run_a_key_once() {
     }
 }
 
+/// The file with three more rules in front, which take seconds where the table's rows take minutes.
 fn with_short_times(file: &str, service: &Port) -> Value {
     let mut bootstrap = shipped(file, &[("payments", &[service.addr()])]);
     replace_text(
@@ -164,6 +171,8 @@ async fn tls_redis(tls: &Tls) -> Redis {
     redis
 }
 
+/// Starts `envoy/redis-tls.yaml` for the Redis that serves `redis`, trusting only the certificate
+/// of `trusted`.
 async fn tls_envoy(redis: &Tls, origin: &Origin, trusted: &Tls, password: &str) -> Envoy {
     let clusters: [(&str, &[SocketAddr]); 2] =
         [("payments", &[origin.addr()]), ("redis", &[redis.addr()])];
@@ -187,6 +196,7 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
         [REDIS_NAME, REDIS_NAME, "DNS:other.example.com"].map(Tls::new);
     let (redis, _other) = (tls_redis(&ours).await, tls_redis(&other_name).await);
 
+    // Each row has the server's certificate, the one that Envoy trusts, and Envoy's password.
     for (what, server, trusted, password) in [
         ("another issuer", &ours, &foreign, "s3cret"),
         ("another name", &other_name, &other_name, "s3cret"),
@@ -202,6 +212,7 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_routes_and_recovers() {
+    // The cluster has one node, which is down when Envoy starts.
     let (origin, bus) = (Origin::start().await, Port::new());
     let bus = bus.number().to_string();
     let arguments = [
@@ -220,6 +231,7 @@ async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_route
         .start()
         .await;
 
+    // No rule covers a GET.
     assert_eq!(
         ask(&envoy, Protocol::Http1, &Request::get("/"))
             .await
@@ -231,6 +243,7 @@ async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_route
         refusal(503, "store-unavailable")
     );
 
+    // The node comes back, and takes all slots.
     node.restart().await;
     assert!(
         node.command("CLUSTER ADDSLOTSRANGE 0 16383")
@@ -254,6 +267,7 @@ fn remote_code(artifacts: SocketAddr, origin: &Origin, digest: &str) -> Value {
     let clusters: [(&str, &[SocketAddr]); 2] =
         [("payments", &[origin.addr()]), ("artifacts", &[artifacts])];
     let mut bootstrap = shipped("envoy/remote-code.yaml", &clusters);
+    // The file has zeros in place of the digest.
     replace_text(&mut bootstrap, &"0".repeat(64), digest);
     // The tests of a failing fetch would wait for the retries.
     let filters =
@@ -432,6 +446,8 @@ mod wasm_only {
     async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
         let (tls, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
         let redis = tls_redis(&tls).await;
+        // First the user loses a right. Then the password is wrong, and the default user is closed
+        // too.
         for change in [
             "ACL SETUSER idempotency -set",
             "ACL SETUSER default resetpass >other",
@@ -512,6 +528,7 @@ mod wasm_only {
             .as_object_mut()
             .unwrap();
 
+        // The module needs each function that it imports, and each callback that it exports.
         let mut needed = BTreeSet::new();
         for section in wasmparser::Parser::new(0)
             .parse_all(&module())

@@ -1,4 +1,7 @@
 //! Uploads under `max_request_body_bytes: "unlimited"`, which wait in Envoy's flow control while their claim is pending.
+//!
+//! The rule doesn't hash bodies, and lets duplicates wait. The listener `main` has Envoy's default
+//! buffers, and the others have the smallest.
 
 use std::time::{Duration, Instant};
 
@@ -83,6 +86,7 @@ impl Case {
             Behaviour::first_waits_and_gets(&barrier, || Reply::status(503)),
         );
 
+        // An earlier attempt without a body holds the key. Its 503 will release it.
         let head = Request::post(&path).key(&key);
         let earlier = Client::connect(addr, self.protocol)
             .await
@@ -114,6 +118,7 @@ impl Case {
         let answer = answer.unwrap();
         assert!(answer.ran(), "{self:?}: {answer:?}");
 
+        // The service has run twice, and has got the whole body once.
         let retry = send_once(addr, self.protocol, &upload).await.unwrap();
         assert!(retry.replays(&answer), "{self:?}: {retry:?}");
         let whole = origin.executions(|seen| seen.path == path && seen.body == body);
@@ -177,7 +182,9 @@ async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
             .start()
             .await;
 
-        // An HTTP/2 client may send another window after Envoy has stopped reading. By default, that is 16 MiB.
+        // Each listener has a body's length and the most that Envoy may read of it, for HTTP/1.1
+        // and for HTTP/2. An HTTP/2 client may send another window after Envoy has stopped reading.
+        // By default, that is 16 MiB.
         let listeners = [
             ("main", [(26 * MIB, 3 * MIB), (40 * MIB, 33 * MIB)]),
             ("small", [(2 * MIB, MIB / 4); 2]),
@@ -230,6 +237,8 @@ mod wasm_only {
             let first = send_once(addr, protocol, &head).await.unwrap();
             let upload = head.body(content(length));
 
+            // The client reads nothing until it has sent everything. Only an upload that took too
+            // long may fail, and is then tried again.
             eventually(
                 &format!("{protocol:?}: an upload is fast enough for its replay"),
                 async || {

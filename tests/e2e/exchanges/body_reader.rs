@@ -1,4 +1,8 @@
 //! The filter behind a body reader, without `allow_on_headers_stop_iteration`.
+//!
+//! A mesh can't set that option, by which the filter holds a request until its body is there. The
+//! *body reader*, a second instance of the module in front of the filter, then buffers the body and
+//! *reports* it to the filter.
 
 use std::net::SocketAddr;
 
@@ -23,6 +27,7 @@ fn filter(name: &str, paths: &[&str]) -> FilterSpec {
     .behind_reader()
 }
 
+/// A listener with exactly these filters in front of the router.
 fn listener(name: &str, filters: Vec<Value>) -> ListenerSpec {
     ListenerSpec {
         filters_before: filters,
@@ -122,8 +127,12 @@ mod wasm_only {
                 .hcm_patch(json!({"http_protocol_options": {"enable_trailers": true}}));
             linked(builder, redis.addr(), Pace::PATIENT).start()
         };
+
+        // `read` has a reader in a VM of its own, and `ordinary` has the option. They share Redis.
         let (read, ordinary) = tokio::join!(start(BodyWay::ReaderApart), start(BodyWay::Envoy));
 
+        // Each body runs on one Envoy and is replayed on the other: plain, chunked, and with a
+        // trailer.
         let mut rng = Rng::new(33);
         for (proto, path) in Protocol::BOTH
             .into_iter()
@@ -142,6 +151,7 @@ mod wasm_only {
                 }
             }
 
+            // A body above the rule's limit is refused behind the reader too.
             let large = Request::post(path)
                 .key(unique_key())
                 .body(vec![0; 3 * LIMIT])
@@ -178,7 +188,7 @@ mod wasm_only {
             .await;
         assert!(!(read.access_log_lines().concat() + &read.log_text()).contains("secret"));
 
-        // Each worker gets the reports of its own requests.
+        // Each of the two workers gets the reports of its own requests, so 32 duplicates run once.
         let (key, request) = new_payment("/pay");
         let answers = burst(read.addr(), Protocol::Http1, vec![request; 32]).await;
         assert!(
@@ -195,6 +205,7 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn every_order_of_readers_and_filters_protects_or_refuses() {
+        // Two filters, and a reader for each. Both cover `/both`.
         let (one, two) = (
             filter("one", &["one", "both"]),
             filter("two", &["two", "both"]),
@@ -206,6 +217,8 @@ mod wasm_only {
             ..filter("set", &["one"])
         }
         .to_json();
+        // Two foreign filters: one holds a request until its body is whole, and one delays the
+        // body.
         let holding = lua("function envoy_on_request(request) request:body() end");
         let delaying = json!({"name": "bandwidth_limit", "typed_config": {
             "@type": "type.googleapis.com/envoy.extensions.filters.http.bandwidth_limit.v3.BandwidthLimit",
@@ -224,6 +237,7 @@ mod wasm_only {
             ..chain("continuing", &[&r1, &f1])
         };
 
+        // The listeners whose order is right.
         let mut builder = Envoy::builder()
             .workers(1)
             .without_filter()
@@ -233,7 +247,8 @@ mod wasm_only {
             .listener(small(chain("small", &[&r1, &f1])))
             .listener(continuing);
 
-        // A filter logs each cause only once in a while, so each case has its own.
+        // The listeners whose order is a mistake, each with the filters before and behind ours. A
+        // filter logs each cause only once in a while, so each case has its own.
         let name_of = |case: &str, proto: Protocol| format!("{case}-{proto:?}");
         for proto in Protocol::BOTH {
             let mistake = |case, before: &[&Value], behind: &[&Value]| {
@@ -311,6 +326,7 @@ mod wasm_only {
             ];
             for (case, kind, cause) in cases {
                 let name = name_of(case, proto);
+                // The client also tries to forge the reader's report.
                 let request = post("/both")
                     .key(format!("{name}-{}", unique_key()))
                     .header("idempotency_body_reader", "offer 1 1");

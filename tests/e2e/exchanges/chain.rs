@@ -1,4 +1,8 @@
 //! Requests that meet the filter more than once: internal redirects, a second filter, a second Envoy.
+//!
+//! The default rule covers every POST, with `x-account-id` as the caller. In an internal redirect,
+//! Envoy follows the service's redirect itself, and the request makes a second *pass* through the
+//! filter, to which the claim is *handed over*.
 
 use serde_json::json;
 
@@ -29,6 +33,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
         origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
     };
 
+    // Each row has the service's redirect, from where and to where. The filter is off below `/off`.
     let mut expected_handovers = 0;
     for (status, path, target) in [
         (302, "/from302", "/to302"),
@@ -74,6 +79,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             );
             assert_eq!((ran(&key, path), ran(&key, target)), (1, 1), "{what}");
 
+            // A 303 turns the request into a GET without a body.
             let seen = origin.requests().pop().expect("the second pass");
             assert_eq!(seen.path, target, "{what}");
             assert_eq!(
@@ -94,6 +100,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
         }
     }
 
+    // Each request was executed under one claim, and none is left as failed.
     assert_eq!(envoy.metric("in_flight").await, 0);
     assert_eq!(envoy.metric("executed").await, expected_handovers);
     assert_eq!(envoy.metric("retained.redirected").await, 0);
@@ -132,6 +139,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         let send =
             async |path: &str, account: &str| ask(&envoy, proto, &request(path, account)).await;
 
+        // While alice's request runs, the outer filter refuses her duplicate.
         let running = begin(&envoy, proto, &request("/held", "alice")).await;
         barrier.wait_arrived(1, PATIENCE).await;
         let by_the_outer = send("/held", "alice").await;
@@ -153,6 +161,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         }
         assert_eq!(envoy.metric("released.not_sent").await, requests_of_bob);
 
+        // Afterwards alice gets the outer filter's replay, and bob the inner one's.
         barrier.open();
         let first = running.finish().await.unwrap();
         assert_eq!(first.status, 200);
@@ -161,6 +170,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
             requests_of_bob += u64::from(account == "bob");
         }
 
+        // The same holds for a failure.
         let key = unique_key();
         let request = |account: &str| {
             Request::post("/fails")
@@ -211,6 +221,7 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
             let outer_replays_before = 2 * (round - 1);
             let inner_replays_before = round - 1;
 
+            // A retry is replayed by the outer hop, and doesn't reach the inner one.
             let request = Request::payment(unique_key());
             let first = send(&outer, &request).await;
             assert_eq!(
@@ -227,7 +238,8 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
                 (outer_replays_before + 1, inner_replays_before)
             );
 
-            // In flight at the inner hop: "not processed" for the outer one.
+            // A key that is in flight at the inner hop gets 409, which the outer hop takes for "not
+            // processed": it releases its claim both times.
             let running = HeldRequest::start(&inner, &origin, proto, "/held").await;
             for _ in 0..2 {
                 let refused = send(&outer, &running.request).await;
@@ -244,7 +256,8 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
             assert_eq!(outer.metric("released.status").await, 2 * round, "{what}");
 
             let (_, request, first) = running.finish().await;
-            // The inner hop's mark is not part of the record.
+            // The outer hop passes the inner one's replay on and stores it, without its mark. It
+            // replays the next retry itself.
             for replayed_by_outer in [outer_replays_before + 1, outer_replays_before + 2] {
                 assert_replayed(&outer, &origin, proto, &request, &first).await;
                 assert_eq!(outer.metric("replayed").await, replayed_by_outer, "{what}");
@@ -266,6 +279,8 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
                     "{what}: {refused:?}"
                 );
             }
+            // The first of the two requests was refused by the inner hop, and the second by the
+            // outer one.
             assert_eq!(outer.metric("retained.intermediary").await, round, "{what}");
             assert_eq!(outer.metric("failed_replies").await, round, "{what}");
             assert_eq!(inner.metric("failed_replies").await, round, "{what}");

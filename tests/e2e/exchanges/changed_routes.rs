@@ -1,4 +1,7 @@
 //! An earlier filter removes the header that has selected a route: the module judges the route that the request takes.
+//!
+//! Envoy chooses a route before the filters run, and again when one of them clears that choice. A
+//! route's metadata names its rule, or switches the filter off.
 
 use serde_json::{Value, json};
 
@@ -13,7 +16,9 @@ const FORGED: [&str; 4] = [
     "x-idempotency-control",
 ];
 
-/// `x-route` selects a route that leads to `/lenient/…`. Other requests take the one that names the rule `strict`.
+/// Starts Envoy with these filters in front of ours. The header `x-route` selects one of three
+/// routes to `/lenient/…` that protect nothing: `off`, `shadow` and `plain`. Other requests take
+/// the one that names the rule `strict`.
 async fn start(in_front: Vec<Value>) -> (Envoy, Origin) {
     let lenient = |name: &str, metadata: Value| {
         json!({
@@ -60,6 +65,8 @@ async fn runs(envoy: &Envoy, origin: &Origin, route: &str, header: &str) -> [usi
     })
 }
 
+/// A `header_mutation` filter. Even without mutations, it makes Envoy choose a route if it has
+/// none.
 fn mutation(name: &str, mutations: Value) -> Value {
     let mut filter = http_filter(
         "header_mutation.v3.HeaderMutation",
@@ -79,6 +86,8 @@ async fn a_request_is_protected_on_the_route_that_an_earlier_filter_gives_it() {
         in_front.push(mutation("choose-route", json!({})));
     }
     let (envoy, origin) = start(in_front).await;
+
+    // Lua's change clears the route, so each request takes the strict one, and runs once.
     for route in ["off", "shadow", "plain"] {
         assert_eq!(
             runs(&envoy, &origin, route, "x-other").await,
@@ -96,6 +105,8 @@ async fn a_forged_header_takes_no_request_without_a_claim_to_another_route() {
         json!({"request_mutations": [{"remove": "x-route"}]}),
     );
     let (envoy, origin) = start(vec![removal, mutation("choose-route", json!({}))]).await;
+
+    // The module removes the forged header. Still, both requests stay on their lenient route.
     for route in ["off", "shadow", "plain"] {
         for header in FORGED {
             assert_eq!(

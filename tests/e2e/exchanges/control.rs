@@ -1,4 +1,7 @@
-//! The service's word on its record, inline and detached.
+//! The service can decide about its own record by a response header, inline and detached.
+//!
+//! The *control header* completes, fails or releases the record, whatever the status, or omits the
+//! response. The header of `not_processed` only releases it.
 
 use serde_json::json;
 
@@ -9,7 +12,8 @@ use crate::execution::detached::{detached_plugin, with_direct_rule};
 const CONTROL: &str = "x-idempotency-control";
 const SHOULD_RETRY: &str = "stripe-should-retry";
 
-/// Answers with the status and the headers in the request's `x-answer` lines, and echoes a control header.
+/// Answers with the status in the request's `x-status`, and with the headers in its `x-answer`,
+/// separated by `|`. It echoes a control header, if one gets through.
 fn obliging_service() -> Behaviour {
     Behaviour::func(|seen, _| async move {
         let mut reply = Reply::echo(seen.header("x-status").unwrap().parse().unwrap());
@@ -32,6 +36,9 @@ async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_se
         "not_processed": {"header": SHOULD_RETRY, "value": "true"},
         "missing_key": "pass",
     })));
+
+    // The same rule three times, chosen by the host: inline, direct, and through the execution
+    // listener.
     let mut inline = plugin["rules"][1].clone();
     inline
         .as_object_mut()
@@ -50,18 +57,22 @@ async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_se
         "listener.example.com",
         "direct.example.com",
     ] {
-        // The first response, the status of the retry, and how often the service runs.
+        // Each row has the service's status and headers, the status of the retry, and how often the
+        // service runs. `@` stands for the control header.
         for (status, answer, retry, runs) in [
             (500, "@: outcome=release", 500, 2),
             (500, "@: ttl=600|@: outcome=complete", 500, 1),
             (200, "@: outcome=fail", 424, 1),
+            // A success is not released unless the rule allows it: the service is overruled.
             (200, "@: outcome=release", 200, 1),
             (201, "@: response=omit", 409, 1),
+            // One malformed line voids the other.
             (500, "@: outcome=release|@: ttl=soon", 424, 1),
             (500, "x-other: 1", 424, 1),
             (409, "stripe-should-retry: true", 409, 2),
         ] {
             let (key, what) = (unique_key(), format!("{host} {status} {answer}"));
+            // The client sends a control header of its own, which must have no effect.
             let request = Request::post("/payments")
                 .authority(host)
                 .header("x-status", status.to_string())
@@ -88,11 +99,16 @@ async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_se
             }
         }
     }
+
     assert_eq!(origin.executions(|seen| seen.header(CONTROL).is_some()), 0);
+
     for (metric, count) in [
+        // Two rows release their key twice, on each of three hosts.
         ("released.header", 12),
+        // One row each, on three hosts.
         ("control.malformed", 3),
         ("control.overruled", 3),
+        // The rows have ten runs, on two detached hosts.
         ("detached", 20),
         ("unexpected_events", 0),
         ("host_errors", 0),

@@ -1,4 +1,4 @@
-//! An event stream around its `last_event`.
+//! An event stream is complete at the rule's `last_event`, although the service may send more.
 
 use serde_json::json;
 
@@ -6,7 +6,8 @@ use testkit::*;
 
 const LAST: &str = "event: completed\ndata: {}\n\n";
 
-/// On Redis, the last event waits for the record.
+/// Starts a filter on Redis, where the last event waits for the record. The rule releases a key
+/// whose outcome is unknown.
 async fn start() -> (Envoy, Origin, Redis) {
     let rule =
         json!({"event_streams": {"last_event": "event: completed"}, "on_unknown": "release"});
@@ -19,6 +20,7 @@ async fn start() -> (Envoy, Origin, Redis) {
     (envoy, origin, redis)
 }
 
+/// A stream that sends `first`, and `second` once the barrier is open.
 fn stream_of(first: &'static str, barrier: &Barrier, second: &'static str) -> Reply {
     let head = Reply::status(200)
         .header("content-type", "text/event-stream")
@@ -33,6 +35,8 @@ async fn the_first_client_gets_what_follows_the_last_event() {
     for proto in Protocol::BOTH {
         let (barrier, (key, request)) = (Barrier::new(), new_payment("/chat"));
         origin.respond("/chat", stream_of(LAST, &barrier, "data: [DONE]\n\n"));
+
+        // The service sends more only after the client has the last event.
         let mut pending = begin(&envoy, proto, &request).await;
         pending.head().await.unwrap();
         pending.read_exactly(LAST.len()).await.unwrap();
@@ -42,6 +46,8 @@ async fn the_first_client_gets_what_follows_the_last_event() {
             format!("{LAST}data: [DONE]\n\n"),
             "{proto:?}"
         );
+
+        // The replay ends with the last event.
         let retry = ask(&envoy, proto, &request).await;
         assert_eq!(
             (retry.text().as_str(), origin.executions_of(&key)),
@@ -56,10 +62,13 @@ async fn a_client_that_leaves_before_the_last_event_leaves_an_unknown_outcome() 
     for proto in Protocol::BOTH {
         let (barrier, (key, request)) = (Barrier::new(), new_payment("/chat"));
         origin.respond("/chat", stream_of("data: a\n\n", &barrier, LAST));
+
         let mut pending = begin(&envoy, proto, &request).await;
         pending.head().await.unwrap();
         pending.abort();
         envoy.settled().await;
+
+        // The rule has released the key, so the retry runs.
         barrier.open();
         let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
         assert_eq!(

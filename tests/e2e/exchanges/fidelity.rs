@@ -1,4 +1,7 @@
 //! A replay has the first response's status, headers and body, and the first response is the upstream's, unaltered.
+//!
+//! The default rule covers every POST. A path that begins with `/1/` reaches the service over
+//! HTTP/1.1, and one with `/2/` over HTTP/2.
 
 use std::net::SocketAddr;
 
@@ -78,7 +81,8 @@ fn assert_replay(response: &Response, what: &str) {
     }
 }
 
-/// The first response and its replay over one connection, which serves a further request afterwards.
+/// Asserts that the replay equals the first response, and returns both. They come over one
+/// connection, which must serve a further request afterwards.
 async fn first_and_replay(
     envoy: SocketAddr,
     proto: Protocol,
@@ -160,6 +164,7 @@ async fn bodies_are_replayed_byte_for_byte() {
         ("empty", vec![]),
     ];
 
+    // The service sends each body with a length, and as a stream without one.
     let origin = Origin::start().await;
     for upstream in UPSTREAMS {
         for (name, body) in &bodies {
@@ -243,6 +248,7 @@ const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: 
 #[tokio::test(flavor = "multi_thread")]
 async fn heads_are_replayed_line_by_line() {
     let origin = RawOrigin::start_with(|seen, _| {
+        // The path is the index of a row of `RAW`.
         let Ok(row) = seen.path[1..].parse::<usize>() else {
             return RawReply::whole(200, &[], b"");
         };
@@ -263,6 +269,7 @@ async fn heads_are_replayed_line_by_line() {
                 first_and_replay(envoy.addr(), proto, &format!("/{row}"), &key).await;
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
+            // The status is that of the row's last head, after any interim one.
             let status: u16 = sent.rsplit("HTTP/1.1 ").next().unwrap()[..3]
                 .parse()
                 .unwrap();
@@ -424,6 +431,7 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
         }
     }
 
+    // Only `/2/only` was not kept, once for each protocol.
     assert_eq!(envoy.metric("not_kept_replies").await, 2);
     envoy.assert_sound().await;
 }
@@ -507,6 +515,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
         .await;
 
     for round in 0..ROUNDS {
+        // The rounds go through all combinations of client's protocol, service's and response.
         let proto = Protocol::BOTH[round % 2];
         let path = format!(
             "{}{}",
@@ -591,6 +600,7 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_content_length_over_http2_is_not_kept() {
     let origin = Origin::start().await;
+    // The body has four bytes.
     for (path, length) in [("/2/long", "100"), ("/2/short", "2")] {
         let reply = Reply::status(200)
             .no_content_length()
@@ -706,6 +716,7 @@ mod wasm_only {
             assert_eq!(replay.header_lines("set-cookie"), [b"a=2"], "{replay:?}");
             assert_eq!(origin.executions_of(&key), 1);
 
+            // A refusal gets the route's header too.
             let mismatch = ask(&envoy, proto, &request.body("amount=2")).await;
             assert_eq!(mismatch.kind(), refusal(422, "mismatch"));
             assert_eq!(mismatch.header_lines("x-route"), [b"route"], "{mismatch:?}");

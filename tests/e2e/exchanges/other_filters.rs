@@ -1,4 +1,8 @@
 //! Other filters and routes around this filter: what each of them sees, and what it may change.
+//!
+//! `filters_before` stand nearer the client than this filter, and `filters_after` nearer the
+//! service. The default rule covers every POST, with `x-account-id` as the caller. The service
+//! answers `{"execution":N}`, with a new N each time.
 
 use serde_json::{Value, json};
 
@@ -26,6 +30,7 @@ fn routes(named: &[(&str, Value)]) -> Vec<Value> {
 /// The claim fixes a request's identity, so its retry finds the record despite later rewrites.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
+    // A later filter and the route change the caller, key, host, path and body.
     let rewrite = lua("function envoy_on_request(handle)
            local headers = handle:headers()
            headers:replace('x-account-id', 'eve')
@@ -108,6 +113,8 @@ const FORGED: [&str; 2] = [
     "Bearer eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjUifQ.",
 ];
 
+/// A filter that refuses a request without a valid token, and leaves the token's claims in the
+/// metadata.
 fn authentication() -> Value {
     let keys = r#"{"keys":[{"kty":"oct","alg":"HS256","k":"MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY"}]}"#;
     json!({
@@ -141,6 +148,7 @@ fn revocation() -> Value {
     })
 }
 
+/// A rule whose caller is the token's verified subject.
 fn by_subject() -> Value {
     plugin_with(json!({"scope": [{"jwt_claim": "sub", "metadata_key": "payload"}]}))
 }
@@ -158,6 +166,7 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
     for proto in Protocol::BOTH {
         let what = format!("{proto:?}");
         let key = unique_key();
+        // The header `x-sub` is the client's own word, and must count for nothing.
         let plain = Request::post("/pay")
             .key(&key)
             .header("x-sub", "alice")
@@ -176,6 +185,7 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
         let bobs = ask(&envoy, proto, &request(BOB)).await;
         assert!(bobs.ran() && bobs.body != alices.body, "{what}: {bobs:?}");
 
+        // A forged token, or none, gets nothing of alice's response.
         for forged in FORGED.map(&request).into_iter().chain([plain.clone()]) {
             let refused = ask(&envoy, proto, &forged).await;
             assert_eq!(
@@ -186,12 +196,14 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
             assert!(!refused.text().contains("execution"), "{what}: {refused:?}");
         }
 
+        // Once for alice, and once for bob.
         assert_eq!(origin.executions_of(&key), 2, "{what}");
     }
     envoy.assert_sound().await;
 }
 
 /// Tokens of the same issuer, whose `account` is an object, a list, 1152921504606846977, 42 and `alice123`.
+/// Each comes with whether the filter accepts that as a caller.
 const ACCOUNTS: [(&str, bool); 5] = [
     (
         "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJhY2NvdW50Ijp7ImlkIjoiYWxpY2UiLCJvcmciOiJhIiwieiI6eyJiIjoxfX19.9d7hTuQ15vMoxQE5DPYYRVBvCSN-yPU_VM3a67OZb4c",
@@ -230,6 +242,8 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
             .header("authorization", token)
             .body("amount=1");
 
+        // An accepted caller's first request runs, and three are replayed. The others always get
+        // 400.
         for nth in 0..4 {
             let answer = ask(&envoy, Protocol::Http1, &request).await;
             assert_eq!(
@@ -351,6 +365,7 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
         let first = ask(&envoy, proto, &request("https://a.example")).await;
         assert!(first.ran(), "{first:?}");
 
+        // Each replay allows the origin that asks, and not the one of the first request.
         for from in ["https://a.example", "https://b.example"] {
             let replay = ask(&envoy, proto, &request(from)).await;
             assert_eq!((replay.is_replay(), &replay.body), (true, &first.body));
@@ -363,6 +378,7 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
             assert_eq!(exposed, [b"idempotent-replayed, retry-after"], "{replay:?}");
         }
 
+        // A refusal is readable too.
         let refused = ask(
             &envoy,
             proto,
@@ -398,6 +414,7 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
              handle:body(true):setBytes('a longer body than before')
            end
          end");
+    // This is "hello" in gzip.
     let hello: &[u8] =
         b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
 
@@ -481,6 +498,8 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
         assert_eq!(retry.kind(), refusal(424, "failed"), "{proto:?}");
         assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
 
+        // The safe route doesn't retry a 503. The key is released, and each of the client's
+        // requests runs once.
         let key = unique_key();
         let request = Request::post("/busy")
             .key(&key)
@@ -516,6 +535,7 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
     origin.on("/slow", Behaviour::first_waits(&slow));
 
     for proto in Protocol::BOTH {
+        // The first try is held, so Envoy sends a second one after 0.2 s.
         let key = unique_key();
         let request = Request::post("/slow")
             .key(&key)
@@ -533,6 +553,7 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
         );
         assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
 
+        // The mirror gets a copy of the first request, and none of the retry.
         let key = unique_key();
         let request = Request::post("/pay")
             .key(&key)

@@ -1,4 +1,6 @@
 //! The request side: what only a real Envoy shows of upgrades, route metadata, and bodies that are held or streamed.
+//!
+//! The default rule covers every POST and PATCH, with `x-account-id` as the caller.
 
 use std::net::SocketAddr;
 
@@ -31,6 +33,7 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
         .start()
         .await;
 
+    // HTTP/1.1: each key opens two tunnels, so none is protected.
     for method in ["GET", "POST"] {
         let key = unique_key();
         for _ in 0..2 {
@@ -49,6 +52,7 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
         }
         assert_eq!(origin.executions_of(&key), 2, "{method}");
     }
+    // No rule covers the GET, so only the two POSTs count.
     assert_eq!(envoy.metric("bypassed.upgrade").await, 2);
 
     // HTTP/2: extended CONNECT (RFC 8441).
@@ -71,6 +75,7 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
     client.write_raw(connect.as_bytes()).await.unwrap();
     assert_eq!(client.read_head().await.unwrap().status, 200);
 
+    // The service answers this request, like any other, with its 101.
     client
         .write_raw(b"GET /through HTTP/1.1\r\nhost: a\r\n\r\n")
         .await
@@ -122,7 +127,8 @@ async fn extended_connect(
 /// Route metadata selects a rule or none. Invalid metadata is refused, without falling back to the matchers.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_routes_metadata_overrides_the_rules_matchers() {
-    // The metadata, how often two equal requests run, and the mark of the replay.
+    // The metadata, how often two equal requests run, and the header that marks the replay. Invalid
+    // metadata runs nothing.
     let cases = [
         (json!({"off": false}), 1, "idempotent-replayed"),
         (json!({"rule": "second"}), 1, "x-again"),
@@ -139,6 +145,7 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
         json!({"match": {"prefix": format!("/{at}/")}, "route": {"cluster": "origin"},
                "metadata": {"filter_metadata": {"idempotency": metadata}}})
     });
+    // The second rule matches none of these requests by itself.
     let mut plugin = default_plugin();
     plugin["rules"].as_array_mut().unwrap().push(json!({
         "name": "second", "match": {"methods": ["PUT"], "path": {"exact": "/never"}},
@@ -216,6 +223,7 @@ async fn envoys_own_limit_claims_nothing_either() {
             "{proto:?}"
         );
 
+        // The key is still free for another body.
         let first = ask(&envoy, proto, &small).await;
         assert_replayed(&envoy, &origin, proto, &small, &first).await;
     }
@@ -229,6 +237,7 @@ async fn envoys_own_limit_claims_nothing_either() {
 async fn every_encoding_of_no_body_is_one_request() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let framings = [Framing::Length, Framing::NoLength, Framing::Chunks(vec![1])];
+    // A length of 0, no length, and no chunks, on both protocols. Each is the retry of each.
     let ways = Protocol::BOTH
         .into_iter()
         .flat_map(|proto| framings.clone().map(|framing| (proto, framing)));
@@ -363,6 +372,7 @@ async fn expect_100_continue_does_not_deadlock() {
     const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let key = unique_key();
+    // Sends the head, waits for the 100, sends the body, and returns the raw response.
     let exchange = async |body: &'static str| {
         let mut stream = TcpStream::connect(envoy.addr()).await.unwrap();
         let request = Request::payment(&key)
@@ -415,6 +425,7 @@ async fn a_shadow_knows_a_body_that_it_does_not_hold() {
         let mut other = request.clone();
         *other.body.last_mut().unwrap() ^= 1;
 
+        // In shadow mode all three run. The metrics say what the filter would have done.
         for request in [&request, &request, &other] {
             assert!(ask(&envoy, proto, request).await.ran());
             assert!(origin.requests().pop().unwrap().body == request.body);

@@ -1,4 +1,8 @@
 //! The first answer of an execution reaches its client whole, whatever Envoy's buffers hold.
+//!
+//! With `commit: before_response_end`, the filter holds a response's end until its record is
+//! written. Each limit of the buffers, store and `commit` has a listener, and each of those gets
+//! every length.
 
 use std::net::SocketAddr;
 
@@ -15,7 +19,8 @@ const COMMITS: [&str; 2] = ["before_response_end", "after_response"];
 /// The service's write sizes in bytes.
 const WRITES: [(&str, usize); 2] = [("whole", usize::MAX), ("pieces", 10_000)];
 
-/// Builds a body that reveals lost, duplicated or reordered parts. Shorter bodies are its prefixes.
+/// Builds a body of 8 MiB, in words of four bytes that all differ, so that lost, duplicated or
+/// reordered parts show. Shorter bodies are its prefixes.
 fn longest_body() -> Bytes {
     let mut bytes = Vec::with_capacity(8 * KIB * KIB);
     for word in 0..2 * KIB as u32 * KIB as u32 {
@@ -32,6 +37,7 @@ fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> Lis
         plugin
     };
     let mut filter = FilterSpec::new(&format!("{store:?}-{commit}"), plugin);
+    // All filters share one VM.
     filter.vm_id = Some("sizes".to_owned());
 
     let mut listener = ListenerSpec::new(name, Some(filter));
@@ -46,7 +52,7 @@ fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> Lis
     listener
 }
 
-/// Requests each length twice from one listener.
+/// Requests each length twice from one listener, and returns the keys.
 async fn try_every_length(
     envoy: SocketAddr,
     proto: Protocol,
@@ -77,6 +83,8 @@ async fn try_every_length(
                 .send(&request)
                 .await
                 .unwrap_or_else(|error| panic!("{what}: {error:?}"));
+            // The retry gets 409 if the response is too large to keep, or its record isn't written
+            // yet.
             assert!(
                 retry.status == 409 || retry.body == first.body,
                 "{what}: {}",
@@ -88,7 +96,7 @@ async fn try_every_length(
     keys
 }
 
-/// Regression: holding a final chunk larger than Envoy's buffer made Envoy reset the response.
+/// Envoy resets a response if the filter holds a last chunk that is larger than its buffer.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_first_answer_arrives_whole() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);

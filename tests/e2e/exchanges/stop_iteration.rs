@@ -1,4 +1,7 @@
 //! A filter without `allow_on_headers_stop_iteration`: no body can be held, which must never hang a request.
+//!
+//! That is *the setting* here. Without it, Envoy gives no body to a Wasm filter that has stopped a
+//! request's head.
 
 use std::time::{Duration, Instant};
 
@@ -22,6 +25,7 @@ async fn without_the_setting_the_head_alone_still_protects() {
     let mut rng = Rng::new(3);
 
     for proto in Protocol::BOTH {
+        // Each row has the body's length, and the sizes of its chunks if it has any.
         for (length, sizes) in [
             (0, None),
             (10, None),
@@ -49,6 +53,7 @@ async fn without_the_setting_the_head_alone_still_protects() {
                 "{what}: {again:?}"
             );
 
+            // Another digest in the head tells another body.
             let other = request
                 .without("content-digest")
                 .header("content-digest", "sha-256=:Yg==:");

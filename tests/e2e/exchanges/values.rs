@@ -1,4 +1,7 @@
-//! Equivalent requests with different encodings, and keys in the body.
+//! A retry whose JSON is written in another way is the same request, if the rule compares values.
+//!
+//! A *recipe* is a rule's setting `fingerprint`. By default it hashes a body's bytes, and with `as:
+//! value` its JSON value. `previous` lists other recipes, whose records the rule also understands.
 
 use serde_json::{Value, json};
 
@@ -11,8 +14,10 @@ const WRITTEN: [&str; 3] = [
     r#"{"to":{"name":"ä","iban":"DE1"},"amount":1e2,"sent_at":2}"#,
     "{\"sent_at\":3,\n \"amount\":100.0,\n \"to\":{\"iban\":\"DE1\",\"name\":\"ä\"}}",
 ];
+/// Another payment: the amount differs.
 const OTHER: &str = r#"{"amount": 101, "to": {"iban": "DE1", "name": "ä"}, "sent_at": 1}"#;
 
+/// The recipe's part for the body: its value, without `sent_at`.
 fn body() -> Value {
     json!({"as": "value", "exclude": ["/sent_at"]})
 }
@@ -38,6 +43,9 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
             .origin_addr(origin.addr());
         linked(builder, redis.addr(), Pace::PATIENT).start().await
     };
+
+    // The three steps of a rollout: bytes only, bytes while knowing values, and values while
+    // knowing bytes.
     let (old, changing, new) = tokio::join!(
         envoy(json!({})),
         envoy(json!({"previous": [{"body": body()}]})),
@@ -45,6 +53,7 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
     );
 
     for pair in [[&old, &changing], [&changing, &new]] {
+        // Four clients run at once, two on each protocol.
         let lanes = (0..4).map(async |lane| {
             let (addrs, new) = (pair.map(Envoy::addr), new.addr());
             for number in 0..KEYS {
@@ -79,6 +88,7 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
         all_at_once(lanes).await;
     }
 
+    // No Envoy has met a record whose recipe it doesn't know.
     for envoy in [&old, &changing, &new] {
         assert_eq!(envoy.metric("mismatches.recipe").await, 0);
     }

@@ -1,4 +1,7 @@
 //! As many running executions as a worker has room for, each with its own connection to the execution listener.
+//!
+//! Envoy runs the shipped file of the Wasm module or of the native one. Both have one detached rule
+//! for these payments, and an internal listener or a Unix socket as the execution listener.
 
 use serde_json::{Value, json};
 
@@ -58,6 +61,7 @@ async fn send_payments(envoy: &Envoy) -> Vec<Payment> {
     payments
 }
 
+/// How many file descriptors Envoy has open.
 fn open_files(envoy: &Envoy) -> usize {
     std::fs::read_dir(format!("/proc/{}/fd", envoy.pid()))
         .unwrap()
@@ -90,6 +94,7 @@ async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_
         assert_eq!(origin.executions_of(&payment.key), 1);
     }
 
+    // Each execution has had a connection of its own, and none stays open.
     eventually(
         "the connections to the execution listener have closed",
         async || {
@@ -112,6 +117,7 @@ async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_
 async fn fifteen_hundred_payments_run_at_once_on_one_worker() {
     let origin = Origin::start().await;
 
+    // A payment's only file is its connection to the service.
     assert_all_run_at_once(bootstrap(WASM_FILE, &origin), &origin, 1).await;
 }
 
@@ -136,9 +142,11 @@ mod native_only {
         let folder = Scratch::new();
         let mut bootstrap = bootstrap(NATIVE_FILE, &origin);
         move_socket(&mut bootstrap, &folder);
+        // The second listener is the execution listener.
         bootstrap["static_resources"]["listeners"][1]["tcp_backlog_size"] = json!(1);
         let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
+        // A payment either runs, or is refused and hasn't run.
         let mut refused = Vec::new();
         for mut payment in send_payments(&envoy).await {
             let response = payment.stream.response().await.unwrap();
@@ -154,6 +162,7 @@ mod native_only {
         }
         assert!(!refused.is_empty(), "the backlog was never full");
 
+        // Its key is free, so its retry runs.
         for payment in refused {
             assert!(ask(&envoy, Protocol::Http1, &payment.request).await.ran());
             assert_eq!(origin.executions_of(&payment.key), 1);

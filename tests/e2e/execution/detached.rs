@@ -1,4 +1,9 @@
 //! Detached execution completes and stores the response even if the client disconnects.
+//!
+//! There are two kinds: through the execution listener, and *direct*, where the filter calls the
+//! route's cluster itself. Most tests run both kinds on both protocols, which makes four requests,
+//! and on both stores. A line of the access log has the status, Envoy's details, the filter's word
+//! such as `executing`, and the path.
 
 use serde_json::{Value, json};
 
@@ -43,6 +48,7 @@ impl Kind {
             .flat_map(|kind| Protocol::BOTH.map(|proto| (kind, proto)))
     }
 
+    /// Gives the request the host that selects this kind.
     pub fn of(self, request: Request) -> Request {
         if self == Self::Direct {
             request.authority(DIRECT_HOST)
@@ -56,7 +62,8 @@ impl Kind {
         (key, self.of(request))
     }
 
-    /// A client has left, and its execution waits at the barrier.
+    /// Starts a payment, and lets its client leave while the execution waits at the barrier that is
+    /// returned.
     async fn leave(
         self,
         envoy: &Envoy,
@@ -81,6 +88,7 @@ impl Kind {
     }
 }
 
+/// An Envoy with four workers, the execution listener, and the plugin's rule in both kinds.
 fn builder(origin: &Origin, plugin: Value) -> envoy::Builder {
     let builder = Envoy::builder()
         .workers(4)
@@ -89,7 +97,8 @@ fn builder(origin: &Origin, plugin: Value) -> envoy::Builder {
     with_execution(builder, &default_routes())
 }
 
-/// Runs a test on the embedded store, then on Redis.
+/// Starts an Envoy on the embedded store and one on Redis, with `rule` merged into the detached
+/// rule. Each comes with its store's name.
 async fn on_each_store(
     origin: &Origin,
     rule: Value,
@@ -156,6 +165,7 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
 
         assert_eq!(envoy.metric("detached").await, 4, "{store}");
         assert_eq!(envoy.metric("executed").await, 4, "{store}");
+        // Only two of the four went through the execution listener.
         assert_eq!(
             envoy
                 .stat(&format!("cluster.{CLUSTER}.upstream_rq_total"))
@@ -201,6 +211,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
                 .leave_within_the_body(&request)
                 .await
                 .unwrap();
+            // The status 0 in the log says that the client has gone without a response.
             envoy
                 .wait_access_log(
                     |line| line.contains("/before") && line.starts_with("0 "),
@@ -259,7 +270,8 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
     }
 }
 
-/// A client has left, and its execution waits at the barrier.
+/// Starts a payment through the execution listener, and lets its client leave while the execution
+/// waits at the barrier that is returned.
 pub async fn leave_during_execution(
     envoy: &Envoy,
     origin: &Origin,
@@ -294,10 +306,11 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
 
     let keys: Vec<String> = (0..CLIENTS).map(|_| unique_key()).collect();
     let request = |key: &String| Request::post("/held").key(key).body("amount=1");
+    // A first payment warms Envoy up before its memory is measured.
     ask(&envoy, Protocol::Http1, &Request::payment(unique_key())).await;
     let before = envoy.rss_bytes();
 
-    // Open 20 connections of 100 requests, and reset each.
+    // The clients send on 20 connections, with 100 requests each.
     let mut pending = Vec::new();
     for part in keys.chunks(100) {
         let client = H2::connect(envoy.addr()).await.unwrap();
@@ -318,13 +331,14 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     })
     .await;
     let running = barrier.arrived();
-    // One caller gets three quarters of the room.
+    // One caller gets three quarters of a worker's room, and four workers have four rooms.
     assert!(running >= 300, "{running} run");
     assert!(
         envoy.metric("detached_bytes").await <= 4 * room,
         "{running} run"
     );
 
+    // All clients leave. The executions end without them.
     for (_client, streams) in pending {
         streams.into_iter().for_each(H2Stream::reset);
     }
@@ -387,6 +401,7 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
                 running.push((kind, kind.leave(&envoy, &origin, Protocol::Http1).await));
             }
 
+            // The new configuration shows by its replay header.
             let mut changed =
                 with_direct_rule(detached_plugin(json!({"replay_header": "x-replayed"})));
             if store == "redis" {
@@ -479,12 +494,16 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
             .origin_addr(origin.addr())
     };
 
+    // The cluster exists, but its listener doesn't.
     let missing = plain(detached_plugin(json!({})))
         .extra_cluster(execution_cluster())
         .internal_listeners();
+    // The cluster doesn't exist.
     let unknown = plain(detached_plugin(json!({})));
+    // The cluster has no endpoints.
     let nobody = plain(detached_plugin(json!({})))
         .extra_cluster(json!({"name": CLUSTER, "load_assignment": {"cluster_name": CLUSTER}}));
+    // The execution listener has this filter in its chain.
     let filter = FilterSpec::new("idempotency", detached_plugin(json!({})));
     let looping = with_changed_execution(
         plain(detached_plugin(json!({}))),
@@ -527,6 +546,7 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
         }
 
         envoy.wait_log(text, PATIENCE).await;
+        // Two requests on each of the two protocols.
         assert_eq!(envoy.metric("execution_unavailable").await, 4, "{name}");
         assert_eq!(envoy.metric("released.not_sent").await, 4, "{name}");
         envoy.settled().await;
@@ -581,6 +601,8 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
         .origin_addr(origin.addr());
     let envoy = with_execution(builder, &routes).start().await;
 
+    // Each row has what the service does, the status for a client that stays, and the reason in the
+    // record.
     for (reply, status, reason) in [
         (RawReply::hang(), 504, "timeout"),
         (RawReply::reset_before_response(), 503, "reset"),
@@ -682,6 +704,8 @@ async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry()
             origin.on(&path, Behaviour::first_waits(&barrier));
             let request = kind.of(Request::post(&path).key(&key).body("amount=1"));
 
+            // The first client is sent away after 300 ms, and its retry is refused while the
+            // execution goes on.
             assert_eq!(
                 ask(&envoy, proto, &request).await.kind(),
                 refusal(504, "in-flight"),

@@ -1,4 +1,8 @@
 //! Inline and detached execution look the same to the upstream and the client, except as listed here.
+//!
+//! Each case is sent to two listeners with the same routes: `inline`, and `main` with the detached
+//! rule. That rule runs in both kinds: through the execution listener, and *direct*, without the
+//! route's settings.
 
 use std::collections::BTreeMap;
 
@@ -35,12 +39,14 @@ const OF_THE_ROUTE: [&str; 2] = ["x-route", "x-from-route"];
 struct Case {
     name: &'static str,
     request: Request,
+    /// What the service answers; `None` if it doesn't.
     reply: Option<Reply>,
     /// The status that the client gets.
     status: u16,
     executions: usize,
 }
 
+/// A case that runs once, and whose client gets the service's status.
 fn case(name: &'static str, request: Request, reply: Reply) -> Case {
     let status = reply.status;
     Case {
@@ -52,7 +58,8 @@ fn case(name: &'static str, request: Request, reply: Reply) -> Case {
     }
 }
 
-/// A case without a response from the origin.
+/// A case without a response from the service: the client gets `status` from Envoy, after so many
+/// executions.
 fn unanswered(name: &'static str, path: &str, status: u16, executions: usize) -> Case {
     Case {
         name,
@@ -257,6 +264,8 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
     let mut half = envoy::config::cluster("half", refused.addr(), false);
     half["load_assignment"]["endpoints"] =
         envoy::config::endpoints(&[refused.addr(), origin.addr()]);
+
+    // The two listeners differ only in their rule's `execution`.
     let rule = json!({"match": {"methods": ["POST", "PATCH", "PUT", "DELETE"]}, "trust_route_retries": true});
     let mut inline = detached_plugin(rule.clone());
     inline["rules"][0]["execution"] = json!("inline");
@@ -374,6 +383,8 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
     }
 
     hanging.open();
+
+    // About 33 cases have run detached, in both kinds and on both protocols.
     assert!(envoy.metric("detached").await >= 120);
     // The two cases without a cluster, each with its retry, on both protocols.
     assert_eq!(envoy.metric("detached_inline").await, 8);

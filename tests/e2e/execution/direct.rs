@@ -1,4 +1,7 @@
 //! What only direct execution has: Envoy's choice of the cluster, and what the service learns about the caller.
+//!
+//! With `execution: detached_direct`, the filter calls the route's cluster itself, without an
+//! execution listener. There are two services here, `origin` and `other`.
 
 use serde_json::{Value, json};
 
@@ -35,6 +38,7 @@ async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_mislea
         route("/original", json!({"cluster": "original"})),
         json!({"match": {"safe_regex": {"regex": "/[^n].*"}}, "route": {"cluster": "origin"}}),
     ];
+    // Lua removes `x-tier`, and this filter then makes Envoy choose the route anew.
     let mutation = json!({"name": "route", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"}});
     let builder = Envoy::builder()
@@ -51,20 +55,26 @@ async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_mislea
             "original_dst_lb_config": {"use_http_header": true}}));
     let envoy = with_direct_execution(builder).start().await;
 
-    // The first answer, that to a retry, and how often each service ran.
+    // The statuses of the first answer and of a retry, and how often `origin` and `other` ran.
     for (path, expected) in [
         ("/pay", ([200, 200], [1, 0])),
         ("/weighted", ([200, 200], [0, 1])),
+        // The header that chose `other` was removed before the filter.
         ("/tier", ([200, 200], [1, 0])),
+        // A 503 releases the key. A 500 doesn't, although its body looks like Envoy's.
         ("/busy", ([503, 503], [2, 0])),
         ("/broken", ([500, 424], [1, 0])),
+        // The cluster can't be reached, or only through the client's header.
         ("/refused", ([503, 503], [0, 0])),
         ("/original", ([503, 503], [0, 0])),
+        // These have no cluster.
         ("/tea", ([418, 418], [0, 0])),
         ("/moved", ([308, 308], [0, 0])),
         ("/nowhere", ([404, 404], [0, 0])),
     ] {
         let (key, request) = new_payment(path);
+        // The client claims to be internal, and asks for retries and for a host of its choice. None
+        // of that may be obeyed.
         let request = request
             .header("x-forwarded-for", "10.0.0.1")
             .header("x-tier", "admin")
@@ -80,11 +90,14 @@ async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_mislea
             "{path}: {first:?} {retry:?}"
         );
     }
+    // `/refused` and `/original`, each with its retry.
     assert_eq!(envoy.metric("execution_unavailable").await, 4);
     envoy
         .wait_log("the cluster of a route can't be reached", PATIENCE)
         .await;
 
+    // The service sees an outside caller's address, and doesn't take the request for an internal
+    // one.
     let (key, request) = new_payment("/caller");
     ask(
         &envoy,

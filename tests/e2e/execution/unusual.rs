@@ -1,4 +1,8 @@
 //! The table of unusual requests and responses, through the shipped files of both modules.
+//!
+//! The table is in `dev/testkit/src/envoy/unusual/cases.rs`. Each case is sent while another
+//! caller's detached payment runs. It must not harm that payment, and must end as in Envoy without
+//! the filter.
 
 use serde_json::{Value, json};
 
@@ -26,6 +30,7 @@ fn use_http2_to_the_service(bootstrap: &mut Value) {
         json!({"http2_protocol_options": {}});
 }
 
+/// Sends the table through this file, after `change`, to a service that speaks `to_service`.
 async fn assert_table(file: &str, to_service: Protocol, change: impl FnOnce(&mut Value)) {
     let service = Service::start(to_service).await;
     let mut bootstrap = shipped(file, &[("payments", &[service.addr()])]);

@@ -1,4 +1,8 @@
 //! The filter's VM crashes: a key is blocked for one lease at most, and no other key is affected.
+//!
+//! The build with test hooks crashes, or *traps*, at a request or response with the header `TRAP`.
+//! Each worker has its own VM, which Envoy then loads anew. After the lease, a retry below
+//! `/takeover` runs again, and one below `/retain` gets 424.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -75,6 +79,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     let what = format!("{proto:?} {crash:?} {path}");
     let key = unique_key();
     let request = Request::post(path).key(&key);
+    // `ran` is how often the service has run when the VM traps.
     let (first, ran) = match crash {
         Crash::BeforeForwarding => (request.clone().header(TRAP.0, TRAP.1), 0),
         Crash::AtTheResponse => (request.clone(), 1),
@@ -95,6 +100,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     let mut refused = 0;
     while refused < 6 && claimed.elapsed() < LEASE * 3 / 4 {
         let answer = send_once(envoy.addr(), proto, &request).await.unwrap();
+        // Envoy answers by itself while the worker's VM is down.
         if answer.problem_type().is_none() {
             assert_eq!(answer.status, 503, "{what}: {answer:?}");
             continue;
@@ -136,6 +142,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
         "{what}: {crashed:?}"
     );
 
+    // The rule now decides: `/retain` refuses for good, and `/takeover` runs once more.
     let again = ask(envoy, proto, &request).await;
     if path.starts_with("/retain") {
         for answer in [healed, again] {
@@ -156,6 +163,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
         "{what}: {healed:?}"
     );
     assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
+    // The service is told that the takeover is attempt 2. A first attempt has no such header.
     let expected = vec![None; ran].into_iter().chain([Some("2".to_owned())]);
     assert_eq!(
         attempts(origin, &key),
@@ -213,6 +221,7 @@ mod wasm_only {
 
         assert!(envoy.workers_that_served().await >= 2);
         all_alive(&envoy).await;
+        // Four crashes: two keys were taken over, and the other two were refused twice each.
         assert_eq!((traps(&envoy), reloads(&envoy).await), (4, 4));
         assert_eq!(envoy.metric("takeovers").await, 2);
         assert!(envoy.metric("failed_replies").await >= 4);
@@ -223,6 +232,7 @@ mod wasm_only {
         let (envoy, origin) = trapping_envoy().await;
         for proto in Protocol::BOTH {
             all_alive(&envoy).await;
+            // One payment is complete, and twelve are running on several workers.
             let path = format!("/takeover/{proto:?}");
             let barrier = origin.hold(&path);
             let done = Request::post("/retain/done").key(unique_key()).body("done");
@@ -266,6 +276,7 @@ mod wasm_only {
             );
             eventually("the trap", async || traps(&envoy) > traps_before).await;
 
+            // Only the payments on the trapped worker are lost.
             barrier.open();
             let survivors = HELD - before[trapped] as usize;
             // The survivors may take their time. Only the others are given up, some time after them.
@@ -318,7 +329,9 @@ mod wasm_only {
         assert!(envoy.workers_that_served().await >= 2);
     }
 
-    /// Envoy tells the new VM of the reader's report, under the id that the queue's owner had in the old one. There it is a payment's.
+    /// A body reader in a VM of its own reports each body to a filter's queue. After a trap, Envoy
+    /// delivers such a report to the new VM, under the ID that the queue's owner had in the old
+    /// one. There, that ID is a running payment's.
     #[tokio::test(flavor = "multi_thread")]
     async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
         let filter = |name: &str| {
@@ -345,7 +358,8 @@ mod wasm_only {
             .filters_before(filters.to_vec());
         let (envoy, origin) = builder.with_origin().await;
 
-        // Envoy handles the streams of one connection in their order.
+        // An upload begins, and then a request traps the VM. Envoy handles the streams of one
+        // connection in their order.
         let client = H2::connect(envoy.addr()).await.unwrap();
         let mut upload = client.open(&new_payment("/upload").1, true).await.unwrap();
         let _trapping = client
@@ -357,6 +371,7 @@ mod wasm_only {
             .unwrap();
         eventually("the trap", async || traps(&envoy) == 1).await;
 
+        // The payment is the new VM's first request.
         let barrier = Barrier::new();
         origin.on("/pay", Behaviour::first_waits(&barrier));
         let (key, request) = new_payment("/pay");
@@ -365,6 +380,7 @@ mod wasm_only {
 
         // The upload from before the trap ends while the payment runs.
         upload.send_data(b"amount=1", true).await.unwrap();
+        // A later stream's response shows that Envoy has handled the upload's end.
         client.send(&Request::get("/other")).await.unwrap();
         barrier.open();
 

@@ -1,11 +1,18 @@
 //! The truth table of `docs/reference/guarantees.md`: for each situation of the store and each event, what the retry gets and
 //! how often the upstream ran. What other files prove already is not here.
+//!
+//! A `HeldRequest` has reached the service, which holds it until `finish`; with `leave`, its client
+//! disconnects. A `Pace` sets the timeouts for Redis, short enough for the test's lease. A
+//! `Deployment` has two Envoys on Redis, or one on the embedded store. `ask_until_decided` retries
+//! while the key is in flight, and also returns how often it was refused.
 
 use serde_json::{Value, json};
 
 use testkit::*;
 
 /// Configures short leases and long records under `/takeover` and `/retain`, and a one-minute lease elsewhere.
+/// Each of the two rules has its name as its `on_abandoned`. The third rule is the default one, for
+/// every other POST.
 pub fn leases(lock_ttl: &str) -> Value {
     let rule = |name: &str| rule_for(name, json!({"lock_ttl": lock_ttl, "on_abandoned": name}));
     let mut plugin = default_plugin();
@@ -15,7 +22,7 @@ pub fn leases(lock_ttl: &str) -> Value {
     plugin
 }
 
-/// Starts Envoy `number` on a shared Redis.
+/// Starts an Envoy on a shared Redis. Its `number` chooses the build in a run that mixes them.
 async fn on(
     redis: std::net::SocketAddr,
     number: usize,
@@ -41,6 +48,7 @@ pub fn attempts(origin: &Origin, key: &str) -> Vec<Option<String>> {
         .collect()
 }
 
+/// Asserts that a retry gets 424, for a record that has failed for this reason.
 async fn assert_failed(envoy: &Envoy, proto: Protocol, request: &Request, reason: &str) {
     let (retry, _) = ask_until_decided(envoy, proto, request).await;
     assert_eq!(retry.kind(), refusal(424, "failed"), "{reason}: {retry:?}");
@@ -63,6 +71,7 @@ async fn run_each(envoy: &Envoy, origin: &Origin) -> Vec<(Protocol, &'static str
 }
 
 /// The request ran `runs` times, and its owner is silent. After the lease a retry takes over or is refused, as its rule says.
+/// Returns that answer, and how often the retry was refused as in flight before it.
 async fn assert_abandoned(
     envoy: &Envoy,
     origin: &Origin,
@@ -111,6 +120,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
             let first = begin(world.first(), Protocol::Http1, &request).await;
             barrier.wait_arrived(1, PATIENCE).await;
 
+            // The duplicates come on four connections, two to each Envoy.
             let mut waiting = Vec::new();
             for envoy in [world.first(), world.other()] {
                 for _ in 0..2 {
@@ -184,6 +194,7 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     redis.wait_reply("DBSIZE", ":2").await;
     doomed.kill9();
 
+    // The other Envoy refuses the retries until the leases end.
     let mut seen_alive = 0;
     for (rule, key, request, pending) in claimed {
         pending.finish().await.unwrap_err();
@@ -208,6 +219,8 @@ enum Silence {
     CutOff,
 }
 
+/// One Envoy falls silent during four executions. Another finds their leases ended, and then the
+/// first comes back.
 async fn a_silent_owner(silence: Silence) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;
@@ -231,6 +244,7 @@ async fn a_silent_owner(silence: Silence) {
         }
     }
 
+    // The other Envoy takes over two keys, and refuses the other two as abandoned.
     let mut seen_alive = 0;
     let mut decided = Vec::new();
     for (proto, rule, owner) in running {
@@ -259,6 +273,7 @@ async fn a_silent_owner(silence: Silence) {
         silent.wait_metric("outbox_queued", 1, PATIENCE).await;
         relay.lead_to(redis.addr());
     }
+    // The two results for keys that were taken over are rejected.
     silent.wait_metric("stale_writes", 2, PATIENCE).await;
     silent.settled().await;
 
@@ -300,6 +315,8 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     let plugin = leases("1600ms");
     let start = |number| on(redis.addr(), number, &origin, &plugin, Pace::BRISK);
     let (envoy, mut doomed) = tokio::join!(start(0), start(1));
+
+    // Four payments run: two on the Envoy that survives, and two on the one that dies.
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
     let leaving = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay").await;
     let orphans = [
@@ -323,6 +340,8 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     doomed.kill9();
     assert_eq!(origin.requests().len(), 4);
 
+    // Redis comes back. It learns of the client that has left, and the running payment keeps its
+    // claim.
     redis.resume();
     assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
     assert_eq!(origin.executions_of(&gone_key), 1);
@@ -338,6 +357,7 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
         (true, first.body, 1)
     );
 
+    // The dead Envoy's keys are abandoned.
     for orphan in orphans {
         assert_abandoned(&envoy, &origin, Protocol::Http1, &orphan.request, 1).await;
     }
@@ -358,6 +378,8 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
         .command("CONFIG SET maxmemory-policy noeviction")
         .await;
 
+    // Three records: one completed, one failed by its status, and one failed because its client
+    // left.
     let done = Request::payment(unique_key());
     let first = ask(&envoy, Protocol::Http1, &done).await;
     let (fails_key, fails) = new_payment("/fails");
@@ -367,7 +389,8 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
         .leave();
     assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
 
-    // The fourth key is the ring of open records.
+    // The fourth key, `idem:open`, is the *ring*: a list of unresolved records for the record
+    // commands.
     redis.wait_reply("DBSIZE", ":4").await;
     let names = redis.command("KEYS *").await;
     let names: Vec<&str> = names
@@ -379,6 +402,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
         (4, Some(":4"))
     );
 
+    // A record is named by a hash, and lives for a day. The ring may live longer.
     for name in names {
         let hash = name.trim().strip_prefix("idem:").unwrap();
         assert!(
@@ -399,12 +423,13 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
         );
     }
 
+    // Four more payments are running when Envoy dies.
     let running = run_each(&envoy, &origin).await;
     let orphans: Vec<Request> = running
         .iter()
         .map(|(.., owner)| owner.request.clone())
         .collect();
-    // Two requests get responses, but the process dies before storing them.
+    // Two of them get responses, which a full Redis doesn't take.
     let (unwritten, _running): (Vec<_>, Vec<_>) = running
         .into_iter()
         .partition(|(proto, ..)| *proto == Protocol::Http2);
@@ -415,6 +440,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     redis.command("CONFIG SET maxmemory 0").await;
     envoy.restart().await;
 
+    // After the restart, the three records answer as before, and the four payments are abandoned.
     assert_replayed(&envoy, &origin, Protocol::Http2, &done, &first).await;
     assert_failed(&envoy, Protocol::Http1, &fails, "status").await;
     assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
@@ -438,6 +464,7 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
         .wait_log("records live in this Envoy process only", PATIENCE)
         .await;
 
+    // Three records: one in flight, one failed and one completed.
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
     let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay")
         .await
@@ -454,6 +481,7 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
     );
     assert!(ask(&envoy, Protocol::Http1, &done).await.is_replay());
 
+    // Each runs again, and the service isn't told that it is a second attempt.
     envoy.restart().await;
     for (key, request) in [
         (&running.key, &running.request),
@@ -469,7 +497,9 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
 
 // ---- listener updates
 
-/// `is_renamed`: the new configuration reaches the same Redis under another name.
+/// A listener update, or *push*, cuts off four requests. Their results must reach Redis although no
+/// With `is_renamed`, the new configuration reaches the same Redis under another name.
+/// request follows.
 async fn push_without_requests(is_renamed: bool) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(leases("1600ms"), Pace::BRISK);
@@ -487,6 +517,7 @@ async fn push_without_requests(is_renamed: bool) {
         }
     }
 
+    // Any change makes Envoy replace the listener.
     plugin["rules"][2]["replay_header"] = json!("x-new");
     if is_renamed && native::is_asked_for(0) {
         let url = format!("redis://{}/0", redis.addr());
@@ -494,12 +525,14 @@ async fn push_without_requests(is_renamed: bool) {
     } else if is_renamed {
         plugin["store"]["redis"]["cluster"] = json!("renamed");
     }
-    // Otherwise the old configuration may write its results just before shutdown.
+    // Redis refuses writes for now. Otherwise the old configuration may write its results just
+    // before shutdown.
     redis.command("CONFIG SET min-replicas-to-write 1").await;
     envoy.reload_listener(plugin).await.unwrap();
     // The drain ends by closing the connections and destroying the old configuration.
     envoy.wait_drained(PATIENCE).await;
 
+    // The old configuration leaves its unwritten results to the new one: it *spills* them.
     eventually("the results are spilled", async || {
         envoy.metric("outbox_spilled").await >= 4
     })
@@ -511,6 +544,7 @@ async fn push_without_requests(is_renamed: bool) {
     })
     .await;
 
+    // Had the results been lost, these keys would be abandoned by now.
     for owner in running {
         let (key, request) = owner.leave();
         assert_failed(&envoy, Protocol::Http1, &request, "client_gone").await;
@@ -545,6 +579,7 @@ mod also_native {
             plugin["rules"][2]["replay_header"] = json!("x-new");
             envoy.reload_listener(plugin).await.unwrap();
 
+            // Duplicates are refused for longer than the lease of 1.6 s, so the leases are renewed.
             let updated = std::time::Instant::now();
             let mut refused = 0;
             eventually("a lease and a half", async || {
@@ -560,6 +595,7 @@ mod also_native {
                 updated.elapsed().as_millis() > 2500
             })
             .await;
+            // That is more than two rounds of four.
             assert!(refused > 8, "{store:?}: {refused}");
 
             for (.., owner) in running {

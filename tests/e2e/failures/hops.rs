@@ -1,10 +1,14 @@
 //! Requests that are lost on their way to the service: in a second Envoy, or in the connection pool of this one.
+//!
+//! A *second Envoy* is a sidecar without the filter, between this one and the service. Its error
+//! says whether the request may have run, and the filter must read that in any format.
 
 use serde_json::{Value, json};
 
 use testkit::*;
 
 /// An Envoy without the filter. The first part of a request's path chooses the format of its local replies.
+/// A path that ends in `/closed` leads to a port where nothing listens.
 async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
     let page = format!(
         "<html><style>{}</style><p>%LOCAL_REPLY_BODY%</p></html>",
@@ -51,6 +55,7 @@ fn plugins() -> [Value; 2] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its_error() {
+    // The service takes each request, and resets the connection.
     let (service, nowhere) = (
         RawOrigin::start(RawReply::reset_before_response()).await,
         Port::new(),
@@ -68,6 +73,7 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
             ("/details", None),
             ("/json", Some("gzip")),
         ] {
+            // Each row has the retry's status and the service's runs. A lost request may have run.
             // A refused connection shows that nothing ran, so its retry is forwarded.
             for (suffix, retry_status, runs) in [("/lost", 424, 1), ("/closed", 503, 0)] {
                 let what = format!(
@@ -94,6 +100,7 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
             }
         }
 
+        // One lost request for each of the four formats.
         assert_eq!(envoy.metric("retained.intermediary").await, 4);
     }
 }
@@ -110,11 +117,13 @@ async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
         .with_origin()
         .await;
 
+    // The first payment has the only connection, so the second times out in the queue.
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
     let (key, request) = new_payment("/queued");
     assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 504);
     running.finish().await;
 
+    // It never ran, but the filter can't know that.
     assert_eq!(
         ask(&envoy, Protocol::Http1, &request).await.kind(),
         refusal(424, "failed")

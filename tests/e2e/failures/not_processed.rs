@@ -46,6 +46,7 @@ fn plugins() -> [Value; 2] {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_stream_runs_at_the_retry() {
     for plugin in plugins() {
+        // Each kind of refusal has a service, with a route and a cluster of its name.
         let services =
             [Refusal::Reset, Refusal::GoAway].map(|refusal| (refusal, format!("/{refusal:?}")));
         let route = |(_, name): &(Refusal, String)| json!({"match": {"path": name}, "route": {"cluster": name}});
@@ -73,6 +74,7 @@ async fn a_refused_stream_runs_at_the_retry() {
                 "{what}: {refused:?}"
             );
 
+            // The first retry runs, and the second is replayed.
             for replayed in [None, Some("true")] {
                 let answer = ask(&envoy, Protocol::Http1, &request).await;
                 assert_eq!(
@@ -90,6 +92,8 @@ async fn a_refused_stream_runs_at_the_retry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_follows_a_307_or_308_runs_once() {
     let origin = Origin::start().await;
+    // Each redirect leads to the same path with a slash at its end. The service sends two, and
+    // Envoy's routes the other two.
     for (status, path) in [(307, "/service307"), (308, "/service308")] {
         let there = Reply::status(status).header("location", format!("{path}/"));
         origin
@@ -125,6 +129,7 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
                     .unwrap();
                 assert_eq!(first.status, status, "{path}: {first:?}");
 
+                // The client follows with the same key. Envoy's own `location` is a whole URL.
                 let target = first.header("location").unwrap();
                 let target = &target[target.rfind(path).unwrap()..];
                 let answer = send_once(envoy.addr(), proto, &request(target))
@@ -141,7 +146,8 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
                     "{path}: {retry:?}"
                 );
 
-                // The redirect is stored asynchronously.
+                // A retry at the first path gets the redirect as a replay, and 422 until that is
+                // stored.
                 let again = poll_until(
                     PATIENCE / 10,
                     &format!("the redirect of {path} once more"),
@@ -163,6 +169,8 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
                     "{path}: {again:?}"
                 );
 
+                // The payment has reached the service once, and so has the request that the service
+                // redirected.
                 let ran = origin.executions(|seen| seen.key() == Some(key.as_bytes()));
                 assert_eq!(
                     ran,

@@ -1,4 +1,9 @@
-//! Reproduces each row of the outcome table, and checks the retry's response and the execution count.
+//! Each way in which an inline execution ends without a usable response: what the retry gets, and
+//!
+//! A claim is *released* if the request provably wasn't sent. Otherwise it is *retained* as failed,
+//! with a reason, and retries get 424. A request's header `x-fault` chooses its fault, and the
+//! retry comes without that header.
+//! how often the service runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +59,9 @@ const CLOSED: &str = "upstream_reset_before_response_started{connection_terminat
 const MALFORMED: &str = "upstream_reset_before_response_started{protocol_error";
 const CUT: &str = "upstream_reset_after_response_started{protocol_error";
 
+/// The columns are name, status, details, attempts, runs and reason, as [`Fault`] describes them.
 const FAULTS: &[Fault] = &[
+    // Nothing is sent.
     fault("no_route", Some(404), "route_not_found", "0", 0, None),
     fault("no_cluster", Some(503), "cluster_not_found", "0", 0, None),
     fault("no_host", Some(503), "no_healthy_upstream", "1", 0, None),
@@ -74,6 +81,7 @@ const FAULTS: &[Fault] = &[
     fault("connect_timeout", Some(503), CONNECT_TIMEOUT, "1", 0, None),
     // What an earlier attempt did is not known.
     fault("refused_retried", Some(503), CONNECT, "2", 0, Some("reset")),
+    // The service has the request, and never answers.
     fault(
         "route_timeout",
         Some(504),
@@ -114,10 +122,12 @@ const FAULTS: &[Fault] = &[
         1,
         Some("timeout"),
     ),
+    // It breaks the connection, or sends no valid head.
     fault("rst", Some(503), CLOSED, "1", 1, Some("reset")),
     fault("close", Some(503), CLOSED, "1", 1, Some("reset")),
     fault("garbage", Some(502), MALFORMED, "1", 1, Some("reset")),
     fault("half_head", Some(502), MALFORMED, "1", 1, Some("reset")),
+    // Its response is cut off after the head.
     fault("cut_length_fin", None, CUT, "1", 1, Some("truncated")),
     fault("cut_length_rst", None, CUT, "1", 1, Some("truncated")),
     fault("cut_chunked_fin", None, CUT, "1", 1, Some("truncated")),
@@ -131,6 +141,7 @@ const FAULTS: &[Fault] = &[
         1,
         Some("truncated"),
     ),
+    // A later filter can't buffer the response, and Envoy replaces it.
     fault(
         "lua_buffer",
         Some(500),
@@ -197,6 +208,7 @@ fn filters_after() -> Vec<Value> {
     ]
 }
 
+/// A route for each value of `x-fault` but "no_route", and one for requests without that header.
 fn fault_routes() -> Vec<Value> {
     let route = |name: &str, action: Value| {
         let mut route = json!({"match": {"prefix": "/", "headers": [{"name": "x-fault", "string_match": {"exact": name}}]}});
@@ -251,7 +263,7 @@ fn fault_routes() -> Vec<Value> {
         ),
     ];
 
-    // The first route that matches is taken.
+    // The first route that matches is taken, so these serve only the faults that have none above.
     let others = FAULTS.iter().filter(|fault| fault.name != "no_route");
     routes.extend(others.map(|fault| to(fault.name, "raw", json!({}))));
     routes.push(json!({
@@ -336,6 +348,7 @@ impl Faulty {
         }
     }
 
+    /// How often either upstream has got this key.
     fn ran(&self, key: &str) -> usize {
         self.origin.executions_of(key) + self.raw.executions_of(key)
     }
@@ -360,7 +373,8 @@ impl Faulty {
             "{what}: {line}"
         );
 
-        // Envoy sends its reply for a response that is too large past all filters.
+        // A header tells the client that the outcome is unknown. Only Envoy's reply for a response
+        // that is too large lacks it, because that reply skips all filters.
         if let Ok(response) = &first
             && fault.details != "response_payload_too_large"
         {
@@ -368,6 +382,7 @@ impl Faulty {
             assert_eq!(is_marked, fault.reason.is_some(), "{what}: {line}");
         }
 
+        // The log shows that the intended fault has happened, and what the filter made of it.
         let details = line.split(' ').nth(2).unwrap();
         assert!(details.starts_with(fault.details), "{what}: {line}");
         let attempts = line.split(' ').nth(4).unwrap();
@@ -392,6 +407,7 @@ impl Faulty {
             "{what}: {line}"
         );
 
+        // Both retries are refused, or the first runs and the second is replayed.
         let retries = [
             ask(&self.envoy, proto, &clean).await,
             ask(&self.envoy, proto, &clean).await,
@@ -427,6 +443,7 @@ fn assert_failed(response: &Response, reason: &str, what: &str) {
 
 /// Returns the non-zero counters of claim outcomes.
 async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
+    // The prefix matches both `retained.` and `released.`.
     let stats = envoy.stats("wasmcustom.idempotency.re").await;
     let counted = stats.into_iter().filter_map(|(name, count)| {
         let name = name.strip_prefix("wasmcustom.idempotency.")?;
@@ -453,6 +470,7 @@ async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
             .map_or("released.not_sent".to_owned(), |reason| {
                 format!("retained.{reason}")
             });
+        // Once for each protocol.
         *expected.entry(ended).or_default() += 2;
         plays.extend(Protocol::BOTH.map(|proto| faulty.play(fault, proto)));
     }
@@ -483,6 +501,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
         ("connect_timeout", 503, false, 0),
         ("no_host", 503, false, 0),
     ];
+    // The outer filter's `on_failure`, and whether the hops speak HTTP/2.
     for (on_failure, http2) in [("release", false), ("retain", true)] {
         let inner = Faulty::start(Envoy::builder().without_filter()).await;
         let outer = Envoy::builder()
@@ -514,6 +533,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
                     "{what}: {line}"
                 );
 
+                // For the outer Envoy, it is an ordinary response of its upstream.
                 let line = outer
                     .wait_access_log(|line| line.starts_with(&key), PATIENCE)
                     .await;
@@ -530,6 +550,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
             all_at_once(plays).await;
         }
 
+        // Each case has run on two protocols.
         let kept = 2 * CASES.iter().filter(|case| case.2).count() as u64;
         let released = 2 * CASES.len() as u64 - kept;
         assert_eq!(
@@ -566,6 +587,8 @@ async fn an_overflow_is_released() {
         .await;
 
     for proto in Protocol::BOTH {
+        // The HTTP/1.1 cluster allows one running request and one that waits. The HTTP/2 cluster
+        // allows one in all.
         for (path, cluster, fillers) in [("/http1", "origin", 2), ("/http2", "http2", 1)] {
             let path = format!("{path}/{proto:?}");
             let barrier = origin.hold(&path);
@@ -592,6 +615,7 @@ async fn an_overflow_is_released() {
             }
             barrier.wait_arrived(1, PATIENCE).await;
 
+            // One more overflows, and its key is released.
             let key = unique_key();
             let request = Request::post(&path).key(&key).body("a");
             let refused = ask(&envoy, proto, &request).await;
@@ -607,6 +631,7 @@ async fn an_overflow_is_released() {
             );
             assert_eq!(origin.executions_of(&key), 0);
 
+            // With room again, its retry runs.
             barrier.open();
             for filler in filling {
                 assert_eq!(filler.finish().await.unwrap().status, 200);
@@ -617,6 +642,7 @@ async fn an_overflow_is_released() {
         }
     }
 
+    // Two clusters, each with both protocols of the client.
     assert_eq!(
         ended_claims(&envoy).await,
         BTreeMap::from([("released.not_sent".to_owned(), 4)])
@@ -653,6 +679,8 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
             for (status, word, ran) in cases {
                 let what = format!("{status:?} {proto:?} {how:?}");
                 let path = format!("/{}/{proto:?}{how:?}", status.unwrap_or(0));
+                // The service holds its head if the client is to leave before it, and always the
+                // rest of its body.
                 let (head, rest) = (Barrier::new(), Barrier::new());
                 if status.is_some() {
                     head.open();
@@ -666,6 +694,7 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                 let (key, request) = new_payment(&path);
 
                 let client = Client::connect(envoy.addr(), proto).await;
+                // An HTTP/2 connection is kept at hand, to close it later.
                 let connection = if let Client::Http2(h2) = &client {
                     Some(h2.clone())
                 } else {

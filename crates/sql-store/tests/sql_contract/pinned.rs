@@ -1,6 +1,10 @@
 //! What a release has stored opens today. `released/VERSION/` has a dump of each database: never edit one.
 //!
 //! `RECORD_DATABASES=1` writes the dumps of [`NEWEST`], unless it is released.
+//!
+//! The database's clock stands at `START` until a test advances it. A claim's lease is `LEASE`, and
+//! a record lives for `LIFE`. `claim_ref(key, owner)` names a claim, and `say` runs operations and
+//! returns each reply in words.
 
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -43,6 +47,7 @@ fn store_each_state(database: &Database) {
     });
     for claim in &claims {
         let mut words = command(claim);
+        // A claim may end in further arguments, of which the last has its labels.
         words.extend(["1000", "0", "0", "-", LABELS].map(Vec::from));
         batch(&mut Batches::default(), &mut connection, &[words]);
     }
@@ -96,12 +101,14 @@ fn store_each_state(database: &Database) {
     .unwrap();
 }
 
+/// Asserts that the records of [`store_each_state`] are there, and what a retry of each gets.
 fn assert_each_state(database: &Database) {
     let heads: Vec<_> = database
         .rows()
         .iter()
         .filter_map(|row| Head::decode(&row.head, row.expires))
         .collect();
+    // The released key 6 has no row.
     assert_eq!(heads.len(), 5);
     for Head {
         provenance:
@@ -121,6 +128,7 @@ fn assert_each_state(database: &Database) {
         );
     }
 
+    // Only the records in flight or failed, 1 and 3, still have their labels.
     let labels: Vec<_> = heads
         .iter()
         .map(|head| (&*head.provenance.labels, &*head.error))
@@ -130,13 +138,15 @@ fn assert_each_state(database: &Database) {
         [(LABELS, ""), ("", ""), (LABELS, ERROR), ("", ""), ("", "")]
     );
 
+    // The last row is that of the resolved key 5.
     let Resolution { at, from, by, note } = heads[4].resolution.as_ref().unwrap();
     assert_eq!(
         (*at, &**from, &**by, &**note),
         (START, "failed", "ada", "paid")
     );
 
-    // "F" stands for the fingerprint.
+    // Another owner claims each key. "F" stands for the fingerprint, and the number after "claimed"
+    // is the attempt.
     let retry = |keys: &[u64]| {
         let claims: Vec<_> = keys.iter().map(|key| claim(&claim_ref(*key, 2))).collect();
         say(&mut database.connect(), &claims)
@@ -148,12 +158,16 @@ fn assert_each_state(database: &Database) {
         "in_flight F 0 60000, completed F kept, failed F status 502, in_flight F 0 60000 0, completed F resolved, claimed 1"
     );
 
+    // After the lease, key 1 is taken over, and the response of key 4 is given up.
     database.advance(LEASE);
     assert_eq!(retry(&[1, 4]), "claimed 2, completed F tombstone");
+
+    // At the end of their life, the keys count as new.
     database.advance(LIFE - LEASE);
     assert_eq!(retry(&[2, 3, 4, 5]), ["claimed 1"; 4].join(", "));
 }
 
+/// Returns SQL that makes the schema and the rows. A database without a server is SQLite.
 fn dump(database: &Database) -> String {
     let Some(server) = &database.server else {
         return dump_file(database);
@@ -251,6 +265,7 @@ fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
             );
         }
 
+        // Today's code reads the dump, and can serve it and write to it.
         assert_each_state(&released);
         let opened = released.location.serve(Purpose::Run, None).unwrap();
         assert!(!opened.is_new);

@@ -1,4 +1,8 @@
 //! Each form of PostgreSQL's statements has every safeguard, and both store the same rows.
+//!
+//! A write is a *swap*: it wins only if the row has the expected version, or is absent if `None` is
+//! expected. Reads and swaps have two *forms*, a statement for one row and one for a batch. A
+//! [`Table`] begins with the row "old" at version 1, and has no row "new".
 
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
@@ -43,6 +47,7 @@ impl Table {
         self.database.server.as_ref().unwrap()
     }
 
+    /// Each row as `key|version|expires|open_since|head|response`.
     fn rows(&self) -> String {
         self.server().sql(
             "SET bytea_output = escape;
@@ -50,6 +55,8 @@ impl Table {
         )
     }
 
+    /// Swaps in version 2 of the named row, if it has the expected version, with the deadline
+    /// `within`.
     fn write(&mut self, form: Form, write: (&str, Option<i64>), within: Duration) -> Swapped {
         let (name, expected) = write;
         let swap = Swap {
@@ -93,6 +100,7 @@ fn a_write_that_ends_after_its_deadline_is_undone() {
         CREATE TRIGGER slow BEFORE INSERT OR UPDATE ON idempotency_v1.records FOR EACH ROW EXECUTE FUNCTION slow()",
     );
 
+    // The trigger makes each write take 200 ms.
     let within = Duration::from_millis(150);
     table.assert_each_write_fails(within, ErrorKind::Conflict, "missed its deadline");
 }
@@ -100,6 +108,7 @@ fn a_write_that_ends_after_its_deadline_is_undone() {
 #[test]
 fn a_write_gives_up_on_a_locked_row() {
     let mut table = Table::new();
+    // Another transaction locks the rows of both writes.
     let _holder = table.server().hold(
         "INSERT INTO idempotency_v1.records VALUES (rpad('new', 35)::bytea, 1, 0, NULL, '', '');
         SELECT FROM idempotency_v1.records FOR UPDATE",
@@ -124,6 +133,7 @@ fn a_write_loses_unless_the_row_has_the_expected_version() {
     let before = table.rows();
 
     for form in FORMS {
+        // An insert of a row that exists, an update of another version, and an update of no row.
         for write in [("old", None), ("old", Some(7)), ("new", Some(1))] {
             let won = table.write(form, write, PATIENCE);
             assert_eq!(won, Ok(vec![false]), "{form:?} {write:?}");
@@ -136,6 +146,7 @@ fn a_write_loses_unless_the_row_has_the_expected_version() {
 #[test]
 fn each_commit_is_synchronous_and_can_warn_whatever_the_role_has_set() {
     let mut table = Table::new();
+    // A trigger notes the settings under which each write runs.
     table.server().sql(
         "CREATE TABLE commits (is_batch boolean, synchronous_commit text, client_min_messages text);
         CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
@@ -148,6 +159,7 @@ fn each_commit_is_synchronous_and_can_warn_whatever_the_role_has_set() {
         ALTER ROLE postgres SET client_min_messages = error",
     );
 
+    // The role's `synchronous_commit`, and the one that a commit must use: "on" at least.
     for (of_role, of_commit) in [
         ("off", "on"),
         ("local", "on"),
@@ -166,6 +178,7 @@ fn each_commit_is_synchronous_and_can_warn_whatever_the_role_has_set() {
             }
         }
 
+        // Each form has made two writes. The first column says whether it was the batch.
         let commits = "SELECT *, count(*) FROM commits GROUP BY 1, 2, 3 ORDER BY 1";
         assert_eq!(
             table.server().sql(commits),
@@ -196,6 +209,8 @@ fn both_forms_store_and_read_the_same_rows() {
             Ok(vec![None])
         );
 
+        // Each row has a swap, the table after it, and bytes 1 to 3 of the response. A swap without
+        // a response keeps the stored one.
         for (swap, stored, piece) in [
             (swap(None, 1, Some(5), None), "new|1|20|5|head 1|", ""),
             (
@@ -232,6 +247,7 @@ fn a_read_beyond_the_end_of_a_response_is_empty() {
     let largest = usize::try_from(i32::MAX).unwrap();
 
     for form in FORMS {
+        // The stored response has 8 bytes, and PostgreSQL takes offsets as 32-bit integers.
         for start in [8, largest - 1, largest, largest + 1] {
             let wanted = Wanted {
                 key: &key("old"),
@@ -271,13 +287,15 @@ fn of_two_claims_that_race_in_different_forms_one_is_granted() {
         connection
     });
 
-    // The keys are new, then abandoned, then expired.
+    // The keys are new, then abandoned, then expired. Each round has the pause after it, and the
+    // winner's reply with its attempt.
     for (round, (pause, granted)) in (0..).zip([
         (LEASE, "claimed 1"),
         (LIFE, "claimed 2"),
         (LIFE, "claimed 1"),
     ]) {
         for key in 0..100 {
+            // Each claim has an owner of its own.
             let holders = [0, 1].map(|rival| claim_ref(key, 2 * round + rival));
             let (to_batch, from_one_row) = mpsc::channel();
             let (to_one_row, from_batch) = mpsc::channel();
@@ -288,6 +306,7 @@ fn of_two_claims_that_race_in_different_forms_one_is_granted() {
                 [first.join().unwrap(), second]
             });
 
+            // Either may win, and "claimed" sorts first.
             words.sort();
             assert_eq!(words[0], granted);
             assert!(words[1].starts_with("in_flight"), "{words:?}");

@@ -1,4 +1,8 @@
 //! Damaged commands and damaged rows cause no panic, and harm no other call of their batch.
+//!
+//! A command is a list of *words*: `EVALSHA`, a script's digest, the number of keys, the key, and
+//! the arguments. `call` decodes one, or refuses it with `None`. A row's *head* is its record
+//! without the response. Each test runs on SQLite and on PostgreSQL.
 
 use std::cell::RefCell;
 
@@ -29,6 +33,7 @@ fn runner(cases: u32) -> TestRunner {
     })
 }
 
+/// One operation of each kind, all on the same key.
 fn operations() -> [Operation; 6] {
     let holder = claim_ref(1, 1);
     [
@@ -54,8 +59,10 @@ fn operations() -> [Operation; 6] {
     ]
 }
 
+/// Valid commands: each operation, and the steps by which a response is stored or read in parts.
 fn commands() -> Vec<Words> {
     let whole = operations().map(|operation| command(&operation));
+    // Makes a step from the words of an operation, another script and further arguments.
     let continued = |begun: &[Vec<u8>], digest: &str, rest: [&str; 3]| {
         let mut words = [begun, &rest.map(Vec::from)].concat();
         words[1] = digest.into();
@@ -72,6 +79,7 @@ fn commands() -> Vec<Words> {
     [&whole[..], &steps].concat()
 }
 
+/// A valid command in which up to two words are replaced or removed.
 fn any_command() -> impl Strategy<Value = Words> {
     let numbers = [
         0,
@@ -87,6 +95,7 @@ fn any_command() -> impl Strategy<Value = Words> {
     fastrand::Rng::with_seed(1).fill(&mut long_key);
     long_key.extend(name(&claim_ref(1, 1)).bytes());
 
+    // `None` removes the word.
     let word = prop_oneof![
         4 => select(numbers.to_vec()).prop_map(|number| Some(number.to_string().into_bytes())),
         2 => prop::collection::vec(any::<u8>(), 0..70).prop_map(Some),
@@ -99,6 +108,7 @@ fn any_command() -> impl Strategy<Value = Words> {
     )
         .prop_map(|(mut words, damage)| {
             for (place, word) in damage {
+                // The first three words stay, since they only name the script.
                 let at = 3 + place.index(words.len() - 3);
                 words.splice(at..=at, word);
             }
@@ -114,10 +124,12 @@ fn a_damaged_command_is_refused_or_answered(database: &Database) {
         &prop::collection::vec(any_command(), 1..30),
         |mut commands| {
             let (batches, connection) = &mut *state.borrow_mut();
+            // A command is either refused by the decoder, or must get a reply without an error.
             commands.retain(|words| call(words).is_some());
             for reply in batch(batches, connection, &commands) {
                 prop_assert_eq!(reply.err(), None);
             }
+            // Each case leaves the table empty for the next.
             connection
                 .sweep(Timestamp::from_millis(u64::MAX), 100)
                 .unwrap();
@@ -132,10 +144,13 @@ fn a_row_that_cannot_be_read_is_never_absent_and_stays(database: &Database) {
     let key = Key::parse(name(&claim_ref(1, 1)).as_bytes()).unwrap();
     say(&mut connection, &[claim(&claim_ref(1, 1))]);
     let row = database.rows().remove(0);
+
+    // No head that is cut short can be decoded.
     assert!(
         (0..row.head.len()).all(|length| Head::decode(&row.head[..length], row.expires).is_none())
     );
 
+    // The head with one byte replaced, or appended.
     let with = |at: usize, byte| {
         [
             &row.head[..at],
@@ -145,13 +160,14 @@ fn a_row_that_cannot_be_read_is_never_absent_and_stays(database: &Database) {
         .concat()
     };
 
-    // Nothing, another format, another state, and a byte too many.
+    // An empty head, another format (byte 0), an unknown state (byte 70), and a byte too many.
     for head in [
         Vec::new(),
         with(0, 2),
         with(70, b'x'),
         with(row.head.len(), 0),
     ] {
+        // The damaged head replaces the row's.
         let wanted = [idempotency_sql_store::Wanted {
             key: &key,
             bytes: 0..0,
@@ -174,6 +190,7 @@ fn a_row_that_cannot_be_read_is_never_absent_and_stays(database: &Database) {
         };
         assert_eq!(connection.swap(&[swap], PATIENCE), Ok(vec![true]));
 
+        // All six operations fail, and none changes the row.
         assert_eq!(say(&mut connection, &operations()), ["unreadable"; 6]);
         assert_eq!(
             connection.read(&wanted).unwrap().0[0]

@@ -1,4 +1,8 @@
-//! Each bound holds, and frees what it has counted.
+//! Each bound of the store service holds, and frees what it has counted.
+//!
+//! The service stands between filters and Redis. A filter sends its Redis commands on a gRPC
+//! *stream*, which the service greets. `patient()` has the default bounds and a long `patience`,
+//! the time that a peer may stall. `claim(n)` is the command that claims key `n`.
 
 use std::time::Duration;
 
@@ -23,7 +27,8 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
     let instance = Instance::start(redis.addr(), patient()).await;
     let mut bystander = ServiceStream::greeted(instance.addr).await;
 
-    // The frames in turn: compressed, no array, cut short, a number for a word, and too large.
+    // A frame has a flag for compression, four bytes of length, and Redis commands. These are in
+    // turn: compressed, no array, cut short, a number for a word, and a byte over 20 MiB.
     let cases: [(&[u8], u32); 5] = [
         (b"\x01\0\0\0\0", status::INVALID_ARGUMENT),
         (b"\0\0\0\0\x06PING\r\n", status::INVALID_ARGUMENT),
@@ -39,6 +44,7 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
         assert_eq!(stream.reply().await, Err(status), "{number}");
     }
 
+    // A stream with a timeout that is no number, or with another path, isn't opened.
     let refusal = async |path, timeout| {
         ServiceStream::open(instance.addr, path, &[(TIMEOUT_METADATA, timeout)])
             .await
@@ -47,6 +53,7 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
     assert_eq!(refusal(PATH, "soon").await, Some(status::INVALID_ARGUMENT));
     assert_eq!(refusal("/metrics", "1").await, Some(status::UNIMPLEMENTED));
 
+    // A connection that speaks HTTP/1.1 is closed.
     let mut http1 = TcpStream::connect(instance.addr).await.unwrap();
     http1
         .write_all(b"POST /idempotency/redis HTTP/1.1\r\n\r\n")
@@ -54,6 +61,8 @@ async fn bad_input_ends_only_its_own_stream_after_the_replies_that_are_owed() {
         .unwrap();
     assert_closed(http1).await;
 
+    // The stream that was open all along still works. "malformed" counts four frames and the
+    // timeout.
     assert_claimed(&bystander.ask(&claim(9)).await, 9);
     for (reason, count) in [
         ("malformed", 5),
@@ -78,12 +87,15 @@ async fn streams_and_connections_above_their_bounds_are_refused_until_one_leaves
     )
     .await;
 
+    // The second stream is one too many.
     let first = ServiceStream::greeted(instance.addr).await;
     assert_eq!(
         ServiceStream::open(instance.addr, PATH, &[]).await.err(),
         Some(status::RESOURCE_EXHAUSTED)
     );
 
+    // Once the refused stream's connection has gone, `idle` is the second one, and a third is
+    // closed.
     instance.wait_metric("connections", 1).await;
     let idle = TcpStream::connect(instance.addr).await.unwrap();
     assert_closed(TcpStream::connect(instance.addr).await.unwrap()).await;
@@ -95,6 +107,7 @@ async fn streams_and_connections_above_their_bounds_are_refused_until_one_leaves
         (1, 1)
     );
 
+    // With both gone, there is room again.
     drop((first, idle));
     instance.wait_metric("connections", 0).await;
     instance.wait_metric("streams", 0).await;
@@ -124,6 +137,7 @@ async fn commands_above_the_bounds_wait_and_keep_their_order() {
         ServiceStream::greeted(instance.addr).await,
     ];
 
+    // Each stream sends 100 claims at once, although only three of them may be pending.
     (0..200).for_each(|number| streams[number % 2].send(&claim(number)));
     for number in 0..200 {
         assert_claimed(&streams[number % 2].reply().await.unwrap(), number);
@@ -145,11 +159,13 @@ async fn peers_that_stall_lose_what_they_hold() {
     // One peer sends nothing, one opens no stream, and one stops within a message.
     let silent = TcpStream::connect(instance.addr).await.unwrap();
     let mut without_stream = TcpStream::connect(instance.addr).await.unwrap();
+    // These bytes are the preface of HTTP/2, and an empty SETTINGS frame.
     without_stream
         .write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
         .await
         .unwrap();
     let mut unfinished = ServiceStream::greeted(instance.addr).await;
+    // The frame announces 4,096 bytes, and has two.
     unfinished.send_raw(b"\0\0\0\x10\0*1");
 
     // The fourth asks for a large response again and again, and reads none of the replies.
@@ -169,6 +185,7 @@ async fn peers_that_stall_lose_what_they_hold() {
     })
     .await;
     instance.wait_metric("streams", 0).await;
+    // Only about ten of the 40 replies fit into `stream_reply_bytes`.
     assert!(instance.refusals("replies_too_large").await >= 20);
 
     // A peer that reads still gets the large response.

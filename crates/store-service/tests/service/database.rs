@@ -1,4 +1,7 @@
 //! A database carries out the operation that a script's digest names.
+//!
+//! Filters send the store service calls of Redis scripts, also if a database is behind it. Each
+//! line of `src/scripts.txt` has a release, a script's name and its SHA-1 digest.
 
 use idempotency_sql_store::{Location, Purpose};
 use idempotency_store_service::Store;
@@ -28,7 +31,8 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
             panic!("{line}")
         };
 
-        // As docs/dev/store-protocol.md has them. A digest keeps its arguments for ever.
+        // The arguments as docs/dev/store-protocol.md has them, and a word of the reply. A digest
+        // keeps its arguments for ever.
         let (arguments, expected) = match name.trim_start_matches("compact-") {
             "claim" => (
                 "OWNER PRINT 1 60000 60000 retain rule trace request 512 3000 0",
@@ -53,6 +57,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
         let arguments = arguments
             .replace("OWNER", &owner)
             .replace("PRINT", &fingerprint);
+        // Each script gets a new key. Its arguments begin with a nonce and a deadline.
         let key = format!("idem:{number:064}");
         let mut words = vec!["EVALSHA", digest, "1", &key, nonce, &never];
         words.extend(arguments.split_whitespace());
@@ -69,6 +74,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
         );
 
         if !is_older {
+            // A call that lacks its last word is refused.
             let reply = stream.ask(&words[..words.len() - 1]).await;
             assert!(
                 reply.contains("doesn't have the arguments"),

@@ -11,6 +11,7 @@ use testkit::store_service::metric;
 use testkit::{PATIENCE, eventually};
 use tokio::net::TcpListener;
 
+/// The store service, running in this process with the key prefix `idem:`.
 pub struct Instance {
     pub addr: SocketAddr,
     admin: SocketAddr,
@@ -25,10 +26,12 @@ pub fn patient() -> Limits {
 }
 
 impl Instance {
+    /// Starts it in front of this Redis.
     pub async fn start(redis: SocketAddr, limits: Limits) -> Self {
         Self::with_age(redis, limits, Duration::from_secs(3600)).await
     }
 
+    /// Like `start`, but the service ends each connection after `max_connection_age`.
     pub async fn with_age(redis: SocketAddr, limits: Limits, max_connection_age: Duration) -> Self {
         let urls = vec![format!("redis://{redis}")];
         let redis = Redis::open(&ServerConfig {
@@ -41,6 +44,7 @@ impl Instance {
         Self::serve(Store::Redis(redis), limits, max_connection_age).await
     }
 
+    /// Starts it in front of any store, such as a database.
     pub async fn on(store: Store, limits: Limits) -> Self {
         Self::serve(store, limits, Duration::from_secs(3600)).await
     }
@@ -81,6 +85,7 @@ impl Instance {
         .await;
     }
 
+    /// How often the service has refused something for this reason.
     pub async fn refusals(&self, reason: &str) -> u64 {
         self.metric(&format!("refusals_total{{reason=\"{reason}\"}}"))
             .await
@@ -92,6 +97,8 @@ pub fn claim(number: usize) -> Vec<String> {
     call(
         SCRIPTS.claim.source,
         number,
+        // Owner, fingerprint and its version, lease, record's life, `on_abandoned`, rule, trace and
+        // request.
         &[
             "owner", "print", "1", "60000", "60000", "retain", "rule", "", "",
         ],
@@ -107,6 +114,7 @@ pub fn complete(number: usize, response: &str) -> Vec<String> {
     )
 }
 
+/// A call of a script on key `idem:{number}`, with `number` as its nonce and no deadline.
 fn call(source: &str, number: usize, arguments: &[&str]) -> Vec<String> {
     let (key, nonce, never) = (
         format!("idem:{number}"),
@@ -120,6 +128,8 @@ fn call(source: &str, number: usize, arguments: &[&str]) -> Vec<String> {
         .collect()
 }
 
+/// Asserts that this is the reply to `claim(number)`, by the nonce in its third line, and a
+/// success.
 #[track_caller]
 pub fn assert_claimed(reply: &str, number: usize) {
     assert!(

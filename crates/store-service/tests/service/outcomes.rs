@@ -1,4 +1,8 @@
-//! What the filter learns when Redis fails, or when its connection is old.
+//! What the store service tells a filter when Redis fails, or when the filter's connection is old.
+//!
+//! `NoUpstreamHost` says that a command was never sent, and `UpstreamFailure` that it may have run.
+//! The *farewell* asks the filter to open a new stream. `greeted_with` opens a stream with the
+//! filter's timeout in milliseconds, and `claim(n)` claims the key `idem:n`.
 
 use std::time::Duration;
 
@@ -22,6 +26,7 @@ async fn fault(stream: &mut ServiceStream) -> Fault {
 
 #[tokio::test]
 async fn a_command_without_a_connection_is_not_sent() {
+    // Nothing listens where Redis should be.
     let closed = Port::new();
     let instance = Instance::start(closed.addr(), patient()).await;
     let mut stream = ServiceStream::greeted_with(instance.addr, "125").await;
@@ -86,6 +91,7 @@ async fn a_command_without_a_reply_may_have_run_and_one_that_waited_behind_it_ne
 async fn a_command_that_waits_for_memory_past_its_timeout_is_not_sent() {
     let redis = Redis::start().await;
     let relay = Relay::to(redis.addr()).await;
+    // The service has memory for one claim, but not for two.
     let one_claim = claim(1).concat().len() * 3 / 2;
     let limits = Limits {
         message_bytes: one_claim,
@@ -102,9 +108,11 @@ async fn a_command_that_waits_for_memory_past_its_timeout_is_not_sent() {
     holder.send(&claim(1));
     redis.wait_reply("EXISTS idem:1", ":1").await;
     hasty.send(&claim(2));
-    // The farewell takes a failed probe, which is far longer than the timeout.
+    // The farewell follows a failed probe of Redis, which takes far longer than the 125 ms of
+    // `hasty`.
     assert_eq!(hasty.reply().await.as_deref(), Ok(FAREWELL));
 
+    // The cut ends the holder's claim and frees the memory, too late for the other claim.
     relay.cut();
     assert_eq!(
         fault(&mut hasty).await,
@@ -118,11 +126,16 @@ async fn an_old_connection_says_farewell_and_still_answers() {
     let redis = Redis::start().await;
     let instance = Instance::with_age(redis.addr(), patient(), Duration::from_secs(2)).await;
     let mut stream = ServiceStream::greeted(instance.addr).await;
-    // A filter that takes the service for the link understands neither the greeting nor the farewell.
+
+    // A filter that takes the service for the link names no timeout, and understands neither the
+    // greeting nor the farewell.
     let mut plain = ServiceStream::open(instance.addr, PATH, &[]).await.unwrap();
+
+    // After two seconds, the greeted stream gets the farewell, and the plain one is ended.
     assert_eq!(stream.reply().await.as_deref(), Ok(FAREWELL));
     assert_claimed(&stream.ask(&claim(1)).await, 1);
     assert_eq!(plain.reply().await, Err(status::UNAVAILABLE));
+
     drop((stream, plain));
     instance.wait_metric("connections", 0).await;
 }

@@ -1,4 +1,8 @@
-//! Which commands run. `released/VERSION/` has the scripts as each release sends them: never edit one.
+//! The store service passes only the filter's own Lua scripts to Redis, and only for keys that
+//!
+//! `src/scripts.txt` lists the digests that it knows. `released/VERSION/` has the scripts as each
+//! release sends them: never edit one.
+//! begin with `idem:`.
 
 use std::path::Path;
 
@@ -10,7 +14,8 @@ use testkit::{PATIENCE, Redis, ServiceStream};
 
 use crate::instance::{Instance, assert_claimed, claim, patient};
 
-/// Each script of this version and of each release, with its version and name.
+/// Each script of this version and of each release, as its label and its source. A label is the
+/// version and the name, such as "0.1.0 claim"; this version is "next".
 fn scripts() -> Vec<(String, String)> {
     let Scripts {
         claim,
@@ -21,6 +26,8 @@ fn scripts() -> Vec<(String, String)> {
         upload,
         download,
     } = SCRIPTS;
+
+    // The script that asks for Redis's eviction policy is taken from the command that carries it.
     let mut context = Context::new(String::new(), SCRIPTS, PATIENCE);
     let mut check = PendingCommand::new(Command::Eviction(0), Timestamp::default(), &context);
     let eviction =
@@ -50,6 +57,7 @@ fn scripts() -> Vec<(String, String)> {
     );
     scripts.push(("next note".to_owned(), ring::SCRIPT.to_owned()));
 
+    // The releases are those that the CLI's tests pin.
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let releases = root
         .join("../cli/tests/released")
@@ -95,7 +103,8 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
             "add this line to src/scripts.txt, and keep the others:\n{name} {digest}"
         );
 
-        // The scripts of 0.1.0 have no nonce and no deadline.
+        // A claim's arguments do for every script. Those of 0.1.0 have no nonce and no deadline,
+        // and get none.
         let digits = "0".repeat(64);
         let claim = [
             "7",
@@ -120,6 +129,7 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
             let reply = stream
                 .ask(&[&call[..], &["1", "idem:text"], arguments].concat())
                 .await;
+            // Only two scripts don't read a record.
             let expected = if name.ends_with("eviction") {
                 "noeviction"
             } else if name.ends_with("note") {
@@ -136,6 +146,8 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
 #[test]
 fn no_script_takes_a_key_from_its_arguments() {
     for (name, source) in scripts() {
+        // Each call of Redis needs no key, or uses the variable `key` or `copy`. The two calls that
+        // are removed first are Lua's own `pcall`.
         for call in source
             .replace("pcall(redis.set_repl, redis.REPL_NONE)", "")
             .replace("pcall(store,", "")
@@ -150,6 +162,7 @@ fn no_script_takes_a_key_from_its_arguments() {
             );
         }
 
+        // Both variables are made from the checked key alone.
         for line in source
             .lines()
             .filter(|line| line.contains(" key =") || line.contains(" copy ="))
@@ -172,23 +185,28 @@ async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
     let instance = Instance::start(redis.addr(), patient()).await;
     let mut stream = ServiceStream::greeted(instance.addr).await;
 
+    // Redis itself knows this foreign script, and would run it by its digest.
     let own = "return redis.call('SET', KEYS[1], 1)";
     let cached = redis.ask(&["SCRIPT", "LOAD", own]).await;
     let source = SCRIPTS.release.source;
     let appended = format!("{source} ");
     #[rustfmt::skip]
     let refused: [(&[&str], &str); 9] = [
+        // No call of a script with exactly one key.
         (&["SET", "idem:k", "v"], "-UNKNOWNSCRIPT - the store service runs only EVAL"),
         (&[], "-UNKNOWNSCRIPT"),
         (&["EVAL", source, "0", "idem:k"], "-UNKNOWNSCRIPT"),
         (&["EVAL", source, "2", "idem:k", "other"], "-UNKNOWNSCRIPT"),
+        // Scripts that the service doesn't know.
         (&["EVAL", own, "1", "idem:k"], "update the store service first"),
         (&["EVAL", &appended, "1", "idem:k"], "update the store service first"),
         (&["EVALSHA", &cached, "1", "idem:k"], "update the store service first"),
+        // Keys without the prefix.
         (&["EVAL", source, "1", "other:idem:k"], "-WRONGPREFIX"),
         (&["EVALSHA", SCRIPTS.release.sha1, "1", "idem"], "-WRONGPREFIX"),
     ];
 
+    // A valid claim goes before each refused command, to show that the replies keep their order.
     for (number, (words, _)) in refused.iter().enumerate() {
         stream.send(&claim(number));
         stream.send(words);
@@ -200,6 +218,7 @@ async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
         assert!(reply.contains(error), "{number}: {reply}");
     }
 
+    // Redis has only the keys of those claims.
     assert_eq!(redis.ask(&["DBSIZE"]).await, refused.len().to_string());
     for (reason, count) in [
         ("unknown_command", 4),

@@ -1,4 +1,5 @@
-//! Each line of `curl/` beside the request that it is read as. `INSTA_UPDATE=always` writes the snapshots.
+//! How `verify` reads a curl command line: each `curl/*.txt` has one, and its snapshot has the
+//! request or the error. `INSTA_UPDATE=always` writes the snapshots.
 
 use idempotency_verify::curl::{ClientRequest, Curl};
 
@@ -13,6 +14,7 @@ fn each_command_line_is_read_as_its_snapshot_says() {
     });
 }
 
+/// Prints the request, and then the options of its transfer.
 fn show(
     Curl {
         request, transfer, ..

@@ -14,7 +14,7 @@ mod verdicts;
 use idempotency_verify::{Check, Options, Verification};
 use serde_json::Value;
 
-/// Does what the command does with these arguments.
+/// Does what the command does with these arguments, and returns its exit code and its report.
 fn in_process(curl: &str, arguments: &[&str]) -> (i32, Value) {
     let verification = Verification::plan(&options(curl, arguments), None).unwrap();
     let runtime = tokio::runtime::Handle::current();
@@ -24,6 +24,7 @@ fn in_process(curl: &str, arguments: &[&str]) -> (i32, Value) {
     (i32::from(!report.is_ok()), report.to_json())
 }
 
+/// Reads the flags that these tests use, as `--name value` or `--name=value`.
 fn options(curl: &str, arguments: &[&str]) -> Options {
     let mut options = Options::new(curl);
     let mut words = arguments.iter().flat_map(|word| word.splitn(2, '='));

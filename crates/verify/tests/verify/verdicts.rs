@@ -1,4 +1,11 @@
-//! Verdicts on other servers, and where the evidence is poor.
+//! The verdicts of `verify` on servers other than this filter, and where the evidence is poor.
+//!
+//! `has` asserts a check's verdict and a part of its text, `fails` that this check alone fails, and
+//! `ended` the exit code and how often the service ran.
+//!
+//! `verify` sends a curl request in several ways, its *checks*, and needs *evidence* of whether a
+//! request ran: a header that marks replays, a counter (`COUNT`), or a value that differs in each
+//! execution (`--distinct`). The mock server is correct, unless its path names a fault.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -7,7 +14,9 @@ use testkit::{Behaviour, Origin, Reply};
 
 use super::in_process;
 
+/// The mock marks its replays with this header.
 const MARKER: &str = "--replay-header=x-seen-before";
+/// Leaves out the two checks that depend on timing.
 const UNTIMED: &str = "--skip=hang-up,race";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -16,12 +25,15 @@ async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
     let front = mock::start(&service).await;
     let at = |path| curl(front.addr(), path);
 
+    // A correct server passes. It is slow enough for requests to overlap.
     service
         .verify_timed(&at("/slow"), &[MARKER])
         .has("race", "pass", "overlapped")
         .has("hang-up", "pass", "got the result")
         .ended(0, 6);
 
+    // Each kind of evidence finds a server that runs duplicates which overlap, and one that runs
+    // another body under a known key.
     for evidence in [MARKER, "COUNT", "--distinct=/execution"] {
         service
             .verify_timed(
@@ -35,19 +47,25 @@ async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
             .ended(1, 3);
     }
 
+    // This server doesn't compare queries.
     service
         .verify(&at("/queryless"), &[MARKER, UNTIMED])
         .fails("other-query", "leaves out the query")
         .ended(1, 3);
+
+    // This one replays without the status and the headers.
     service
         .verify(&at("/lossy"), &[MARKER, UNTIMED])
         .fails("retry", "content-type, status")
         .ended(1, 4);
+
+    // This one takes the body for the key.
     service
         .verify(&at("/keyless"), &[MARKER])
         .fails("new-key", "something else than this key")
         .ended(1, 1);
 
+    // This one runs a request whose key is missing or too long.
     let optional = service.verify(&at("/optional"), &[MARKER]);
     optional
         .has("missing-key", "fail", "optional")
@@ -61,11 +79,13 @@ async fn nothing_passes_without_evidence() {
     let front = mock::start(&service).await;
     let at = |path| curl(front.addr(), path);
 
+    // No evidence is named.
     service
         .verify(&at("/"), &[])
         .has("retry", "not-testable", "--distinct")
         .ended(1, 1);
 
+    // A value that never changes, or is absent, is no evidence.
     for useless in ["--distinct=x-constant", "--distinct=/absent"] {
         let run = service.verify(&at("/"), &[useless]);
         assert!(
@@ -76,11 +96,13 @@ async fn nothing_passes_without_evidence() {
         );
     }
 
+    // The server refuses the changed body as invalid, which says nothing about keys.
     service
         .verify(&at("/validating"), &[MARKER, UNTIMED])
         .has("other-body", "not-testable", "new key either")
         .ended(0, 3);
 
+    // `verify` doesn't dare to change a plain text, and `--strict` makes that a failure.
     let opaque = format!(
         "curl http://{}/ -H 'content-type: text/plain' -d 100",
         front.addr()
@@ -90,6 +112,7 @@ async fn nothing_passes_without_evidence() {
         .has("other-body", "not-testable", "harm")
         .ended(1, 3);
 
+    // A retry that gets 409 after the first request has ended fails without any evidence.
     service.origin.on(
         "/conflict",
         Behaviour::Sequence(vec![Reply::ok("paid"), Reply::status(409)]),
@@ -99,6 +122,7 @@ async fn nothing_passes_without_evidence() {
         .fails("retry", "got 409")
         .ended(1, 3);
 
+    // Nothing can be tested if the first request fails.
     for status in [401, 404, 500] {
         service.origin.respond("/error", Reply::status(status));
         let run = service.verify(&curl(service.origin.addr(), "/error"), &[]);
@@ -107,6 +131,7 @@ async fn nothing_passes_without_evidence() {
             .ended(1, 1);
     }
 
+    // A counter that grows with each reading, or never, is no evidence.
     let (counter, reads) = (Origin::start().await, AtomicUsize::new(0));
     counter.on(
         "/noisy",
@@ -136,6 +161,8 @@ async fn nothing_passes_without_evidence() {
 async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
     let service = Service::start(in_process).await;
     let refusal = |status, kind: &str| Reply::status(status).header("x-idempotency-refusal", kind);
+    // Verifies a server that answers the first request with a success, and its retries with
+    // `retry`.
     let after = |path: &str, retry| {
         service
             .origin

@@ -1,4 +1,9 @@
-//! The files of `envoy/envoy-gateway/`.
+//! The files of `envoy/envoy-gateway/` protect payments in a real Envoy, configured by a model of
+//!
+//! A *site* is a modelled cluster with the service and its routes, and `site.pod` starts an Envoy
+//! with what the control plane would give it. `site.assert_protects` checks that a payment runs
+//! once and is replayed.
+//! Envoy Gateway.
 
 use serde_json::{Value, json};
 
@@ -20,10 +25,13 @@ fn firewall() -> Value {
     resource("EnvoyExtensionPolicy", "default", "firewall", spec)
 }
 
+/// Starts a pod, asserts that both the filter and the Gateway's own policy work in it, and returns
+/// it.
 async fn assert_protects_behind_the_firewall(site: &mut Site) -> mesh::Proxy {
     site.cluster.apply([firewall()]);
     let pod = site.pod(&workload(Role::EnvoyGateway)).await;
     site.assert_protects(&pod).await;
+
     let key = unique_key();
     let blocked = ask(
         &pod,
@@ -35,7 +43,9 @@ async fn assert_protects_behind_the_firewall(site: &mut Site) -> mesh::Proxy {
         (blocked.text().as_str(), site.origin.executions_of(&key)),
         ("firewall", 0)
     );
-    // The policy belongs to the route, so it has no hosts by which a client could leave the rule.
+
+    // The filter's policy belongs to the route, so another host doesn't leave the rule: a request
+    // without a key gets 400.
     assert_eq!(
         ask(
             &pod,
@@ -60,6 +70,7 @@ async fn a_rollout_on_redis_refuses_nothing_and_does_not_wait_for_the_link() {
     let mut site = linked_site(file("envoy-gateway/redis"), &redis).await;
     let first = assert_protects_behind_the_firewall(&mut site).await;
     let second = site.pod(&workload(Role::EnvoyGateway)).await;
+    // This stops `first` as a rollout does, while clients pay.
     site.roll_out(first, &second).await;
 }
 
@@ -67,6 +78,8 @@ async fn a_rollout_on_redis_refuses_nothing_and_does_not_wait_for_the_link() {
 async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
     let redis = Redis::start().await;
     let webdis = Webdis::start(redis.addr()).await;
+    // The file reaches Webdis, an HTTP gateway to Redis, as its policy's backend "records". That
+    // name is part of the cluster that the filter is told to call.
     let site_of = async |alias: &str| {
         let mut resources = file("envoy-gateway/backends");
         replace_text(&mut resources, "250ms", "8s");
@@ -82,9 +95,11 @@ async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
             .set_endpoints("webdis.default.svc.cluster.local", &[webdis.addr()]);
         site
     };
+
     assert_protects_behind_the_firewall(&mut site_of("records").await).await;
     assert!(redis.command("KEYS *").await.contains("idem:"));
 
+    // Under another name, the filter's cluster doesn't exist.
     let (renamed, key) = (site_of("other").await, unique_key());
     let pod = renamed.pod(&workload(Role::EnvoyGateway)).await;
     let refused = ask(&pod, Protocol::Http1, &payment(&key)).await;
@@ -112,6 +127,7 @@ mod native_only {
             "password",
             PASSWORD,
         )]);
+
         let pod = assert_protects_behind_the_firewall(&mut site).await;
         assert_cut_off_payment_runs_once(
             &site,

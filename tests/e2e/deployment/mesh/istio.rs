@@ -1,4 +1,8 @@
-//! The files of `envoy/istio/`.
+//! The files of `envoy/istio/` protect payments in a real Envoy, configured by a model of Istio.
+//!
+//! A *site* is a modelled cluster with the service and its routes for `HOST`. `translate` gives the
+//! configuration that Istio would make, and `site.pod` starts an Envoy with it.
+//! `site.assert_protects` checks that a payment runs once and is replayed.
 
 use std::time::Duration;
 
@@ -13,6 +17,7 @@ use super::{
     site_with,
 };
 
+/// A gateway with Istio's profile for connections from the internet.
 fn edge_gateway() -> Workload {
     let mut gateway = workload(Role::Gateway);
     gateway.annotations["proxy.istio.io/config"] = json!("connectionSettings: { profile: EDGE }");
@@ -27,6 +32,8 @@ async fn assert_protects_only_its_host(mut site: Site, gateway: &Workload) -> (S
         .apply([resource("VirtualService", "default", "shop", spec)]);
     let pod = site.pod(gateway).await;
     site.assert_protects(&pod).await;
+
+    // Without a key, the other team's host passes, and each spelling of ours gets 400.
     let without_key = |host: &str| Request::post("/payments").authority(host);
     assert!(
         ask(&pod, Protocol::Http1, &without_key("shop.example.com"))
@@ -50,6 +57,7 @@ async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing(
     let site = site_with(file("istio/envoyfilter-embedded")).await;
     let (site, pod) = assert_protects_only_its_host(site, &edge_gateway()).await;
 
+    // The gateway's own retries repeat no request that has reached the service. 14 is UNAVAILABLE.
     for reply in [
         Reply::echo(503),
         Reply::echo(200).header("grpc-status", "14"),
@@ -60,7 +68,8 @@ async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing(
         ask(&pod, Protocol::Http1, &payment(&key)).await;
         assert_eq!(site.origin.executions_of(&key), 1);
     }
-    // A pod of the service has ended, and is still among the endpoints.
+
+    // They do hide a pod of the service that has ended, and is still among the endpoints.
     let ended = Port::new();
     pod.set_endpoints(SERVICE, &[ended.addr(), site.origin.addr()])
         .await;
@@ -78,6 +87,8 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
     let redis = Redis::start().await;
     let gateway = workload(Role::Gateway).patched(&file("istio/gateway-drain")[0]);
     let site = linked_site(file("istio/envoyfilter-redis"), &redis).await;
+
+    // With the patch, a gateway that stops has longer to finish than any route's timeout.
     let configuration = translate(&site.cluster, &gateway);
     assert!(
         configuration
@@ -87,7 +98,8 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
     );
     assert!(configuration.time_to_finish() > Duration::from_secs(15));
 
-    // The file's other way to Redis: Istio's own cluster.
+    // A second site takes the file's other way to Redis: Istio's own cluster in place of the
+    // file's. Both sites share Redis and the service.
     let mut in_mesh = file("istio/envoyfilter-redis");
     let patches = in_mesh[0]["spec"]["configPatches"].as_array_mut().unwrap();
     patches.retain(|patch| patch["patch"]["value"]["name"] != "idempotency-redis");
@@ -106,6 +118,8 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
         other_site.pod(&gateway)
     );
     site.assert_protects(&first).await;
+    // The first pod stops in good order, and the second is killed during a payment. The third gets
+    // their retries.
     site.roll_out(first, &third).await;
     assert_cut_off_payment_runs_once(&site, &redis, second, &third).await;
 }
@@ -117,7 +131,7 @@ async fn the_plugins_protect_a_gateway_and_compare_bodies() {
     }
 }
 
-/// The file of 0.2.0 has `mode: SERVER`.
+/// The file of 0.2.0 has `mode: SERVER`, which selects no gateway, so nothing protects the payment.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
     let site = site_with(json!(documents_of(
@@ -131,6 +145,7 @@ async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
             .iter()
             .all(|name| !name.contains("idempotency"))
     );
+
     let (pod, key) = (site.pod(&gateway).await, unique_key());
     for _ in 0..2 {
         assert!(ask(&pod, Protocol::Http1, &payment(&key)).await.ran());
@@ -140,6 +155,7 @@ async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_pod_that_cannot_download_the_module_runs_nothing() {
+    // Each file with the status that a request gets while the module is missing.
     for (name, status) in [
         ("istio/envoyfilter-embedded", 500),
         ("istio/wasmplugin", 403),

@@ -1,4 +1,7 @@
 //! Runs `envoy/istio/` and `envoy/envoy-gateway/` in the model of their control planes.
+//!
+//! A *site* is a modelled cluster with the service and its routes, and a `Proxy` is a real Envoy in
+//! it. `docs/dev/control-planes.md` says what the model knows.
 
 mod envoy_gateway;
 mod istio;
@@ -22,6 +25,7 @@ async fn site_with(resources: Value) -> Site {
     site
 }
 
+/// The resources of `envoy/NAME.yaml`, as a list.
 fn file(name: &str) -> Value {
     json!(documents_of(&format!("envoy/{name}.yaml")))
 }
@@ -54,6 +58,8 @@ async fn native_file(name: &str, redis: &Redis) -> Value {
         &format!("rediss://idempotency@{REDIS_HOST}:6379"),
         &format!("redis://idempotency@{}", redis.addr()),
     );
+    // Its timeout must tolerate a busy machine. Envoy Gateway's file has the configuration as YAML,
+    // and Istio's as JSON text.
     match resources.pointer_mut("/1/spec/dynamicModule/0/config/store/redis") {
         Some(store) => store["timeout"] = json!("8s"),
         None => replace_text(
@@ -70,6 +76,8 @@ async fn assert_cut_off_payment_runs_once(site: &Site, redis: &Redis, old: Proxy
     let running = site.running(&old).await;
     old.drain().await;
     old.kill();
+
+    // The test ends the lease in Redis, so that it needn't wait for it.
     let (keys, server) = (
         redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await,
         redis.blocking(),
@@ -80,6 +88,7 @@ async fn assert_cut_off_payment_runs_once(site: &Site, redis: &Redis, old: Proxy
         .collect();
     assert_eq!(in_flight.len(), 1);
     server.end_lease(in_flight[0]);
+
     let (retry, _) = ask_until_decided(other, Protocol::Http1, &running.request).await;
     assert_eq!(
         (retry.status, site.origin.executions_of(&running.key)),

@@ -1,4 +1,8 @@
 //! The rows of `docs/dev/control-planes.md` by which a resource silently does less than it says. No Envoy runs here.
+//!
+//! The modelled cluster has a gateway in `istio-system`. The sidecar of the service `payments`, the
+//! waypoint `waypoint` and Envoy Gateway's `eg` are in `default`. Istio applies the resources of
+//! `istio-system` to all namespaces.
 
 use serde_json::{Value, json};
 
@@ -10,6 +14,7 @@ use super::{IMAGE, file, site_with};
 
 const ISTIO: [Role; 3] = [Role::Gateway, Role::Sidecar, Role::Waypoint];
 
+/// What the control plane gives a proxy of this role, once the cluster has these resources.
 async fn configuration(role: Role, resources: Value) -> Configuration {
     translate(&site_with(resources).await.cluster, &workload(role))
 }
@@ -35,6 +40,8 @@ fn order(configuration: &Configuration) -> String {
 
 #[tokio::test]
 async fn istio_inserts_a_plugin_by_namespace_selector_target_and_mode() {
+    // Each row has a plugin's namespace, its spec, and whether a gateway, a sidecar and a waypoint
+    // get it.
     #[rustfmt::skip]
     let cases = [
         ("istio-system", json!({}), [true, true, false]),
@@ -60,6 +67,7 @@ async fn istio_inserts_a_plugin_by_namespace_selector_target_and_mode() {
 
 #[tokio::test]
 async fn istio_orders_plugins_by_phase_and_priority_and_only_a_waypoint_has_them_behind_cors() {
+    // The four plugins below are authz, high, low and plain. The other filters are Istio's own.
     #[rustfmt::skip]
     let cases = [
         (Role::Sidecar, json!({}), "authz rbac high low plain fault cors router"),
@@ -83,6 +91,8 @@ async fn istio_orders_plugins_by_phase_and_priority_and_only_a_waypoint_has_them
 #[tokio::test]
 async fn a_waypoint_takes_inbound_patches_and_references_only_through_its_gateway() {
     const STORE: &str = "store.default.svc.cluster.local";
+    // Each row has the EnvoyFilter's target and context, whether its patch applies, and whether the
+    // service that it references gets a cluster.
     for (targets, context, is_patched, has_cluster) in [
         (target("Gateway", "waypoint"), "SIDECAR_INBOUND", true, true),
         (target("Gateway", "waypoint"), "WAYPOINT", false, true),
@@ -128,18 +138,22 @@ async fn envoy_gateway_takes_one_wasm_list_and_the_oldest_client_policy() {
     };
 
     let mut resources = file("envoy-gateway/embedded");
-    // This takes the place of the file's patch policy.
+    // The Gateway gets a Wasm list of its own, in place of the file's patch policy.
     resources[2] = of_gateway("EnvoyExtensionPolicy", json!({"wasm": wasm}));
+    // It also gets an empty client policy, which is older than that of the native file.
     resources.as_array_mut().unwrap().extend([
         of_gateway("ClientTrafficPolicy", json!({})),
         file("envoy-gateway/native")[2].take(),
     ]);
 
     let made = configuration(Role::EnvoyGateway, resources).await;
+    // Only the route's Wasm list is in the chain.
     assert_eq!(
         order(&made),
         "rbac compressor wasm/envoyextensionpolicy/default/idempotency/wasm/0 router"
     );
+
+    // The empty policy wins, so the buffer has Envoy Gateway's default.
     assert_eq!(
         made.listener()["per_connection_buffer_limit_bytes"],
         32 << 10

@@ -1,11 +1,14 @@
 //! Request bodies that are malformed or costly to parse.
+//!
+//! The *canary* is a payment from before the bad input, which must still be replayed after it.
 
 use serde_json::json;
 
 use super::Canary;
 use testkit::*;
 
-/// A rule that compares values compares these byte by byte, or refuses them.
+/// A rule that compares JSON and forms as values falls back to the bytes of a body that it can't
+/// parse.
 #[tokio::test(flavor = "multi_thread")]
 async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
     const JSON: &str = "application/json";
@@ -24,6 +27,9 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
 
     let part = "--b\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n1";
     let members: Vec<String> = (0..1_000_000).map(|at| format!("\"{at}\":0")).collect();
+
+    // Each row has a name, a content type, a body, and a suffix that makes it another request. A
+    // space does so only if bytes are compared. The last two bodies are values.
     #[rustfmt::skip]
     let rows = [
         ("not JSON", JSON, "{".to_owned(), "{ "),
@@ -65,6 +71,7 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
         assert_eq!(origin.executions_of(&key), 1, "{what}");
     }
 
+    // Each request with a body that is no value counts as a fallback.
     let is_value = |what: &str| matches!(what, "a large exponent" | "a long number");
     let no_values = rows.iter().filter(|(what, ..)| !is_value(what)).count() as u64;
     // The canary's bodies name no type.

@@ -1,4 +1,7 @@
 //! Configurations that are malformed, or that come as another type of message.
+//!
+//! The *canary* is a payment from before the bad input, which must still be replayed after it.
+//! Envoy logs "Function: proxy_on_" when a VM crashes.
 
 use serde_json::{Value, json};
 
@@ -70,6 +73,7 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
     }
     canary.check_at_the_end(&envoy).await;
 
+    // A good configuration is still accepted afterwards.
     envoy
         .reload_listener(plugin_with(json!({"max_response_body_bytes": 1000})))
         .await
@@ -103,6 +107,7 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
             "{again:?}"
         );
 
+        // The status for a mismatch and both limits apply as configured.
         #[rustfmt::skip]
         let cases = [
             (request.clone().header("content-type", "a/b"), 409, "mismatch"),

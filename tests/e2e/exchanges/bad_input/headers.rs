@@ -1,4 +1,7 @@
 //! Request headers that are not UTF-8, too many or too long.
+//!
+//! None may *trap*, that is crash, the filter's VM. The *canary* is a payment from before the bad
+//! input, which must still be replayed after it.
 
 use serde_json::{Value, json};
 
@@ -18,6 +21,8 @@ async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
 /// The SDK's own getters trap on such bytes; the filter's must not, in whatever header they come.
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
+    // The filter reads headers for the fingerprint, and for three kinds of scope: `x-account-id` by
+    // default, `authorization` below `/auth`, and a property below `/property`.
     let mut plugin = plugin_with(json!({"fingerprint": {"headers": ["content-type", "x-listed"]}}));
     let rules = plugin["rules"].as_array_mut().unwrap();
     let mut other = |path: &str, scope: Value| {
@@ -43,6 +48,7 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
     ];
     for proto in Protocol::BOTH {
         for value in values {
+            // In an ordinary header, such bytes change nothing.
             for name in [
                 "x-any",
                 "x-listed",
@@ -167,6 +173,7 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
 async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
     let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
     let mut plugin = plugin_with(json!({}));
+    // If the filter missed the key, this rule would let the request pass, and run twice.
     let pass = rule_for("pass", json!({"scope": "shared", "missing_key": "pass"}));
     plugin["rules"].as_array_mut().unwrap().insert(0, pass);
     let limits = json!({"max_request_headers_kb": 4096, "common_http_protocol_options": {"max_headers_count": 5000}});
@@ -175,6 +182,7 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
     let canary = Canary::new(&envoy).await;
 
     for proto in Protocol::BOTH {
+        // Each row has a path, a number of headers, and the length of each value.
         for (path, lines, length) in [
             ("/pay", 1500, 10),
             ("/pass", 1500, 10),

@@ -1,4 +1,6 @@
-//! Random requests.
+//! Random requests from fixed seeds never *trap*, that is crash, the filter's VM, and get no 5xx.
+//!
+//! The *canary* is a payment from before the bad input, which must still be replayed after it.
 
 use std::time::Duration;
 
@@ -13,6 +15,7 @@ const ROUNDS: usize = 300;
 /// The canary is checked after this many rounds.
 const CHECK_EVERY: usize = 50;
 
+/// Pieces that mean something to a parser of keys, paths or framing.
 const FRAGMENTS: [&[u8]; 24] = [
     b"",
     b" ",
@@ -59,6 +62,7 @@ fn noise(rng: &mut Rng, pieces: usize) -> Vec<u8> {
     noise
 }
 
+/// The headers that get random values.
 const NAMES: [&str; 18] = [
     "idempotency-key",
     "x-account-id",
@@ -80,6 +84,8 @@ const NAMES: [&str; 18] = [
     "cookie",
 ];
 
+/// Two rules that read much of a request, with a body limit and a timeout that some requests
+/// exceed.
 fn fuzzed_plugin() -> Value {
     let mut plugin = plugin_with(json!({
         "match": {"methods": ["POST", "PATCH", "PUT"]}, "body_timeout": "50ms", "max_request_body_bytes": 2500,
@@ -107,6 +113,7 @@ async fn random_http1_requests_never_trap_the_filter() {
         raw.extend(noise(&mut rng, 6));
         raw.extend_from_slice(b" HTTP/1.1\r\nhost: api.example.com\r\n");
 
+        // Most requests have a caller and a key. There are only 40 keys, so they repeat.
         if !rng.one_in(4) {
             raw.extend_from_slice(b"x-account-id: alice\r\n");
         }
@@ -120,6 +127,8 @@ async fn random_http1_requests_never_trap_the_filter() {
             raw.extend_from_slice(b"\r\n");
         }
 
+        // The body is absent (0), of a declared length (1), chunked and at times broken (2), or cut
+        // short (3).
         let length = rng.below(3000);
         let body = rng.bytes(length);
         let framing = rng.below(4);
@@ -181,6 +190,7 @@ async fn random_http1_requests_never_trap_the_filter() {
         }
     }
 
+    // Most rounds must get an answer, or the test would show little.
     assert!(answered > 200, "{answered}");
     canary.check_at_the_end(&envoy).await;
 }
@@ -275,6 +285,7 @@ async fn random_http2_requests_never_trap_the_filter() {
         }
     }
 
+    // Of the 300 rounds, about 200 send a whole request, and about 50 reset it.
     assert!(answered > 120 && reset > 20, "{answered} {reset}");
     canary.check_at_the_end(&envoy).await;
 }

@@ -1,14 +1,19 @@
 //! Responses of the service that are malformed or oversized.
+//!
+//! The default rule covers every POST. The *canary* is a payment from before the bad input, which
+//! must still be replayed after it. To *trap* is to crash the filter's VM.
 
 use serde_json::json;
 
 use super::Canary;
 use testkit::*;
 
-/// Responses that can't be kept are delivered as they are, and never run again.
+/// No strange response runs twice. Its retry gets a replay, 409 if the response was too large to
+/// keep, or 424 if it was broken.
 #[tokio::test(flavor = "multi_thread")]
 async fn strange_responses_never_trap_and_never_run_twice() {
     let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
+    // Envoy itself must accept more and larger headers than a replay may have.
     let cluster = json!({"typed_extension_protocol_options": {
         "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
             "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
@@ -24,6 +29,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
         .await;
     let canary = Canary::new(&envoy).await;
 
+    // A replay may have 1,000 headers and about 1 MB of them. Only `fitting` is within both bounds.
     let many: String = (0..1500)
         .map(|nth| format!("x-many-{nth}: v\r\n"))
         .collect();
@@ -35,16 +41,19 @@ async fn strange_responses_never_trap_and_never_run_twice() {
     let ok = "HTTP/1.1 200 OK\r\n";
     // Each row has a name, the response's bytes, and the status that a retry gets.
     let rows: Vec<(&str, Vec<u8>, u16)> = vec![
+        // Bytes that are not UTF-8 are replayed.
         ("bytes", [ok.as_bytes(), b"x-b: a\xffb\r\nx-b: \x80\r\ncontent-type: \xfe\r\ncontent-length: 2\r\n\r\n\xff\xfe"].concat(), 200),
         ("location", [ok.as_bytes(), b"location: /\xff\r\netag: \xff\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
         ("server", [ok.as_bytes(), b"server: \xff\r\ncontent-type: text/plain\r\ncontent-length: 1\r\n\r\n\xff"].concat(), 200),
         ("cors", [ok.as_bytes(), b"access-control-allow-origin: \xff\r\nconnection: x-\xff, close\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
         ("reason", b"HTTP/1.1 200 \xff\xfe\r\ncontent-length: 0\r\n\r\n".to_vec(), 200),
         ("refusal", [ok.as_bytes(), b"x-idempotency-refusal: \xff\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
+        // Heads near and above the bounds.
         ("fitting", format!("{ok}{fitting}content-length: 4\r\n\r\nbody").into_bytes(), 200),
         ("locations", format!("{ok}{locations}content-length: 4\r\n\r\nbody").into_bytes(), 409),
         ("many", format!("{ok}{many}content-length: 4\r\n\r\nbody").into_bytes(), 409),
         ("large", format!("{ok}{large}content-length: 4\r\n\r\nbody").into_bytes(), 409),
+        // An unknown 2xx is a success. The rest are failures.
         ("status", b"HTTP/1.1 299 Odd\r\ncontent-length: 4\r\n\r\nbody".to_vec(), 299),
         ("huge-status", b"HTTP/1.1 999 Odd\r\ncontent-length: 0\r\n\r\n".to_vec(), 424),
         ("garbage", b"\xff\xff\xff\xff\r\n\r\n".to_vec(), 424),
@@ -53,6 +62,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
     ];
 
     for (name, bytes, retry) in rows {
+        // That response says `connection: close`.
         origin.set(RawReply::new(
             &bytes,
             if name == "cors" {

@@ -2,6 +2,9 @@
 //!
 //! - A bug costs one request, not one worker's VM; it is counted as `panics`.
 //! - A wrong configuration, or none, is refused by Envoy.
+//!
+//! The build with test hooks provokes what Envoy hardly does by itself. To *trap* is to crash the
+//! VM.
 
 use serde_json::json;
 
@@ -17,6 +20,7 @@ async fn header_maps_that_are_not_there_never_trap() {
         .await;
     for proto in Protocol::BOTH {
         let key = unique_key();
+        // This header makes the filter ask Envoy for maps and buffers that don't exist.
         let request = Request::post("/pay")
             .key(&key)
             .header("x-test-fault", "absent")
@@ -46,6 +50,7 @@ async fn a_plugin_without_a_configuration_refuses_every_request() {
     let builder = Envoy::builder()
         .wasm(Wasm::TestHooks)
         .origin_addr(origin.addr());
+    // The role makes the plugin act as if it had got no configuration.
     let envoy = builder
         .plugin(json!("{\"test_role\":\"unconfigured\"}"))
         .start()

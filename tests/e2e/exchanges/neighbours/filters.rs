@@ -18,6 +18,7 @@ pub const DELAYING: [&str; 5] = [
     "fault",
 ];
 
+/// Each neighbour with its name.
 pub fn all() -> Vec<(&'static str, Value)> {
     let authorizer = json!({"server_uri": {"uri": "http://authorizer", "cluster": AUTHORIZER, "timeout": "30s"}});
     let keys = r#"{"keys":[{"kty":"oct","alg":"HS256","k":"MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY"}]}"#;
@@ -89,6 +90,7 @@ pub fn bandwidth_limit() -> Value {
     http_filter("bandwidth_limit.v3.BandwidthLimit", settings)
 }
 
+/// An `ext_proc` filter that sends both bodies to the processor in this mode.
 fn ext_proc(body_mode: &str) -> Value {
     let is_duplex = body_mode == "FULL_DUPLEX_STREAMED";
     let trailer_mode = if is_duplex { "SEND" } else { "SKIP" };

@@ -1,4 +1,8 @@
 //! Each of Envoy's common filters in front of the module and behind it, compared with the same chain without the module.
+//!
+//! Such a filter is a *neighbour*, and a *chain* is a pair of listeners with it: one with the
+//! module, and one without. Through both, a client must get the same response, and with the module
+//! its retry must get the replay.
 
 mod filters;
 mod processor;
@@ -51,6 +55,7 @@ fn responses() -> Vec<(&'static str, Reply)> {
     ]
 }
 
+/// A rule for each kind of execution, below `/inline/`, `/detached/` and `/detached_direct/`.
 fn plugin(commit: &str) -> Value {
     let rules = EXECUTIONS.map(|execution| {
         let mut rule = rule_for(
@@ -74,8 +79,10 @@ fn plugin(commit: &str) -> Value {
 /// What varies around a neighbour.
 #[derive(Clone, Copy, Debug)]
 struct Setting {
+    /// Whether the neighbour stands between the module and the router.
     is_behind: bool,
     has_small_buffers: bool,
+    /// Whether Envoy holds the request for the module, or a body reader does.
     body_way: BodyWay,
     /// Only with Redis does the module hold a response, and answer outside a stream's callbacks.
     store: Store,
@@ -146,12 +153,14 @@ struct Content {
     status: u16,
     content_type: Option<String>,
     body: Vec<u8>,
+    /// The values of `x-sum` and `grpc-status`.
     trailers: [Option<String>; 2],
 }
 
 impl Content {
     fn of(response: &Response) -> Self {
         const GZIP_HEADER_BYTES: usize = 10;
+        // A compressed body is compared unpacked.
         let body = match response.header("content-encoding") {
             Some(_) => miniz_oxide::inflate::decompress_to_vec(
                 response.body.get(GZIP_HEADER_BYTES..).unwrap_or_default(),
@@ -256,6 +265,7 @@ async fn compare(
         ));
     }
 
+    // Envoy can't replay trailers without a body, and only the inline rule keeps event streams.
     let is_never_kept = path.ends_with("only-trailers")
         || (path.ends_with("events") && !path.starts_with("/inline"));
     let is_refused = retry.header(REFUSAL) == Some("response-not-kept");
@@ -275,6 +285,7 @@ fn cases(origin: &Origin) -> Vec<(Protocol, String)> {
         for (column, (name, reply)) in responses().into_iter().enumerate() {
             let path = format!("/{execution}/{name}");
             origin.respond(&path, reply);
+            // The protocols alternate like the squares of a chessboard. gRPC needs HTTP/2.
             let is_http2 = name.ends_with("grpc") || (row + column) % 2 == 0;
             cases.push((
                 if is_http2 {
@@ -324,6 +335,7 @@ async fn check(chains: Vec<Chain>) {
         tasks.spawn(async move {
             let mut faults = Vec::new();
             for (proto, path) in cases {
+                // Only a large response in small buffers may fail without the module.
                 let may_overflow =
                     path.contains("large") && with.per_connection_buffer_limit_bytes.is_some();
                 let fault = match compare(addrs, &origin, proto, &path).await {
@@ -370,6 +382,7 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
                 continue;
             }
 
+            // Store and way alternate, so that four chains do for a neighbour in place of sixteen.
             let is_odd = has_small_buffers ^ (at % 2 == 1);
             let body_way = if is_odd ^ is_behind {
                 BodyWay::Reader
@@ -395,7 +408,8 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
     check(chains).await;
 }
 
-/// Such a filter has emptied replays, and with small buffers crashed Envoy, so it meets every store and size.
+/// Such a filter can empty a replay, or crash an Envoy with small buffers, so it meets every store
+/// and size.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_filter_that_delays_bodies_behind_the_module_leaves_its_replies_whole() {
     let chains = Store::EACH.into_iter().flat_map(|store| {

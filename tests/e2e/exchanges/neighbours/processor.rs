@@ -1,4 +1,7 @@
 //! A server for Envoy's `ext_proc` filter that changes nothing.
+//!
+//! For each request, Envoy opens a gRPC stream, and asks one question about each head, part of a
+//! body, and trailers.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use h2::server::SendResponse;
@@ -47,6 +50,7 @@ pub fn start() -> Server {
     })
 }
 
+/// Answers the questions of one stream. Returns `None` if that breaks.
 async fn serve(
     request: http::Request<h2::RecvStream>,
     mut response: SendResponse<Bytes>,
@@ -63,6 +67,7 @@ async fn serve(
         let data = data.ok()?;
         questions.flow_control().release_capacity(data.len()).ok()?;
         unread.extend(data);
+        // A whole message has arrived: a flag, four bytes of length, and the content.
         while let Some(length) = unread
             .get(1..PREFIX)
             .map(|mut length| length.get_u32() as usize)
@@ -84,10 +89,12 @@ async fn serve(
         .ok()
 }
 
-/// Returns a `ProcessingResponse`.
+/// Returns a `ProcessingResponse`, whose fields 1 to 6 answer the six kinds of question. An empty
+/// answer changes nothing.
 fn answer(question: Question, is_duplex: bool) -> Vec<u8> {
     let of_body = |part: Part| {
         if is_duplex {
+            // The part goes back as `response.body_mutation.streamed_response`.
             field(1, field(3, field(3, part.encode_to_vec())))
         } else {
             vec![]
