@@ -2,31 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use testkit::documents_of;
 use testkit::files::{project, read};
 
 use crate::schema::{mistakes, validator};
 
-#[test]
-fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
-    let compose = documents_of("deploy/compose.yaml").remove(0);
-    let validator = validator("tests/schemas/compose-spec.json");
-    assert_eq!(mistakes(&validator, &compose), Vec::<String>::new());
-
-    // The schema can refuse something.
-    let mut misspelt = compose.clone();
-    misspelt["services"]["envoy"]["volume"] = json!([]);
-    assert!(!mistakes(&validator, &misspelt).is_empty());
-
-    let version = read(".envoy-version");
+/// Asserts that each volume is a named one, or a file of the repository that is mounted read-only.
+/// Returns those files.
+fn check_services(compose: &Value) -> BTreeSet<String> {
     let services = compose["services"].as_object().unwrap();
-    assert_eq!(
-        services["envoy"]["image"],
-        format!("envoyproxy/envoy:v{}", version.trim())
-    );
-
-    // A volume is a file of the repository, mounted read-only, or a named volume.
     let mut mounted = BTreeSet::new();
     for (name, service) in services {
         for volume in service["volumes"].as_array().into_iter().flatten() {
@@ -55,15 +40,32 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
         }
 
         // A service depends only on services of this file.
-        for other in service["depends_on"].as_object().into_iter().flatten() {
-            assert!(
-                services.contains_key(other.0),
-                "{name}: no service {}",
-                other.0
-            );
+        for (other, _) in service["depends_on"].as_object().into_iter().flatten() {
+            assert!(services.contains_key(other), "{name}: no service {other}");
         }
     }
+    mounted
+}
 
+#[test]
+fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
+    let compose = documents_of("deploy/compose.yaml").remove(0);
+    let validator = validator("tests/schemas/compose-spec.json");
+    assert_eq!(mistakes(&validator, &compose), Vec::<String>::new());
+
+    // The schema can refuse something.
+    let mut misspelt = compose.clone();
+    misspelt["services"]["envoy"]["volume"] = json!([]);
+    assert!(!mistakes(&validator, &misspelt).is_empty());
+
+    let version = read(".envoy-version");
+    let services = compose["services"].as_object().unwrap();
+    assert_eq!(
+        services["envoy"]["image"],
+        format!("envoyproxy/envoy:v{}", version.trim())
+    );
+
+    let mounted = check_services(&compose);
     let expected = [
         "deploy/envoy.yaml",
         "deploy/payments.py",

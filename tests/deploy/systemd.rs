@@ -40,15 +40,15 @@ fn the_systemd_unit_is_valid_and_hardened() {
     let service = |key: &str| -> Vec<&str> {
         lines
             .iter()
-            .filter(|line| line.0 == "Service" && line.1 == key)
-            .map(|line| line.2.as_str())
+            .filter(|(section, name, _)| section == "Service" && name == key)
+            .map(|(.., value)| value.as_str())
             .collect()
     };
 
     assert_eq!(
         lines
             .iter()
-            .map(|line| line.0.as_str())
+            .map(|(section, ..)| section.as_str())
             .collect::<BTreeSet<_>>(),
         ["Install", "Service", "Unit"].into()
     );
@@ -85,7 +85,11 @@ fn the_systemd_unit_is_valid_and_hardened() {
         assert!(execute_seconds < seconds && seconds < stop_seconds);
     }
 
-    // `systemd-analyze` wants the programs to exist, so the copy that it checks names `/bin/sh`.
+    assert_systemd_accepts(&text);
+}
+
+/// `systemd-analyze` wants the programs to exist, so the copy that it checks names `/bin/sh`.
+fn assert_systemd_accepts(text: &str) {
     let folder = tempfile::tempdir().unwrap();
     let copy = folder.path().join("envoy-idempotency.service");
     let verify = |text: &str| {
@@ -103,7 +107,7 @@ fn the_systemd_unit_is_valid_and_hardened() {
             String::from_utf8_lossy(&output.stderr).into_owned(),
         )
     };
-    assert_eq!(verify(&text), (true, String::new()));
+    assert_eq!(verify(text), (true, String::new()));
 
     // It does find a mistake.
     let (_, complaint) = verify(&text.replace("ProtectSystem=strict", "ProtectSystme=strict"));

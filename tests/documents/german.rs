@@ -25,7 +25,7 @@ fn each_german_page_has_the_code_of_its_original() {
         let named = |folder| {
             english
                 .iter()
-                .find(|it| it.path == Path::new("docs").join(folder).join(name))
+                .find(|original| original.path == Path::new("docs").join(folder).join(name))
         };
         let original = ["start", "guides", "reference"]
             .into_iter()

@@ -23,10 +23,15 @@ pub fn is_path(word: &str) -> bool {
     FOLDERS.iter().any(|folder| word.starts_with(folder))
 }
 
+/// The parts of a text that stand between backticks.
+fn in_backticks(text: &str) -> impl Iterator<Item = &str> {
+    text.split('`').skip(1).step_by(2)
+}
+
 #[test]
 fn every_file_that_is_named_exists() {
     for (path, text) in documents() {
-        for word in text.split('`').skip(1).step_by(2) {
+        for word in in_backticks(&text) {
             if is_path(word) && !word.contains([' ', '*', '<', '$']) {
                 // A test is named as `file::function`.
                 let file = word.split("::").next().unwrap();
@@ -139,16 +144,13 @@ fn every_row_of_the_evidence_cites_a_test() {
             .rsplit(" | ")
             .next()
             .unwrap();
-        assert!(
-            last_cell.split('`').skip(1).step_by(2).any(is_path),
-            "{page}: {row}"
-        );
+        assert!(in_backticks(last_cell).any(is_path), "{page}: {row}");
     }
 }
 
 /// The tests that a text names, as `file::function`.
 fn named_tests(text: &str) -> impl Iterator<Item = (&str, &str)> {
-    text.split('`').skip(1).step_by(2).filter_map(|word| {
+    in_backticks(text).filter_map(|word| {
         let (file, name) = word.split_once("::")?;
         file.ends_with(".rs").then_some((file, name))
     })

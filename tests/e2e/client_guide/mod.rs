@@ -309,195 +309,218 @@ fn answered(outcome: &Value) -> (u64, bool) {
     )
 }
 
+/// What [`answered`] gives for the service's own 201, and for its replay.
+const FIRST_ANSWER: (u64, bool) = (201, false);
+const REPLAY: (u64, bool) = (201, true);
+
+fn created() -> Reply {
+    Reply::status(201).chunk("paid")
+}
+
+/// Lets the service hold the requests below `path` until the barrier is open.
+fn hold(origin: &Origin, path: &str) -> Barrier {
+    let barrier = Barrier::new();
+    origin.on(path, Behaviour::Barrier(barrier.clone(), created()));
+    barrier
+}
+
+/// Waits until Envoy has answered a try of this intent with this status.
+async fn wait_for_refusal(envoy: &Envoy, intent: &Intent, status: u16) {
+    let start = format!("{status} ");
+    let is_refusal = |line: &str| line.starts_with(&start) && line.ends_with(&intent.path);
+    envoy.wait_access_log(is_refusal, PATIENCE).await;
+}
+
+/// The service's replies for [`tells_the_outcomes_apart`].
+fn script_each_outcome(origin: &Origin) {
+    let fails_once = |status| Behaviour::Sequence(vec![Reply::status(status), created()]);
+    origin.respond("/inline/plain", created());
+    origin.on("/inline/busy", fails_once(503));
+    origin.on("/inline/broken", fails_once(500));
+    origin.respond("/inline/large", Reply::status(201).chunk(vec![b'x'; 100]));
+}
+
+/// A client tells an answer, a rejection and an unsettled outcome apart.
+async fn tells_the_outcomes_apart(language: &Language, envoy: &Envoy, origin: &Origin) {
+    let at = |path: &str| Intent::new(envoy.addr(), path);
+    let runs = |intent: &Intent| origin.executions_of(&intent.key);
+    let name = language.name();
+    let plain = at("/inline/plain");
+    let busy = at("/inline/busy");
+    let broken = at("/inline/broken");
+    let large = at("/inline/large");
+    let nobody = Intent {
+        account: None,
+        ..at("/inline/plain")
+    };
+
+    let intents = [&plain, &busy, &broken, &large, &nobody].map(Intent::clone);
+    let outcomes = language.send_all(&intents).await;
+    let [of_plain, of_busy, of_broken, of_large, of_nobody] = outcomes.as_slice() else {
+        panic!("{name}: {outcomes:?}")
+    };
+    assert_eq!(answered(of_plain), FIRST_ANSWER, "{name}");
+    // A 503 was not processed, so it runs again. A 500 may have been, so it does not.
+    assert_eq!(
+        (answered(of_busy), runs(&busy)),
+        (FIRST_ANSWER, 2),
+        "{name}"
+    );
+    assert_eq!(
+        (of_broken, runs(&broken)),
+        (&json!({"unsettled": "failed"}), 1),
+        "{name}"
+    );
+    assert_eq!(answered(of_large), FIRST_ANSWER, "{name}");
+    assert_eq!(
+        (of_nobody, runs(&nobody)),
+        (&json!({"rejected": "invalid-scope"}), 0),
+        "{name}"
+    );
+
+    resends_run_nothing(language, origin, &plain, &large).await;
+}
+
+/// Sends the keys of two finished intents again, as after a crash of the client. The response of
+/// `large` was too large to keep.
+async fn resends_run_nothing(language: &Language, origin: &Origin, plain: &Intent, large: &Intent) {
+    let runs = |intent: &Intent| origin.executions_of(&intent.key);
+    let name = language.name();
+    let again = Intent {
+        resent: true,
+        ..plain.clone()
+    };
+    let other = Intent {
+        body: "amount=2",
+        ..plain.clone()
+    };
+    let unsure = Intent {
+        resent: true,
+        ..other.clone()
+    };
+
+    let outcomes = language
+        .send_all(&[again, other, unsure, large.clone()])
+        .await;
+    let [of_again, of_other, of_unsure, of_large] = outcomes.as_slice() else {
+        panic!("{name}: {outcomes:?}")
+    };
+    assert_eq!(
+        (answered(of_again), &of_again["content"]),
+        (REPLAY, &json!("paid")),
+        "{name}"
+    );
+    // Another body under the key is the client's mistake, unless it cannot know what it sent.
+    assert_eq!(*of_other, json!({"rejected": "mismatch"}), "{name}");
+    assert_eq!(*of_unsure, json!({"unsettled": "mismatch"}), "{name}");
+    assert_eq!(
+        *of_large,
+        json!({"unsettled": "response-not-kept"}),
+        "{name}"
+    );
+    assert_eq!((runs(plain), runs(large)), (1, 1), "{name}");
+}
+
+/// A client that is refused as in flight comes back, and gets the replay.
+async fn waits_for_a_running_request(language: &Language, envoy: &Envoy, origin: &Origin) {
+    let name = language.name();
+    let intent = Intent::new(envoy.addr(), format!("/inline/held/{name}"));
+    let barrier = hold(origin, &intent.path);
+
+    // The first request is another process's, and still runs.
+    let request = Request::post(&intent.path)
+        .authority(&intent.to.to_string())
+        .key(&intent.key)
+        .body(intent.body);
+    let running = tokio::spawn(burst(intent.to, Protocol::Http1, vec![request]));
+    origin.wait_executions_of(&intent.key, 1, PATIENCE).await;
+
+    let (outcome, ()) = tokio::join!(language.send(&intent), async {
+        wait_for_refusal(envoy, &intent, 409).await;
+        barrier.open();
+    });
+    assert_eq!(answered(&outcome), REPLAY, "{name}");
+    let first = running.await.unwrap().pop().unwrap().unwrap();
+    assert_eq!(first.status, 201, "{name}");
+    assert_eq!(origin.executions_of(&intent.key), 1, "{name}");
+}
+
+/// The first try times out while the service works, which goes on until a retry has got
+/// `retry_status`. Asserts that the intent runs once, and returns its outcome.
+async fn times_out(
+    language: &Language,
+    envoy: &Envoy,
+    origin: &Origin,
+    prefix: &str,
+    retry_status: u16,
+) -> Value {
+    let name = language.name();
+    let path = format!("{prefix}/{name}");
+    let barrier = hold(origin, &path);
+    // The first try must reach the service before it times out, although all the programs start at once.
+    let intent = Intent {
+        timeout: Duration::from_secs(4),
+        ..Intent::new(envoy.addr(), &path)
+    };
+
+    let (outcome, ()) = tokio::join!(language.send(&intent), async {
+        wait_for_refusal(envoy, &intent, retry_status).await;
+        barrier.open();
+    });
+
+    assert_eq!(origin.executions_of(&intent.key), 1, "{name} {path}");
+    outcome
+}
+
+/// A client that never gets an answer stops when its patience ends. It calls the service itself,
+/// which holds every request to `/stuck`.
+async fn gives_up(language: &Language, origin: &Origin) {
+    let name = language.name();
+    let intent = Intent {
+        // This exceeds the time a busy machine needs to send a request.
+        timeout: Duration::from_secs(1),
+        patience: Duration::from_secs(6),
+        ..Intent::new(origin.addr(), "/stuck")
+    };
+
+    let begin = Instant::now();
+    assert_eq!(
+        language.send(&intent).await,
+        json!({"unsettled": "no answer"}),
+        "{name}"
+    );
+    // Without the filter, every try runs.
+    assert!(
+        origin.executions_of(&intent.key) >= 2,
+        "{name}: gave up at once"
+    );
+    assert!(begin.elapsed() < PATIENCE, "{name}: did not give up");
+}
+
+/// All languages run all scenarios at once, through one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guides_clients_run_an_intent_at_most_once() {
     let folder = tempfile::tempdir().unwrap();
     let origin = Origin::start().await;
-
-    let created = || Reply::status(201).chunk("paid");
-    let fails = |status| Behaviour::Sequence(vec![Reply::status(status), created()]);
-    origin.respond("/inline/plain", created());
-    origin.on("/inline/busy", fails(503));
-    origin.on("/inline/broken", fails(500));
-    origin.respond("/inline/large", Reply::status(201).chunk(vec![b'x'; 100]));
-    let held = |path: &str| {
-        let barrier = Barrier::new();
-        origin.on(path, Behaviour::Barrier(barrier.clone(), created()));
-        barrier
-    };
-    let stuck = held("/stuck");
+    script_each_outcome(&origin);
+    let stuck = hold(&origin, "/stuck");
 
     let envoy = payments(&origin).await;
     let languages = languages(folder.path());
 
-    // A client tells an answer, a rejection and an unsettled outcome apart.
-    let tell = async |language: &Language| {
-        let at = |path: &str| Intent::new(envoy.addr(), path);
-        let runs = |intent: &Intent| origin.executions_of(&intent.key);
-        let name = language.name();
-        let (plain, busy, broken, large) = (
-            at("/inline/plain"),
-            at("/inline/busy"),
-            at("/inline/broken"),
-            at("/inline/large"),
-        );
-        let nobody = Intent {
-            account: None,
-            ..at("/inline/plain")
-        };
-
-        let first = [&plain, &busy, &broken, &large, &nobody].map(Intent::clone);
-        let first = language.send_all(&first).await;
-        assert_eq!(answered(&first[0]), (201, false), "{name}");
-        // A 503 was not processed, so it runs again. A 500 may have been, so it does not.
-        assert_eq!(
-            (answered(&first[1]), runs(&busy)),
-            ((201, false), 2),
-            "{name}"
-        );
-        assert_eq!(
-            (&first[2], runs(&broken)),
-            (&json!({"unsettled": "failed"}), 1),
-            "{name}"
-        );
-        assert_eq!(answered(&first[3]), (201, false), "{name}");
-        assert_eq!(
-            (&first[4], runs(&nobody)),
-            (&json!({"rejected": "invalid-scope"}), 0),
-            "{name}"
-        );
-
-        // Resend after a client crash. Reusing the key for another body is a client error, unless the client cannot
-        // know what it sent.
-        let again = Intent {
-            resent: true,
-            ..plain.clone()
-        };
-        let other = Intent {
-            body: "amount=2",
-            ..plain.clone()
-        };
-        let unsure = Intent {
-            resent: true,
-            ..other.clone()
-        };
-        let second = language
-            .send_all(&[again, other, unsure, large.clone()])
-            .await;
-        assert_eq!(
-            (answered(&second[0]), &second[0]["content"]),
-            ((201, true), &json!("paid")),
-            "{name}"
-        );
-        assert_eq!(second[1], json!({"rejected": "mismatch"}), "{name}");
-        assert_eq!(second[2], json!({"unsettled": "mismatch"}), "{name}");
-        assert_eq!(
-            second[3],
-            json!({"unsettled": "response-not-kept"}),
-            "{name}"
-        );
-        assert_eq!((runs(&plain), runs(&large)), (1, 1), "{name}");
-    };
-
-    let refused = async |intent: &Intent, status: &str| {
-        let line = |line: &str| line.starts_with(status) && line.ends_with(&intent.path);
-        envoy.wait_access_log(line, PATIENCE).await;
-    };
-
-    // A client that is refused as in flight comes back, and gets the replay.
-    let wait = async |language: &Language| {
-        let name = language.name();
-        // The first request is another process's, and still runs.
-        let intent = Intent::new(envoy.addr(), format!("/inline/held/{name}"));
-        let barrier = held(&intent.path);
-        let first = Request::post(&intent.path).authority(&intent.to.to_string());
-        let first = vec![first.key(&intent.key).body(intent.body)];
-        let first = tokio::spawn(burst(intent.to, Protocol::Http1, first));
-        origin.wait_executions_of(&intent.key, 1, PATIENCE).await;
-
-        let (outcome, ()) = tokio::join!(language.send(&intent), async {
-            refused(&intent, "409 ").await;
-            barrier.open();
-        });
-        assert_eq!(answered(&outcome), (201, true), "{name}");
-        assert_eq!(
-            first.await.unwrap().pop().unwrap().unwrap().status,
-            201,
-            "{name}"
-        );
-        assert_eq!(origin.executions_of(&intent.key), 1, "{name}");
-    };
-
-    // The first try times out while the service works. `status` is what a retry gets meanwhile.
-    let leave = async |language: &Language, path: &str, status: &str| {
-        let path = format!("{path}/{}", language.name());
-        let barrier = held(&path);
-        // The first try must reach the service before it times out, although all the programs start at once.
-        let intent = Intent {
-            timeout: Duration::from_secs(4),
-            ..Intent::new(envoy.addr(), &path)
-        };
-
-        let outcome = tokio::join!(language.send(&intent), async {
-            // By then its first try is over.
-            refused(&intent, status).await;
-            barrier.open();
-        });
-
-        assert_eq!(
-            origin.executions_of(&intent.key),
-            1,
-            "{} {path}",
-            language.name()
-        );
-        outcome.0
-    };
-
-    // A client that never gets an answer stops when its patience ends.
-    let give_up = async |language: &Language| {
-        // The timeout exceeds the time a busy machine needs to send a request.
-        let (timeout, patience) = (Duration::from_secs(1), Duration::from_secs(6));
-        let intent = Intent {
-            timeout,
-            patience,
-            ..Intent::new(origin.addr(), "/stuck")
-        };
-
-        let begin = Instant::now();
-        assert_eq!(
-            language.send(&intent).await,
-            json!({"unsettled": "no answer"}),
-            "{}",
-            language.name()
-        );
-        // This service is unprotected, so every attempt runs.
-        assert!(
-            origin.executions_of(&intent.key) >= 2,
-            "{}: gave up at once",
-            language.name()
-        );
-        assert!(
-            begin.elapsed() < PATIENCE,
-            "{}: did not give up",
-            language.name()
-        );
-    };
-
     all_at_once(languages.iter().map(async |language| {
         let (inline, detached, ..) = tokio::join!(
-            leave(language, "/inline/slow", "424 "),
-            leave(language, "/detached/slow", "409 "),
-            wait(language),
-            give_up(language),
-            tell(language),
+            times_out(language, &envoy, &origin, "/inline/slow", 424),
+            times_out(language, &envoy, &origin, "/detached/slow", 409),
+            waits_for_a_running_request(language, &envoy, &origin),
+            gives_up(language, &origin),
+            tells_the_outcomes_apart(language, &envoy, &origin),
         );
-        assert_eq!(
-            inline,
-            json!({"unsettled": "failed"}),
-            "{}",
-            language.name()
-        );
-        assert_eq!(answered(&detached), (201, true), "{}", language.name());
+
+        // An inline execution ends with its client. A detached one goes on, and is replayed.
+        let name = language.name();
+        assert_eq!(inline, json!({"unsettled": "failed"}), "{name}");
+        assert_eq!(answered(&detached), REPLAY, "{name}");
     }))
     .await;
     stuck.open();
@@ -527,66 +550,84 @@ fn refusals() -> Vec<(String, u16, Advice)> {
         .lines()
         .filter(|line| line.starts_with("| [`"))
         .map(|row| {
-            // The columns are the refusal as a link, its status, its gRPC status and
-            // `x-should-retry`.
             let cells: Vec<&str> = row.split('|').map(str::trim).collect();
-            let kind = cells[1].split('`').nth(1).unwrap();
-            let advice = match (kind, cells[4]) {
+            let [_, link, status, _grpc_status, should_retry, ..] = cells[..] else {
+                panic!("{row}")
+            };
+            // The link's text is the kind, in backticks.
+            let kind = link.split('`').nth(1).unwrap();
+            let advice = match (kind, should_retry) {
                 (_, "`true`") => Advice::Again,
                 ("failed" | "abandoned" | "response-not-kept", _) => Advice::Reconcile,
                 _ => Advice::Reject,
             };
-            (kind.to_owned(), cells[2].parse().unwrap(), advice)
+            (kind.to_owned(), status.parse().unwrap(), advice)
         });
     rows.collect()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_guides_clients_do_what_its_table_says() {
-    let folder = tempfile::tempdir().unwrap();
-    let origin = Origin::start().await;
-    let table = refusals();
-    assert_eq!(table.len(), 18);
-    for (kind, status, _) in &table {
-        let refusal = Reply::status(*status).header("x-idempotency-refusal", kind);
-        origin.on(
-            &format!("/{kind}/"),
-            Behaviour::Sequence(vec![refusal, Reply::status(201)]),
-        );
-    }
+/// What a client must make of the service's replies below one path.
+struct Case {
+    /// The language's name is appended to it.
+    prefix: String,
+    resent: bool,
+    outcome: Value,
+    tries: usize,
+}
 
-    // Request arrival times by path.
-    let arrivals: Arc<Mutex<HashMap<String, Vec<Instant>>>> = Arc::default();
-    let log = Arc::clone(&arrivals);
-    let asked = Behaviour::func(move |seen, nth| {
-        log.lock()
-            .unwrap()
-            .entry(seen.path)
-            .or_default()
-            .push(Instant::now());
-        let refusal = Reply::status(409)
-            .header("x-idempotency-refusal", "in-flight")
-            .header("retry-after", "1");
-        async move {
-            if nth == 1 {
-                refusal
-            } else {
-                Reply::status(201)
-            }
+impl Case {
+    fn without_retry(prefix: String, outcome: Value) -> Case {
+        Case {
+            prefix,
+            resent: false,
+            outcome,
+            tries: 1,
         }
-    });
-    origin.on("/asked/", asked);
-
-    let unknown = Reply::status(400).header("x-idempotency-refusal", "of-tomorrow");
-    origin.respond("/unknown/", unknown);
-    for status in MARKED {
-        let marked = Reply::status(status).header("idempotent-outcome", "unknown");
-        let failed = Reply::status(424).header("x-idempotency-refusal", "failed");
-        origin.on(
-            &format!("/marked/{status}/"),
-            Behaviour::Sequence(vec![marked, failed]),
-        );
     }
+
+    fn after_one_retry(prefix: String, outcome: Value) -> Case {
+        Case {
+            tries: 2,
+            ..Case::without_retry(prefix, outcome)
+        }
+    }
+}
+
+fn empty_answer(status: u16) -> Value {
+    json!({"answer": status, "content": "", "replayed": false})
+}
+
+/// Imitates one of the filter's refusals.
+fn refusal_reply(status: u16, kind: &str) -> Reply {
+    Reply::status(status).header("x-idempotency-refusal", kind)
+}
+
+/// A client follows the reference's advice for each refusal. One that it doesn't know is unsettled.
+fn refusal_cases(origin: &Origin) -> Vec<Case> {
+    let table = refusals();
+    assert_eq!(table.len(), 18, "the rows of the reference");
+
+    let mut cases = Vec::new();
+    for (kind, status, advice) in table {
+        let prefix = format!("/{kind}/");
+        let replies = vec![refusal_reply(status, &kind), Reply::status(201)];
+        origin.on(&prefix, Behaviour::Sequence(replies));
+        cases.push(match advice {
+            Advice::Again => Case::after_one_retry(prefix, empty_answer(201)),
+            Advice::Reject => Case::without_retry(prefix, json!({"rejected": kind})),
+            Advice::Reconcile => Case::without_retry(prefix, json!({"unsettled": kind})),
+        });
+    }
+
+    origin.respond("/unknown/", refusal_reply(400, "of-tomorrow"));
+    let unsettled = json!({"unsettled": "of-tomorrow"});
+    cases.push(Case::without_retry("/unknown/".to_owned(), unsettled));
+    cases
+}
+
+/// What a client makes of responses that are no refusals.
+fn status_cases(origin: &Origin) -> Vec<Case> {
+    // A first try gets the status in its path, and a retry 201. No client may follow the `location`.
     for status in AGAIN.into_iter().chain(FINAL) {
         let first = Reply::status(status).header("location", "/200/");
         origin.on(
@@ -595,61 +636,102 @@ async fn the_guides_clients_do_what_its_table_says() {
         );
     }
 
-    let at = |path: String| Intent::new(origin.addr(), path);
-    let tried = |intent: &Intent| origin.executions_of(&intent.key);
+    let mut cases = Vec::new();
+    for status in AGAIN {
+        cases.push(Case::after_one_retry(
+            format!("/{status}/"),
+            empty_answer(201),
+        ));
+    }
+    for status in MARKED {
+        let prefix = format!("/marked/{status}/");
+        let marked = Reply::status(status).header("idempotent-outcome", "unknown");
+        origin.on(
+            &prefix,
+            Behaviour::Sequence(vec![marked, refusal_reply(424, "failed")]),
+        );
+        cases.push(Case::after_one_retry(
+            prefix,
+            json!({"unsettled": "failed"}),
+        ));
+    }
+    for status in FINAL {
+        cases.push(Case::without_retry(
+            format!("/{status}/"),
+            empty_answer(status),
+        ));
+    }
+
+    // After a resend, these statuses say nothing about the earlier request.
+    for status in [401, 403, 407] {
+        let unsettled = json!({"unsettled": format!("status {status}")});
+        cases.push(Case {
+            resent: true,
+            ..Case::without_retry(format!("/{status}/"), unsettled)
+        });
+    }
+    cases
+}
+
+/// When each request has arrived, by its path.
+type Arrivals = Arc<Mutex<HashMap<String, Vec<Instant>>>>;
+
+/// A first try below `/asked/` is told to come back in a second. Each try is noted in `arrivals`.
+fn retry_after_case(origin: &Origin, arrivals: Arrivals) -> Case {
+    let asks_to_wait = Behaviour::func(move |seen, nth| {
+        arrivals
+            .lock()
+            .unwrap()
+            .entry(seen.path)
+            .or_default()
+            .push(Instant::now());
+        std::future::ready(if nth == 1 {
+            refusal_reply(409, "in-flight").header("retry-after", "1")
+        } else {
+            Reply::status(201)
+        })
+    });
+    origin.on("/asked/", asks_to_wait);
+    Case::after_one_retry("/asked/".to_owned(), empty_answer(201))
+}
+
+/// No Envoy runs here: the service imitates the filter, and counts each client's tries.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_guides_clients_do_what_its_table_says() {
+    let folder = tempfile::tempdir().unwrap();
+    let origin = Origin::start().await;
+    let arrivals = Arrivals::default();
+    let mut all_cases = refusal_cases(&origin);
+    all_cases.extend(status_cases(&origin));
+    all_cases.push(retry_after_case(&origin, Arc::clone(&arrivals)));
+
     all_at_once(languages(folder.path()).iter().map(async |language| {
         let name = language.name();
-        let mut cases: Vec<(Intent, (Value, usize))> = vec![];
-        let mut expect = |intent, outcome, tries| cases.push((intent, (outcome, tries)));
-        let answer = |status: u16| json!({"answer": status, "content": "", "replayed": false});
-
-        for (kind, _, advice) in &table {
-            let (outcome, tries) = match advice {
-                Advice::Again => (answer(201), 2),
-                Advice::Reject => (json!({"rejected": kind}), 1),
-                Advice::Reconcile => (json!({"unsettled": kind}), 1),
-            };
-            expect(at(format!("/{kind}/{name}")), outcome, tries);
-        }
-        expect(
-            at("/unknown/".to_owned()),
-            json!({"unsettled": "of-tomorrow"}),
-            1,
-        );
-
-        for status in AGAIN {
-            expect(at(format!("/{status}/{name}")), answer(201), 2);
-        }
-        for status in MARKED {
-            let intent = at(format!("/marked/{status}/{name}"));
-            expect(intent, json!({"unsettled": "failed"}), 2);
-        }
         // `fetch` reports a 407 as a network error.
-        let hidden = |status| status == 407 && name == "JavaScript";
-        for status in FINAL.into_iter().filter(|status| !hidden(*status)) {
-            expect(at(format!("/{status}/{name}")), answer(status), 1);
-        }
+        let cases: Vec<&Case> = all_cases
+            .iter()
+            .filter(|case| name != "JavaScript" || case.prefix != "/407/")
+            .collect();
+        let intents: Vec<Intent> = cases
+            .iter()
+            .map(|case| Intent {
+                resent: case.resent,
+                ..Intent::new(origin.addr(), format!("{}{name}", case.prefix))
+            })
+            .collect();
 
-        // After a resend, these statuses say nothing about the earlier request.
-        for status in [401, 403, 407]
-            .into_iter()
-            .filter(|status| !hidden(*status))
-        {
-            let intent = Intent {
-                resent: true,
-                ..at(format!("/{status}/{name}"))
-            };
-            expect(intent, json!({"unsettled": format!("status {status}")}), 1);
-        }
-        expect(at(format!("/asked/{name}")), answer(201), 2);
-
-        let (intents, expected): (Vec<_>, Vec<_>) = cases.into_iter().unzip();
         let outcomes = language.send_all(&intents).await;
-        for ((intent, outcome), expected) in intents.iter().zip(outcomes).zip(expected) {
-            assert_eq!((outcome, tried(intent)), expected, "{name} {}", intent.path);
+        for ((case, intent), outcome) in cases.iter().zip(&intents).zip(&outcomes) {
+            let tries = origin.executions_of(&intent.key);
+            assert_eq!(
+                (outcome, tries),
+                (&case.outcome, case.tries),
+                "{name} {}",
+                intent.path
+            );
         }
 
-        // The first back-off has at most half a second of jitter.
+        // A client's own first back-off is at most half a second, so it has obeyed `Retry-After`.
         let times = arrivals.lock().unwrap()[&format!("/asked/{name}")].clone();
         let waited = times[1] - times[0];
         assert!(

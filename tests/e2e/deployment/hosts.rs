@@ -84,6 +84,10 @@ impl Ecds {
         }
     }
 
+    async fn with_wasm(store: Store) -> Self {
+        Self::start(store, false).await
+    }
+
     /// Returns when the worker uses the new configuration.
     async fn update(&self, version: &str, vm_config: Value) {
         let (_, request) = new_payment("/pay");
@@ -137,7 +141,7 @@ impl Ecds {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_execution_without_a_client_outlives_its_configuration() {
     all_at_once(Store::EACH.map(async |store| {
-        let ecds = Ecds::start(store, false).await;
+        let ecds = Ecds::with_wasm(store).await;
         let execution = ecds.leave().await;
 
         ecds.update("x-second", json!({})).await;
@@ -160,7 +164,7 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_failed() {
     all_at_once(Store::EACH.map(async |store| {
-        let ecds = Ecds::start(store, false).await;
+        let ecds = Ecds::with_wasm(store).await;
         // The second execution's configuration equals that of the first, which already waits.
         let first = ecds.leave().await;
         ecds.update("x-second", json!({})).await;
@@ -211,16 +215,9 @@ async fn the_capabilities_of_version_0_2_are_enough() {
     envoy.assert_sound().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_link_of_version_0_1_works_with_a_warning() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
-    // The link cuts the commands for these responses, and their replies, into several pieces.
-    origin.respond(
-        "/large",
-        Reply::ok((0..200_000).map(|at| (at % 251) as u8).collect::<Vec<_>>()),
-    );
-
-    let mut bootstrap = released("0.1.0", "envoy/redis.yaml", &origin);
+/// The file for Redis of version 0.1.0, with a route `/link` that leads straight to its link.
+fn with_link_of_0_1(origin: &Origin, redis: &Redis) -> Value {
+    let mut bootstrap = released("0.1.0", "envoy/redis.yaml", origin);
     move_cluster(&mut bootstrap, "redis", redis.addr());
     // The link's socket gets a name that no other test uses.
     replace_text(
@@ -246,7 +243,19 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         .as_array_mut()
         .unwrap()
         .insert(0, to_link);
+    bootstrap
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_link_of_version_0_1_works_with_a_warning() {
+    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    // The link cuts the commands for these responses, and their replies, into several pieces.
+    origin.respond(
+        "/large",
+        Reply::ok((0..200_000).map(|at| (at % 251) as u8).collect::<Vec<_>>()),
+    );
+
+    let bootstrap = with_link_of_0_1(&origin, &redis);
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     assert!(envoy.log_contains("the role request_end_hold is deprecated"));
 

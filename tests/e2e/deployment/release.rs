@@ -5,7 +5,7 @@
 //! `blobs/`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -85,10 +85,28 @@ fn blob(image: &Path, descriptor: &Value) -> Vec<u8> {
     data
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_image_holds_a_module_that_runs_and_nothing_else() {
-    let out = packed(|_| ());
-    let image = out.path().join("image");
+/// Runs this module in Envoy.
+async fn assert_protects_a_payment(module: PathBuf) {
+    let origin = Origin::start().await;
+    let envoy = Envoy::builder()
+        .wasm(Wasm::File(module))
+        .plugin(plugin_with(json!({})))
+        .origin_addr(origin.addr())
+        .start()
+        .await;
+
+    let key = unique_key();
+    let request = Request::post("/pay").key(&key).body("amount=1");
+    let first = ask(&envoy, Protocol::Http1, &request).await;
+    let retry = ask(&envoy, Protocol::Http1, &request).await;
+    assert_eq!(
+        (first.status, retry.is_replay(), origin.executions_of(&key)),
+        (200, true, 1)
+    );
+}
+
+/// Asserts that the layout has one manifest with one layer and nothing else, and returns the manifest.
+fn only_manifest(image: &Path) -> Value {
     let read = |name: &str| std::fs::read(image.join(name)).unwrap();
     assert_eq!(
         json_of(&read("oci-layout")),
@@ -114,7 +132,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     );
 
     // The "compat" kind: one layer of OCI's own media type, and the annotation that goes with that.
-    let manifest = json_of(&blob(&image, described));
+    let manifest = json_of(&blob(image, described));
     assert_eq!(manifest["mediaType"], described["mediaType"]);
     assert_eq!(
         manifest["annotations"]["module.wasm.image/variant"],
@@ -135,6 +153,15 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         .unwrap()
         .count();
     assert_eq!(blobs, 3, "manifest, configuration, layer");
+    manifest
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_image_holds_a_module_that_runs_and_nothing_else() {
+    let out = packed(|_| ());
+    let image = out.path().join("image");
+    let manifest = only_manifest(&image);
+    let layer = &manifest["layers"][0];
 
     // The layer has one file, and nothing that depends on who packed it, or when.
     let gzipped = blob(&image, layer);
@@ -179,22 +206,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
         .arg(unpacked.path()));
     assert!(std::fs::read(at("plugin.wasm")).unwrap() == shipped);
 
-    let origin = Origin::start().await;
-    let envoy = Envoy::builder()
-        .wasm(Wasm::File(at("plugin.wasm")))
-        .plugin(plugin_with(json!({})))
-        .origin_addr(origin.addr())
-        .start()
-        .await;
-
-    let key = unique_key();
-    let request = Request::post("/pay").key(&key).body("amount=1");
-    let first = ask(&envoy, Protocol::Http1, &request).await;
-    let retry = ask(&envoy, Protocol::Http1, &request).await;
-    assert_eq!(
-        (first.status, retry.is_replay(), origin.executions_of(&key)),
-        (200, true, 1)
-    );
+    assert_protects_a_payment(at("plugin.wasm")).await;
 }
 
 #[test]

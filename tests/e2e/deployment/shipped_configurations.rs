@@ -422,6 +422,29 @@ async fn what_compose_starts_takes_one_payment_for_two_requests() {
     assert_eq!(count.text(), "{\"payments\": 1}");
 }
 
+/// The module needs each function that it imports, and each callback that it exports.
+fn imports_and_callbacks() -> BTreeSet<String> {
+    let mut needed = BTreeSet::new();
+    for section in wasmparser::Parser::new(0)
+        .parse_all(&module())
+        .map(Result::unwrap)
+    {
+        if let wasmparser::Payload::ImportSection(imports) = section {
+            needed.extend(
+                imports
+                    .into_imports()
+                    .map(|import| import.unwrap().name.to_owned()),
+            );
+        } else if let wasmparser::Payload::ExportSection(exports) = section {
+            let names = exports
+                .into_iter()
+                .map(|export| export.unwrap().name.to_owned());
+            needed.extend(names.filter(|name| name.starts_with("proxy_on_")));
+        }
+    }
+    needed
+}
+
 /// `HOST=native` skips these tests. With the native module:
 ///
 /// - Redis Cluster, Sentinel and TLS are set by `url`, `urls` and `sentinel`, not by clusters.
@@ -528,26 +551,7 @@ mod wasm_only {
             .as_object_mut()
             .unwrap();
 
-        // The module needs each function that it imports, and each callback that it exports.
-        let mut needed = BTreeSet::new();
-        for section in wasmparser::Parser::new(0)
-            .parse_all(&module())
-            .map(Result::unwrap)
-        {
-            if let wasmparser::Payload::ImportSection(imports) = section {
-                needed.extend(
-                    imports
-                        .into_imports()
-                        .map(|import| import.unwrap().name.to_owned()),
-                );
-            } else if let wasmparser::Payload::ExportSection(exports) = section {
-                let names = exports
-                    .into_iter()
-                    .map(|export| export.unwrap().name.to_owned());
-                needed.extend(names.filter(|name| name.starts_with("proxy_on_")));
-            }
-        }
-
+        let mut needed = imports_and_callbacks();
         // Envoy always lets a module allocate.
         assert!(needed.remove("proxy_on_memory_allocate"));
         assert_eq!(allowed.keys().cloned().collect::<BTreeSet<_>>(), needed);

@@ -89,6 +89,143 @@ async fn assert_protected(
     );
 }
 
+/// The rule for `/hook` finds its key in the body behind the reader too, and the body reaches no log.
+async fn assert_key_in_the_body_is_found(read: &Envoy, ordinary: &Envoy, origin: &Origin) {
+    let event = |body: &str| {
+        Request::post("/hook")
+            .header("content-type", "application/json")
+            .body(body)
+    };
+    let first = ask(
+        read,
+        Protocol::Http1,
+        &event(r#"{"id": "e1", "secret": 1}"#).chunked(&[5]),
+    )
+    .await;
+    for envoy in [read, ordinary] {
+        assert!(
+            ask(envoy, Protocol::Http2, &event(r#"{"secret":1,"id":"e1"}"#))
+                .await
+                .replays(&first)
+        );
+    }
+    assert_eq!(origin.executions(|seen| seen.path == "/hook"), 1);
+
+    read.wait_access_log(|line| line.starts_with("/hook "), PATIENCE)
+        .await;
+    assert!(!(read.access_log_lines().concat() + &read.log_text()).contains("secret"));
+}
+
+/// Each of the two workers gets the reports of its own requests, so 32 duplicates run once.
+async fn assert_each_worker_gets_its_reports(read: &Envoy, origin: &Origin) {
+    let (key, request) = new_payment("/pay");
+    let answers = burst(read.addr(), Protocol::Http1, vec![request; 32]).await;
+    assert!(
+        answers
+            .iter()
+            .all(|answer| matches!(answer.as_ref().unwrap().status, 200 | 409))
+    );
+    assert_eq!(
+        (origin.executions_of(&key), read.workers_that_served().await),
+        (1, 2)
+    );
+}
+
+/// A chunked request whose body exceeds the small buffers.
+fn large_post(path: &str) -> Request {
+    Request::post(path)
+        .body(Rng::new(1).bytes(LIMIT))
+        .chunked(&[16_000])
+}
+
+/// The name of the listener, and of its filter, for one mistake and protocol.
+fn name_of(case: &str, proto: Protocol) -> String {
+    format!("{case}-{proto:?}")
+}
+
+/// Each listener whose order is right protects its requests. The test below builds the listeners.
+async fn assert_right_orders_protect(envoy: &Envoy, origin: &Origin) {
+    for proto in Protocol::BOTH {
+        for (name, request) in [
+            ("paired", large_post("/one")),
+            ("paired", large_post("/two")),
+            ("paired", large_post("/both")),
+            ("sorted", large_post("/one")),
+            ("sorted", large_post("/two")),
+            ("with_setting", large_post("/one")),
+            ("small", large_post("/one").body("fits")),
+            (
+                "continuing",
+                large_post("/one").header("expect", "100-continue"),
+            ),
+        ] {
+            assert_protected([envoy.addr_of(name); 2], origin, proto, request).await;
+        }
+
+        // No rule covers it, so Envoy's buffer is no limit.
+        assert!(
+            send(envoy.addr_of("small"), proto, &large_post("/other"))
+                .await
+                .ran()
+        );
+        assert!(origin.requests().pop().unwrap().body == large_post("/other").body);
+
+        // A client that leaves within its body has claimed nothing.
+        let (key, request) = new_payment("/one");
+        let client = Client::connect(envoy.addr_of("paired"), proto).await;
+        client.leave_within_the_body(&request).await.unwrap();
+        assert!(
+            send(envoy.addr_of("paired"), proto, &request.body("another"))
+                .await
+                .ran()
+        );
+        assert_eq!(origin.executions_of(&key), 1);
+    }
+}
+
+/// Each mistake in the order is refused, and the log names its cause.
+async fn assert_wrong_orders_refuse(envoy: &Envoy, origin: &Origin) {
+    let before = origin.requests().len();
+    for proto in Protocol::BOTH {
+        #[rustfmt::skip]
+        let cases = [
+            ("missing", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
+            ("behind", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
+            ("between", refusal(500, "misconfigured"), "passed the body reader"),
+            ("second", refusal(500, "misconfigured"), "passed the body reader"),
+            ("delayed", refusal(502, "failed"), "delays or changes their body"),
+            ("small", (413, None), "exceeds Envoy's buffer"),
+        ];
+        for (case, kind, cause) in cases {
+            let name = name_of(case, proto);
+            // The client also tries to forge the reader's report.
+            let request = large_post("/both")
+                .key(format!("{name}-{}", unique_key()))
+                .header("idempotency_body_reader", "offer 1 1");
+            assert_eq!(
+                send(envoy.addr_of(&name), proto, &request).await.kind(),
+                kind,
+                "{name}"
+            );
+            poll_until(PATIENCE, &format!("{cause:?} from {name}"), async || {
+                envoy
+                    .log_text()
+                    .lines()
+                    .any(|line| line.contains(&name) && line.contains(cause))
+                    .then_some(())
+            })
+            .await;
+        }
+    }
+
+    // At most the head of a delayed request has reached the service.
+    for seen in origin.requests().split_off(before) {
+        assert!(
+            seen.key().unwrap().starts_with(b"delayed") && !seen.complete && seen.body.is_empty()
+        );
+    }
+}
+
 /// `HOST=native` skips these tests. With the native module:
 ///
 /// - `allow_on_headers_stop_iteration`, remote code and capabilities are not needed.
@@ -163,43 +300,8 @@ mod wasm_only {
             );
         }
 
-        // A key in the body is found behind the reader too, and the body reaches no log.
-        let event = |body: &str| {
-            Request::post("/hook")
-                .header("content-type", "application/json")
-                .body(body)
-        };
-        let first = ask(
-            &read,
-            Protocol::Http1,
-            &event(r#"{"id": "e1", "secret": 1}"#).chunked(&[5]),
-        )
-        .await;
-        for envoy in [&read, &ordinary] {
-            assert!(
-                ask(envoy, Protocol::Http2, &event(r#"{"secret":1,"id":"e1"}"#))
-                    .await
-                    .replays(&first)
-            );
-        }
-        assert_eq!(origin.executions(|seen| seen.path == "/hook"), 1);
-
-        read.wait_access_log(|line| line.starts_with("/hook "), PATIENCE)
-            .await;
-        assert!(!(read.access_log_lines().concat() + &read.log_text()).contains("secret"));
-
-        // Each of the two workers gets the reports of its own requests, so 32 duplicates run once.
-        let (key, request) = new_payment("/pay");
-        let answers = burst(read.addr(), Protocol::Http1, vec![request; 32]).await;
-        assert!(
-            answers
-                .iter()
-                .all(|answer| matches!(answer.as_ref().unwrap().status, 200 | 409))
-        );
-        assert_eq!(
-            (origin.executions_of(&key), read.workers_that_served().await),
-            (1, 2)
-        );
+        assert_key_in_the_body_is_found(&read, &ordinary, &origin).await;
+        assert_each_worker_gets_its_reports(&read, &origin).await;
         read.assert_sound().await;
     }
 
@@ -210,8 +312,9 @@ mod wasm_only {
             filter("one", &["one", "both"]),
             filter("two", &["two", "both"]),
         );
-        let [f1, f2, r1, r2] =
-            [&one, &two, &one.reader(false), &two.reader(false)].map(FilterSpec::to_json);
+        let is_apart = false;
+        let [filter1, filter2, reader1, reader2] =
+            [&one, &two, &one.reader(is_apart), &two.reader(is_apart)].map(FilterSpec::to_json);
         let with_setting = FilterSpec {
             headers_stop_iteration: true,
             ..filter("set", &["one"])
@@ -234,22 +337,21 @@ mod wasm_only {
         };
         let continuing = ListenerSpec {
             hcm_patch: json!({"proxy_100_continue": true}),
-            ..chain("continuing", &[&r1, &f1])
+            ..chain("continuing", &[&reader1, &filter1])
         };
 
         // The listeners whose order is right.
         let mut builder = Envoy::builder()
             .workers(1)
             .without_filter()
-            .listener(chain("paired", &[&r1, &f1, &r2, &f2]))
-            .listener(chain("sorted", &[&r1, &r2, &f1, &f2]))
-            .listener(chain("with_setting", &[&r1, &with_setting]))
-            .listener(small(chain("small", &[&r1, &f1])))
+            .listener(chain("paired", &[&reader1, &filter1, &reader2, &filter2]))
+            .listener(chain("sorted", &[&reader1, &reader2, &filter1, &filter2]))
+            .listener(chain("with_setting", &[&reader1, &with_setting]))
+            .listener(small(chain("small", &[&reader1, &filter1])))
             .listener(continuing);
 
         // The listeners whose order is a mistake, each with the filters before and behind ours. A
         // filter logs each cause only once in a while, so each case has its own.
-        let name_of = |case: &str, proto: Protocol| format!("{case}-{proto:?}");
         for proto in Protocol::BOTH {
             let mistake = |case, before: &[&Value], behind: &[&Value]| {
                 let name = name_of(case, proto);
@@ -265,95 +367,16 @@ mod wasm_only {
             };
             builder = builder
                 .listener(mistake("missing", &[], &[]))
-                .listener(mistake("behind", &[], &[&r1]))
-                .listener(mistake("between", &[&r1, &holding], &[]))
-                .listener(mistake("second", &[&r1, &r2, &f1], &[]))
-                .listener(mistake("delayed", &[&r1, &delaying], &[]))
-                .listener(small(mistake("small", &[&r1], &[])));
+                .listener(mistake("behind", &[], &[&reader1]))
+                .listener(mistake("between", &[&reader1, &holding], &[]))
+                .listener(mistake("second", &[&reader1, &reader2, &filter1], &[]))
+                .listener(mistake("delayed", &[&reader1, &delaying], &[]))
+                .listener(small(mistake("small", &[&reader1], &[])));
         }
         let (envoy, origin) = builder.with_origin().await;
 
-        let post = |path| {
-            Request::post(path)
-                .body(Rng::new(1).bytes(LIMIT))
-                .chunked(&[16_000])
-        };
-        for proto in Protocol::BOTH {
-            for (name, request) in [
-                ("paired", post("/one")),
-                ("paired", post("/two")),
-                ("paired", post("/both")),
-                ("sorted", post("/one")),
-                ("sorted", post("/two")),
-                ("with_setting", post("/one")),
-                ("small", post("/one").body("fits")),
-                ("continuing", post("/one").header("expect", "100-continue")),
-            ] {
-                assert_protected([envoy.addr_of(name); 2], &origin, proto, request).await;
-            }
-
-            // No rule covers it, so Envoy's buffer is no limit.
-            assert!(
-                send(envoy.addr_of("small"), proto, &post("/other"))
-                    .await
-                    .ran()
-            );
-            assert!(origin.requests().pop().unwrap().body == post("/other").body);
-
-            // A client that leaves within its body has claimed nothing.
-            let (key, request) = new_payment("/one");
-            let client = Client::connect(envoy.addr_of("paired"), proto).await;
-            client.leave_within_the_body(&request).await.unwrap();
-            assert!(
-                send(envoy.addr_of("paired"), proto, &request.body("another"))
-                    .await
-                    .ran()
-            );
-            assert_eq!(origin.executions_of(&key), 1);
-        }
-
-        // Each mistake in the order is refused, and the log names its cause.
-        let before = origin.requests().len();
-        for proto in Protocol::BOTH {
-            #[rustfmt::skip]
-            let cases = [
-                ("missing", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
-                ("behind", refusal(500, "misconfigured"), "no body reader is in front of this filter"),
-                ("between", refusal(500, "misconfigured"), "passed the body reader"),
-                ("second", refusal(500, "misconfigured"), "passed the body reader"),
-                ("delayed", refusal(502, "failed"), "delays or changes their body"),
-                ("small", (413, None), "exceeds Envoy's buffer"),
-            ];
-            for (case, kind, cause) in cases {
-                let name = name_of(case, proto);
-                // The client also tries to forge the reader's report.
-                let request = post("/both")
-                    .key(format!("{name}-{}", unique_key()))
-                    .header("idempotency_body_reader", "offer 1 1");
-                assert_eq!(
-                    send(envoy.addr_of(&name), proto, &request).await.kind(),
-                    kind,
-                    "{name}"
-                );
-                poll_until(PATIENCE, &format!("{cause:?} from {name}"), async || {
-                    envoy
-                        .log_text()
-                        .lines()
-                        .any(|line| line.contains(&name) && line.contains(cause))
-                        .then_some(())
-                })
-                .await;
-            }
-        }
-
-        // At most the head of a delayed request has reached the service.
-        for seen in origin.requests().split_off(before) {
-            assert!(
-                seen.key().unwrap().starts_with(b"delayed")
-                    && !seen.complete
-                    && seen.body.is_empty()
-            );
-        }
+        assert_right_orders_protect(&envoy, &origin).await;
+        assert_wrong_orders_refuse(&envoy, &origin).await;
         envoy.assert_sound().await;
     }
 }

@@ -171,20 +171,20 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         }
 
         // The same holds for a failure.
-        let key = unique_key();
-        let request = |account: &str| {
+        let failing_key = unique_key();
+        let failing = |account: &str| {
             Request::post("/fails")
-                .key(&key)
+                .key(&failing_key)
                 .account(account)
                 .body("amount=1")
         };
-        assert_eq!(ask(&envoy, proto, &request("alice")).await.status, 500);
+        assert_eq!(ask(&envoy, proto, &failing("alice")).await.status, 500);
         for account in ["alice", "bob"] {
-            let refused = ask(&envoy, proto, &request(account)).await;
+            let refused = ask(&envoy, proto, &failing(account)).await;
             assert_eq!(refused.kind(), refusal(424, "failed"), "{account}");
             requests_of_bob += u64::from(account == "bob");
         }
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(origin.executions_of(&failing_key), 1);
         assert_eq!(envoy.metric("released.not_sent").await, requests_of_bob);
     }
 
@@ -196,6 +196,106 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
         .await;
     envoy.settled().await;
     assert!(envoy.workers_that_served().await >= 2);
+}
+
+/// A retry is replayed by the outer hop, and doesn't reach the inner one.
+async fn assert_outer_hop_replays(
+    outer: &Envoy,
+    inner: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    round: u64,
+    what: &str,
+) {
+    // The metrics add up over the rounds. The outer hop replays twice in each, and the inner hop once.
+    let outer_replays_before = 2 * (round - 1);
+    let inner_replays_before = round - 1;
+
+    let request = Request::payment(unique_key());
+    let first = ask(outer, proto, &request).await;
+    assert_eq!(
+        (first.status, first.header("idempotent-replayed")),
+        (200, None),
+        "{what}"
+    );
+    assert_replayed(outer, origin, proto, &request, &first).await;
+    assert_eq!(
+        (
+            outer.metric("replayed").await,
+            inner.metric("replayed").await
+        ),
+        (outer_replays_before + 1, inner_replays_before)
+    );
+}
+
+/// A key that is in flight at the inner hop gets 409, which the outer hop takes for "not
+/// processed": it releases its claim both times.
+async fn assert_inner_claim_is_respected(
+    outer: &Envoy,
+    inner: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    round: u64,
+    what: &str,
+) {
+    // The metrics add up over the rounds. The outer hop replays twice in each, and the inner hop once.
+    let outer_replays_before = 2 * (round - 1);
+    let inner_replays_before = round - 1;
+
+    let running = HeldRequest::start(inner, origin, proto, "/held").await;
+    for _ in 0..2 {
+        let refused = ask(outer, proto, &running.request).await;
+        assert_eq!(
+            refused.kind(),
+            refusal(409, "in-flight"),
+            "{what}: {refused:?}"
+        );
+        assert!(
+            refused.header("retry-after").is_some(),
+            "{what}: {refused:?}"
+        );
+    }
+    assert_eq!(outer.metric("released.status").await, 2 * round, "{what}");
+
+    let (_, request, first) = running.finish().await;
+    // The outer hop passes the inner one's replay on and stores it, without its mark. It
+    // replays the next retry itself.
+    for replayed_by_outer in [outer_replays_before + 1, outer_replays_before + 2] {
+        assert_replayed(outer, origin, proto, &request, &first).await;
+        assert_eq!(outer.metric("replayed").await, replayed_by_outer, "{what}");
+    }
+    assert_eq!(
+        inner.metric("replayed").await,
+        inner_replays_before + 1,
+        "{what}"
+    );
+}
+
+/// Failed at the inner hop: it may have run, so the outer hop keeps that.
+async fn assert_inner_failure_is_kept(
+    outer: &Envoy,
+    inner: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    round: u64,
+    what: &str,
+) {
+    let (key, request) = new_payment("/fails");
+    assert_eq!(ask(inner, proto, &request).await.status, 500, "{what}");
+    for _ in 0..2 {
+        let refused = ask(outer, proto, &request).await;
+        assert_eq!(
+            refused.kind(),
+            refusal(424, "failed"),
+            "{what}: {refused:?}"
+        );
+    }
+    // The first of the two requests was refused by the inner hop, and the second by the
+    // outer one.
+    assert_eq!(outer.metric("retained.intermediary").await, round, "{what}");
+    assert_eq!(outer.metric("failed_replies").await, round, "{what}");
+    assert_eq!(inner.metric("failed_replies").await, round, "{what}");
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
 }
 
 /// Two Envoys in a row, both with the filter and a store of their own.
@@ -215,76 +315,10 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
                 "{proto:?}, between the hops HTTP/{}",
                 if http2 { 2 } else { 1 }
             );
-            let send = async |envoy: &Envoy, request: &Request| ask(envoy, proto, request).await;
 
-            // The outer hop replays twice in each round, and the inner hop once.
-            let outer_replays_before = 2 * (round - 1);
-            let inner_replays_before = round - 1;
-
-            // A retry is replayed by the outer hop, and doesn't reach the inner one.
-            let request = Request::payment(unique_key());
-            let first = send(&outer, &request).await;
-            assert_eq!(
-                (first.status, first.header("idempotent-replayed")),
-                (200, None),
-                "{what}"
-            );
-            assert_replayed(&outer, &origin, proto, &request, &first).await;
-            assert_eq!(
-                (
-                    outer.metric("replayed").await,
-                    inner.metric("replayed").await
-                ),
-                (outer_replays_before + 1, inner_replays_before)
-            );
-
-            // A key that is in flight at the inner hop gets 409, which the outer hop takes for "not
-            // processed": it releases its claim both times.
-            let running = HeldRequest::start(&inner, &origin, proto, "/held").await;
-            for _ in 0..2 {
-                let refused = send(&outer, &running.request).await;
-                assert_eq!(
-                    refused.kind(),
-                    refusal(409, "in-flight"),
-                    "{what}: {refused:?}"
-                );
-                assert!(
-                    refused.header("retry-after").is_some(),
-                    "{what}: {refused:?}"
-                );
-            }
-            assert_eq!(outer.metric("released.status").await, 2 * round, "{what}");
-
-            let (_, request, first) = running.finish().await;
-            // The outer hop passes the inner one's replay on and stores it, without its mark. It
-            // replays the next retry itself.
-            for replayed_by_outer in [outer_replays_before + 1, outer_replays_before + 2] {
-                assert_replayed(&outer, &origin, proto, &request, &first).await;
-                assert_eq!(outer.metric("replayed").await, replayed_by_outer, "{what}");
-            }
-            assert_eq!(
-                inner.metric("replayed").await,
-                inner_replays_before + 1,
-                "{what}"
-            );
-
-            // Failed at the inner hop: it may have run, so the outer hop keeps that.
-            let (key, request) = new_payment("/fails");
-            assert_eq!(send(&inner, &request).await.status, 500, "{what}");
-            for _ in 0..2 {
-                let refused = send(&outer, &request).await;
-                assert_eq!(
-                    refused.kind(),
-                    refusal(424, "failed"),
-                    "{what}: {refused:?}"
-                );
-            }
-            // The first of the two requests was refused by the inner hop, and the second by the
-            // outer one.
-            assert_eq!(outer.metric("retained.intermediary").await, round, "{what}");
-            assert_eq!(outer.metric("failed_replies").await, round, "{what}");
-            assert_eq!(inner.metric("failed_replies").await, round, "{what}");
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            assert_outer_hop_replays(&outer, &inner, &origin, proto, round, &what).await;
+            assert_inner_claim_is_respected(&outer, &inner, &origin, proto, round, &what).await;
+            assert_inner_failure_is_kept(&outer, &inner, &origin, proto, round, &what).await;
         }
     }
 }

@@ -79,10 +79,10 @@ async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_se
                 .header("x-answer", answer.replace('@', CONTROL))
                 .header(CONTROL, "outcome=release")
                 .body("amount=1");
-            let keyless = ask(&envoy, Protocol::BOTH[0], &request).await;
+            let keyless = ask(&envoy, Protocol::Http1, &request).await;
             let request = request.key(&key);
-            let first = ask(&envoy, Protocol::BOTH[0], &request).await;
-            let again = ask(&envoy, Protocol::BOTH[1], &request).await;
+            let first = ask(&envoy, Protocol::Http1, &request).await;
+            let again = ask(&envoy, Protocol::Http2, &request).await;
             assert_eq!(
                 [keyless.status, first.status, again.status],
                 [status, status, retry],

@@ -239,6 +239,28 @@ const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: 
     location: /pay/7\r\nvary: b, c\r\netag: W/\"7\"\r\nx-two:\r\nx-warning: 199 - \"b\"\r\nx-one: 1\r\n\
     x-idempotency-note: mine\r\ncontent-language: de\r\nlink: </a>; rel=a\r\ncontent-length: 2\r\n\r\nhi";
 
+/// The replay of [`MANY_LINES`] has each repeated or empty header, in its order.
+fn assert_many_lines_are_kept(replay: &Response, what: &str) {
+    assert_eq!(
+        replay.header_lines("link"),
+        [&b"</a>; rel=a"[..], b"</b>; rel=b", b"</a>; rel=a"],
+        "{what}"
+    );
+    // Envoy joins Vary headers before any filter runs.
+    assert_eq!(replay.header_lines("vary"), [b"a,b, c"], "{what}");
+    assert_eq!(
+        replay.header_lines("x-warning"),
+        [&b"199 - \"a\""[..], b"199 - \"b\""],
+        "{what}"
+    );
+    assert_eq!(replay.header_lines("x-one"), [b"1", b"1"], "{what}");
+    assert_eq!(replay.header_lines("x-two"), [b""], "{what}");
+    assert_eq!(
+        (replay.header("location"), replay.header("etag")),
+        (Some("/pay/7"), Some("W/\"7\""))
+    );
+}
+
 /// A replay preserves headers, adds none, and has no forbidden body.
 /// On `transfer-encoding`, see headroomlabs-ai/headroom#3019.
 /// On `Location`, `ETag` and `Link`, see VSN2015/concerns_on_rails#47.
@@ -291,30 +313,109 @@ async fn heads_are_replayed_line_by_line() {
             }
 
             if *sent == MANY_LINES {
-                assert_eq!(
-                    replay.header_lines("link"),
-                    [&b"</a>; rel=a"[..], b"</b>; rel=b", b"</a>; rel=a"],
-                    "{what}"
-                );
-                // Envoy joins Vary headers before any filter runs.
-                assert_eq!(replay.header_lines("vary"), [b"a,b, c"], "{what}");
-                assert_eq!(
-                    replay.header_lines("x-warning"),
-                    [&b"199 - \"a\""[..], b"199 - \"b\""],
-                    "{what}"
-                );
-                assert_eq!(replay.header_lines("x-one"), [b"1", b"1"], "{what}");
-                assert_eq!(replay.header_lines("x-two"), [b""], "{what}");
-                assert_eq!(
-                    (replay.header("location"), replay.header("etag")),
-                    (Some("/pay/7"), Some("W/\"7\""))
-                );
+                assert_many_lines_are_kept(&replay, &what);
             }
         }
     }
 
     assert_eq!(envoy.metric("tombstones").await, 0);
     envoy.assert_sound().await;
+}
+
+/// The service sends the trailer `x-sum: 1` after a body, without a body, and after a body whose
+/// length it has announced.
+async fn assert_response_trailers_are_replayed(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+    for (path, status, body) in [
+        ("/2/trailers", 201, "body"),
+        ("/2/only", 202, ""),
+        ("/2/announced", 203, "body"),
+    ] {
+        let (key, request) = new_payment(path);
+        let first = ask(envoy, proto, &request).await;
+        assert_eq!(
+            (first.status, first.text().as_str()),
+            (status, body),
+            "{path} {proto:?}"
+        );
+        // HTTP/1 can't carry trailers after a content-length.
+        if proto == Protocol::Http2 || path != "/2/announced" {
+            let trailers = first.trailers.as_deref().unwrap_or_default();
+            assert_eq!(
+                trailers,
+                [(b"x-sum".to_vec(), b"1".to_vec())],
+                "{path} {proto:?}"
+            );
+        }
+
+        let replay = ask(envoy, proto, &request).await;
+        if body.is_empty() {
+            // Envoy loses trailers that follow no body.
+            let found = (
+                replay.header("x-idempotency-refusal"),
+                replay.header("x-sum"),
+            );
+            assert_eq!(found, (Some("response-not-kept"), None), "{path} {proto:?}");
+        } else {
+            assert_eq!(
+                replay.header_lines("idempotent-replayed"),
+                [b"true"],
+                "{path} {proto:?}"
+            );
+            // HTTP/1 sends trailers only after chunks.
+            assert_eq!(replay.header("content-length"), None, "{path} {proto:?}");
+            assert_eq!(
+                (replay.status, replay.text().as_str()),
+                (status, body),
+                "{path} {proto:?}"
+            );
+            let trailers = replay.trailers.as_deref().unwrap_or_default();
+            assert_eq!(
+                trailers,
+                [(b"x-sum".to_vec(), b"1".to_vec())],
+                "{path} {proto:?}"
+            );
+        }
+        assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
+    }
+}
+
+/// Request trailers: the claim is made at their end, with and without a body before them.
+async fn assert_request_trailers_end_the_request(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+    for body in ["amount=1", ""] {
+        for upstream in UPSTREAMS {
+            let key = unique_key();
+            let path = format!("{upstream}request");
+            let request = Request::post(&path)
+                .key(&key)
+                .body(body)
+                .chunked(&[3])
+                .trailer("x-check", "abc");
+
+            let first = ask(envoy, proto, &request).await;
+            let replay = ask(envoy, proto, &request).await;
+            assert_replay(&replay, &path);
+            assert_eq!(
+                (first.status, first.execution()),
+                (200, replay.execution()),
+                "{path} {proto:?}"
+            );
+            assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
+
+            let seen = origin
+                .requests()
+                .into_iter()
+                .find(|seen| seen.key() == Some(key.as_bytes()))
+                .unwrap();
+            assert_eq!(seen.body, body.as_bytes(), "{path} {proto:?}");
+            if upstream == "/2/" {
+                assert_eq!(
+                    seen.trailers,
+                    [(b"x-check".to_vec(), b"abc".to_vec())],
+                    "{path} {proto:?}"
+                );
+            }
+        }
+    }
 }
 
 /// Trailers end a message, and a response is replayed with them.
@@ -340,95 +441,8 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
         .await;
 
     for proto in Protocol::BOTH {
-        for (path, status, body) in [
-            ("/2/trailers", 201, "body"),
-            ("/2/only", 202, ""),
-            ("/2/announced", 203, "body"),
-        ] {
-            let (key, request) = new_payment(path);
-            let first = ask(&envoy, proto, &request).await;
-            assert_eq!(
-                (first.status, first.text().as_str()),
-                (status, body),
-                "{path} {proto:?}"
-            );
-            // HTTP/1 can't carry trailers after a content-length.
-            if proto == Protocol::Http2 || path != "/2/announced" {
-                let trailers = first.trailers.as_deref().unwrap_or_default();
-                assert_eq!(
-                    trailers,
-                    [(b"x-sum".to_vec(), b"1".to_vec())],
-                    "{path} {proto:?}"
-                );
-            }
-
-            let replay = ask(&envoy, proto, &request).await;
-            if body.is_empty() {
-                // Envoy loses trailers that follow no body.
-                let found = (
-                    replay.header("x-idempotency-refusal"),
-                    replay.header("x-sum"),
-                );
-                assert_eq!(found, (Some("response-not-kept"), None), "{path} {proto:?}");
-            } else {
-                assert_eq!(
-                    replay.header_lines("idempotent-replayed"),
-                    [b"true"],
-                    "{path} {proto:?}"
-                );
-                // HTTP/1 sends trailers only after chunks.
-                assert_eq!(replay.header("content-length"), None, "{path} {proto:?}");
-                assert_eq!(
-                    (replay.status, replay.text().as_str()),
-                    (status, body),
-                    "{path} {proto:?}"
-                );
-                let trailers = replay.trailers.as_deref().unwrap_or_default();
-                assert_eq!(
-                    trailers,
-                    [(b"x-sum".to_vec(), b"1".to_vec())],
-                    "{path} {proto:?}"
-                );
-            }
-            assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
-        }
-
-        // Request trailers: the claim is made at their end, with and without a body before them.
-        for body in ["amount=1", ""] {
-            for upstream in UPSTREAMS {
-                let key = unique_key();
-                let path = format!("{upstream}request");
-                let request = Request::post(&path)
-                    .key(&key)
-                    .body(body)
-                    .chunked(&[3])
-                    .trailer("x-check", "abc");
-
-                let first = ask(&envoy, proto, &request).await;
-                let replay = ask(&envoy, proto, &request).await;
-                assert_replay(&replay, &path);
-                assert_eq!(
-                    (first.status, first.execution()),
-                    (200, replay.execution()),
-                    "{path} {proto:?}"
-                );
-                assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
-
-                let seen = origin
-                    .requests()
-                    .into_iter()
-                    .find(|seen| seen.key() == Some(key.as_bytes()))
-                    .unwrap();
-                assert_eq!(seen.body, body.as_bytes(), "{path} {proto:?}");
-                if upstream == "/2/" {
-                    assert_eq!(
-                        seen.trailers,
-                        [(b"x-check".to_vec(), b"abc".to_vec())],
-                        "{path} {proto:?}"
-                    );
-                }
-            }
-        }
+        assert_response_trailers_are_replayed(&envoy, &origin, proto).await;
+        assert_request_trailers_end_the_request(&envoy, &origin, proto).await;
     }
 
     // Only `/2/only` was not kept, once for each protocol.

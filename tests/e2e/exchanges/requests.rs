@@ -33,7 +33,14 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
         .start()
         .await;
 
-    // HTTP/1.1: each key opens two tunnels, so none is protected.
+    assert_upgrades_pass(&envoy, &origin).await;
+    assert_extended_connect_passes(&envoy, &origin).await;
+    assert_connect_passes(&envoy, &origin).await;
+    assert_eq!(envoy.metric("executed").await, 0);
+}
+
+/// HTTP/1.1: each key opens two tunnels, so none is protected.
+async fn assert_upgrades_pass(envoy: &Envoy, origin: &RawOrigin) {
     for method in ["GET", "POST"] {
         let key = unique_key();
         for _ in 0..2 {
@@ -54,8 +61,10 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
     }
     // No rule covers the GET, so only the two POSTs count.
     assert_eq!(envoy.metric("bypassed.upgrade").await, 2);
+}
 
-    // HTTP/2: extended CONNECT (RFC 8441).
+/// HTTP/2: extended CONNECT (RFC 8441).
+async fn assert_extended_connect_passes(envoy: &Envoy, origin: &RawOrigin) {
     let key = unique_key();
     for nth in 1..=2 {
         let (sender, mut body) = extended_connect(envoy.addr(), &key).await;
@@ -63,8 +72,10 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
         assert_eq!(origin.executions_of(&key), nth);
         drop(sender);
     }
+}
 
-    // CONNECT: a plain tunnel to the upstream.
+/// CONNECT: a plain tunnel to the upstream.
+async fn assert_connect_passes(envoy: &Envoy, origin: &RawOrigin) {
     let before = origin.executions(|_| true);
     let key = unique_key();
     let mut client = H1::connect(envoy.addr()).await.unwrap();
@@ -91,7 +102,6 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
 
     assert_eq!(origin.executions(|seen| seen.path == "/through"), 1);
     assert_eq!(origin.executions(|_| true) - before, 1);
-    assert_eq!(envoy.metric("executed").await, 0);
 }
 
 /// Opens a WebSocket tunnel over HTTP/2, and returns its two directions.
@@ -331,10 +341,20 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
         }
     }
 
-    // While a large request runs, neither its duplicate nor a shorter body reaches the service.
+    assert_duplicates_are_held_back(&envoy, &origin, &barrier, &mut rng).await;
+}
+
+/// While a large request waits at the barrier of `/held`, neither its duplicate nor a shorter body
+/// reaches the service.
+async fn assert_duplicates_are_held_back(
+    envoy: &Envoy,
+    origin: &Origin,
+    barrier: &Barrier,
+    rng: &mut Rng,
+) {
     let key = unique_key();
     let held = Request::post("/held").key(&key).body(rng.bytes(900 << 10));
-    let first = begin(&envoy, Protocol::Http1, &held).await;
+    let first = begin(envoy, Protocol::Http1, &held).await;
     barrier.wait_arrived(1, PATIENCE).await;
 
     let before = envoy.stat("cluster.origin.upstream_rq_total").await;
@@ -348,15 +368,15 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
             } else {
                 refusal(422, "mismatch")
             };
-            assert_eq!(ask(&envoy, proto, &request).await.kind(), kind);
+            assert_eq!(ask(envoy, proto, &request).await.kind(), kind);
         }
     }
     assert_eq!(envoy.stat("cluster.origin.upstream_rq_total").await, before);
 
     barrier.open();
     assert_replayed(
-        &envoy,
-        &origin,
+        envoy,
+        origin,
         Protocol::Http2,
         &held,
         &first.finish().await.unwrap(),

@@ -99,7 +99,7 @@ fn builder(origin: &Origin, plugin: Value) -> envoy::Builder {
 
 /// Starts an Envoy on the embedded store and one on Redis, with `rule` merged into the detached
 /// rule. Each comes with its store's name.
-async fn on_each_store(
+async fn start_on_each_store(
     origin: &Origin,
     rule: Value,
     change: impl Fn(envoy::Builder) -> envoy::Builder,
@@ -129,7 +129,7 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         }),
     );
 
-    for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| builder).await {
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
             let key = unique_key();
@@ -195,52 +195,95 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
     }
 }
 
+/// Half of the body was sent, nothing is claimed, and the retry is the first execution.
+async fn leave_before_the_execution(
+    envoy: &Envoy,
+    origin: &Origin,
+    kind: Kind,
+    proto: Protocol,
+    what: &str,
+) {
+    let (key, request) = kind.payment("/before");
+    Client::connect(envoy.addr(), proto)
+        .await
+        .leave_within_the_body(&request)
+        .await
+        .unwrap();
+    // The status 0 in the log says that the client has gone without a response.
+    envoy
+        .wait_access_log(
+            |line| line.contains("/before") && line.starts_with("0 "),
+            PATIENCE,
+        )
+        .await;
+    let first = ask_until_decided(envoy, proto, &request).await.0;
+    assert_eq!(
+        (first.status, first.is_replay()),
+        (200, false),
+        "{what}: {first:?}"
+    );
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
+}
+
+/// The upstream works on, duplicates are in flight, and then there is a replay.
+async fn leave_while_it_runs(
+    envoy: &Envoy,
+    origin: &Origin,
+    kind: Kind,
+    proto: Protocol,
+    what: &str,
+) {
+    let (key, request, barrier) = kind.leave(envoy, origin, proto).await;
+    assert_eq!(
+        ask(envoy, proto, &request).await.kind(),
+        refusal(409, "in-flight"),
+        "{what}"
+    );
+    barrier.open();
+    let replay = ask_until_decided(envoy, proto, &request).await.0;
+    assert_eq!(
+        (replay.status, replay.is_replay()),
+        (200, true),
+        "{what}: {replay:?}"
+    );
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
+}
+
+/// The client stops reading after the response headers, and its retry gets the whole body.
+async fn leave_after_the_head(
+    envoy: &Envoy,
+    origin: &Origin,
+    kind: Kind,
+    proto: Protocol,
+    what: &str,
+) {
+    let key = unique_key();
+    origin.respond("/after", Reply::status(200).chunk(vec![b'x'; 200_000]));
+    let request = kind.of(Request::post("/after").key(&key).body("amount=1"));
+    let mut pending = begin(envoy, proto, &request).await;
+    assert_eq!(pending.head().await.unwrap().status, 200, "{what}");
+    pending.abort();
+    let replay = ask_until_decided(envoy, proto, &request).await.0;
+    assert_eq!(
+        (replay.status, replay.body.len(), replay.is_replay()),
+        (200, 200_000, true),
+        "{what}"
+    );
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
+}
+
 /// Whenever the client disconnects, a started execution completes and the retry gets its response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_gets_its_result_on_retry() {
     let origin = Origin::start().await;
-    for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| builder).await {
         let mut gone = 0;
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
 
-            // Before: half of the body was sent, nothing is claimed, and the retry is the first execution.
-            let (key, request) = kind.payment("/before");
-            Client::connect(envoy.addr(), proto)
-                .await
-                .leave_within_the_body(&request)
-                .await
-                .unwrap();
-            // The status 0 in the log says that the client has gone without a response.
-            envoy
-                .wait_access_log(
-                    |line| line.contains("/before") && line.starts_with("0 "),
-                    PATIENCE,
-                )
-                .await;
-            let first = ask_until_decided(&envoy, proto, &request).await.0;
-            assert_eq!(
-                (first.status, first.is_replay()),
-                (200, false),
-                "{what}: {first:?}"
-            );
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            leave_before_the_execution(&envoy, &origin, kind, proto, &what).await;
 
-            // During: the upstream works on, duplicates are in flight, and then there is a replay.
-            let (key, request, barrier) = kind.leave(&envoy, &origin, proto).await;
-            assert_eq!(
-                ask(&envoy, proto, &request).await.kind(),
-                refusal(409, "in-flight"),
-                "{what}"
-            );
-            barrier.open();
-            let replay = ask_until_decided(&envoy, proto, &request).await.0;
-            assert_eq!(
-                (replay.status, replay.is_replay()),
-                (200, true),
-                "{what}: {replay:?}"
-            );
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            leave_while_it_runs(&envoy, &origin, kind, proto, &what).await;
             gone += 1;
             assert_eq!(
                 envoy.metric("finished_without_client").await,
@@ -248,20 +291,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
                 "{what}"
             );
 
-            // After: the client stops reading after the response headers.
-            let key = unique_key();
-            origin.respond("/after", Reply::status(200).chunk(vec![b'x'; 200_000]));
-            let request = kind.of(Request::post("/after").key(&key).body("amount=1"));
-            let mut pending = begin(&envoy, proto, &request).await;
-            assert_eq!(pending.head().await.unwrap().status, 200, "{what}");
-            pending.abort();
-            let replay = ask_until_decided(&envoy, proto, &request).await.0;
-            assert_eq!(
-                (replay.status, replay.body.len(), replay.is_replay()),
-                (200, 200_000, true),
-                "{what}"
-            );
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            leave_after_the_head(&envoy, &origin, kind, proto, &what).await;
         }
 
         envoy.settled().await;
@@ -278,6 +308,26 @@ pub async fn leave_during_execution(
     proto: Protocol,
 ) -> (String, Request, Barrier) {
     Kind::Listener.leave(envoy, origin, proto).await
+}
+
+fn held_payment(key: &str) -> Request {
+    Request::post("/held").key(key).body("amount=1")
+}
+
+/// Sends a payment for each key, 100 on a connection, and reads no response.
+async fn send_all_held(envoy: &Envoy, keys: &[String]) -> Vec<(H2, Vec<H2Stream>)> {
+    let mut pending = Vec::new();
+    for part in keys.chunks(100) {
+        let client = H2::connect(envoy.addr()).await.unwrap();
+        let mut streams = Vec::new();
+        for key in part {
+            let mut stream = client.open(&held_payment(key), false).await.unwrap();
+            stream.send_rest(&held_payment(key)).await.unwrap();
+            streams.push(stream);
+        }
+        pending.push((client, streams));
+    }
+    pending
 }
 
 /// When 2,000 clients disconnect at once, the executions that fit run once, and no claim or memory leaks.
@@ -305,23 +355,12 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     let envoy = with_execution(builder, &routes).start().await;
 
     let keys: Vec<String> = (0..CLIENTS).map(|_| unique_key()).collect();
-    let request = |key: &String| Request::post("/held").key(key).body("amount=1");
+
     // A first payment warms Envoy up before its memory is measured.
     ask(&envoy, Protocol::Http1, &Request::payment(unique_key())).await;
     let before = envoy.rss_bytes();
 
-    // The clients send on 20 connections, with 100 requests each.
-    let mut pending = Vec::new();
-    for part in keys.chunks(100) {
-        let client = H2::connect(envoy.addr()).await.unwrap();
-        let mut streams = Vec::new();
-        for key in part {
-            let mut stream = client.open(&request(key), false).await.unwrap();
-            stream.send_rest(&request(key)).await.unwrap();
-            streams.push(stream);
-        }
-        pending.push((client, streams));
-    }
+    let pending = send_all_held(&envoy, &keys).await;
 
     let refused_clients = poll_until(PATIENCE, "every request runs or is refused", async || {
         let refused =
@@ -365,7 +404,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
         let answers = burst(
             envoy.addr(),
             Protocol::Http2,
-            part.iter().map(request).collect(),
+            part.iter().map(|key| held_payment(key)).collect(),
         )
         .await;
         for answer in answers {
@@ -391,7 +430,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
 async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
     let origin = Origin::start().await;
     for (drain_time_s, ends_in_time) in [(600, true), (1, false)] {
-        for (store, mut envoy, _redis) in on_each_store(&origin, json!({}), |builder| {
+        for (store, mut envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| {
             builder.drain_time_s(drain_time_s)
         })
         .await
@@ -567,7 +606,7 @@ async fn a_large_answer_is_delivered_and_not_kept() {
             .chunk(body.clone()),
     );
 
-    for (store, envoy, _redis) in on_each_store(&origin, json!({}), |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| builder).await {
         for kind in Kind::BOTH {
             let (key, request) = kind.payment("/large");
             let first = ask(&envoy, Protocol::Http1, &request).await;
@@ -696,7 +735,7 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
 async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry() {
     let origin = Origin::start().await;
     let rule = json!({"respond_timeout": "300ms"});
-    for (store, envoy, _redis) in on_each_store(&origin, rule, |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&origin, rule, |builder| builder).await {
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
             let (key, barrier) = (unique_key(), Barrier::new());

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::detached::{Kind, detached_plugin, with_direct_rule};
 use testkit::*;
@@ -222,6 +222,127 @@ fn by_name(
     map
 }
 
+/// The routes of both listeners, and of the execution listener.
+fn routes() -> Vec<Value> {
+    let route = |prefix: &str, action: Value| json!({"match": {"prefix": prefix}, "route": action});
+    vec![
+        route("/refused", json!({"cluster": "refused"})),
+        route("/hang", json!({"cluster": "origin", "timeout": "0.5s"})),
+        json!({"match": {"prefix": "/direct"}, "direct_response": {"status": 418, "body": {"inline_string": "tea"}}}),
+        // One of two hosts refuses: the retry goes to the other.
+        route(
+            "/retried",
+            json!({"cluster": "half", "retry_policy": {
+                "retry_on": "connect-failure,refused-stream,reset-before-request", "num_retries": 5}}),
+        ),
+        json!({
+            // Everything but "/nowhere".
+            "match": {"safe_regex": {"regex": "/[^n].*|/no-length"}},
+            "route": {"cluster": "origin", "timeout": "15s"},
+            "response_headers_to_add": [{"header": {"key": "x-route", "value": "yes"}}],
+            "request_headers_to_add": [{"header": {"key": "x-from-route", "value": "yes"}}],
+        }),
+    ]
+}
+
+/// Compares what the service saw of both requests. Each comes with its own key, which is left out.
+fn assert_same_at_the_service(
+    (inline, inline_key): (&Seen, &str),
+    (detached, key): (&Seen, &str),
+    kind: Kind,
+    what: &str,
+) {
+    let head = |seen: &Seen| {
+        (
+            seen.method.clone(),
+            seen.path.clone(),
+            seen.authority.clone(),
+        )
+    };
+    assert_eq!(head(inline), head(detached), "{what}");
+    assert!(
+        inline.body == detached.body,
+        "{what}: the body at the upstream"
+    );
+
+    let lines = |seen: &Seen, key: &str| {
+        let lines: Vec<_> = seen
+            .headers
+            .iter()
+            .filter(|(_, value)| value != key.as_bytes())
+            // Envoy adds its own address to what a native module sends.
+            .filter(|(name, _)| !native::is_asked_for(0) || name != b"x-forwarded-for")
+            .cloned()
+            .collect();
+        by_name(&lines, &REQUEST_DIFFERENCES, kind)
+    };
+    assert_eq!(lines(inline, inline_key), lines(detached, key), "{what}");
+}
+
+/// Sends a case and its retry to the inline listener, then to the detached one, and compares them.
+async fn assert_same_both_ways(
+    envoy: &Envoy,
+    origin: &Origin,
+    case: &Case,
+    kind: Kind,
+    proto: Protocol,
+) {
+    let what = format!(
+        "{} ({}), {kind:?} over {proto:?}",
+        case.name, case.request.path
+    );
+
+    let mut sides = Vec::new();
+    for listener in ["inline", "main"] {
+        let key = unique_key();
+        let request = kind.of(case.request.clone().key(&key));
+        let answer = send_once(envoy.addr_of(listener), proto, &request)
+            .await
+            .unwrap();
+        assert_eq!(answer.status, case.status, "{what}, {listener}: {answer:?}");
+
+        eventually(&what, async || {
+            origin.executions_of(&key) == case.executions
+        })
+        .await;
+        let mut seen: Vec<Seen> = origin
+            .requests()
+            .into_iter()
+            .filter(|seen| seen.key() == Some(key.as_bytes()))
+            .collect();
+
+        let retry = send_once(envoy.addr_of(listener), proto, &request)
+            .await
+            .unwrap();
+        sides.push((key, answer, seen.pop(), retry));
+    }
+
+    let [
+        (inline_key, inline, inline_seen, inline_retry),
+        (key, detached, seen, retry),
+    ] = <[_; 2]>::try_from(sides).ok().unwrap();
+    let lines = |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES, kind);
+    assert_eq!(lines(&inline), lines(&detached), "{what}");
+    assert!(inline.body == detached.body, "{what}: the body");
+
+    // Retries also get the same response.
+    assert_eq!(inline_retry.kind(), retry.kind(), "{what}");
+    assert_eq!(lines(&inline_retry), lines(&retry), "{what}: the retry");
+    assert_eq!(
+        origin.executions_of(&inline_key),
+        origin.executions_of(&key),
+        "{what}"
+    );
+
+    match (inline_seen, seen) {
+        (None, None) => assert_eq!(case.executions, 0, "{what}"),
+        (Some(inline), Some(detached)) => {
+            assert_same_at_the_service((&inline, &inline_key), (&detached, &key), kind, &what);
+        }
+        (inline, detached) => panic!("{what}: {inline:?} and {detached:?}"),
+    }
+}
+
 /// The same requests through the same routes, inline and detached, on both protocols.
 #[tokio::test(flavor = "multi_thread")]
 async fn inline_and_detached_look_the_same_to_both_sides() {
@@ -241,26 +362,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
         }
     }
 
-    let route = |prefix: &str, action: serde_json::Value| json!({"match": {"prefix": prefix}, "route": action});
-    let routes = vec![
-        route("/refused", json!({"cluster": "refused"})),
-        route("/hang", json!({"cluster": "origin", "timeout": "0.5s"})),
-        json!({"match": {"prefix": "/direct"}, "direct_response": {"status": 418, "body": {"inline_string": "tea"}}}),
-        // One of two hosts refuses: the retry goes to the other.
-        route(
-            "/retried",
-            json!({"cluster": "half", "retry_policy": {
-                "retry_on": "connect-failure,refused-stream,reset-before-request", "num_retries": 5}}),
-        ),
-        json!({
-            // Everything but "/nowhere".
-            "match": {"safe_regex": {"regex": "/[^n].*|/no-length"}},
-            "route": {"cluster": "origin", "timeout": "15s"},
-            "response_headers_to_add": [{"header": {"key": "x-route", "value": "yes"}}],
-            "request_headers_to_add": [{"header": {"key": "x-from-route", "value": "yes"}}],
-        }),
-    ];
-
+    let routes = routes();
     let mut half = envoy::config::cluster("half", refused.addr(), false);
     half["load_assignment"]["endpoints"] =
         envoy::config::endpoints(&[refused.addr(), origin.addr()]);
@@ -294,91 +396,7 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
             kind == Kind::Listener || !NOT_DIRECT.contains(&case.request.path.as_str())
         };
         for case in cases().into_iter().filter(applies) {
-            let what = format!(
-                "{} ({}), {kind:?} over {proto:?}",
-                case.name, case.request.path
-            );
-
-            let mut sides = Vec::new();
-            for listener in ["inline", "main"] {
-                let key = unique_key();
-                let request = kind.of(case.request.clone().key(&key));
-                let answer = send_once(envoy.addr_of(listener), proto, &request)
-                    .await
-                    .unwrap();
-                assert_eq!(answer.status, case.status, "{what}, {listener}: {answer:?}");
-
-                eventually(&what, async || {
-                    origin.executions_of(&key) == case.executions
-                })
-                .await;
-                let mut seen: Vec<Seen> = origin
-                    .requests()
-                    .into_iter()
-                    .filter(|seen| seen.key() == Some(key.as_bytes()))
-                    .collect();
-
-                let retry = send_once(envoy.addr_of(listener), proto, &request)
-                    .await
-                    .unwrap();
-                sides.push((key, answer, seen.pop(), retry));
-            }
-
-            let [
-                (inline_key, inline, inline_seen, inline_retry),
-                (key, detached, seen, retry),
-            ] = <[_; 2]>::try_from(sides).ok().unwrap();
-            let lines =
-                |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES, kind);
-            assert_eq!(lines(&inline), lines(&detached), "{what}");
-            assert!(inline.body == detached.body, "{what}: the body");
-
-            // Retries also get the same response.
-            assert_eq!(inline_retry.kind(), retry.kind(), "{what}");
-            assert_eq!(lines(&inline_retry), lines(&retry), "{what}: the retry");
-            assert_eq!(
-                origin.executions_of(&inline_key),
-                origin.executions_of(&key),
-                "{what}"
-            );
-
-            match (inline_seen, seen) {
-                (None, None) => assert_eq!(case.executions, 0, "{what}"),
-                (Some(inline), Some(detached)) => {
-                    let head = |seen: &Seen| {
-                        (
-                            seen.method.clone(),
-                            seen.path.clone(),
-                            seen.authority.clone(),
-                        )
-                    };
-                    assert_eq!(head(&inline), head(&detached), "{what}");
-                    assert!(
-                        inline.body == detached.body,
-                        "{what}: the body at the upstream"
-                    );
-
-                    let lines = |seen: &Seen, key: &str| {
-                        let lines: Vec<_> = seen
-                            .headers
-                            .iter()
-                            .filter(|(_, value)| value != key.as_bytes())
-                            // Envoy adds its own address to what a native module sends.
-                            .filter(|(name, _)| {
-                                !native::is_asked_for(0) || name != b"x-forwarded-for"
-                            })
-                            .cloned()
-                            .collect();
-                        by_name(&lines, &REQUEST_DIFFERENCES, kind)
-                    };
-                    assert_eq!(
-                        lines(&inline, &inline_key),
-                        lines(&detached, &key),
-                        "{what}"
-                    );
-                }
-                (inline, detached) => panic!("{what}: {inline:?} and {detached:?}"),
-            }
+            assert_same_both_ways(&envoy, &origin, &case, kind, proto).await;
         }
     }
 

@@ -20,6 +20,38 @@ fn route(prefix: &str, action: Value) -> Value {
     json!({"match": {"prefix": prefix}, "route": action})
 }
 
+/// The service sees an outside caller's address, and doesn't take the request for an internal
+/// one.
+async fn assert_caller_is_not_internal(envoy: &Envoy, origin: &Origin) {
+    let (key, request) = new_payment("/caller");
+    ask(
+        envoy,
+        Protocol::Http1,
+        &request.header("x-forwarded-for", "192.0.2.1"),
+    )
+    .await;
+    let seen = origin
+        .requests()
+        .into_iter()
+        .find(|seen| seen.key() == Some(key.as_bytes()))
+        .unwrap();
+    let value = |name: &str| {
+        let line = seen
+            .headers
+            .iter()
+            .find(|(found, _)| found == name.as_bytes());
+        line.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
+    };
+    assert_eq!(value("x-envoy-internal"), None);
+    let forwarded = value("x-forwarded-for").unwrap();
+    let hops: Vec<_> = forwarded.split(',').collect();
+    // Envoy adds its own address to what a native module sends.
+    assert_eq!(
+        (hops[0], hops.len()),
+        ("192.0.2.1", 1 + usize::from(native::is_asked_for(0)))
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_misleads_nobody() {
     let (origin, other, refused) = (Origin::start().await, Origin::start().await, Port::new());
@@ -96,34 +128,6 @@ async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_mislea
         .wait_log("the cluster of a route can't be reached", PATIENCE)
         .await;
 
-    // The service sees an outside caller's address, and doesn't take the request for an internal
-    // one.
-    let (key, request) = new_payment("/caller");
-    ask(
-        &envoy,
-        Protocol::Http1,
-        &request.header("x-forwarded-for", "192.0.2.1"),
-    )
-    .await;
-    let seen = origin
-        .requests()
-        .into_iter()
-        .find(|seen| seen.key() == Some(key.as_bytes()))
-        .unwrap();
-    let value = |name: &str| {
-        let line = seen
-            .headers
-            .iter()
-            .find(|(found, _)| found == name.as_bytes());
-        line.map(|(_, value)| String::from_utf8_lossy(value).into_owned())
-    };
-    assert_eq!(value("x-envoy-internal"), None);
-    let forwarded = value("x-forwarded-for").unwrap();
-    let hops: Vec<_> = forwarded.split(',').collect();
-    // Envoy adds its own address to what a native module sends.
-    assert_eq!(
-        (hops[0], hops.len()),
-        ("192.0.2.1", 1 + usize::from(native::is_asked_for(0)))
-    );
+    assert_caller_is_not_internal(&envoy, &origin).await;
     envoy.settled().await;
 }

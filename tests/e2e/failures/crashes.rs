@@ -74,6 +74,35 @@ enum Crash {
     AtTheResponse,
 }
 
+/// Retries until six refusals have come, or three quarters of the lease are over.
+async fn assert_refused_within_the_lease(
+    envoy: &Envoy,
+    proto: Protocol,
+    request: &Request,
+    claimed: Instant,
+    what: &str,
+) {
+    let mut refused = 0;
+    while refused < 6 && claimed.elapsed() < LEASE * 3 / 4 {
+        let answer = send_once(envoy.addr(), proto, request).await.unwrap();
+        // Envoy answers by itself while the worker's VM is down.
+        if answer.problem_type().is_none() {
+            assert_eq!(answer.status, 503, "{what}: {answer:?}");
+            continue;
+        }
+        assert_eq!(
+            (answer.status, answer.problem_type().as_deref()),
+            (409, Some("in-flight")),
+            "{what}"
+        );
+        refused += 1;
+    }
+    assert!(
+        refused >= 2,
+        "{what}: only {refused} refusals within the lease"
+    );
+}
+
 /// Crashes between claim and completion, and checks the key's responses until it settles.
 async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: Crash, path: &str) {
     let what = format!("{proto:?} {crash:?} {path}");
@@ -97,25 +126,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     assert_eq!(origin.executions_of(&key), ran, "{what}");
 
     // No worker executes the key during the lease.
-    let mut refused = 0;
-    while refused < 6 && claimed.elapsed() < LEASE * 3 / 4 {
-        let answer = send_once(envoy.addr(), proto, &request).await.unwrap();
-        // Envoy answers by itself while the worker's VM is down.
-        if answer.problem_type().is_none() {
-            assert_eq!(answer.status, 503, "{what}: {answer:?}");
-            continue;
-        }
-        assert_eq!(
-            (answer.status, answer.problem_type().as_deref()),
-            (409, Some("in-flight")),
-            "{what}"
-        );
-        refused += 1;
-    }
-    assert!(
-        refused >= 2,
-        "{what}: only {refused} refusals within the lease"
-    );
+    assert_refused_within_the_lease(envoy, proto, &request, claimed, &what).await;
     assert_eq!(origin.executions_of(&key), ran, "{what}");
 
     // The refusals end with the lease, and not before.
@@ -181,6 +192,28 @@ async fn connections_by_worker(envoy: &Envoy) -> BTreeMap<String, u64> {
         .into_iter()
         .filter(|(name, _)| name.ends_with(".downstream_cx_active"))
         .collect()
+}
+
+/// The response to each request, or `None` if it hangs or breaks. The `survivors` may take their
+/// time to get 200. The others are given up two seconds after that.
+async fn answers_of(held: Vec<Pending>, survivors: usize) -> Vec<Option<Response>> {
+    let answered = &AtomicUsize::new(0);
+    let give_up = async || {
+        eventually("the survivors' responses", async || {
+            answered.load(Ordering::Relaxed) >= survivors
+        })
+        .await;
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    };
+    let answers = held.into_iter().map(async |pending| {
+        let answer = tokio::select! {
+            answer = pending.finish() => answer.ok()?,
+            () = give_up() => return None,
+        };
+        answered.fetch_add(usize::from(answer.status == 200), Ordering::Relaxed);
+        Some(answer)
+    });
+    all_at_once(answers).await
 }
 
 /// `HOST=native` skips these tests. With the native module:
@@ -279,26 +312,10 @@ mod wasm_only {
             // Only the payments on the trapped worker are lost.
             barrier.open();
             let survivors = HELD - before[trapped] as usize;
-            // The survivors may take their time. Only the others are given up, some time after them.
-            let answered = &AtomicUsize::new(0);
-            let give_up = async || {
-                eventually("the survivors' responses", async || {
-                    answered.load(Ordering::Relaxed) >= survivors
-                })
-                .await;
-                tokio::time::sleep(Duration::from_secs(2)).await;
-            };
-            let answers = held.into_iter().map(async |pending| {
-                let answer = tokio::select! {
-                    answer = pending.finish() => answer.ok()?,
-                    () = give_up() => return None,
-                };
-                answered.fetch_add(usize::from(answer.status == 200), Ordering::Relaxed);
-                Some(answer)
-            });
+            let answers = answers_of(held, survivors).await;
 
             let mut finished = Vec::new();
-            for (key, answer) in keys.iter().zip(all_at_once(answers).await) {
+            for (key, answer) in keys.iter().zip(answers) {
                 match answer {
                     Some(answer) if answer.status == 200 => finished.push((key, answer)),
                     // With its VM gone, the request hangs or Envoy fails it.
@@ -346,12 +363,13 @@ mod wasm_only {
         };
 
         let [pay, upload] = ["pay", "upload"].map(filter);
+        let is_apart = true;
         let filters = [
-            pay.reader(true),
+            pay.reader(is_apart),
             pay.behind_reader(),
             upload.behind_reader(),
         ]
-        .map(|it| it.to_json());
+        .map(|filter| filter.to_json());
         let builder = Envoy::builder()
             .workers(1)
             .without_filter()

@@ -23,7 +23,7 @@ pub fn leases(lock_ttl: &str) -> Value {
 }
 
 /// Starts an Envoy on a shared Redis. Its `number` chooses the build in a run that mixes them.
-async fn on(
+async fn envoy_on_redis(
     redis: std::net::SocketAddr,
     number: usize,
     origin: &Origin,
@@ -165,8 +165,8 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     let relay = Relay::to(redis.addr()).await;
     let plugin = leases("4800ms");
     let (mut doomed, envoy) = tokio::join!(
-        on(relay.addr(), 0, &origin, &plugin, Pace::STEADY),
-        on(redis.addr(), 1, &origin, &plugin, Pace::STEADY)
+        envoy_on_redis(relay.addr(), 0, &origin, &plugin, Pace::STEADY),
+        envoy_on_redis(redis.addr(), 1, &origin, &plugin, Pace::STEADY)
     );
 
     // A claim is one command once Redis knows the scripts, and the connection's worker knows Redis's clock.
@@ -226,8 +226,8 @@ async fn a_silent_owner(silence: Silence) {
     let relay = Relay::to(redis.addr()).await;
     let plugin = leases("1600ms");
     let (silent, envoy) = tokio::join!(
-        on(relay.addr(), 0, &origin, &plugin, Pace::BRISK),
-        on(redis.addr(), 1, &origin, &plugin, Pace::BRISK)
+        envoy_on_redis(relay.addr(), 0, &origin, &plugin, Pace::BRISK),
+        envoy_on_redis(redis.addr(), 1, &origin, &plugin, Pace::BRISK)
     );
 
     let running = run_each(&silent, &origin).await;
@@ -235,7 +235,8 @@ async fn a_silent_owner(silence: Silence) {
         Silence::Asleep => silent.pause(),
         Silence::CutOff => {
             relay.cut();
-            let refused = ask(&silent, Protocol::Http1, &running[0].2.request).await;
+            let (.., owner) = &running[0];
+            let refused = ask(&silent, Protocol::Http1, &owner.request).await;
             assert_eq!(
                 refused.kind(),
                 refusal(503, "store-unavailable"),
@@ -313,7 +314,7 @@ async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
 async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let plugin = leases("1600ms");
-    let start = |number| on(redis.addr(), number, &origin, &plugin, Pace::BRISK);
+    let start = |number| envoy_on_redis(redis.addr(), number, &origin, &plugin, Pace::BRISK);
     let (envoy, mut doomed) = tokio::join!(start(0), start(1));
 
     // Four payments run: two on the Envoy that survives, and two on the one that dies.
@@ -365,32 +366,12 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
 
 // ---- Envoy restarts
 
-/// Records in Redis survive a restart, with the expected names and TTLs.
-/// On a crash after the commit, see hyperb1iss/sibyl#349.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
+/// Asserts that Redis has three records and a fourth key, `idem:open`. That is the *ring*, a list
+/// of unresolved records for the record commands.
+async fn assert_names_and_lives_of_three_records(redis: &Redis) {
     const DAY_MS: u64 = 86_400_000;
     const MINUTE_MS: u64 = 60_000;
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    origin.respond("/fails", Reply::status(500));
-    let mut envoy = on(redis.addr(), 0, &origin, &leases("1600ms"), Pace::BRISK).await;
-    redis
-        .command("CONFIG SET maxmemory-policy noeviction")
-        .await;
 
-    // Three records: one completed, one failed by its status, and one failed because its client
-    // left.
-    let done = Request::payment(unique_key());
-    let first = ask(&envoy, Protocol::Http1, &done).await;
-    let (fails_key, fails) = new_payment("/fails");
-    assert_eq!(ask(&envoy, Protocol::Http2, &fails).await.status, 500);
-    let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay")
-        .await
-        .leave();
-    assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
-
-    // The fourth key, `idem:open`, is the *ring*: a list of unresolved records for the record
-    // commands.
     redis.wait_reply("DBSIZE", ":4").await;
     let names = redis.command("KEYS *").await;
     let names: Vec<&str> = names
@@ -422,6 +403,31 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
             "{name}: {life} ms"
         );
     }
+}
+
+/// Records in Redis survive a restart, with the expected names and TTLs.
+/// On a crash after the commit, see hyperb1iss/sibyl#349.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
+    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    origin.respond("/fails", Reply::status(500));
+    let mut envoy = envoy_on_redis(redis.addr(), 0, &origin, &leases("1600ms"), Pace::BRISK).await;
+    redis
+        .command("CONFIG SET maxmemory-policy noeviction")
+        .await;
+
+    // Three records: one completed, one failed by its status, and one failed because its client
+    // left.
+    let done = Request::payment(unique_key());
+    let first = ask(&envoy, Protocol::Http1, &done).await;
+    let (fails_key, fails) = new_payment("/fails");
+    assert_eq!(ask(&envoy, Protocol::Http2, &fails).await.status, 500);
+    let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay")
+        .await
+        .leave();
+    assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
+
+    assert_names_and_lives_of_three_records(&redis).await;
 
     // Four more payments are running when Envoy dies.
     let running = run_each(&envoy, &origin).await;
@@ -624,6 +630,142 @@ mod also_native {
     }
 }
 
+// ---- each kind of record, made on the first Envoy and asked for on the other
+
+/// All Envoys report the key as in flight. A mismatch takes precedence and leaves the claim intact.
+async fn assert_in_flight_and_then_replayed(world: &Deployment, proto: Protocol, what: &str) {
+    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let running = HeldRequest::start(first, origin, proto, "/pay").await;
+    let request = running.request.clone();
+    for envoy in [other, first] {
+        for _ in 0..2 {
+            assert_eq!(
+                ask(envoy, proto, &request).await.kind(),
+                refusal(409, "in-flight"),
+                "{what}"
+            );
+            let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
+            assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
+        }
+    }
+    let (_, request, answer) = running.finish().await;
+    for envoy in [other, first] {
+        let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
+        assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
+        assert_replayed(envoy, origin, proto, &request, &answer).await;
+    }
+}
+
+/// A duplicate never gets a success for an execution that later fails.
+async fn assert_in_flight_and_then_failed(world: &Deployment, proto: Protocol, what: &str) {
+    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let ((key, request), barrier) = (new_payment("/fails"), Barrier::new());
+    origin.on(
+        "/fails",
+        Behaviour::Barrier(barrier.clone(), Reply::status(500)),
+    );
+    let pending = Client::connect(first.addr(), proto)
+        .await
+        .start(&request)
+        .await
+        .unwrap();
+    barrier.wait_arrived(1, PATIENCE).await;
+    assert_eq!(
+        ask(other, proto, &request).await.kind(),
+        refusal(409, "in-flight"),
+        "{what}"
+    );
+    barrier.open();
+    assert_eq!(pending.finish().await.unwrap().status, 500, "{what}");
+    for envoy in [other, first] {
+        assert_failed(envoy, proto, &request, "status").await;
+    }
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
+}
+
+/// A timeout or a disconnect leaves the outcome unknown. The route `/impatient` waits for 0.4 s.
+async fn assert_unknown_outcomes_fail(world: &Deployment, proto: Protocol, what: &str) {
+    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let (key, request) = new_payment("/impatient");
+    origin.hold("/impatient");
+    assert_eq!(ask(first, proto, &request).await.status, 504, "{what}");
+    assert_failed(other, proto, &request, "timeout").await;
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    let (key, request) = HeldRequest::start(first, origin, proto, "/pay")
+        .await
+        .leave();
+    assert_failed(other, proto, &request, "client_gone").await;
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
+}
+
+/// An unprocessed request runs again. `/busy` answers the first request of a key with 503.
+async fn assert_unprocessed_runs_again(world: &Deployment, proto: Protocol, what: &str) {
+    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let (key, request) = new_payment("/busy");
+    assert_eq!(ask(first, proto, &request).await.status, 503, "{what}");
+    let (run, _) = ask_until_decided(other, proto, &request).await;
+    assert_eq!((run.status, run.is_replay()), (200, false), "{what}");
+    assert_eq!(origin.executions_of(&key), 2, "{what}");
+}
+
+/// Store, path and pattern metacharacters have no special meaning in keys.
+async fn assert_odd_keys_stay_apart(world: &Deployment, proto: Protocol, what: &str) {
+    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let salt = unique_key();
+    let keys = [
+        "ord.1",
+        "ord.2",
+        "ord",
+        "ord*",
+        "o/r?d#1",
+        "50%25+1",
+        "a:b:c",
+        "{tag}",
+        "idem:0",
+        "\"\\\"q\\\"\"",
+    ]
+    .map(|key| {
+        if key.starts_with('"') {
+            key.to_owned()
+        } else {
+            format!("{salt}{key}")
+        }
+    });
+
+    let mut bodies = std::collections::BTreeSet::new();
+    for key in &keys {
+        let request = Request::post("/keys")
+            .account(&salt)
+            .key(key)
+            .body("amount=1");
+        let first_answer = ask(first, proto, &request).await;
+        assert_eq!(
+            (first_answer.status, first_answer.is_replay()),
+            (200, false),
+            "{what} {key}"
+        );
+        assert!(bodies.insert(first_answer.body), "{what} {key}");
+    }
+
+    for key in &keys {
+        let request = Request::post("/keys")
+            .account(&salt)
+            .key(key)
+            .body("amount=1");
+        let replay = ask(other, proto, &request).await;
+        assert!(
+            replay.is_replay() && bodies.remove(&replay.body),
+            "{what} {key}: {replay:?}"
+        );
+    }
+
+    assert_eq!(
+        origin.executions(|seen| seen.header("x-account-id") == Some(&salt)),
+        keys.len(),
+        "{what}"
+    );
+}
+
 /// `make test-repeats` also runs these tests with one Envoy of each build.
 mod both_builds {
     use super::*;
@@ -654,126 +796,12 @@ mod both_builds {
 
             for proto in Protocol::BOTH {
                 let what = format!("{store:?} {proto:?}");
-                let (first, other) = (world.first(), world.other());
 
-                // All Envoys report the key as in flight. A mismatch takes precedence and leaves the claim intact.
-                let running = HeldRequest::start(first, origin, proto, "/pay").await;
-                let request = running.request.clone();
-                for envoy in [other, first] {
-                    for _ in 0..2 {
-                        assert_eq!(
-                            ask(envoy, proto, &request).await.kind(),
-                            refusal(409, "in-flight"),
-                            "{what}"
-                        );
-                        let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
-                        assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
-                    }
-                }
-                let (_, request, answer) = running.finish().await;
-                for envoy in [other, first] {
-                    let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
-                    assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
-                    assert_replayed(envoy, origin, proto, &request, &answer).await;
-                }
-
-                // A duplicate never gets a success for an execution that later fails.
-                let ((key, request), barrier) = (new_payment("/fails"), Barrier::new());
-                origin.on(
-                    "/fails",
-                    Behaviour::Barrier(barrier.clone(), Reply::status(500)),
-                );
-                let pending = Client::connect(first.addr(), proto)
-                    .await
-                    .start(&request)
-                    .await
-                    .unwrap();
-                barrier.wait_arrived(1, PATIENCE).await;
-                assert_eq!(
-                    ask(other, proto, &request).await.kind(),
-                    refusal(409, "in-flight"),
-                    "{what}"
-                );
-                barrier.open();
-                assert_eq!(pending.finish().await.unwrap().status, 500, "{what}");
-                for envoy in [other, first] {
-                    assert_failed(envoy, proto, &request, "status").await;
-                }
-                assert_eq!(origin.executions_of(&key), 1, "{what}");
-
-                // A timeout or a disconnect leaves the outcome unknown.
-                let (key, request) = new_payment("/impatient");
-                origin.hold("/impatient");
-                assert_eq!(ask(first, proto, &request).await.status, 504, "{what}");
-                assert_failed(other, proto, &request, "timeout").await;
-                assert_eq!(origin.executions_of(&key), 1, "{what}");
-                let (key, request) = HeldRequest::start(first, origin, proto, "/pay")
-                    .await
-                    .leave();
-                assert_failed(other, proto, &request, "client_gone").await;
-                assert_eq!(origin.executions_of(&key), 1, "{what}");
-
-                // An unprocessed request runs again.
-                let (key, request) = new_payment("/busy");
-                assert_eq!(ask(first, proto, &request).await.status, 503, "{what}");
-                let (run, _) = ask_until_decided(other, proto, &request).await;
-                assert_eq!((run.status, run.is_replay()), (200, false), "{what}");
-                assert_eq!(origin.executions_of(&key), 2, "{what}");
-
-                // Store, path and pattern metacharacters have no special meaning in keys.
-                let salt = unique_key();
-                let keys = [
-                    "ord.1",
-                    "ord.2",
-                    "ord",
-                    "ord*",
-                    "o/r?d#1",
-                    "50%25+1",
-                    "a:b:c",
-                    "{tag}",
-                    "idem:0",
-                    "\"\\\"q\\\"\"",
-                ]
-                .map(|key| {
-                    if key.starts_with('"') {
-                        key.to_owned()
-                    } else {
-                        format!("{salt}{key}")
-                    }
-                });
-
-                let mut bodies = std::collections::BTreeSet::new();
-                for key in &keys {
-                    let request = Request::post("/keys")
-                        .account(&salt)
-                        .key(key)
-                        .body("amount=1");
-                    let first_answer = ask(first, proto, &request).await;
-                    assert_eq!(
-                        (first_answer.status, first_answer.is_replay()),
-                        (200, false),
-                        "{what} {key}"
-                    );
-                    assert!(bodies.insert(first_answer.body), "{what} {key}");
-                }
-
-                for key in &keys {
-                    let request = Request::post("/keys")
-                        .account(&salt)
-                        .key(key)
-                        .body("amount=1");
-                    let replay = ask(other, proto, &request).await;
-                    assert!(
-                        replay.is_replay() && bodies.remove(&replay.body),
-                        "{what} {key}: {replay:?}"
-                    );
-                }
-
-                assert_eq!(
-                    origin.executions(|seen| seen.header("x-account-id") == Some(&salt)),
-                    keys.len(),
-                    "{what}"
-                );
+                assert_in_flight_and_then_replayed(&world, proto, &what).await;
+                assert_in_flight_and_then_failed(&world, proto, &what).await;
+                assert_unknown_outcomes_fail(&world, proto, &what).await;
+                assert_unprocessed_runs_again(&world, proto, &what).await;
+                assert_odd_keys_stay_apart(&world, proto, &what).await;
             }
 
             world.settled().await;

@@ -18,6 +18,11 @@ use testkit::*;
 const LOG: &str = "%REQ(IDEMPOTENCY-KEY)% %RESPONSE_CODE% %RESPONSE_CODE_DETAILS% %RESPONSE_FLAGS% \
                    attempts=%UPSTREAM_REQUEST_ATTEMPT_COUNT% %FILTER_STATE(wasm.idempotency:PLAIN)%";
 
+/// `%RESPONSE_CODE_DETAILS%`, the third word of a line in the format [`LOG`].
+fn details_of(line: &str) -> &str {
+    line.split(' ').nth(2).unwrap()
+}
+
 /// One way to end an execution without a usable response of the upstream.
 #[derive(Clone, Copy, Debug)]
 struct Fault {
@@ -208,7 +213,7 @@ fn filters_after() -> Vec<Value> {
     ]
 }
 
-/// A route for each value of `x-fault` but "no_route", and one for requests without that header.
+/// A route for each value of `x-fault` but `no_route`, and one for requests without that header.
 fn fault_routes() -> Vec<Value> {
     let route = |name: &str, action: Value| {
         let mut route = json!({"match": {"prefix": "/", "headers": [{"name": "x-fault", "string_match": {"exact": name}}]}});
@@ -383,7 +388,7 @@ impl Faulty {
         }
 
         // The log shows that the intended fault has happened, and what the filter made of it.
-        let details = line.split(' ').nth(2).unwrap();
+        let details = details_of(&line);
         assert!(details.starts_with(fault.details), "{what}: {line}");
         let attempts = line.split(' ').nth(4).unwrap();
         assert_eq!(
@@ -528,10 +533,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
                     .wait_access_log(|line| line.starts_with(&key), PATIENCE)
                     .await;
                 let expected = FAULTS.iter().find(|row| row.name == fault).unwrap().details;
-                assert!(
-                    line.split(' ').nth(2).unwrap().starts_with(expected),
-                    "{what}: {line}"
-                );
+                assert!(details_of(&line).starts_with(expected), "{what}: {line}");
 
                 // For the outer Envoy, it is an ordinary response of its upstream.
                 let line = outer
@@ -551,7 +553,7 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
         }
 
         // Each case has run on two protocols.
-        let kept = 2 * CASES.iter().filter(|case| case.2).count() as u64;
+        let kept = 2 * CASES.iter().filter(|(_, _, keeps, _)| *keeps).count() as u64;
         let released = 2 * CASES.len() as u64 - kept;
         assert_eq!(
             ended_claims(&outer).await,
@@ -722,7 +724,7 @@ async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decide
                     line.contains(&format!(" {word} rule=payments attempt=1 key=")),
                     "{what}: {line}"
                 );
-                let details = line.split(' ').nth(2).unwrap();
+                let details = details_of(&line);
                 // A client that closes an HTTP/2 connection may get to reset its streams first.
                 let left: &[&str] = match (proto, how) {
                     (Protocol::Http1, _) => &["downstream_remote_disconnect"],

@@ -68,13 +68,14 @@ fn commands() -> Vec<Words> {
         words[1] = digest.into();
         words
     };
+    let [claiming, completing, _, _, releasing, _] = &whole;
     let steps = [
-        continued(&whole[0], SCRIPTS.claim.sha1, ["2", "3000", "1"]),
-        [&whole[0][..], &["2", "3000", "1", "-", "{}"].map(Vec::from)].concat(),
-        continued(&whole[1], SCRIPTS.upload.sha1, ["outcome", "5000", "ran"]),
-        continued(&whole[1], SCRIPTS.upload.sha1, ["part", "0", "abc"]),
-        continued(&whole[1], SCRIPTS.upload.sha1, ["part", "3", "def"]),
-        continued(&whole[4], SCRIPTS.download.sha1, ["6", "2", "3"]),
+        continued(claiming, SCRIPTS.claim.sha1, ["2", "3000", "1"]),
+        [&claiming[..], &["2", "3000", "1", "-", "{}"].map(Vec::from)].concat(),
+        continued(completing, SCRIPTS.upload.sha1, ["outcome", "5000", "ran"]),
+        continued(completing, SCRIPTS.upload.sha1, ["part", "0", "abc"]),
+        continued(completing, SCRIPTS.upload.sha1, ["part", "3", "def"]),
+        continued(releasing, SCRIPTS.download.sha1, ["6", "2", "3"]),
     ];
     [&whole[..], &steps].concat()
 }

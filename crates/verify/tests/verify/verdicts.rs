@@ -112,7 +112,13 @@ async fn nothing_passes_without_evidence() {
         .has("other-body", "not-testable", "harm")
         .ended(1, 3);
 
-    // A retry that gets 409 after the first request has ended fails without any evidence.
+    assert_a_lasting_conflict_fails(&service);
+    assert_a_failed_first_request_tests_nothing(&service);
+    assert_bad_counters_are_no_evidence(&service, &at("/")).await;
+}
+
+/// A retry that gets 409 after the first request has ended fails without any evidence.
+fn assert_a_lasting_conflict_fails(service: &Service) {
     service.origin.on(
         "/conflict",
         Behaviour::Sequence(vec![Reply::ok("paid"), Reply::status(409)]),
@@ -121,8 +127,10 @@ async fn nothing_passes_without_evidence() {
         .verify(&curl(service.origin.addr(), "/conflict"), &[])
         .fails("retry", "got 409")
         .ended(1, 3);
+}
 
-    // Nothing can be tested if the first request fails.
+/// Nothing can be tested if the first request fails.
+fn assert_a_failed_first_request_tests_nothing(service: &Service) {
     for status in [401, 404, 500] {
         service.origin.respond("/error", Reply::status(status));
         let run = service.verify(&curl(service.origin.addr(), "/error"), &[]);
@@ -130,8 +138,10 @@ async fn nothing_passes_without_evidence() {
             .has("race", "not-testable", "")
             .ended(1, 1);
     }
+}
 
-    // A counter that grows with each reading, or never, is no evidence.
+/// A counter that grows with each reading, or never, is no evidence.
+async fn assert_bad_counters_are_no_evidence(service: &Service, command: &str) {
     let (counter, reads) = (Origin::start().await, AtomicUsize::new(0));
     counter.on(
         "/noisy",
@@ -143,7 +153,7 @@ async fn nothing_passes_without_evidence() {
 
     for (path, says) in [("noisy", "changes while"), ("stuck", "did not count")] {
         let run = service.verify(
-            &at("/"),
+            command,
             &[
                 &format!("--count=http://{}/{path}", counter.addr()),
                 "--count-wait=1ms",

@@ -1,7 +1,7 @@
 //! Configurations that are malformed, or that come as another type of message.
 //!
 //! The *canary* is a payment from before the bad input, which must still be replayed after it.
-//! Envoy logs "Function: proxy_on_" when a VM crashes.
+//! Envoy logs `Function: proxy_on_` when a VM crashes.
 
 use serde_json::{Value, json};
 

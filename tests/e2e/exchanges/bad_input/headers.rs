@@ -18,6 +18,125 @@ async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
         .expect("an answer or a close");
 }
 
+/// In an ordinary header, such bytes change nothing.
+async fn assert_ordinary_headers_pass(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    value: &[u8],
+) {
+    for name in [
+        "x-any",
+        "x-listed",
+        "content-type",
+        "user-agent",
+        "origin",
+        "cookie",
+        "x-request-id",
+        "traceparent",
+        "x-forwarded-for",
+        "x-idempotency-attempt",
+        "idempotency-protection",
+        "x-idempotency-refusal",
+        "accept",
+        "referer",
+    ] {
+        let key = unique_key();
+        let what = format!("{proto:?} {name}: {}", value.escape_ascii());
+        let request = Request::post("/pay")
+            .key(&key)
+            .header(name, value)
+            .body("b");
+        let first = ask(envoy, proto, &request).await;
+        assert!(first.ran(), "{what}: {first:?}");
+        assert_replayed(envoy, origin, proto, &request, &first).await;
+        if name == "x-any" {
+            let seen = origin.requests().pop().unwrap();
+            assert_eq!(seen.header_lines(name), [value], "{what}");
+        }
+    }
+}
+
+/// Caller names may contain any bytes and must stay distinct. The paths choose the test's rules.
+async fn assert_callers_stay_distinct(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    value: &[u8],
+) {
+    let key = unique_key();
+    for request in [
+        Request::post("/pay").account(value),
+        Request::post("/pay").account([value, b"\xfe".as_slice()].concat()),
+        Request::post("/auth/1").header("authorization", [b"Bearer ", value].concat()),
+        Request::post("/property/1").header("x-tenant", value),
+    ] {
+        let what = format!(
+            "{proto:?} scope of {} {}",
+            request.path,
+            value.escape_ascii()
+        );
+        let request = request.key(&key).body("b");
+        let before = origin.executions_of(&key);
+        let first = ask(envoy, proto, &request).await;
+        let again = ask(envoy, proto, &request).await;
+        // A space or comma in a header part is refused, as in ASCII.
+        let ran = usize::from(first.status == 200);
+        assert!([200, 400].contains(&first.status), "{what}: {first:?}");
+        assert_eq!(
+            (again.status, again.body),
+            (first.status, first.body),
+            "{what}"
+        );
+        assert_eq!(origin.executions_of(&key) - before, ran, "{what}");
+    }
+}
+
+/// Such bytes are invalid in a key.
+async fn assert_keys_are_refused(envoy: &Envoy, origin: &Origin, proto: Protocol, value: &[u8]) {
+    for key in [
+        value.to_vec(),
+        [b"\"", value, b"\""].concat(),
+        [b"k", value].concat(),
+    ] {
+        let request = Request::post("/pay").key(&key).body("b");
+        let answer = ask(envoy, proto, &request).await;
+        assert_eq!(
+            answer.kind(),
+            refusal(400, "invalid-key"),
+            "{proto:?} {}",
+            key.escape_ascii()
+        );
+        assert_eq!(origin.executions(|seen| seen.key() == Some(&key)), 0);
+    }
+}
+
+/// Envoy may accept or reject framing and routing headers, but nothing may trap.
+async fn send_in_framing_headers(envoy: &Envoy, proto: Protocol, value: &[u8]) {
+    for name in [
+        "connection",
+        "upgrade",
+        "te",
+        "expect",
+        "transfer-encoding",
+        "host",
+        "content-length",
+    ] {
+        if proto == Protocol::Http1 {
+            let start = format!(
+                "POST /pay HTTP/1.1\r\nx-account-id: alice\r\nidempotency-key: {}",
+                unique_key()
+            );
+            let line = [start.as_bytes(), b"\r\n", name.as_bytes(), b": ", value].concat();
+            send_raw(
+                envoy,
+                &[&line[..], b"\r\nconnection: close\r\n\r\n"].concat(),
+            )
+            .await;
+        }
+    }
+}
+
 /// The SDK's own getters trap on such bytes; the filter's must not, in whatever header they come.
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
@@ -25,15 +144,15 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
     // default, `authorization` below `/auth`, and a property below `/property`.
     let mut plugin = plugin_with(json!({"fingerprint": {"headers": ["content-type", "x-listed"]}}));
     let rules = plugin["rules"].as_array_mut().unwrap();
-    let mut other = |path: &str, scope: Value| {
+    let mut add_rule = |path: &str, scope: Value| {
         rules.insert(
             0,
             json!({"name": path.trim_start_matches('/'), "scope": scope,
                    "match": {"methods": ["POST"], "path": {"regex": format!("{path}/.*")}}}),
         );
     };
-    other("/auth", json!([{"authorization": true}]));
-    other(
+    add_rule("/auth", json!([{"authorization": true}]));
+    add_rule(
         "/property",
         json!([{"property": ["request", "headers", "x-tenant"]}]),
     );
@@ -48,106 +167,10 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
     ];
     for proto in Protocol::BOTH {
         for value in values {
-            // In an ordinary header, such bytes change nothing.
-            for name in [
-                "x-any",
-                "x-listed",
-                "content-type",
-                "user-agent",
-                "origin",
-                "cookie",
-                "x-request-id",
-                "traceparent",
-                "x-forwarded-for",
-                "x-idempotency-attempt",
-                "idempotency-protection",
-                "x-idempotency-refusal",
-                "accept",
-                "referer",
-            ] {
-                let key = unique_key();
-                let what = format!("{proto:?} {name}: {}", value.escape_ascii());
-                let request = Request::post("/pay")
-                    .key(&key)
-                    .header(name, value)
-                    .body("b");
-                let first = ask(&envoy, proto, &request).await;
-                assert!(first.ran(), "{what}: {first:?}");
-                assert_replayed(&envoy, &origin, proto, &request, &first).await;
-                if name == "x-any" {
-                    let seen = origin.requests().pop().unwrap();
-                    assert_eq!(seen.header_lines(name), [value], "{what}");
-                }
-            }
-
-            // Caller names may contain any bytes and must stay distinct.
-            let key = unique_key();
-            for request in [
-                Request::post("/pay").account(value),
-                Request::post("/pay").account([value, b"\xfe".as_slice()].concat()),
-                Request::post("/auth/1").header("authorization", [b"Bearer ", value].concat()),
-                Request::post("/property/1").header("x-tenant", value),
-            ] {
-                let what = format!(
-                    "{proto:?} scope of {} {}",
-                    request.path,
-                    value.escape_ascii()
-                );
-                let request = request.key(&key).body("b");
-                let before = origin.executions_of(&key);
-                let first = ask(&envoy, proto, &request).await;
-                let again = ask(&envoy, proto, &request).await;
-                // A space or comma in a header part is refused, as in ASCII.
-                let ran = usize::from(first.status == 200);
-                assert!([200, 400].contains(&first.status), "{what}: {first:?}");
-                assert_eq!(
-                    (again.status, again.body),
-                    (first.status, first.body),
-                    "{what}"
-                );
-                assert_eq!(origin.executions_of(&key) - before, ran, "{what}");
-            }
-
-            // Such bytes are invalid in a key.
-            for key in [
-                value.to_vec(),
-                [b"\"", value, b"\""].concat(),
-                [b"k", value].concat(),
-            ] {
-                let request = Request::post("/pay").key(&key).body("b");
-                let answer = ask(&envoy, proto, &request).await;
-                assert_eq!(
-                    answer.kind(),
-                    refusal(400, "invalid-key"),
-                    "{proto:?} {}",
-                    key.escape_ascii()
-                );
-                assert_eq!(origin.executions(|seen| seen.key() == Some(&key)), 0);
-            }
-
-            // Envoy may accept or reject framing and routing headers, but nothing may trap.
-            for name in [
-                "connection",
-                "upgrade",
-                "te",
-                "expect",
-                "transfer-encoding",
-                "host",
-                "content-length",
-            ] {
-                if proto == Protocol::Http1 {
-                    let start = format!(
-                        "POST /pay HTTP/1.1\r\nx-account-id: alice\r\nidempotency-key: {}",
-                        unique_key()
-                    );
-                    let line = [start.as_bytes(), b"\r\n", name.as_bytes(), b": ", value].concat();
-                    send_raw(
-                        &envoy,
-                        &[&line[..], b"\r\nconnection: close\r\n\r\n"].concat(),
-                    )
-                    .await;
-                }
-            }
+            assert_ordinary_headers_pass(&envoy, &origin, proto, value).await;
+            assert_callers_stay_distinct(&envoy, &origin, proto, value).await;
+            assert_keys_are_refused(&envoy, &origin, proto, value).await;
+            send_in_framing_headers(&envoy, proto, value).await;
 
             canary
                 .check(&envoy, &format!("{}", value.escape_ascii()))

@@ -97,6 +97,64 @@ fn fuzzed_plugin() -> Value {
     plugin
 }
 
+/// The bytes of a request, and whether its body is shorter than it declares.
+fn random_http1_request(rng: &mut Rng) -> (Vec<u8>, bool) {
+    let mut raw = rng
+        .pick(&["POST", "PATCH", "GET", "PUT", "post", "P\u{e9}"])
+        .as_bytes()
+        .to_vec();
+    raw.extend_from_slice(if rng.one_in(5) { b"  /" } else { b" /" });
+    raw.extend(noise(rng, 6));
+    raw.extend_from_slice(b" HTTP/1.1\r\nhost: api.example.com\r\n");
+
+    // Most requests have a caller and a key. There are only 40 keys, so they repeat.
+    if !rng.one_in(4) {
+        raw.extend_from_slice(b"x-account-id: alice\r\n");
+    }
+    if !rng.one_in(4) {
+        raw.extend_from_slice(format!("idempotency-key: {}\r\n", rng.below(40)).as_bytes());
+    }
+    for _ in 0..rng.below(6) {
+        raw.extend_from_slice(rng.pick(&NAMES).as_bytes());
+        raw.extend_from_slice(b": ");
+        raw.extend(noise(rng, 4));
+        raw.extend_from_slice(b"\r\n");
+    }
+
+    // The body is absent (0), of a declared length (1), chunked and at times broken (2), or cut
+    // short (3).
+    let length = rng.below(3000);
+    let body = rng.bytes(length);
+    let framing = rng.below(4);
+    let is_cut_short = framing == 3;
+    raw.extend(match framing {
+        0 => b"\r\n".to_vec(),
+        2 => {
+            let head = format!("transfer-encoding: chunked\r\n\r\n{length:x}\r\n");
+            [
+                head.as_bytes(),
+                &body,
+                if rng.one_in(3) {
+                    b"\r\nzz\r\n"
+                } else {
+                    b"\r\n0\r\n\r\n"
+                },
+            ]
+            .concat()
+        }
+        // A request that is cut short sends less than declared, then disconnects.
+        _ => {
+            let declared = length + usize::from(is_cut_short);
+            [
+                format!("content-length: {declared}\r\n\r\n").into_bytes(),
+                body,
+            ]
+            .concat()
+        }
+    });
+    (raw, is_cut_short)
+}
+
 /// The VM survives a few hundred seeded HTTP/1.1 mutations and still protects requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_http1_requests_never_trap_the_filter() {
@@ -105,59 +163,7 @@ async fn random_http1_requests_never_trap_the_filter() {
     let mut rng = Rng::new(0x1d_e2e1);
     let mut answered = 0;
     for round in 0..ROUNDS {
-        let mut raw = rng
-            .pick(&["POST", "PATCH", "GET", "PUT", "post", "P\u{e9}"])
-            .as_bytes()
-            .to_vec();
-        raw.extend_from_slice(if rng.one_in(5) { b"  /" } else { b" /" });
-        raw.extend(noise(&mut rng, 6));
-        raw.extend_from_slice(b" HTTP/1.1\r\nhost: api.example.com\r\n");
-
-        // Most requests have a caller and a key. There are only 40 keys, so they repeat.
-        if !rng.one_in(4) {
-            raw.extend_from_slice(b"x-account-id: alice\r\n");
-        }
-        if !rng.one_in(4) {
-            raw.extend_from_slice(format!("idempotency-key: {}\r\n", rng.below(40)).as_bytes());
-        }
-        for _ in 0..rng.below(6) {
-            raw.extend_from_slice(rng.pick(&NAMES).as_bytes());
-            raw.extend_from_slice(b": ");
-            raw.extend(noise(&mut rng, 4));
-            raw.extend_from_slice(b"\r\n");
-        }
-
-        // The body is absent (0), of a declared length (1), chunked and at times broken (2), or cut
-        // short (3).
-        let length = rng.below(3000);
-        let body = rng.bytes(length);
-        let framing = rng.below(4);
-        let is_cut_short = framing == 3;
-        raw.extend(match framing {
-            0 => b"\r\n".to_vec(),
-            2 => {
-                let head = format!("transfer-encoding: chunked\r\n\r\n{length:x}\r\n");
-                [
-                    head.as_bytes(),
-                    &body,
-                    if rng.one_in(3) {
-                        b"\r\nzz\r\n"
-                    } else {
-                        b"\r\n0\r\n\r\n"
-                    },
-                ]
-                .concat()
-            }
-            // A request that is cut short sends less than declared, then disconnects.
-            _ => {
-                let declared = length + usize::from(is_cut_short);
-                [
-                    format!("content-length: {declared}\r\n\r\n").into_bytes(),
-                    body,
-                ]
-                .concat()
-            }
-        });
+        let (mut raw, is_cut_short) = random_http1_request(&mut rng);
 
         let corrupted = rng.one_in(3);
         if corrupted {
@@ -195,6 +201,55 @@ async fn random_http1_requests_never_trap_the_filter() {
     canary.check_at_the_end(&envoy).await;
 }
 
+/// A request with noise wherever HTTP/2's client lets it through.
+fn random_http2_request(rng: &mut Rng) -> Request {
+    let printable =
+        |bytes: Vec<u8>| Vec::from_iter(bytes.into_iter().filter(|byte| !byte.is_ascii_control()));
+    let path: String = noise(rng, 6)
+        .into_iter()
+        .filter(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(byte))
+        .map(char::from)
+        .collect();
+    let mut request = Request::new(
+        rng.pick(&["POST", "PATCH", "GET", "PUT"]),
+        &format!("/{path}"),
+    );
+
+    if rng.one_in(4) {
+        request = request.without("x-account-id");
+    }
+    if !rng.one_in(4) {
+        request = request.key(rng.below(40).to_string());
+    }
+    for _ in 0..rng.below(6) {
+        let name = rng.pick(&NAMES);
+        let value = printable(noise(rng, 4));
+        // The client refuses to send these on HTTP/2.
+        if ![
+            "connection",
+            "upgrade",
+            "te",
+            "transfer-encoding",
+            "host",
+            "content-length",
+        ]
+        .contains(&name)
+        {
+            request = request.header(name, value);
+        }
+    }
+
+    let length = rng.below(3000);
+    request = request.body(rng.bytes(length)).no_content_length();
+    if rng.one_in(2) {
+        request = request.chunked(&[1 + rng.below(50), 1 + rng.below(2000)]);
+    }
+    if rng.one_in(5) {
+        request = request.trailer("x-trailer", printable(noise(rng, 2)));
+    }
+    request
+}
+
 /// Mutates HTTP/2 requests, with random frame sizes, resets and trailers.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_http2_requests_never_trap_the_filter() {
@@ -202,52 +257,8 @@ async fn random_http2_requests_never_trap_the_filter() {
 
     let mut rng = Rng::new(0x2d_e2e2);
     let (mut answered, mut reset) = (0, 0);
-    let printable =
-        |bytes: Vec<u8>| Vec::from_iter(bytes.into_iter().filter(|byte| !byte.is_ascii_control()));
     for round in 0..ROUNDS {
-        let path: String = noise(&mut rng, 6)
-            .into_iter()
-            .filter(|byte| byte.is_ascii_graphic() && !b"\"<>\\^`{|}#".contains(byte))
-            .map(char::from)
-            .collect();
-        let mut request = Request::new(
-            rng.pick(&["POST", "PATCH", "GET", "PUT"]),
-            &format!("/{path}"),
-        );
-
-        if rng.one_in(4) {
-            request = request.without("x-account-id");
-        }
-        if !rng.one_in(4) {
-            request = request.key(rng.below(40).to_string());
-        }
-        for _ in 0..rng.below(6) {
-            let name = rng.pick(&NAMES);
-            let value = printable(noise(&mut rng, 4));
-            // The client refuses to send these on HTTP/2.
-            if ![
-                "connection",
-                "upgrade",
-                "te",
-                "transfer-encoding",
-                "host",
-                "content-length",
-            ]
-            .contains(&name)
-            {
-                request = request.header(name, value);
-            }
-        }
-
-        let length = rng.below(3000);
-        request = request.body(rng.bytes(length)).no_content_length();
-        if rng.one_in(2) {
-            request = request.chunked(&[1 + rng.below(50), 1 + rng.below(2000)]);
-        }
-        if rng.one_in(5) {
-            request = request.trailer("x-trailer", printable(noise(&mut rng, 2)));
-        }
-
+        let request = random_http2_request(&mut rng);
         let client = H2::connect(envoy.addr()).await.unwrap();
         let Ok(mut stream) = client.open(&request, true).await else {
             continue;

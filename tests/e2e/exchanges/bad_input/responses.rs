@@ -8,6 +8,41 @@ use serde_json::json;
 use super::Canary;
 use testkit::*;
 
+/// Each row has a name, the response's bytes, and the status that a retry gets.
+fn strange_responses() -> Vec<(&'static str, Vec<u8>, u16)> {
+    // A replay may have 1,000 headers and about 1 MB of them. Only `fitting` is within both bounds.
+    let many: String = (0..1500)
+        .map(|nth| format!("x-many-{nth}: v\r\n"))
+        .collect();
+    let fitting: String = (0..950).map(|nth| format!("x-many-{nth}: v\r\n")).collect();
+    let locations = format!("location: /{}\r\n", "v".repeat(30_000)).repeat(40);
+    let large: String = (0..40)
+        .map(|nth| format!("x-large-{nth}: {}\r\n", "v".repeat(30_000)))
+        .collect();
+    let ok = "HTTP/1.1 200 OK\r\n";
+
+    vec![
+        // Bytes that are not UTF-8 are replayed.
+        ("bytes", [ok.as_bytes(), b"x-b: a\xffb\r\nx-b: \x80\r\ncontent-type: \xfe\r\ncontent-length: 2\r\n\r\n\xff\xfe"].concat(), 200),
+        ("location", [ok.as_bytes(), b"location: /\xff\r\netag: \xff\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
+        ("server", [ok.as_bytes(), b"server: \xff\r\ncontent-type: text/plain\r\ncontent-length: 1\r\n\r\n\xff"].concat(), 200),
+        ("cors", [ok.as_bytes(), b"access-control-allow-origin: \xff\r\nconnection: x-\xff, close\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
+        ("reason", b"HTTP/1.1 200 \xff\xfe\r\ncontent-length: 0\r\n\r\n".to_vec(), 200),
+        ("refusal", [ok.as_bytes(), b"x-idempotency-refusal: \xff\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
+        // Heads near and above the bounds.
+        ("fitting", format!("{ok}{fitting}content-length: 4\r\n\r\nbody").into_bytes(), 200),
+        ("locations", format!("{ok}{locations}content-length: 4\r\n\r\nbody").into_bytes(), 409),
+        ("many", format!("{ok}{many}content-length: 4\r\n\r\nbody").into_bytes(), 409),
+        ("large", format!("{ok}{large}content-length: 4\r\n\r\nbody").into_bytes(), 409),
+        // An unknown 2xx is a success. The rest are failures.
+        ("status", b"HTTP/1.1 299 Odd\r\ncontent-length: 4\r\n\r\nbody".to_vec(), 299),
+        ("huge-status", b"HTTP/1.1 999 Odd\r\ncontent-length: 0\r\n\r\n".to_vec(), 424),
+        ("garbage", b"\xff\xff\xff\xff\r\n\r\n".to_vec(), 424),
+        ("bad-length", b"HTTP/1.1 200 OK\r\ncontent-length: \xff\r\n\r\n".to_vec(), 424),
+        ("bad-chunk", b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nbody\r\nzz\r\n".to_vec(), 424),
+    ]
+}
+
 /// No strange response runs twice. Its retry gets a replay, 409 if the response was too large to
 /// keep, or 424 if it was broken.
 #[tokio::test(flavor = "multi_thread")]
@@ -29,39 +64,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
         .await;
     let canary = Canary::new(&envoy).await;
 
-    // A replay may have 1,000 headers and about 1 MB of them. Only `fitting` is within both bounds.
-    let many: String = (0..1500)
-        .map(|nth| format!("x-many-{nth}: v\r\n"))
-        .collect();
-    let fitting: String = (0..950).map(|nth| format!("x-many-{nth}: v\r\n")).collect();
-    let locations = format!("location: /{}\r\n", "v".repeat(30_000)).repeat(40);
-    let large: String = (0..40)
-        .map(|nth| format!("x-large-{nth}: {}\r\n", "v".repeat(30_000)))
-        .collect();
-    let ok = "HTTP/1.1 200 OK\r\n";
-    // Each row has a name, the response's bytes, and the status that a retry gets.
-    let rows: Vec<(&str, Vec<u8>, u16)> = vec![
-        // Bytes that are not UTF-8 are replayed.
-        ("bytes", [ok.as_bytes(), b"x-b: a\xffb\r\nx-b: \x80\r\ncontent-type: \xfe\r\ncontent-length: 2\r\n\r\n\xff\xfe"].concat(), 200),
-        ("location", [ok.as_bytes(), b"location: /\xff\r\netag: \xff\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
-        ("server", [ok.as_bytes(), b"server: \xff\r\ncontent-type: text/plain\r\ncontent-length: 1\r\n\r\n\xff"].concat(), 200),
-        ("cors", [ok.as_bytes(), b"access-control-allow-origin: \xff\r\nconnection: x-\xff, close\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
-        ("reason", b"HTTP/1.1 200 \xff\xfe\r\ncontent-length: 0\r\n\r\n".to_vec(), 200),
-        ("refusal", [ok.as_bytes(), b"x-idempotency-refusal: \xff\r\ncontent-length: 0\r\n\r\n"].concat(), 200),
-        // Heads near and above the bounds.
-        ("fitting", format!("{ok}{fitting}content-length: 4\r\n\r\nbody").into_bytes(), 200),
-        ("locations", format!("{ok}{locations}content-length: 4\r\n\r\nbody").into_bytes(), 409),
-        ("many", format!("{ok}{many}content-length: 4\r\n\r\nbody").into_bytes(), 409),
-        ("large", format!("{ok}{large}content-length: 4\r\n\r\nbody").into_bytes(), 409),
-        // An unknown 2xx is a success. The rest are failures.
-        ("status", b"HTTP/1.1 299 Odd\r\ncontent-length: 4\r\n\r\nbody".to_vec(), 299),
-        ("huge-status", b"HTTP/1.1 999 Odd\r\ncontent-length: 0\r\n\r\n".to_vec(), 424),
-        ("garbage", b"\xff\xff\xff\xff\r\n\r\n".to_vec(), 424),
-        ("bad-length", b"HTTP/1.1 200 OK\r\ncontent-length: \xff\r\n\r\n".to_vec(), 424),
-        ("bad-chunk", b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\nbody\r\nzz\r\n".to_vec(), 424),
-    ];
-
-    for (name, bytes, retry) in rows {
+    for (name, bytes, retry) in strange_responses() {
         // That response says `connection: close`.
         origin.set(RawReply::new(
             &bytes,

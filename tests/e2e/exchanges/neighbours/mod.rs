@@ -232,7 +232,7 @@ async fn compare(
     let mut retry = send(with, proto, &request).await;
     while retry
         .as_ref()
-        .is_ok_and(|it| it.header(REFUSAL) == Some("in-flight"))
+        .is_ok_and(|response| response.header(REFUSAL) == Some("in-flight"))
         && Instant::now() < deadline
     {
         retry = send(with, proto, &request).await;
@@ -245,10 +245,8 @@ async fn compare(
 
     // A neighbour that buffers fails by itself if a response exceeds its buffer.
     let is_passed = |content: &Content| {
-        content.status < 300
-            && content.trailers[1]
-                .as_deref()
-                .is_none_or(|code| code == "0")
+        let [_, grpc_status] = &content.trailers;
+        content.status < 300 && grpc_status.as_deref().is_none_or(|code| code == "0")
     };
     let Some(expected) = expected.ok().filter(is_passed) else {
         return Ok(false);
