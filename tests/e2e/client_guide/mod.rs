@@ -7,6 +7,8 @@
 //! An *intent* is one operation with one key. A client retries it until it has an *answer* of the
 //! service, a *rejection* (nothing ran), or an *unsettled* outcome (it may have run). Each language
 //! has a small driver in this folder, which takes intents and prints their outcomes.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 mod sdks;
 #[path = "../../../examples/clients/send.rs"]

@@ -4,6 +4,9 @@
 //! in these tests has another replay header, such as `x-second`, by which it is recognized. A
 //! *root* is the Wasm context of one configuration.
 //! and refuse gRPC.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;

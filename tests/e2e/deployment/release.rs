@@ -3,6 +3,8 @@
 //! An image layout is OCI's folder format: `index.json` leads to a manifest, and that to a
 //! configuration and layers. Each step is a *descriptor*, with the digest and size of a file in
 //! `blobs/`.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -3,6 +3,8 @@
 //! `shipped` loads a file, and points the named clusters at the test's servers; `payments` is the
 //! service. `Envoy::shipped` runs the result. *The table* is the README's "What a retry gets". ECDS
 //! lets Envoy replace one filter's configuration while it runs.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -2,6 +2,9 @@
 //!
 //! The rule doesn't hash bodies, and lets duplicates wait. The listener `main` has Envoy's default
 //! buffers, and the others have the smallest.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use std::time::{Duration, Instant};
 

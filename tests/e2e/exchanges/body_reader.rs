@@ -3,6 +3,9 @@
 //! A mesh can't set that option, by which the filter holds a request until its body is there. The
 //! *body reader*, a second instance of the module in front of the filter, then buffers the body and
 //! *reports* it to the filter.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use std::net::SocketAddr;
 

@@ -3,6 +3,9 @@
 //! The default rule covers every POST, with `x-account-id` as the caller. In an internal redirect,
 //! Envoy follows the service's redirect itself, and the request makes a second *pass* through the
 //! filter, to which the claim is *handed over*.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use serde_json::json;
 

@@ -2,6 +2,8 @@
 //!
 //! Envoy chooses a route before the filters run, and again when one of them clears that choice. A
 //! route's metadata names its rule, or switches the filter off.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 

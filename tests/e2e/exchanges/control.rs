@@ -2,6 +2,8 @@
 //!
 //! The *control header* completes, fails or releases the record, whatever the status, or omits the
 //! response. The header of `not_processed` only releases it.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::json;
 

@@ -2,6 +2,8 @@
 //!
 //! The default rule covers every POST. A path that begins with `/1/` reaches the service over
 //! HTTP/1.1, and one with `/2/` over HTTP/2.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use std::net::SocketAddr;
 

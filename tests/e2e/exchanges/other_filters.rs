@@ -3,6 +3,9 @@
 //! `filters_before` stand nearer the client than this filter, and `filters_after` nearer the
 //! service. The default rule covers every POST, with `x-account-id` as the caller. The service
 //! answers `{"execution":N}`, with a new N each time.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use serde_json::{Value, json};
 

@@ -1,6 +1,9 @@
 //! The request side: what only a real Envoy shows of upgrades, route metadata, and bodies that are held or streamed.
 //!
 //! The default rule covers every POST and PATCH, with `x-account-id` as the caller.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use std::net::SocketAddr;
 

@@ -3,6 +3,8 @@
 //! With `commit: before_response_end`, the filter holds a response's end until its record is
 //! written. Each limit of the buffers, store and `commit` has a listener, and each of those gets
 //! every length.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use std::net::SocketAddr;
 

@@ -2,6 +2,9 @@
 //!
 //! That is *the setting* here. Without it, Envoy gives no body to a Wasm filter that has stopped a
 //! request's head.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use std::time::{Duration, Instant};
 

@@ -2,6 +2,8 @@
 //!
 //! A *recipe* is a rule's setting `fingerprint`. By default it hashes a body's bytes, and with `as:
 //! value` its JSON value. `previous` lists other recipes, whose records the rule also understands.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 

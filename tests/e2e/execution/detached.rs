@@ -4,6 +4,8 @@
 //! route's cluster itself. Most tests run both kinds on both protocols, which makes four requests,
 //! and on both stores. A line of the access log has the status, Envoy's details, the filter's word
 //! such as `executing`, and the path.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 

@@ -3,6 +3,8 @@
 //! Each case is sent to two listeners with the same routes: `inline`, and `main` with the detached
 //! rule. That rule runs in both kinds: through the execution listener, and *direct*, without the
 //! route's settings.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,8 @@
 //! The build with test hooks crashes, or *traps*, at a request or response with the header `TRAP`.
 //! Each worker has its own VM, which Envoy then loads anew. After the lease, a retry below
 //! `/takeover` runs again, and one below `/retain` gets 424.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -5,6 +5,9 @@
 //! disconnects. A `Pace` sets the timeouts for Redis, short enough for the test's lease. A
 //! `Deployment` has two Envoys on Redis, or one on the embedded store. `ask_until_decided` retries
 //! while the key is in flight, and also returns how often it was refused.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use serde_json::{Value, json};
 

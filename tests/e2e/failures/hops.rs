@@ -2,6 +2,8 @@
 //!
 //! A *second Envoy* is a sidecar without the filter, between this one and the service. Its error
 //! says whether the request may have run, and the filter must read that in any format.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 

@@ -4,6 +4,9 @@
 //! with a reason, and retries get 424. A request's header `x-fault` chooses its fault, and the
 //! retry comes without that header.
 //! how often the service runs.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

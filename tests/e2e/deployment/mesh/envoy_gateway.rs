@@ -4,6 +4,8 @@
 //! with what the control plane would give it. `site.assert_protects` checks that a payment runs
 //! once and is replayed.
 //! Envoy Gateway.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 

@@ -3,6 +3,9 @@
 //! A *site* is a modelled cluster with the service and its routes for `HOST`. `translate` gives the
 //! configuration that Istio would make, and `site.pod` starts an Envoy with it.
 //! `site.assert_protects` checks that a payment runs once and is replayed.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use std::time::Duration;
 

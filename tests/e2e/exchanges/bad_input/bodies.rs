@@ -1,6 +1,8 @@
 //! Request bodies that are malformed or costly to parse.
 //!
 //! The *canary* is a payment from before the bad input, which must still be replayed after it.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::json;
 

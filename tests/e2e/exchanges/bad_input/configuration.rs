@@ -2,6 +2,8 @@
 //!
 //! The *canary* is a payment from before the bad input, which must still be replayed after it.
 //! Envoy logs `Function: proxy_on_` when a VM crashes.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 

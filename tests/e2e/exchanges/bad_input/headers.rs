@@ -2,6 +2,9 @@
 //!
 //! None may *trap*, that is crash, the filter's VM. The *canary* is a payment from before the bad
 //! input, which must still be replayed after it.
+//!
+//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! is a 200 and no replay.
 
 use serde_json::{Value, json};
 

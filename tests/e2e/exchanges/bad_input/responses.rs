@@ -2,6 +2,8 @@
 //!
 //! The default rule covers every POST. The *canary* is a payment from before the bad input, which
 //! must still be replayed after it. To *trap* is to crash the filter's VM.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::json;
 

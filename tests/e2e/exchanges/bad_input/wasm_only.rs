@@ -5,6 +5,8 @@
 //!
 //! The build with test hooks provokes what Envoy hardly does by itself. To *trap* is to crash the
 //! VM.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 use serde_json::json;
 

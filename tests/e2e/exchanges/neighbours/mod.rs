@@ -3,6 +3,8 @@
 //! Such a filter is a *neighbour*, and a *chain* is a pair of listeners with it: one with the
 //! module, and one without. Through both, a client must get the same response, and with the module
 //! its retry must get the replay.
+//!
+//! `origin` is the service, and counts how often each key has reached it.
 
 mod filters;
 mod processor;
