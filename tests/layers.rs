@@ -1,5 +1,9 @@
 //! The modules of `src/` form layers, and the crates form layers and wings. No modules import each
 //! other in a circle.
+//!
+//! The tests read the imports from the source text, and the crates' dependencies from Cargo. The
+//! core is the root package, `src/`. A wing is a group of crates, as `docs/dev/architecture.md`
+//! shows them.
 
 #![allow(
     clippy::disallowed_names,
@@ -50,7 +54,8 @@ const CRATES: &[&str] = &[
     "cli",
 ];
 
-/// How many modules `crates/cli/src/commands/` has.
+/// How many modules `crates/cli/src/commands/` has. The test of the subcommands would pass if it
+/// recognized none, so it compares this count. Change it when you add or remove a module.
 const SUBCOMMAND_MODULES: usize = 21;
 
 const ARCHITECTURE: &str = "docs/dev/architecture.md";
@@ -112,6 +117,7 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
         .collect();
     assert_eq!(found, LAYERS.iter().copied().collect());
 
+    // A path's height is the place of its first name in `LAYERS`.
     let height = |path: &ModulePath| LAYERS.iter().position(|layer| *layer == path[0]);
     let mut downward = 0;
     let mut violations = Vec::new();
@@ -134,6 +140,7 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
         "not from a lower layer:\n{}",
         violations.join("\n")
     );
+    // The floor only shows that the imports were found.
     assert!(downward > 100, "only {downward} imports were found");
 }
 
@@ -166,6 +173,7 @@ fn no_modules_of_a_crate_import_each_other_in_a_circle() {
 #[test]
 fn no_subcommand_is_imported_by_another_or_by_what_they_share() {
     let modules = modules("crates/cli/src");
+    // The subcommand of `commands::NAME::…` is `NAME`. Any other path has none.
     let subcommand = |path: &ModulePath| path.get(1).filter(|_| path[0] == "commands").cloned();
 
     let subcommands: BTreeSet<String> = modules
@@ -247,6 +255,7 @@ fn the_wings_use_each_other_only_along_the_arrows() {
         }
     }
 
+    // Each exception and each arrow is needed, and no other.
     assert_eq!(without_arrow, EXCEPTIONS.iter().copied().collect());
     assert_eq!(arrows, ARROWS.iter().copied().collect());
 }
@@ -256,6 +265,7 @@ fn the_first_picture_of_the_architecture_shows_these_wings_and_arrows() {
     let page = read(ARCHITECTURE);
     let (_, rest) = page.split_once("```mermaid").unwrap();
     let (picture, _) = rest.split_once("```").unwrap();
+    // A part of the picture is a line such as `ID["<b>title</b><br>label"]`.
     let node = Regex::new(r#"(?m)^ +(\w+)\["<b>.*</b><br>(.*)"\]$"#).unwrap();
 
     let mut labels = BTreeMap::new();
@@ -291,6 +301,7 @@ fn the_linter_and_insert_build_without_database_clients() {
         .filter_map(|line| line.split(' ').next())
         .collect();
 
+    // This shows that the tree was read at all.
     assert!(packages.contains("idempotency-manifest"), "{printed}");
     for client in ["rusqlite", "libsqlite3-sys", "tokio-postgres"] {
         assert!(!packages.contains(client), "they depend on {client}");
@@ -338,6 +349,7 @@ fn crate_dependencies() -> BTreeMap<String, Vec<String>> {
     crates
 }
 
+/// The place of a crate in [`CRATES`], counted from the bottom.
 fn crate_height(name: &str) -> usize {
     CRATES
         .iter()
@@ -356,10 +368,19 @@ fn part_of(name: &str) -> &str {
     name
 }
 
+/// Describes the imports that form circles, or lead from one circle to another. It is empty if
+/// there is no circle.
+///
+/// An import is an edge between two neighbours of one folder, where the two paths part. If
+/// `store::redis::script` imports `store::outbox::Outbox`, the edge leads from `store::redis` to
+/// `store::outbox`. If `store::outbox` also imports anything of `store::redis`, that is a circle,
+/// and both imports are returned.
 fn imports_in_circles(modules: &[Module]) -> Vec<String> {
     let mut edges = BTreeMap::new();
     for module in modules {
         for import in &module.imports {
+            // `shared` counts the names that both paths begin with. The next name of each is an end
+            // of the edge. Between a module and its own parent or child, there is none.
             let shared = module
                 .path
                 .iter()
@@ -375,7 +396,8 @@ fn imports_in_circles(modules: &[Module]) -> Vec<String> {
         }
     }
 
-    // An edge of a circle continues another edge, and is continued by one.
+    // An edge of a circle continues another edge, and is continued by one. Dropping all others,
+    // again and again, leaves nothing unless there is a circle.
     loop {
         let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = edges.keys().copied().unzip();
         let before = edges.len();
@@ -390,6 +412,7 @@ fn imports_in_circles(modules: &[Module]) -> Vec<String> {
 
 #[test]
 fn imports_are_found_in_groups_and_expressions_but_not_in_comments_or_tests() {
+    // This is the code of the module `x::y::z`.
     let code = "
 pub mod inline {
     pub use super::i::*;
@@ -417,7 +440,8 @@ mod tests { use crate::test; }";
     );
 }
 
-/// All files of a crate's `src/`, except for its root and the unit tests.
+/// The files of a crate's `src/`, except those named `lib.rs`, `main.rs` or `tests.rs`. Test code
+/// in other files counts, unless [`imports`] cuts it off.
 fn modules(src: &str) -> Vec<Module> {
     let mut files = files(src, "rs");
     files.retain(|file| {
@@ -440,7 +464,8 @@ fn modules(src: &str) -> Vec<Module> {
     files.into_iter().map(module).collect()
 }
 
-/// The paths in the code of `module` that begin with `crate` or `super`.
+/// The paths in the code of `module` that begin with `crate` or `super`, each from the crate's
+/// root. All from the first inline `#[cfg(test)]` module on is ignored.
 fn imports(code: &str, module: &[String]) -> Vec<ModulePath> {
     static TESTS: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(r"#\[cfg\(test\)\]\s*(#\[.*\]\s*)*(pub\S* )?mod \w+ \{").unwrap()
@@ -458,6 +483,7 @@ fn imports(code: &str, module: &[String]) -> Vec<ModulePath> {
         found.extend(imports(body, &[module, &[name.to_owned()]].concat()));
     }
 
+    // The rest is cut into tokens, without comments and without renamings by `as`.
     let code = INLINE_MODULE.replace_all(code, "");
     let mut tokens: Vec<&str> = TOKEN.find_iter(&code).map(|token| token.as_str()).collect();
     tokens.retain(|token| !token.starts_with("//") && !token.starts_with("as "));

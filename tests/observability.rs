@@ -1,4 +1,7 @@
 //! What `observability/` and its documents say agrees with the source, and with each other.
+//!
+//! Nothing runs here: the tests read the alert rules, the dashboard and the runbooks as text.
+//! `tests/e2e/monitoring/` plays them on a real Prometheus.
 
 #![allow(
     clippy::unwrap_used,
@@ -27,6 +30,7 @@ fn metrics() -> BTreeMap<&'static str, &'static str> {
     counters.chain(gauges).chain(histograms).collect()
 }
 
+/// The name under which Prometheus has a metric of the filter.
 fn in_prometheus(name: &str) -> String {
     format!("idempotency_{}", name.replace('.', "_"))
 }
@@ -70,6 +74,7 @@ fn series() -> BTreeSet<String> {
     names
 }
 
+/// The words of a query that name a metric of the filter or of Envoy.
 fn names_in(expr: &str) -> BTreeSet<String> {
     expr.split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
         .filter(|word| word.starts_with("idempotency_") || word.starts_with("envoy_"))
@@ -81,9 +86,11 @@ struct Alert {
     name: String,
     severity: String,
     runbook: String,
+    /// The alert's whole YAML.
     text: String,
 }
 
+/// Reads the alerts, up to the last group of the file, which only records sums.
 fn alerts() -> Vec<Alert> {
     let rules = read("observability/alerts.yaml");
     let (rules, _) = rules
@@ -93,6 +100,7 @@ fn alerts() -> Vec<Alert> {
         .split("  - alert: ")
         .skip(1)
         .map(|text| {
+            // Returns the word that follows `mark`.
             let after = |mark: &str| {
                 let rest = text
                     .split_once(mark)
@@ -108,6 +116,7 @@ fn alerts() -> Vec<Alert> {
             }
         })
         .collect();
+    // The floor only shows that the alerts were found.
     assert!(alerts.len() >= 18);
     alerts
 }
@@ -124,6 +133,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
             text,
         } = &alert;
 
+        // The runbook names its alert, and has some text in each section.
         let page = read(&format!("docs/runbooks/{runbook}"));
         assert!(
             page.contains(&format!("`{name}`")),
@@ -145,6 +155,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
             );
         }
 
+        // Its first shell block begins with a tool that an operator has.
         let command = page.split("```sh\n").nth(1).unwrap();
         assert!(
             ["idempotency ", "redis-cli ", "helm "]
@@ -153,6 +164,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
             "{runbook}"
         );
 
+        // The index has a row for the alert, with its severity and a link to the runbook.
         let row = index
             .lines()
             .find(|line| line.starts_with(&format!("| `{name}` | {severity} |")));
@@ -170,6 +182,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
         pages.insert(runbook.clone());
     }
 
+    // The folder has no page that no alert leads to.
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/runbooks");
     let there = std::fs::read_dir(folder)
         .unwrap()
@@ -177,6 +190,7 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
     assert_eq!(there.collect::<BTreeSet<_>>(), pages);
 }
 
+/// Each counter `retained.REASON` counts the records that have failed for that reason.
 #[test]
 fn the_alert_on_failed_records_adds_up_every_reason() {
     let alert = alerts()
@@ -210,6 +224,8 @@ fn the_alert_on_a_single_record_watches_every_reason_in_each_way() {
         }
 
         let name = in_prometheus(name);
+        // A counter fires the alert if it has risen, if its series is new, or if its Envoy has just
+        // started. The last two ways each ask whether it is above 0.
         assert!(alert.text.contains(&format!("increase({name}[15m]) > 0")));
         assert!(alert.text.contains(&format!("{name}[10m] offset 15m")));
         assert_eq!(alert.text.matches(&format!("{name} > 0")).count(), 2);
@@ -252,12 +268,14 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
     }
     let mut found = vec![];
     sources(&dashboard, &mut found);
+    // The floor only shows that the data sources were found.
     assert!(found.len() > 60);
     assert!(
         found.iter().all(|source| source["uid"] == "${datasource}"),
         "{found:?}"
     );
 
+    // Each further variable takes its values from metrics that exist.
     for variable in &variables[1..] {
         let names = names_in(variable["query"]["query"].as_str().unwrap());
         assert!(
@@ -273,6 +291,7 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
         .collect();
     assert_eq!(ids.len(), panels.len());
 
+    // The panels fit Grafana's 24 columns, and don't overlap.
     let mut cells = BTreeSet::new();
     let (known, mut shown) = (series(), BTreeSet::new());
     for panel in panels {
@@ -292,6 +311,7 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
                 !names.is_empty() && names.is_subset(&known),
                 "{title}: {expr}"
             );
+            // Each selector of a query obeys the variables `job` and `instance`.
             let selectors = expr
                 .matches("{job=~\"$job\",instance=~\"$instance\"")
                 .count();
@@ -305,6 +325,7 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
             shown.extend(names);
         }
 
+        // Each panel but a heading links to a page that exists.
         if panel["type"] != "row" {
             let runbook = panel["links"][0]["url"].as_str().unwrap();
             assert!(
@@ -316,6 +337,7 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
         }
     }
 
+    // Every metric of the filter is on some panel.
     for (name, kind) in metrics() {
         let name = in_prometheus(name);
         let name = if kind == "histogram" {

@@ -1,4 +1,5 @@
-//! The make targets name what is missing, no test is left out of the build, and tests share one kit.
+//! Checks of the repository itself: the make targets name what is missing, no test is left out of
+//! the build, and the command's tests share code only through the test kit.
 
 #![allow(
     clippy::disallowed_names,
@@ -20,6 +21,7 @@ fn make_names_all_missing_programs_before_it_builds_anything() {
         tempfile::tempdir().unwrap(),
         std::env::var_os("PATH").unwrap(),
     );
+    // The search path will have only these three programs.
     for program in ["bash", "make", "sed"] {
         let found = std::env::split_paths(&path)
             .map(|folder| folder.join(program))
@@ -27,6 +29,7 @@ fn make_names_all_missing_programs_before_it_builds_anything() {
         std::os::unix::fs::symlink(found.unwrap(), bin.path().join(program)).unwrap();
     }
 
+    // Each row has a target and the beginning of its list. A final newline means the whole list.
     for (target, missing) in [
         ("run", "cargo cc ar python3 pip\n"),
         (
@@ -71,6 +74,7 @@ fn make_names_all_missing_programs_before_it_builds_anything() {
 
 #[test]
 fn on_another_system_make_says_that_it_needs_linux() {
+    // A `uname` that says Darwin comes first in the search path.
     let bin = tempfile::tempdir().unwrap();
     let uname = bin.path().join("uname");
     std::fs::write(&uname, "#!/bin/sh\necho Darwin\n").unwrap();
@@ -97,6 +101,7 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
         .map(|folder| files(folder, "rs"))
         .concat();
 
+    // `mod NAME;` declares a path beside its file, or in the folder that is named after the file.
     let mut declared = BTreeSet::new();
     for path in &sources {
         let (folder, text) = (path.parent().unwrap(), read(path));
@@ -108,6 +113,8 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
         }
     }
 
+    // Cargo builds these by itself: a file directly in `tests/`, a crate's root, or a file that the
+    // nearest `Cargo.toml` names.
     let is_target = |path: &Path| {
         let (folder, name) = (
             path.parent().unwrap(),
@@ -131,6 +138,7 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
         .iter()
         .filter(|path| read(path).contains("test]") || read(path).contains("::test("))
         .collect();
+    // The floor only shows that the tests were found.
     assert!(with_tests.len() > 300, "{}", with_tests.len());
     for path in with_tests {
         let module = if path.ends_with("mod.rs") {
@@ -153,6 +161,7 @@ fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
 
     for path in files(root, "rs") {
         let text = read(&path);
+        // Only the test kit finds the command's binary, and no file is included by its path.
         for banned in ["CARGO_BIN_EXE", "#[path"] {
             assert!(!text.contains(banned), "{path:?} has {banned}");
         }
@@ -164,6 +173,8 @@ fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
             continue;
         }
 
+        // A file may name its own folder. Any other way to the root leads to a neighbour:
+        // `crate::`, or as many `super::` as the file is deep.
         let depth = inner.iter().count() - usize::from(path.ends_with("mod.rs"));
         let text = text.replace(&format!("crate::{folder}::"), "");
         for to_root in ["crate::", &format!("\nuse {}", "super::".repeat(depth))] {

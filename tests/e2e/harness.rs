@@ -1,4 +1,7 @@
 //! Tests of the harness itself, in an Envoy without the filter.
+//!
+//! `origin` is the recording service. Its `requests` are all that began to arrive, and its
+//! `executions` only those that arrived whole.
 
 use std::time::Duration;
 
@@ -10,6 +13,7 @@ use testkit::*;
 async fn broken_off_request_is_no_execution() {
     let (envoy, origin) = Envoy::builder().without_filter().with_origin().await;
 
+    // An HTTP/1.1 client sends 3 of its 10 bytes, and leaves once Envoy has passed them on.
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     client
         .write_raw(b"POST /h1 HTTP/1.1\r\nhost: a\r\ncontent-length: 10\r\n\r\nabc")
@@ -20,6 +24,7 @@ async fn broken_off_request_is_no_execution() {
         .await;
     client.abort();
 
+    // An HTTP/2 client does the same, and resets its stream.
     let client = H2::connect(envoy.addr()).await.unwrap();
     let mut stream = client
         .open(&Request::post("/h2").no_content_length(), true)
@@ -45,6 +50,7 @@ async fn broken_off_request_is_no_execution() {
     assert_eq!(origin.executions(|seen| seen.path == "/whole"), 1);
 }
 
+/// The panic comes from the harness, when it drops the crashed Envoy.
 #[tokio::test(flavor = "multi_thread")]
 #[should_panic(expected = "died of signal 11")]
 async fn crash_of_envoy_fails_the_test() {
@@ -54,6 +60,7 @@ async fn crash_of_envoy_fails_the_test() {
     eventually("the crash", async || !is_alive(envoy.pid())).await;
 }
 
+/// Set in the environment of the copy of this test that is to be killed.
 const CHILD: &str = "IDEMPOTENCY_E2E_DOOMED";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,6 +72,7 @@ async fn envoy_dies_with_the_test_process() {
         return std::future::pending().await;
     }
 
+    // The killed process can't remove its temporary files, so they go into this folder.
     let left_behind = tempfile::tempdir().unwrap();
     let mut child = tokio::process::Command::new(std::env::current_exe().unwrap())
         .args([
@@ -79,6 +87,7 @@ async fn envoy_dies_with_the_test_process() {
         .spawn()
         .unwrap();
 
+    // The child prints the process ID of its Envoy.
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let pid: u32 = loop {
         let line = lines
@@ -104,6 +113,7 @@ async fn envoy_dies_with_the_test_process() {
 /// A zombie process counts as dead.
 fn is_alive(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    // The state follows the program's name, which is in parentheses.
     stat.rsplit(')')
         .next()
         .and_then(|rest| rest.trim().chars().next())

@@ -1,4 +1,9 @@
 //! Compact records beside hashes: what they hold and take, and who can read them.
+//!
+//! A record has one of two forms: a Redis hash, which `SCRIPTS` write, or one string, which
+//! `COMPACT_SCRIPTS` write. Both sets read both forms. `writer` is a worker with one set, and
+//! `claim_ref(1, 2)` is the claim of owner 2 on key 1. A write creates a record that is missing. A
+//! response of 300,000 bytes travels in parts.
 
 use idempotency::record::{Provenance, Reason};
 use idempotency::store::redis::compact::{HEAD_BYTES, fields, head_fields};
@@ -22,6 +27,7 @@ const RENEW: Write = Write::Renew {
     lock_ttl: LEASE,
     record_ttl: LIFE,
 };
+/// The commands that earlier releases have asked an ACL to allow. They suffice for hashes only.
 const RELEASED_RIGHTS: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
 
 fn completion(response: &[u8]) -> Write {
@@ -31,6 +37,7 @@ fn completion(response: &[u8]) -> Write {
     }
 }
 
+/// The reply to a claim that finds this response.
 fn replay(response: &[u8]) -> Result<ClaimReply, StoreError> {
     Ok(ClaimReply::Completed {
         fingerprint: claim_ref(1, 1).fingerprint,
@@ -38,6 +45,7 @@ fn replay(response: &[u8]) -> Result<ClaimReply, StoreError> {
     })
 }
 
+/// A claim with the texts of a usual request: the name of its rule, and its ID.
 fn claim_with_request_id(holder: &ClaimRef) -> Operation {
     let Operation::Claim(mut claim) = claim(holder) else {
         panic!()
@@ -53,6 +61,7 @@ fn claim_with_request_id(holder: &ClaimRef) -> Operation {
     Operation::Claim(claim)
 }
 
+/// Lets Redis's default user run these commands, beside those that the test itself needs.
 fn allow(redis: &RedisServer, rights: &str) {
     let acl = format!("ACL SETUSER default reset on nopass ~idem:* +ping +echo +acl {rights}");
     assert_eq!(redis.command(&acl.split(' ').collect::<Vec<_>>()), "OK");
@@ -74,6 +83,7 @@ fn a_compact_record_has_the_fields_of_a_hash() {
         fail(Reason::Reset),
     ];
 
+    // Each write runs after its claim, and without one, as if Redis had lost the record.
     for (end, is_lost) in ends.iter().flat_map(|end| [(end, false), (end, true)]) {
         let holder = claim_ref(1, 0xcd);
         let [hash, compact] = [SCRIPTS, COMPACT_SCRIPTS].map(|form| {
@@ -91,6 +101,7 @@ fn a_compact_record_has_the_fields_of_a_hash() {
                     > 0
             );
 
+            // The format's version, empty fields and the two moments may differ.
             let mut found = fields_of(&redis, &name(&holder));
             found.retain(|field, value| field != "v" && !value.is_empty());
             for moment in ["created", "lease_until"] {
@@ -102,6 +113,8 @@ fn a_compact_record_has_the_fields_of_a_hash() {
         });
         assert_eq!(hash, compact);
 
+        // Redis still has the compact record. It survives decoding and encoding, and its first
+        // bytes give all fields but the response.
         let value = get_string(&redis, &name(&holder)).unwrap();
         let mut all = fields(&value).unwrap();
         assert_eq!(encode(&all), value);
@@ -172,11 +185,16 @@ fn a_record_keeps_its_form_whoever_writes_to_it(form: &Scripts) {
 fn a_foreign_or_truncated_string_is_unreadable_and_stays(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
     let key = name(&holder);
+    // The damaged values are three foreign strings, and variants of a record in flight and of a
+    // completed one.
     let mut damaged = vec![Vec::new(), b"1".to_vec(), vec![b'x'; 5_000]];
     for operation in [claim_with_request_id(&holder), complete(&holder, b"kept")] {
         writer(&redis, &COMPACT_SCRIPTS).run(operation);
         let whole = get_string(&redis, &key).unwrap();
+        // The record is cut after its magic, around the end of its 70 fixed bytes, in its texts,
+        // and before its last byte.
         damaged.extend([2, 69, 70, 80, whole.len() - 1].map(|length| whole[..length].to_vec()));
+        // It gets a byte too many, or a wrong byte in its magic or its state.
         damaged.push([&whole[..], b"x"].concat());
         damaged.extend([1, 2].map(|at| [&whole[..at], &[3], &whole[at + 1..]].concat()));
     }
@@ -204,6 +222,8 @@ fn a_foreign_or_truncated_string_is_unreadable_and_stays(form: &Scripts) {
 fn a_redis_that_refuses_writes_still_answers_from_both_forms(form: &Scripts) {
     let redis = RedisServer::start();
     let large = vec![7; 300_000];
+    // In each form, three keys from `first` on are in flight, completed, and completed with a large
+    // response.
     for (first, form) in [(10, SCRIPTS), (20, COMPACT_SCRIPTS)] {
         for operation in [
             claim(&claim_ref(first, 1)),
@@ -214,6 +234,8 @@ fn a_redis_that_refuses_writes_still_answers_from_both_forms(form: &Scripts) {
         }
     }
 
+    // Either setting makes Redis refuse writes. The new key 1 is refused, and the others are
+    // answered.
     for setting in ["maxmemory", "min-replicas-to-write"] {
         redis.command(&["CONFIG", "SET", setting, "1"]);
         let retry = |key| writer(&redis, form).claim(claim(&claim_ref(key, 2)));
@@ -239,6 +261,7 @@ fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
     writer(&redis, &COMPACT_SCRIPTS).run(complete(&claim_ref(2, 1), b"compact"));
     let retries = |form| [1, 2].map(|key| writer(&redis, &form).claim(claim(&claim_ref(key, 2))));
 
+    // With the commands of one form only, the record of the other is unreadable.
     for form in [SCRIPTS, COMPACT_SCRIPTS] {
         allow(&redis, RELEASED_RIGHTS);
         assert_eq!(
@@ -252,6 +275,8 @@ fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
         );
     }
 
+    // Without the commands for strings, a compact writer can neither claim nor probe. A writer of
+    // hashes can.
     allow(&redis, RELEASED_RIGHTS);
     let new = |form| writer(&redis, &form).claim(claim(&claim_ref(3, 1)));
     assert_eq!(new(COMPACT_SCRIPTS), Err(StoreError::Unavailable));
@@ -282,6 +307,7 @@ fn the_documented_commands_suffice_for_compact_records() {
     assert!(worker.claim(claim(&claim_ref(1, 2))) == replay(&large));
 }
 
+/// The scripts' shortcuts let a claim and its completion get by with one `SET` each, and one read.
 #[test]
 fn a_usual_execution_takes_the_shortcuts() {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));

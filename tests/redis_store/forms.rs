@@ -1,4 +1,7 @@
 //! Runs a test on hashes and on compact records, and edits a record of either form.
+//!
+//! These are the two forms of a record in Redis: a hash with a field for each value, or one string
+//! that holds them all. Each form has its own set of scripts.
 
 use std::collections::BTreeMap;
 
@@ -29,16 +32,19 @@ macro_rules! in_both_forms {
 }
 pub(crate) use in_both_forms;
 
+/// A new worker that creates its records in this form.
 pub fn writer<'a>(redis: &'a RedisServer, form: &Scripts) -> Worker<'a> {
     Worker::with_scripts(redis, RedisServer::call, *form)
 }
 
+/// Sends a command whose words may be any bytes, and returns the raw reply.
 fn ask(redis: &RedisServer, words: &[&[u8]]) -> Vec<u8> {
     let mut command = Vec::new();
     encode_command(&mut command, words);
     redis.call(&command)
 }
 
+/// Returns the key's string, or `None` if the key is missing or is a hash.
 pub fn get_string(redis: &RedisServer, key: &str) -> Option<Vec<u8>> {
     let reply = ask(redis, &[b"GET", key.as_bytes()]);
     if let Ok((Value::Bulk(value), _)) = decode(&reply) {
@@ -55,6 +61,7 @@ pub fn set_string(redis: &RedisServer, key: &str, value: &[u8]) {
     );
 }
 
+/// Returns the fields of a record of either form, by the names that they have in a hash.
 pub fn fields_of(redis: &RedisServer, key: &str) -> BTreeMap<String, Vec<u8>> {
     if let Some(value) = get_string(redis, key) {
         return compact::fields(&value)
@@ -85,6 +92,7 @@ pub fn set_field(redis: &RedisServer, key: &str, field: &str, number: &str) {
         return;
     };
     let mut fields: Vec<(&str, Vec<u8>)> = compact::fields(&value).unwrap();
+    // Of two fields with one name, `encode` takes the later.
     fields.push((field, number.into()));
     let changed = encode(&fields);
     value[..changed.len()].copy_from_slice(&changed);

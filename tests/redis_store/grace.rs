@@ -1,4 +1,9 @@
 //! After an outage, the owner of an expired lease has time to write before a retry takes over.
+//!
+//! That time is the grace, of 3 s. A single server grants it only if the retry's worker suspects an
+//! outage. A shard of a cluster grants it once for each expired lease, and notes its end in
+//! `grace_until`. Setting such a field to 1, 2 or 3 ms after 1970 ends the lease or the grace.
+//! `claim_ref(1, 2)` is the claim of owner 2 on key 1.
 
 use idempotency::store::redis::script::Scripts;
 use idempotency::store::redis::{Command, PendingCommand};
@@ -76,8 +81,10 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
         let set = |field, value| set_field(redis, &name(&holder), field, value);
         writer(redis, form).claim(claim(&holder)).unwrap();
 
+        // Two leases expire in turn, with a renewal between them.
         for lease_until in ["1", "2"] {
             set("lease_until", lease_until);
+            // The first retry begins the grace, and the second finds it running.
             for _ in 0..2 {
                 let ClaimReply::InFlight { remaining, .. } = retry(redis, form, false) else {
                     panic!("taken over")
@@ -97,9 +104,11 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
             }
         }
 
-        // The failures of other shards don't matter.
+        // The second grace is over. A known shard takes over even if the worker suspects an outage,
+        // since that may be another shard's.
         assert_eq!(retry(redis, form, is_known), TAKEN_OVER);
 
+        // A takeover that is released leaves its record, so the next claim is attempt 3.
         assert_eq!(
             writer(redis, form).write(&claim_ref(1, 2), Write::Release),
             Ok(WriteReply::Applied)
@@ -115,6 +124,7 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
 
 /// After a store error, `on_store_error: allow` would forward each retry.
 fn a_takeover_that_redis_refuses_is_no_store_error(form: &Scripts) {
+    // Each command makes Redis refuse the takeover's write.
     for refusal in [
         &["ACL", "SETUSER", "default", "-hset", "-set"][..],
         &["CONFIG", "SET", "min-replicas-to-write", "1"],

@@ -1,4 +1,8 @@
 //! Labels in both forms of a record: they stay while it is open, and go when it is completed.
+//!
+//! Labels are a text that a claim leaves in its record for operators. A record is open until it is
+//! completed, and its form is a hash or a compact string. `claim_ref(1, 2)` is the claim of owner 2
+//! on key 1. Setting `lease_until` to 1 ends a lease.
 
 use idempotency::config::OnAbandoned;
 use idempotency::record::{Provenance, Reason};
@@ -19,6 +23,7 @@ in_both_forms![
 
 const LABELS: &str = r#"{"key":"k-1"}"#;
 
+/// A claim with this request ID and these labels, and with a long rule and trace.
 fn labelled(holder: &ClaimRef, request: &str, labels: &str) -> Operation {
     let Operation::Claim(mut claim) = claim(holder) else {
         panic!()
@@ -34,6 +39,7 @@ fn labelled(holder: &ClaimRef, request: &str, labels: &str) -> Operation {
     Operation::Claim(claim)
 }
 
+/// Reads a field of the record of key 1.
 fn text(redis: &RedisServer, field: &str) -> Option<String> {
     fields_of(redis, &name(&claim_ref(1, 1)))
         .remove(field)
@@ -62,6 +68,7 @@ fn an_open_record_keeps_its_labels_and_names_its_request(form: &Scripts) {
         .unwrap();
     assert_eq!(text(&redis, "labels").as_ref(), Some(&labels));
 
+    // The record is abandoned. A retry that doesn't take over learns the first request's ID.
     set_field(&redis, &name(&holder), "lease_until", "1");
     let Operation::Claim(mut retry) = claim(&claim_ref(1, 2)) else {
         panic!()
@@ -74,6 +81,7 @@ fn an_open_record_keeps_its_labels_and_names_its_request(form: &Scripts) {
     };
     assert_eq!(worker.claim(Operation::Claim(retry.clone())), Ok(abandoned));
 
+    // The owner fails it late. It keeps its ID and labels, and gains the error's text.
     let reason = Reason::Intermediary;
     worker
         .write(
@@ -97,6 +105,7 @@ fn an_open_record_keeps_its_labels_and_names_its_request(form: &Scripts) {
         (text(&redis, "labels"), text(&redis, "error")),
         (Some(labels), Some(error))
     );
+    // The fields that nobody has written are still absent.
     assert_eq!(
         (text(&redis, "resolved_at"), text(&redis, "status")),
         (None, None)
@@ -116,6 +125,8 @@ fn a_completed_record_is_the_same_with_and_without_labels(form: &Scripts) {
                 record_ttl: LIFE,
             };
             assert_eq!(worker.write(&holder, write), Ok(WriteReply::Applied));
+            // The records are compared by their fields but the time of creation, and by a compact
+            // one's length.
             let mut fields = fields_of(&redis, &name(&holder));
             fields.remove("created");
             (
@@ -134,6 +145,7 @@ fn a_completed_record_is_the_same_with_and_without_labels(form: &Scripts) {
 fn a_takeover_brings_its_own_labels(form: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = writer(&redis, form);
+    // Each owner takes over from the one before, so its number is also the attempt.
     for (owner, labels) in (1..).zip(["", LABELS, "{}", ""]) {
         let reply = worker.claim(labelled(&claim_ref(1, owner), "r-1", labels));
         assert_eq!(

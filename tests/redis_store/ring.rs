@@ -1,4 +1,8 @@
 //! The script that adds entries to the ring of open records.
+//!
+//! The ring is one Redis hash that lists the records which need a decision, so that the record
+//! commands need no scan. To note a record is to add its name. Entry `i` is in the field `i` modulo
+//! `CAPACITY`, and `COUNT_FIELD` counts all entries so far.
 
 use std::time::Duration;
 
@@ -21,16 +25,19 @@ fn note(redis: &RedisServer, numbers: impl IntoIterator<Item = u64>, life: Durat
     };
     let mut message = Vec::new();
     encode_command(&mut message, &["AUTH", "filter", "any"]);
+    // The 7 is the nonce, which the reply repeats.
     encode_command(&mut message, &note.argv(PREFIX, 7));
 
     let replies = String::from_utf8(redis.call(&message)).unwrap();
     replies.lines().last().unwrap().to_owned()
 }
 
+/// Returns what the ring has in this field.
 fn entry(redis: &RedisServer, field: u64) -> String {
     redis.command(&["HGET", RING, &field.to_string()])
 }
 
+/// The hexadecimal name of the record with this number.
 fn digits(number: u64) -> String {
     claim_ref(number, 1).key.hex()
 }
@@ -42,7 +49,8 @@ fn entries_are_numbered_from_zero_and_wrap_around() {
     assert_eq!(redis.command(&["HGET", RING, COUNT_FIELD]), "2");
     assert_eq!([0, 1].map(|field| entry(&redis, field)), [1, 2].map(digits));
 
-    // Lua would print a count of this size with an exponent.
+    // The next entry goes into the ring's last field. Lua would print a count of this size with an
+    // exponent.
     let count = (CAPACITY << 32) - 1;
     redis.command(&["HSET", RING, COUNT_FIELD, &count.to_string()]);
     let batch = MAX_NOTE_KEYS as u64;
@@ -51,6 +59,7 @@ fn entries_are_numbered_from_zero_and_wrap_around() {
         redis.command(&["HGET", RING, COUNT_FIELD]),
         (count + batch).to_string()
     );
+    // The batch's first record is in the last field, and the others follow from field 0 on.
     assert_eq!(
         [CAPACITY - 1, 0, batch - 2].map(|field| entry(&redis, field)),
         [100, 101, 99 + batch].map(digits)
@@ -70,11 +79,13 @@ fn the_life_of_the_ring_is_extended_and_never_shortened() {
 #[test]
 fn another_type_and_a_full_redis_cause_no_error_and_no_change() {
     let redis = RedisServer::start();
+    // The ring's name holds a string, which keeps its value and gets no expiry (-1).
     redis.command(&["SET", RING, "text"]);
     assert_eq!(note(&redis, [1], LIFE), "not_noted");
     assert_eq!(redis.command(&["GET", RING]), "text");
     assert_eq!(redis.command(&["PTTL", RING]), "-1");
 
+    // Redis has no memory for a new ring.
     redis.command(&["DEL", RING]);
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert_eq!(note(&redis, [1], LIFE), "not_noted");

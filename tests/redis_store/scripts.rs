@@ -1,4 +1,9 @@
-//! Tests the shipped scripts on Redis's real clock.
+//! The Lua scripts that keep records in Redis, on a real Redis and its real clock.
+//!
+//! `Worker::of` sends the filter's commands, and writes records as hashes. `claim_ref(1, 2)` is the
+//! claim of owner 2 on key 1, and `name` its record's key in Redis. A claim has a `LEASE` of 60 s
+//! and a `LIFE` of an hour. `redis.in_flight(4)` claims key 4 as owner 1. A write creates a record
+//! that is missing.
 
 use std::time::{Duration, Instant};
 
@@ -12,6 +17,7 @@ use testkit::redis_store::fixture::{
     LEASE, LIFE, Worker, claim, claim_for, claim_ref, complete, name,
 };
 
+/// Redis names a script by its SHA-1, and the filter has these hashes as constants.
 #[test]
 fn each_script_has_the_name_that_redis_gives_it() {
     let redis = RedisServer::start();
@@ -48,6 +54,7 @@ fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
     let mut worker = Worker::of(&redis);
     worker.claim(claim(&claim_ref(0, 1))).unwrap();
 
+    // Redis forgets the scripts, and then twenty claims need the same one.
     redis.command(&["SCRIPT", "FLUSH"]);
     redis.command(&["CONFIG", "RESETSTAT"]);
     for key in 1..=20 {
@@ -76,6 +83,7 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
     let holder = claim_ref(1, 0xcd);
     let fields = |names: &[&str]| redis.command(&[&["HMGET", &name(&holder)], names].concat());
 
+    // In flight. The name has the 32 bytes of key 1, and the owner is 16 times 0xcd.
     worker.claim(claim(&holder)).unwrap();
     assert_eq!(redis.command(&["KEYS", "*"]), name(&holder));
     assert_eq!(
@@ -109,6 +117,7 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
         .as_millis();
     assert!(now.abs_diff(created) < 10_000, "{created}");
 
+    // Completed. The response takes the place of the lease, so there are still 11 fields.
     worker.run(complete(&holder, b"kept"));
     assert_eq!(
         fields(&["state", "response", "lease_until", "reason"]),
@@ -116,6 +125,7 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
     );
     assert_eq!(redis.command(&["HLEN", &name(&holder)]), "11");
 
+    // Failed. The reason takes the place of the lease.
     let failed = claim_ref(2, 0xcd);
     worker.claim(claim(&failed)).unwrap();
     worker
@@ -134,17 +144,19 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
     );
     assert_eq!(redis.command(&["HLEN", &name(&failed)]), "11");
 
+    // Released. Nothing is left, and a release before the claim doesn't hinder it.
     worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     worker.claim(claim(&claim_ref(3, 1))).unwrap();
     worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     assert_eq!(redis.command(&["EXISTS", &name(&claim_ref(3, 1))]), "0");
 }
 
-// Every record expires, however it was created.
+/// Every record expires, however it was created.
 #[test]
 fn every_write_sets_the_records_end() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
+    // Asserts that the key's record has this long to live, less at most 10 s for the test itself.
     let lives = |key: u64, expected: Duration| {
         let left: i64 = redis
             .command(&["PTTL", &name(&claim_ref(key, 1))])
@@ -158,6 +170,7 @@ fn every_write_sets_the_records_end() {
     };
     let second = Duration::from_secs(1);
 
+    // A record lives for its `record_ttl`, or for its lease if that is longer.
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
     lives(1, LIFE);
     worker.claim(claim_for(&claim_ref(2, 1), 2 * LIFE)).unwrap();
@@ -190,6 +203,7 @@ fn every_write_sets_the_records_end() {
         failed_ttl: 90 * second,
         error: None,
     };
+    // Keys 4 and 6 have a claim. For keys 5 and 7, the write creates the record.
     redis.in_flight(4);
     redis.in_flight(6);
     for (key, write) in [(4, &complete), (5, &complete), (6, &fail), (7, &fail)] {
@@ -215,6 +229,7 @@ fn a_lease_runs_out_in_redis_own_time() {
     );
     let claimed = Instant::now();
 
+    // A second owner asks until it takes over.
     let mut reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
     while let ClaimReply::InFlight {
         elapsed, remaining, ..
@@ -251,6 +266,8 @@ fn a_record_ends_in_redis_own_time() {
             },
         )
         .unwrap();
+
+    // The same key is claimed again until it counts as new.
     let began = Instant::now();
     while worker.claim(claim(&claim_ref(1, 2))).unwrap() != (ClaimReply::Claimed { attempt: 1 }) {
         assert!(
@@ -305,6 +322,7 @@ fn what_is_unreadable_is_never_absent() {
         redis.command(&what.replace("KEY", &key).split(' ').collect::<Vec<_>>());
         let before = dump(&redis, &key);
 
+        // Neither the owner nor a stranger gets anything done.
         for owner in [1, 2] {
             assert_eq!(
                 worker.claim(claim(&claim_ref(1, owner))),
@@ -348,7 +366,7 @@ fn fingerprints_of_another_version_are_not_compared() {
         Err(StoreError::Unreadable)
     );
 
-    // Fencing works across versions.
+    // Writes still go by the owner: a stranger's release is stale, and the owner's applies.
     assert_eq!(
         worker.write(&claim_ref(1, 2), Write::Release),
         Ok(WriteReply::Stale)
@@ -358,6 +376,7 @@ fn fingerprints_of_another_version_are_not_compared() {
         Ok(WriteReply::Applied)
     );
 
+    // A completed record without its response is unreadable too.
     worker.run(complete(&holder, b"kept"));
     redis.command(&["HDEL", &name(&holder), "response"]);
     assert_eq!(
@@ -370,6 +389,7 @@ fn fingerprints_of_another_version_are_not_compared() {
 fn a_time_that_goes_back_makes_no_negative_time() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
+    // The record was created in the far future, as it seems after Redis's clock was set back.
     redis.command(&["HSET", &redis.in_flight(1), "created", "99999999999999"]);
     let reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
     assert!(
@@ -388,6 +408,7 @@ fn a_time_that_goes_back_makes_no_negative_time() {
 fn an_attempt_does_not_wrap() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
+    // The record is at the last attempt, and its lease has ended.
     redis.command(&[
         "HSET",
         &redis.in_flight(1),
@@ -396,6 +417,7 @@ fn an_attempt_does_not_wrap() {
         "lease_until",
         "1",
     ]);
+    // Owner 2 takes over, and then repeats its claim.
     for owner in [2, 2] {
         let reply = worker.claim(claim(&claim_ref(1, owner)));
         assert_eq!(reply, Ok(ClaimReply::Claimed { attempt: u32::MAX }));
@@ -411,6 +433,7 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
     let holder = claim_ref(1, 1);
     let mut worker = Worker::of(&redis);
 
+    // One operation of each kind.
     #[rustfmt::skip]
     let steps = [
         claim(&holder),
@@ -426,6 +449,7 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
         worker.submit(operation);
     }
 
+    // Each message goes out as the user `filter`, behind an `AUTH`.
     let mut answers = Vec::new();
     while !worker.pipeline.is_idle() {
         let mut message = Vec::new();

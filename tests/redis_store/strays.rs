@@ -1,5 +1,9 @@
 //! A stream whose replies are dropped, repeated, swapped, delayed, cut or made up: no operation ever gets another's answer, and each is
 //! answered once, in time. The time that it waits for its turn while Redis answers others doesn't count.
+//!
+//! The `Pipeline` is the filter's side of a stream to Redis. No Redis runs here: the test makes up
+//! the replies, and advances the time by a millisecond in each turn. Each operation is a claim,
+//! whose ticket, key and granted attempt are one number, so a wrong answer shows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,6 +58,7 @@ fn reply(command: &Value<'_>) -> Vec<u8> {
         };
         std::str::from_utf8(word).unwrap()
     };
+    // The command is `EVALSHA hash 1 key nonce …`. The key's first 16 digits are its number.
     let key = u64::from_str_radix(&word(3).strip_prefix(PREFIX).unwrap()[..16], 16).unwrap();
     let nonce = word(4);
     format!(
@@ -66,6 +71,7 @@ fn reply(command: &Value<'_>) -> Vec<u8> {
 struct Stream {
     /// Replies on their way, and when they arrive.
     on_the_way: Vec<(Timestamp, Vec<u8>)>,
+    // Whether the stream has ended.
     ends: bool,
 }
 
@@ -74,6 +80,8 @@ proptest! {
 
     #[test]
     fn no_operation_gets_anothers_answer(
+        // `fates` are those of the replies, in a cycle. `pauses` are the milliseconds after each
+        // claim. Replies arrive in pieces of `cut` bytes.
         fates in proptest::collection::vec(any_fate(), 1..40),
         pauses in proptest::collection::vec(0_u64..60, 1..40),
         cut in 1_usize..50,
@@ -90,6 +98,7 @@ proptest! {
 
         while asked.is_empty() || !pipeline.is_idle() || pauses.len() > 0 {
             let mut settled = Vec::new();
+            // Submit the next claim if it is due.
             if now >= next_claim && let Some(pause) = pauses.next() {
                 let ticket = asked.len() as u64 + 1;
                 asked.insert(ticket, now);
@@ -125,6 +134,8 @@ proptest! {
                 stream.on_the_way.extend(replies);
             }
 
+            // Deliver the replies that are due, and tick every 10 ms. A stream that goes wrong is
+            // replaced.
             let (due, later): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut stream.on_the_way).into_iter().partition(|(due, _)| now >= *due);
             stream.on_the_way = later;
@@ -145,6 +156,8 @@ proptest! {
                 let Settled::Answered(ticket, answer, _) = settled else { panic!("{settled:?}") };
                 // A last attempt gets its whole time, which is half the timeout.
                 let is_within = |since, limit| now.since(since) <= limit + TIMEOUT / 2 + Duration::from_millis(30);
+                // The timeout counts from Redis's last reply, and the whole wait is at most nine
+                // timeouts.
                 let in_time =
                     is_within(asked[&ticket].max(replied_at), TIMEOUT) && is_within(asked[&ticket], 9 * TIMEOUT);
                 prop_assert!(in_time, "{ticket}: {:?}", now.since(asked[&ticket]));
@@ -159,6 +172,7 @@ proptest! {
                 prop_assert!(answered.insert(ticket, answer).is_none(), "{} was answered twice", ticket);
             }
 
+            // Only a claim's reply or NOSCRIPT shows that Redis answers.
             if data.windows(7).any(|word| word == b"claimed" || word == b"NOSCRIP") {
                 replied_at = now;
             }

@@ -1,4 +1,9 @@
 //! A large response goes to Redis and back in parts, after the fact that its request has run.
+//!
+//! The first step completes the record with a tombstone: the response without its body. The parts
+//! follow, in fields named `part…`, and retries wait for them until `response_until`. Setting that
+//! field to 1 ends the wait. `claim_ref(1, 2)` is the claim of owner 2 on key 1. A `form` is the
+//! set of scripts for hashes, or for compact records.
 
 use idempotency::record::Reason;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
@@ -37,6 +42,7 @@ fn large(size: usize) -> Vec<u8> {
     encoder.finish()
 }
 
+/// The names of the record's fields.
 fn fields(redis: &RedisServer, holder: &ClaimRef) -> Vec<String> {
     fields_of(redis, &name(holder)).into_keys().collect()
 }
@@ -52,10 +58,12 @@ fn begin_upload(redis: &RedisServer, form: &Scripts, holder: &ClaimRef, response
     }
 }
 
+/// Claims key 1 as another owner.
 fn retry(redis: &RedisServer) -> ClaimReply {
     Worker::of(redis).claim(claim(&claim_ref(1, 9))).unwrap()
 }
 
+/// Returns the response that a retry of key 1 gets.
 fn stored(redis: &RedisServer) -> Vec<u8> {
     let ClaimReply::Completed { response, .. } = retry(redis) else {
         panic!("{:?}", retry(redis))
@@ -91,10 +99,13 @@ fn an_uploaded_record_is_the_same_as_one_written_at_once(form: &Scripts) {
 fn a_retry_waits_for_the_response_and_then_gets_its_tombstone(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
     begin_upload(&redis, form, &holder, &large(300_000));
+
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
+
     set_field(&redis, &name(&holder), "response_until", "1");
     let tombstone = stored(&redis);
     let tombstone = StoredResponse::decode(&tombstone).unwrap();
+    // The tombstone has the status and the one header, `location`.
     assert_eq!(
         (tombstone.status, tombstone.body, tombstone.headers.len()),
         (201, None, 1)
@@ -113,11 +124,14 @@ fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone(form: &Script
         )
     };
 
+    // The wait has ended, but no retry has seen that. A renewal still extends it.
     begin_upload(&redis, form, &holder, &large(300_000));
     set_field(&redis, &name(&holder), "response_until", "1");
     assert_eq!(renew(), Ok(WriteReply::Applied));
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
 
+    // Once a retry has got the tombstone, that is final: neither a renewal nor the late response
+    // changes it.
     set_field(&redis, &name(&holder), "response_until", "1");
     let tombstone = stored(&redis);
     assert_eq!(renew(), Ok(WriteReply::Stale));
@@ -135,6 +149,7 @@ fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run(form: &
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
     begin_upload(&redis, form, &holder, &large(300_000));
     set_field(&redis, &name(&holder), "response_until", "1");
+    // A Redis that can't write can't make the tombstone final, so the retry waits.
     redis.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
     redis.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
@@ -166,6 +181,8 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
         error: None,
     };
 
+    // Each row has the write that ends a cut-off upload, and the size of the body that is then
+    // stored.
     for (end, size) in [
         (write(300_000), Some(300_000)),
         (write(200_000), Some(200_000)),
@@ -199,6 +216,7 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
 
 fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step(form: &Scripts) {
     for is_emptied in [false, true] {
+        // The fault comes after this many round trips of the upload.
         for step in 0..6 {
             let redis = RedisServer::start();
             let mut worker = writer(&redis, form);
@@ -232,12 +250,14 @@ fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
 
     let mut reader = writer(&redis, form);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
+    // The reader goes on until it has got a first part of the body.
     let mut replies = Vec::new();
     while replies.len() < 10_000 {
         replies = reader.send();
         assert_eq!(reader.receive(&replies), []);
     }
 
+    // Another owner's record replaces the one that is being read.
     redis.command(&["FLUSHALL"]);
     worker.run(complete(&claim_ref(1, 2), &large(300_000)));
     assert_eq!(
@@ -255,6 +275,7 @@ fn the_documented_commands_suffice_for_parts() {
     assert!(stored(&redis) == large(300_000));
 }
 
+/// The parts come from a temporary copy, which is gone afterwards.
 #[test]
 fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     let redis = RedisServer::start();
@@ -279,6 +300,7 @@ async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover(
     let (primary, replica) = (redis.primary.blocking(), redis.replica.blocking());
     Worker::of(primary).run(complete(&claim_ref(1, 1), &large(1_000_000)));
 
+    // The reader goes on until the primary has made its temporary copy, a second key.
     let mut reader = Worker::of(primary);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
     while primary.command(&["DBSIZE"]) == "1" {
@@ -297,9 +319,11 @@ async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover(
     assert!(stored(replica) == large(1_000_000));
 }
 
+/// A retry that follows a large completion on the same stream gets the replay, and not "in flight".
 fn a_retry_right_after_the_outcome_is_replayed_on_a_free_path(form: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = writer(&redis, form);
+    // A first large response has already gone over this stream.
     worker.run(complete(&claim_ref(2, 1), &large(100_000)));
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
 

@@ -1,4 +1,10 @@
 //! One caller against the table that all callers share. The attacker knows the code and the configuration, but not the table's seed.
+//!
+//! The table is the embedded store, on a `FakeCas` in place of Envoy's shared data. It puts each
+//! record into a bucket of limited size, by a hash with a secret seed. Aimed keys are those that
+//! would share the victim's bucket without that seed. `claim(1, 2)` is the claim of owner 2 on key
+//! 1. `flood_with_…` and `run_and_retry` assert themselves that the victim's requests run and are
+//! replayed.
 
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::request::key::StoreKey;
@@ -25,6 +31,7 @@ fn aimed_at(target: &StoreKey, operation: Operation) -> Operation {
     operation.on(key)
 }
 
+/// A table of 2,000 records and 8 MiB, as the floods expect it.
 fn table(when_full: WhenFull) -> SharedDataConfig {
     config(2_000, 8 << 20, when_full)
 }
@@ -48,6 +55,7 @@ fn aimed_keys_of_many_accounts_are_spread_over_the_table() {
         &FakeCas::default(),
         &config(131_072, 128 << 20, WhenFull::Reject),
     );
+    // Each claim has a caller of its own, from number 10 on, which is not the victim's.
     for number in 0..1_000 {
         let claimed =
             aimed_at(&target, by(number + 10, claim(number, number))).run(&mut store, at(1));
@@ -57,6 +65,7 @@ fn aimed_keys_of_many_accounts_are_spread_over_the_table() {
             "{number}"
         );
     }
+    // The victim's first key, the target, still has room, with a body of 100 bytes.
     run_and_retry(&mut store, 0, 100);
 }
 
@@ -67,12 +76,15 @@ fn large_answers_of_one_caller_leave_room_for_the_others() {
     }
 }
 
+/// Each worker proposes a seed of its own, and all must use the one that was written first.
 #[test]
 fn workers_that_open_a_table_at_once_place_records_alike() {
     let cas = FakeCas::default();
     let (other, mut is_first) = (cas.another_worker(), true);
     let settings = table(WhenFull::Reject);
     let theirs = settings.clone();
+    // Just before the worker with seed 2 writes the table, one with seed 1 opens it and claims key
+    // 1.
     cas.before_each_step(move |step, _| {
         if step == simulation::fake_cas::Step::Swap && std::mem::take(&mut is_first) {
             let mut store = SharedDataStore::open(other.clone(), "n", &theirs, [1; 16]).unwrap();
@@ -81,6 +93,7 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
     });
     let mut store = SharedDataStore::open(cas.clone(), "n", &settings, [2; 16]).unwrap();
     cas.reset();
+    // A third worker comes later. Both must find that claim.
     let mut reopened = SharedDataStore::open(cas, "n", &settings, [3; 16]).unwrap();
     for store in [&mut store, &mut reopened] {
         let reply = claim(1, 2).run(store, at(0));
@@ -95,6 +108,7 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
 #[test]
 fn a_table_of_an_earlier_version_is_refused() {
     let cas = FakeCas::default();
+    // The table's descriptor: a magic, then format 1, buckets, ways, groups and `max_records`.
     let made_by_0_1_0 = [
         &b"IDMG"[..],
         &[1, 18, 64, 1, 1_000].map(u32::to_le_bytes).concat(),

@@ -1,4 +1,10 @@
-//! Tests the table's guaranteed capacity and memory limit.
+//! The embedded table's guaranteed capacity, and its limit of memory.
+//!
+//! `config` takes `max_records` and `max_bytes`. The index is the records without their responses,
+//! and the rest of `max_bytes` is for bodies. The host is Envoy's shared data, here a `FakeCas`.
+//! `claim(1, 9)` is the claim of owner 9 on key 1, with a `LEASE` of 60 s and a `LIFE` of an hour.
+//! `response(1, 700)` is a 201 with a `location` and 700 bytes of value 1. `at` counts seconds, and
+//! `replayed` returns a replay's status, body and location.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -47,12 +53,14 @@ fn a_full_table_refuses_and_runs_nothing_again() {
         complete(0, 0, &kept).run(&mut store, at(1)),
         Reply::Write(Ok(WriteReply::Applied))
     );
+    // A completed record makes no room, neither for a claim nor for a write that would create one.
     assert_eq!(claim(4, 4).run(&mut store, at(1)), FULL);
     assert_eq!(
         complete(5, 5, &kept).run(&mut store, at(1)),
         Reply::Write(Err(StoreError::Full))
     );
 
+    // A release does.
     assert_eq!(
         write(1, 1, Write::Release).run(&mut store, at(1)),
         Reply::Write(Ok(WriteReply::Applied))
@@ -81,6 +89,7 @@ fn the_oldest_completed_record_makes_room_and_no_other() {
     complete(2, 2, &response(2, 10)).run(&mut store, at(8));
 
     let now = at(LEASE.as_secs() + 2);
+    // Each new key evicts one record: 2, then 3, then 4. Those in `left` are still replayed.
     for (new, left) in [(12, vec![3, 4]), (13, vec![4]), (14, vec![])] {
         assert_eq!(claim(new, new).run(&mut store, now), CLAIMED);
         assert_eq!(
@@ -119,6 +128,7 @@ fn a_response_without_room_is_a_tombstone_with_its_location() {
         &config(8, index + 1_000, WhenFull::Reject),
     );
 
+    // The 1,000 bytes for bodies hold one response of 700, and not two.
     for (key, length, expected) in [
         (1, 700, WriteReply::Applied),
         (2, 700, WriteReply::AppliedAsTombstone),
@@ -172,6 +182,7 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
     let mut store = open(&cas, &config);
     assert!(store.geometry().buckets() > 30);
 
+    // 200 responses of 1,000 bytes pass through room for 10,000.
     for key in 0..200 {
         claim(key, key).run(&mut store, at(key));
         let reply = complete(key, key, &response(key, 1_000)).run(&mut store, at(key));
@@ -179,6 +190,8 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
         assert!(cas.bytes() <= config.max_bytes);
     }
 
+    // Every key is still replayed. At most nine have their bodies, since each also has a head and a
+    // mark.
     let mut bodies = 0;
     for key in 0..200 {
         let (status, body, _) = replayed(&claim(key, 999).run(&mut store, at(200)));
@@ -197,6 +210,7 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
     assert!(store.take_events().evicted_bodies <= 1);
 }
 
+/// One of 60 keys and 6 owners: 40 % claims, 40 % completions, and the rest failures and releases.
 fn random_operation(random: &mut Rng) -> Operation {
     let (key, owner) = (random.next() % 60, random.next() % 6);
     match random.next() % 10 {
@@ -246,6 +260,7 @@ mod large {
                 };
                 write(key, key, write_down).run(store, now);
 
+                // Once the table has filled, the bytes in its body slots (`:s`) are sampled.
                 if key > 4_000 && key.is_multiple_of(50) {
                     let names = cas.names().into_iter().filter(|name| name.contains(":s"));
                     least = least.min(
@@ -281,6 +296,7 @@ mod large {
         );
 
         let beyond_the_test = std::time::Duration::from_secs(1 << 20);
+        // A claim whose record outlives the test.
         let keeping = |key: u64| {
             let Operation::Claim(mut keeping) = claim(key, key) else {
                 unreachable!()
@@ -289,6 +305,8 @@ mod large {
             keeping
         };
 
+        // Three records must survive: one with a lease that lasts, one whose lease ends, and a
+        // failed one.
         let mut alive = keeping(ALIVE);
         alive.terms.lock_ttl = beyond_the_test;
         for keeping in [alive, keeping(ABANDONED), keeping(FAILED)] {
@@ -301,6 +319,7 @@ mod large {
         };
         write(FAILED, FAILED, failure).run(&mut store, at(0));
 
+        // Returns the host's keys and bytes afterwards, and the store's events.
         let mut flood = |from: u64, keys: u64| {
             for key in from..from + keys {
                 assert_eq!(claim(key, key).run(&mut store, at(key / 1_000)), CLAIMED);
@@ -316,6 +335,7 @@ mod large {
         assert!(events.evictions > 28_000);
         assert!(keys as u64 <= geometry.host_keys() && cas.peak_bytes() <= config.max_bytes);
 
+        // A second flood adds no key to the host, and changes its bytes by less than a tenth.
         let (keys_again, bytes_again, _) = flood(30_000, 12_000);
         println!("after a second flood: {keys_again} host keys, {bytes_again} bytes");
         assert_eq!(keys_again, keys);
@@ -394,6 +414,8 @@ mod large {
                 let (operation, other) =
                     (random_operation(&mut random), random_operation(&mut random));
 
+                // The first worker may die at some step. At another, the second runs a whole
+                // operation.
                 let handle = &handles[first];
                 handle.reset();
                 if random.one_in(8) {
@@ -416,6 +438,7 @@ mod large {
                 assert!(cas.keys() as u64 <= Geometry::for_records(max_records).host_keys());
             }
 
+            // The floor only shows that the load did write.
             assert!(applied > 100, "seed {seed}: {applied}");
         }
     }

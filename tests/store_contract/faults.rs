@@ -1,4 +1,10 @@
-//! Tests workers that crash mid-operation, and corrupt slots.
+//! The embedded table survives workers that crash in mid-operation, and damaged values.
+//!
+//! The table lives in a `FakeCas`, and a step is one read or swap of it. A bucket has the records,
+//! a slot (`:s`) has one response with a mark that names its record, and a ledger (`:l`) grants
+//! buckets the bytes for their slots. `claim(1, 2)` is the claim of owner 2 on key 1, and `at`
+//! counts seconds. `response(1, 100)` is a 201 with 100 bytes of value 1. `replayed` returns a
+//! replay's status, body and location.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
@@ -40,6 +46,7 @@ fn dies_in(
     handle.steps() > step
 }
 
+/// The names of the slots that hold any bytes.
 fn slots_in_use(cas: &FakeCas) -> Vec<String> {
     let slots = cas.names().into_iter().filter(|name| name.contains(":s"));
     slots
@@ -70,6 +77,7 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
         write(1, 1, Write::Release),
     ] {
         let mut last_was_done = false;
+        // The worker dies one step later each time, until it gets through.
         for step in 0.. {
             let cas = FakeCas::default();
             let mut other = open(&cas, &config);
@@ -82,6 +90,7 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
                 // An entry must never lack its body.
                 assert_eq!(replayed(&reply).1, Some(vec![1; 100]), "step {step}");
             }
+            // If a crash leaves the operation done, so does every later one.
             assert!(done || !last_was_done, "step {step}: {reply:?}");
             last_was_done = done;
             if !dies {
@@ -93,7 +102,8 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
     }
 }
 
-// A trapped VM's unpublished reservations and writes are reclaimed when space is needed.
+/// A trapped VM's unpublished reservations and writes are reclaimed when space is needed. A body is
+/// published once its record refers to it.
 #[test]
 fn a_leaked_reservation_is_found_within_half_a_minute() {
     let config = table_with_room_for(1, 100, WhenFull::Reject);
@@ -110,6 +120,7 @@ fn a_leaked_reservation_is_found_within_half_a_minute() {
             step,
         );
 
+        // Six other keys ask for the one body's room, five seconds apart.
         let mut kept = 0;
         for key in 2..=7 {
             let now = at(5 * key);
@@ -119,6 +130,7 @@ fn a_leaked_reservation_is_found_within_half_a_minute() {
             ));
         }
 
+        // Exactly one body is kept: the dead worker's if it was published, and otherwise another's.
         let reply = claim(1, 9).run(&mut other, at(40));
         let first_is_kept = matches!(reply, Reply::Claim(Ok(ClaimReply::Completed { .. })));
         published += u64::from(first_is_kept);
@@ -186,17 +198,20 @@ fn a_stale_completion_takes_its_bytes_and_its_reservation_back() {
         let now = at(LEASE.as_secs());
         claim(1, 1).run(&mut other, at(0));
 
+        // At this step of the completion, another owner takes over.
         let handle = cas.another_worker();
         let mut worker = worker_on(&handle, &config);
         let mut taker = open(&cas, &config);
         handle.after_steps(step, move || drop(claim(1, 2).run(&mut taker, now)));
 
+        // A takeover that comes too late leaves nothing to check.
         if complete(1, 1, &response(1, 100)).run(&mut worker, now)
             != Reply::Write(Ok(WriteReply::Stale))
         {
             continue;
         }
 
+        // The table has room for one body, so the new owner's fits only if the stale one is gone.
         stale += 1;
         assert_eq!(slots_in_use(&cas), Vec::<String>::new(), "step {step}");
         assert!(
@@ -228,6 +243,8 @@ fn a_slot_with_other_bytes_answers_a_tombstone_with_the_status() {
     let mut torn = one.clone();
     torn[40] ^= 1;
 
+    // One slot gets the other's bytes, a changed bit, a part of its own, or nonsense. Only its
+    // record loses its body.
     for value in [&other[..], &torn, &one[1..], &one[..50], b"x", b""] {
         cas.overwrite(first, value);
         let replays = [1, 2].map(|key| replayed(&claim(key, 9).run(&mut store, at(1))).1);
@@ -241,6 +258,7 @@ fn a_slot_with_other_bytes_answers_a_tombstone_with_the_status() {
         assert_eq!(replayed(&claim(key, 9).run(&mut store, at(1))).0, 201);
     }
 
+    // With its bytes restored, both bodies are back.
     cas.overwrite(first, &one);
     for key in [1, 2] {
         assert_eq!(
@@ -256,6 +274,7 @@ fn a_reused_slot_replays_its_own_record_only() {
     let cas = FakeCas::default();
     let mut store = open(&cas, &config);
 
+    // In each round, the eight records of the last have expired, and new ones take their slots.
     for round in 0..50 {
         let now = at(round * LIFE.as_secs());
         for key in 1..=8 {
@@ -279,7 +298,7 @@ fn a_reused_slot_replays_its_own_record_only() {
         assert_eq!(slots_in_use(&cas).len(), 8);
     }
 
-    // The geometry, a bucket, a ledger, and a name for each way.
+    // The geometry, a bucket, a ledger, and a slot for each of the eight records.
     assert_eq!(cas.keys(), 11);
 }
 
@@ -297,6 +316,7 @@ fn a_ledger_that_cannot_be_read_gives_no_room() {
         .find(|name| name.contains(":l"))
         .unwrap();
 
+    // With a damaged ledger, a new body is not kept, and the old one stays.
     for (key, foreign) in [(2, &b""[..]), (3, b"x"), (4, &[0; 24])] {
         cas.overwrite(&ledger, foreign);
         claim(key, key).run(&mut store, at(0));

@@ -1,4 +1,8 @@
 //! The stores against their contract, and what only the embedded store has to prove: races, faults and bounds.
+//!
+//! The contract is `suite`, the cases that every store must pass. The reference store is a plain
+//! map that follows the same rules. `SharedDataStore` is the embedded store, here on a `FakeCas`: a
+//! map with compare-and-swap in place of Envoy's shared data.
 
 #![allow(
     clippy::disallowed_names,
@@ -72,6 +76,7 @@ fn config(max_records: u32, max_bytes: u64, when_full: WhenFull) -> SharedDataCo
     }
 }
 
+/// Opens the table as a new worker, without injected faults.
 fn open(cas: &FakeCas, config: &SharedDataConfig) -> SharedDataStore<FakeCas> {
     worker_on(&cas.another_worker(), config)
 }
@@ -84,6 +89,7 @@ fn worker_on(handle: &FakeCas, config: &SharedDataConfig) -> SharedDataStore<Fak
 #[test]
 fn the_reference_store_keeps_the_contract() {
     let mut subject = Clocked::of([ReferenceStore::default()]);
+    // The later runs meet the records of the earlier ones.
     for _ in 0..3 {
         suite::run_all(&mut subject);
     }

@@ -1,4 +1,7 @@
 //! Random operations must get the same replies from the table and the reference store, on any worker.
+//!
+//! The table is the embedded store, on a `FakeCas` in place of Envoy's shared data. The reference
+//! store is a plain map that follows the same rules.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, WhenFull};
@@ -12,6 +15,7 @@ use simulation::reference::ReferenceStore;
 
 use crate::{config, open};
 
+/// An operation on one of 12 keys, by one of 4 owners. Claims have one of two fingerprints.
 fn any_operation() -> impl Strategy<Value = Operation> {
     let (key, owner) = (0u64..12, 0u64..4);
     let reason = proptest::sample::select(Reason::ALL.to_vec());
@@ -37,6 +41,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
 
 /// A worker, the milliseconds that pass first, and what it does.
 fn any_turn() -> impl Strategy<Value = (usize, u64, Operation)> {
+    // Most pauses are within a lease of 60 s, some outlast it, and a few outlast every record.
     let millis =
         prop_oneof![6 => 0u64..20_000, 2 => 0u64..100_000, 1 => Just(LIFE.as_millis() as u64)];
     (0usize..3, millis, any_operation())
@@ -47,6 +52,7 @@ proptest! {
     #[test]
     fn the_table_replies_as_the_reference_does(
         turns in proptest::collection::vec(any_turn(), 1..150),
+        // Each size holds all 12 keys, because the reference store is never full.
         max_records in proptest::sample::select(vec![12u32, 64, 100]),
     ) {
         let cas = FakeCas::default();

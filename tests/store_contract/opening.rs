@@ -1,4 +1,9 @@
-//! What a namespace holds, and who may use it.
+//! Opening the embedded table: what a namespace holds, and what happens if that can't be read.
+//!
+//! A namespace names one table in Envoy's shared data, here a `FakeCas`. Its geometry is the number
+//! and size of its buckets, which follow from `max_records`, and is stored as
+//! `idem:NAMESPACE:geometry`. A bucket (`:b`) holds records, and the index is all but their
+//! responses. `claim(1, 2)` is the claim of owner 2 on key 1, and `at` counts seconds.
 
 use idempotency::config::WhenFull;
 use idempotency::store::Store as _;
@@ -51,11 +56,13 @@ fn another_geometry_under_a_known_namespace_is_refused_with_the_ways_out() {
 
 #[test]
 fn two_workers_that_open_at_once_agree() {
+    // The other worker opens the table before this one's read, or between that and its write.
     for step in 0..2 {
         let cas = FakeCas::default();
         let other = cas.another_worker();
         cas.after_steps(step, move || drop(open(&other, "n", 10).unwrap()));
         open(&cas, "n", 10).unwrap();
+        // There is one geometry, and nothing else.
         assert_eq!(cas.keys(), 1);
     }
 }
@@ -66,6 +73,7 @@ fn namespaces_do_not_touch() {
     let long = "n".repeat(300);
     let namespaces = ["", "a", "a:b", "a%3Ab", "a:", "é", &long, &long[1..]];
 
+    // Key 1 is new in each namespace, however alike their names are.
     for (owner, namespace) in (0..).zip(namespaces) {
         let mut store = open(&cas, namespace, 10).unwrap();
         let reply = claim(1, owner).run(&mut store, at(0));
@@ -76,6 +84,7 @@ fn namespaces_do_not_touch() {
         );
     }
 
+    // Each has its geometry and one bucket.
     assert_eq!(cas.keys(), 2 * namespaces.len());
 }
 
@@ -112,13 +121,14 @@ fn an_index_beyond_max_bytes_is_refused_with_both_numbers() {
         .map(|_| ())
     };
 
+    // An index that takes all of `max_bytes` is refused, and one byte more is enough.
     let message = open(index).unwrap_err().to_string();
     assert!(message.contains(&format!("max_bytes {index}")), "{message}");
     assert!(message.contains("max_records 1000"), "{message}");
     assert_eq!(open(index + 1), Ok(()));
 }
 
-// "Absent" would run the key again.
+/// To take such a bucket for empty would run its keys again.
 #[test]
 fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
     let cas = FakeCas::default();
@@ -157,6 +167,7 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
     let mut random = Rng::new(7);
     damaged.extend((0..300).map(|length| random.bytes(length)));
 
+    // The table has one bucket, so the known key 1 and the new key 2 are both refused.
     for value in damaged {
         cas.overwrite(&name, &value);
         for key in [1, 2] {
@@ -192,6 +203,7 @@ fn a_fingerprint_of_another_version_refuses_its_key_only() {
     let cas = FakeCas::default();
     let mut store = open(&cas, "n", 4).unwrap();
 
+    // Key 1 is the bucket's first entry, and its fingerprint gets another version.
     claim(1, 1).run(&mut store, at(0));
     let name = cas
         .names()

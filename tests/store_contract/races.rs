@@ -3,6 +3,10 @@
 //! The map's steps are atomic, so this covers every two-worker schedule in which one worker is uninterrupted. A third
 //! worker adds a second interruption. All replies, including later ones, must match some serial order on the
 //! reference store.
+//!
+//! A step is one read or swap of the `FakeCas` under the embedded table. The operations that
+//! interrupt the first are `let_in`. `claim(1, 2)` is the claim of owner 2 on key 1, and `at`
+//! counts seconds.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -36,18 +40,24 @@ fn scenes() -> Vec<Scene> {
     let first = || (claim(1, 1), at(0));
 
     vec![
+        // No record.
         scene(vec![], 0),
+        // Key 1 is in flight, and then abandoned.
         scene(vec![first()], 1),
         scene(vec![first()], lease),
+        // It was taken over, and then abandoned again.
         scene(vec![first(), (claim(1, 2), at(lease))], lease + 1),
         scene(vec![first(), (claim(1, 2), at(lease))], 2 * lease),
+        // It is completed, or failed.
         scene(vec![first(), (complete(1, 1, &response(1, 40)), at(1))], 2),
         scene(vec![first(), (write(1, 1, fail()), at(1))], 2),
+        // It has expired, after its completion or in flight.
         scene(
             vec![first(), (complete(1, 1, &response(1, 40)), at(1))],
             life + 1,
         ),
         scene(vec![first()], life),
+        // It is in flight, while the completed record of key 2 has just expired.
         scene(
             vec![
                 (claim(2, 1), at(0)),
@@ -142,6 +152,7 @@ fn table() -> SharedDataConfig {
     config(8, 1 << 20, WhenFull::Reject)
 }
 
+/// Makes a table with the scene's records, and a worker whose steps are counted from now on.
 fn set_up(scene: &Scene) -> Race {
     let cas = FakeCas::default();
     let mut others = open(&cas, &table());
@@ -222,6 +233,7 @@ fn two_operations_come_out_as_if_one_had_followed_the_other() {
     }
 
     println!("{races} races of two");
+    // The floor only shows that the steps were found.
     assert!(races > 10_000);
 }
 
@@ -273,6 +285,7 @@ fn a_lost_swap_changes_no_reply() {
     for scene in &scenes() {
         for operation in &operations {
             let expected = serial_outcomes(scene, operation, &[]);
+            // One or two of the operation's first 16 steps lose their swap.
             for (first, second) in
                 (0..16).flat_map(|first| (first..16).map(move |second| (first, second)))
             {
@@ -306,6 +319,7 @@ fn endless_contention_ends_as_unavailable() {
     let Race {
         mut worker, handle, ..
     } = set_up(&scenes()[0]);
+    // Every swap is lost. The store must give up long before these run out.
     (0..100_000).for_each(|step| handle.lose_at(step));
     for operation in [claim(1, 1), complete(1, 1, &response(1, 10))] {
         let reply = operation.run(&mut worker, at(0));

@@ -1,4 +1,8 @@
 //! The count of the records and bytes that callers have in Redis.
+//!
+//! The workers of one Envoy keep this count in its shared data, here a `FakeCas`. `take` asks for
+//! room, and returns whether it was granted. A caller gets more only while it holds at most three
+//! times what is free.
 
 use std::time::Duration;
 
@@ -33,6 +37,8 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
         );
     }
 
+    // Beside the light callers, the heavy one gets a little less than the three quarters that it
+    // would get alone.
     assert!((LIMIT * 2 / 3..LIMIT * 3 / 4).contains(&held), "{held}");
     assert!(shared.peak_bytes() < 8 << 10);
     assert!(
@@ -42,6 +48,7 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
 
     // The responses have expired, and each worker has a large one at the same time.
     let later = now.after(ttl * 9 / 8);
+    // After two thirds of the limit, the caller has no share for a third response.
     assert_eq!(
         workers.map(|mut worker| worker.take(heavy, LIMIT / 3, ttl, later)),
         [true, true, false, false]
@@ -52,6 +59,8 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
 fn the_bytes_that_version_0_2_counted_still_count() {
     let (shared, now) = (FakeCas::default(), Timestamp::from_millis(1));
     // One period that ends after a minute, with 900 bytes of one caller.
+    // The numbers are the period's end, its total, the count of callers, and that caller's hash and
+    // bytes.
     shared.overwrite(
         "idem:usage:redis",
         [60_000_u64, 900, 1, 7, 900]
@@ -63,9 +72,11 @@ fn the_bytes_that_version_0_2_counted_still_count() {
         let mut usage = Usage::new(Box::new(shared.another_worker()), "redis", 1_000);
         usage.take(Caller::UNKNOWN, bytes, Duration::from_secs(60), now)
     };
+    // Of 1,000 bytes, exactly 100 are left.
     assert_eq!([101, 100, 1].map(take), [false, true, false]);
 }
 
+/// A witness is a counted record that a worker looks up, to learn whether Redis has lost records.
 #[test]
 fn a_loss_that_one_worker_finds_makes_room_for_all() {
     let (shared, now) = (FakeCas::default(), Timestamp::from_millis(1));
@@ -78,9 +89,11 @@ fn a_loss_that_one_worker_finds_makes_room_for_all() {
         Charge::of_ended(&claim, 1, LIFE, now)
     };
 
+    // Four records fill the limit of 4.
     assert!((0..4).all(|number| one.admit(charge(number), now).is_ok()));
     assert_eq!(other.admit(charge(4), now), Err(QuotaError::Full));
 
+    // The refusal starts a search, and its first witness turns out to be lost.
     let oldest = other.due_witnesses(now)[0];
     assert!(
         other.due_witnesses(now).is_empty(),
@@ -94,6 +107,7 @@ fn a_loss_that_one_worker_finds_makes_room_for_all() {
         "after a loss, all others are doubted"
     );
 
+    // That makes room for exactly one record, on the other worker too.
     assert_eq!(
         [5, 6].map(|number| one.admit(charge(number), now)),
         [Ok(()), Err(QuotaError::Full)]

@@ -1,4 +1,10 @@
 //! Rules with `max_request_body_bytes: "unlimited"`, whose bodies wait in Envoy's flow control and then stream.
+//!
+//! A `Proxy` is a simulated worker with one rule for each POST. Requests are alice's, with the key
+//! `k` unless one is given. An outcome is `held` by the filter, `forwarded` to the service, or the
+//! client's answer. A remote store answers only when the test lets it: `answer_from` once,
+//! `serve_from` until nothing waits. A caller's share is three quarters of `held_bytes`, which is
+//! 256 MiB by default.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
@@ -28,6 +34,7 @@ fn a_body_streams_once_its_claim_is_granted_however_small_the_memory() {
         let top = json!({"body_from": body_from, "limits": {"held_bytes": 1 << 20}});
         let whole = configuration(&top, &any_size(json!({})));
         let mut proxy = Proxy::with_remote_store(&Memory::default(), &whole);
+        // The first part alone is twice `held_bytes`, and the announced length is a terabyte.
         let (part, length) = (vec![7; 2 << 20], 1_u64 << 40);
         let id = proxy.begin(&Request::post("k", "").with("content-length", length.to_string()));
         proxy.request_body(id, &part, false);
@@ -70,17 +77,20 @@ fn a_slow_upload_has_no_deadline_by_default_and_keeps_its_claim() {
         ReferenceStore::default(),
     );
     let id = begin_upload(&mut proxy);
+    // The client sends one byte each second, for an hour.
     for _ in 0..3600 {
         proxy.serve_from(&mut store);
         proxy.pass(SECOND);
         proxy.request_body(id, ".", false);
     }
+
     let duplicate = begin_upload(&mut proxy);
     proxy.serve_from(&mut store);
     assert_eq!(
         [proxy.outcome(id), proxy.outcome(duplicate)],
         ["forwarded", "409 in-flight"]
     );
+    // The body has the 5 bytes of "first", and 3,600 dots.
     assert_eq!(
         (proxy.forwarded[&id].body.len(), proxy.executions.len()),
         (3605, 1)
@@ -103,6 +113,9 @@ fn an_upload_that_misses_the_deadline_of_its_rule_ends_with_an_unknown_outcome()
             proxy.request_body(id, ".", false);
             proxy.pass(SECOND);
         }
+
+        // The deadline has passed. The upload itself gets 504, and its retry what `on_unknown`
+        // says.
         let retry = proxy.post("k", "whole");
         assert_eq!(
             (&*proxy.outcome(retry), proxy.executions.len()),
@@ -114,6 +127,7 @@ fn an_upload_that_misses_the_deadline_of_its_rule_ends_with_an_unknown_outcome()
 
 #[test]
 fn the_deadline_ends_with_the_body() {
+    // The body ends before or after the claim is granted, by its last part or by trailers.
     for (ends_early, has_trailers) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut proxy = with_remote_store(any_size(json!({"body_deadline": "1s"})));
         let mut store = ReferenceStore::default();
@@ -126,6 +140,8 @@ fn the_deadline_ends_with_the_body() {
             proxy.request_trailers(id, &[("checksum", "1")]);
         }
         proxy.serve_from(&mut store);
+
+        // Twice the deadline passes, and the request is still running.
         proxy.pass(2 * SECOND);
         assert_eq!(
             (&*proxy.outcome(id), proxy.executions.len()),
@@ -141,13 +157,19 @@ fn uploads_that_wait_for_the_store_take_only_their_callers_share() {
         ReferenceStore::default(),
     );
     let upload = |key: usize| Request::post(&format!("k{key}"), "");
+    // Each upload reserves 1 MiB. The share of 192 MiB admits the one that crosses it, so 193 are
+    // held.
     let ids: Vec<_> = (0..200).map(|key| proxy.begin(&upload(key))).collect();
     assert_eq!(
         [proxy.outcome(ids[192]), proxy.outcome(ids[193])],
         ["held", "429 over-share"]
     );
+
     let other = proxy.begin(&upload(0).with("x-account-id", "other"));
     assert_eq!(proxy.outcome(other), "held");
+
+    // Once the store has answered, there is room again. The 193, the other caller's and this one
+    // have run.
     proxy.serve_from(&mut store);
     let later = proxy.begin(&upload(199));
     proxy.serve_from(&mut store);
@@ -159,6 +181,8 @@ fn uploads_that_wait_for_the_store_take_only_their_callers_share() {
 
 #[test]
 fn duplicates_wait_only_while_their_caller_has_room_for_their_bodies() {
+    // Each row has the announced length, and how many of 20 duplicates wait. A duplicate reserves
+    // its length, at most 32 MiB, of the share of 192 MiB.
     for (length, waiting) in [
         (None, 6),
         (Some(1_u64 << 40), 6),
@@ -170,12 +194,15 @@ fn duplicates_wait_only_while_their_caller_has_room_for_their_bodies() {
         if let Some(length) = length {
             duplicate = duplicate.with("content-length", length.to_string());
         }
+
         proxy.post("k", "first");
         for _ in 0..20 {
             proxy.begin(&duplicate);
         }
         let counts = [Counter::Waited, Counter::Conflicts].map(|counter| proxy.count(counter));
         assert_eq!(counts, [waiting, 20 - waiting], "{length:?}");
+
+        // Another caller's request with that key is a first request, and runs.
         let other = proxy.begin(&duplicate.with("x-account-id", "other"));
         assert_eq!(
             (&*proxy.outcome(other), proxy.executions.len()),
@@ -186,6 +213,7 @@ fn duplicates_wait_only_while_their_caller_has_room_for_their_bodies() {
 
 #[test]
 fn a_duplicate_that_waits_in_mid_upload_gets_the_replay_or_takes_over() {
+    // A 503 releases the key, so the duplicate runs with the part that it has sent.
     for (status, outcome, executions) in [(201, "replayed 201 done", 1), (503, "forwarded", 2)] {
         let mut proxy = with_rule(any_size(json!({"in_flight": "wait"})));
         let first = proxy.post("k", "first");
@@ -208,7 +236,9 @@ fn a_duplicate_that_waits_in_mid_upload_gets_the_replay_or_takes_over() {
 
 #[test]
 fn a_reply_waits_for_the_end_of_an_upload_but_not_for_a_silent_or_slow_client() {
-    // The bytes sent in each tenth of a second, and the tenths until the reply.
+    // Each row has the bytes sent in each tenth of a second, and the tenths until the reply. The
+    // first two send the whole million. A silent client is answered after 1 s, and a slow one after
+    // 5 s.
     for (rate, tenths) in [(100_000, 10), (250_000, 4), (0, 10), (1, 50)] {
         for (key, outcome) in [("k", "replayed 201 done"), ("", "400 invalid-key")] {
             let mut proxy = with_rule(any_size(json!({})));
@@ -216,6 +246,8 @@ fn a_reply_waits_for_the_end_of_an_upload_but_not_for_a_silent_or_slow_client() 
                 |key| Request::post(key, vec![0; 1_000_000]).with("content-length", "1000000");
             let first = proxy.send(&upload("k"));
             proxy.respond(first, 201, "done");
+
+            // This upload is a retry or has an empty key, so the filter answers it itself.
             let id = proxy.begin(&upload(key));
             for _ in 0..tenths {
                 assert_eq!(proxy.outcome(id), "held", "{rate}");
@@ -255,10 +287,13 @@ fn a_client_that_leaves_in_mid_upload_frees_its_key_only_if_nothing_was_forwarde
         if is_forwarded {
             proxy.serve_from(&mut store);
         }
+
+        // The time lets the filter release the claim, or write the failure.
         proxy.disconnect(id);
         proxy.serve_from(&mut store);
         proxy.pass(SECOND);
         proxy.serve_from(&mut store);
+
         let retry = proxy.claim_from(&mut store, "first");
         assert_eq!(
             (&*proxy.outcome(retry), proxy.executions.len()),
@@ -274,10 +309,12 @@ fn the_next_pass_of_an_internal_redirect_keeps_the_claim() {
         ReferenceStore::default(),
     );
     let first = proxy.claim_from(&mut store, "b");
+    // Envoy follows the service's redirect by passing the request through the filter again.
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
     proxy.respond(second, 200, "redirected");
     proxy.serve_from(&mut store);
+
     let retry = proxy.claim_from(&mut store, "b");
     assert_eq!(proxy.outcome(retry), "replayed 200 redirected");
     assert_eq!(
@@ -291,5 +328,6 @@ fn shadow_mode_lets_an_upload_pass_without_waiting_for_the_store() {
     let mut proxy = with_remote_store(any_size(json!({"mode": "shadow"})));
     let id = begin_upload(&mut proxy);
     assert_eq!(proxy.forwarded[&id].body, b"first");
+    // The claim is still unanswered.
     assert!(proxy.next_request().is_some());
 }

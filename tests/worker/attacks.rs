@@ -1,4 +1,9 @@
 //! One caller tries to exhaust a worker's shared resources. Other callers must be unaffected, with any store and execution mode.
+//!
+//! The attacker is alice, the default caller, and the victim has another `x-account-id`. A caller
+//! gets more of a resource only while it holds at most three times what is free, so alone it gets
+//! three quarters: its share. An outcome is `held` by the filter, `forwarded` to the service, or
+//! the client's answer.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +52,7 @@ pub const SETTINGS: [Setting; 4] = [EMBEDDED, EMBEDDED_DETACHED, REDIS, REDIS_DE
 pub struct Target {
     pub proxy: Proxy,
     pub redis: Option<ReferenceStore>,
-    /// Requests pending at the service.
+    /// The requests that the service has, each with its callout if it is detached.
     running: BTreeMap<StreamId, Option<CalloutId>>,
 }
 
@@ -96,6 +101,7 @@ impl Target {
         let Some(redis) = &mut self.redis else { return };
         while let Some(request) = self.proxy.next_request() {
             let answer = match &request.operation {
+                // A probe asks whether Redis still has this owner's record.
                 Operation::Probe(key, owner) => {
                     let is_there = redis
                         .0
@@ -121,6 +127,7 @@ impl Target {
         let id = self.proxy.send(request);
         self.settle();
 
+        // A new callout is a detached execution. An inline one is in `executions`.
         let is_executed = if self.proxy.host().callouts_sent > sent {
             self.running.insert(
                 id,
@@ -180,6 +187,7 @@ impl Target {
         Request::post(&format!("v{number}"), "amount=1").with("x-account-id", "victim")
     }
 
+    /// Asserts that `REQUESTS` new payments of the victim run, and that their retries are replayed.
     pub fn assert_that_the_victim_is_served(&mut self) {
         for number in 0..REQUESTS {
             let (first, outcome) = self.send(&Self::victims(number));
@@ -209,6 +217,7 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
         let refused = (0..100)
             .filter(|_| target.attack("a").1 == "409 in-flight")
             .count();
+        // 49 of the 100 wait: three quarters of the 64 places, and the one that crosses that line.
         assert_eq!(refused, 51, "{setting:?}");
 
         // Larger batches would exceed the victim's own share.
@@ -240,6 +249,8 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
 fn a_caller_with_slow_detached_requests_leaves_memory_for_others() {
     for setting in SETTINGS.into_iter().filter(|setting| setting.is_detached) {
         let mut target = Target::new(setting, json!({"detached_bytes": 16 * MEBIBYTE}), json!({}));
+        // Each execution reserves room for a response of 256 KiB, so a share of 12 MiB admits about
+        // half of the 100.
         let refused =
             (0..100).filter(|number| target.attack(&format!("a{number}")).1 == "429 over-share");
         assert!((30..60).contains(&refused.count()), "{setting:?}");
@@ -259,6 +270,7 @@ fn a_caller_whose_bodies_never_end_leaves_room_for_others() {
             target.proxy.outcome(id)
         };
 
+        // The share of 1.5 MiB admits 16 bodies of 100,000 bytes.
         let begun: Vec<_> = (0..40).map(|_| begin(&mut target, "alice")).collect();
         assert!(
             begun[..16].iter().all(|outcome| outcome == "held"),
@@ -296,6 +308,8 @@ fn a_path_in_the_scope_gives_a_caller_no_further_share() {
         outcome
     };
 
+    // Each path is another scope, so the one key makes a new record each time, until alice's share
+    // is used up.
     let outcomes: Vec<_> = (0..2_000)
         .map(|path| send(Request::post("a", "b"), path))
         .collect();
@@ -313,6 +327,7 @@ fn the_redirects_of_a_caller_count_towards_its_share() {
         let store = json!({"shared_data": {"max_records": 256}});
         let mut target = Target::with_store(setting, store, json!({}), json!({}));
 
+        // Alice gets far more redirects than the store has records.
         for number in 0..1_000 {
             let (id, _) = target.send(&Request::post(&format!("a{number}"), "b"));
             target.respond(id, 307, "");
@@ -338,6 +353,7 @@ fn the_redirects_of_a_caller_count_towards_its_share() {
 /// The bytes arrive during the claim, after it, or while the request waits as a duplicate.
 #[test]
 fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
+    // Each row has the sizes of the body's parts before and after the store's answer.
     for (is_duplicate, early, late) in
         [(false, 100_000, 1), (false, 1, 100_000), (true, 1, 100_000)]
     {
@@ -365,6 +381,7 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
             "{early}"
         );
 
+        // No body has ended, so nothing has run. The last key, which was refused, is free.
         target.pass_a_second();
         assert_eq!(target.proxy.executions.len(), 0);
         assert_eq!(
@@ -376,6 +393,7 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
     }
 }
 
+/// The rule `hook` takes its key from `webhook-id`, and `rest` from the usual header.
 #[test]
 fn a_spelling_does_not_lead_to_an_equally_strict_rule() {
     let rules = json!([
@@ -387,6 +405,8 @@ fn a_spelling_does_not_lead_to_an_equally_strict_rule() {
         &configuration(&json!({"rules": rules}), &json!({})),
     );
 
+    // These are all one event under `hook`, so only the first runs. Under `rest`, each would be
+    // new.
     for (key, path) in [
         ("a", "/hook"),
         ("b", "/hook"),
@@ -423,6 +443,8 @@ fn spellings_of_one_token_have_one_share() {
         json!({"scope": [{"authorization": true}]}),
     );
 
+    // Alice varies the spaces in her token. If each spelling had a share, her failures would fill
+    // the table.
     for number in 0..3_000 {
         let token = format!("Bearer{}alice", " ".repeat(1 + number % 100));
         let (id, _) =
@@ -438,6 +460,7 @@ fn spellings_of_one_token_have_one_share() {
     );
 }
 
+/// A mark is a header that only the filter may set for the service.
 #[test]
 fn a_get_loses_forged_marks() {
     let mut proxy = crate::proxy();
@@ -461,6 +484,7 @@ mod large {
             let mut target = Target::with_store(setting, store, json!({}), json!({}));
 
             let mut refused = 0;
+            // The attacker sends 1.75 times as many keys as the store holds.
             for number in 0..RECORDS * 7 / 4 {
                 if number % 16 == 0 {
                     // Unprocessed requests use no space.
@@ -488,6 +512,7 @@ mod large {
                 let store = json!({"shared_data": {"max_records": 8192, "max_bytes": 8 * MEBIBYTE, "when_full": when_full}});
                 let mut target = Target::with_store(setting, store, json!({}), json!({}));
 
+                // The attacker's responses have 20 MB, in a store of 8 MiB.
                 for number in 0..100 {
                     let (id, _) = target.attack(&format!("a{number}"));
                     target.respond(id, 200, vec![b'x'; 200_000]);
@@ -505,6 +530,8 @@ mod large {
                         .count()
                 };
                 let (kept, lost) = (count("replayed 200"), count("409 response-not-kept"));
+                // Her share of 6 MiB holds at most 32 of them. The other keys are refused, and none
+                // runs again.
                 assert!(
                     (1..=32).contains(&kept) && kept + lost == 100,
                     "{setting:?}: {kept} + {lost}"

@@ -1,4 +1,10 @@
 //! A filter that gets its bodies from a reader in front of it.
+//!
+//! The reader is a second instance of the module. It offers itself in a filter state (`STATE`),
+//! holds the body that the filter asks for, and sends reports through a queue: the size of each
+//! part, and at the end a copy. `delays_reports` keeps them in the queue until `deliver_reports`.
+//! Requests are alice's POSTs, and `retry(body)` sends one with the key `k` and returns its
+//! outcome: `held`, `forwarded`, or the client's answer.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::body_reader::STATE;
@@ -9,6 +15,7 @@ use simulation::reference::ReferenceStore;
 
 use crate::{SECOND, configuration};
 
+/// A worker behind a reader, with these settings in its one rule.
 fn with_reader(rule: Value) -> Proxy {
     Proxy::new(&Memory::default(), &behind_reader(json!({}), &rule))
 }
@@ -32,6 +39,7 @@ fn json_request(body: &str) -> Request {
 
 #[test]
 fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
+    // `hides_held_body` is an Envoy without `allow_on_headers_stop_iteration`.
     for hides_held_body in [true, false] {
         for has_trailers in [true, false] {
             let mut proxy = with_reader(json!({}));
@@ -63,6 +71,8 @@ fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
 
 #[test]
 fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
+    // Each row has the filter state that the request comes with, and the cause that the log names.
+    // No row has a valid offer.
     for (state, cause) in [
         (None, "no body reader is in front"),
         (Some("offer 0 1"), "no body reader is in front"),
@@ -71,6 +81,7 @@ fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
     ] {
         let mut proxy = with_reader(json!({}));
         proxy.host().chain.has_reader = false;
+        // A client's header with the state's name is no offer either.
         let forged = Request::post("k", "b").with(STATE, "offer 1 1");
         let request = state.map_or(forged.clone(), |state| forged.attribute(STATE, state));
 
@@ -99,6 +110,7 @@ fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
 #[rustfmt::skip]
 fn what_the_filter_does_not_wait_for_streams_through_uncopied_and_needs_no_reader() {
     for has_reader in [true, false] {
+        // The request is not covered, has no key, is only watched, or its body is not compared.
         for (rule, request) in [
             (json!({}), Request::post("k", "").with(":method", "PUT")),
             (json!({"missing_key": "pass"}), Request::post("k", "").without("idempotency-key")),
@@ -125,6 +137,7 @@ fn an_empty_body_is_no_body() {
     let mut proxy = with_reader(json!({}));
     let id = proxy.post("k", "");
     proxy.respond(id, 201, "paid");
+    // Two retries announce a body, and end without a byte of it.
     let [ended, with_trailers] = [(); 2].map(|()| proxy.begin(&Request::post("k", "")));
     proxy.request_body(ended, "", true);
     proxy.request_trailers(with_trailers, &[("checksum", "1")]);
@@ -142,6 +155,7 @@ fn a_body_over_the_limit_is_refused_before_its_end_and_never_copied() {
     let open = upload(&mut proxy, &Request::post("k", ""), &[&part, "x"]);
     assert_eq!(proxy.outcome(open), "413 payload-too-large");
 
+    // The second body ends before the filter has heard of its size. No report holds a copy of it.
     proxy.host().chain.delays_reports = true;
     let ended = upload(&mut proxy, &Request::post("k", ""), &[&part, "x"]);
     proxy.request_body(ended, "x", true);
@@ -168,12 +182,14 @@ fn unfinished_bodies_count_in_their_callers_share() {
     );
     let part = "x".repeat(100);
 
+    // Alice's share is three quarters of the 1,000 bytes, so her ninth body of 100 is refused.
     let uploads = [(); 9].map(|()| upload(&mut proxy, &Request::post("k", ""), &[&part]));
     assert_eq!(
         [uploads[7], uploads[8]].map(|id| proxy.outcome(id)),
         ["held", "429 over-share"]
     );
 
+    // So is a body that comes whole.
     let at_once = proxy.post("k", &part);
     assert_eq!(proxy.outcome(at_once), "429 over-share");
 
@@ -189,6 +205,7 @@ fn a_slow_body_has_its_timeout_and_its_deadline() {
     let mut proxy = with_reader(json!({"body_timeout": "2s", "body_deadline": "5s"}));
     let [silent, slow] = [(); 2].map(|()| proxy.begin(&Request::post("k", "")));
 
+    // After 4 s, only the silent one has missed the timeout between two parts.
     for _ in 0..4 {
         proxy.pass(SECOND);
         proxy.request_body(slow, "x", false);
@@ -198,6 +215,7 @@ fn a_slow_body_has_its_timeout_and_its_deadline() {
         ["408 body-timeout", "held"]
     );
 
+    // After 5.5 s, the slow one has missed the deadline for the whole body.
     proxy.pass(SECOND * 3 / 2);
     assert_eq!(proxy.outcome(slow), "408 body-timeout");
     assert!(proxy.executions.is_empty() && proxy.host().warnings.is_empty());
@@ -205,6 +223,7 @@ fn a_slow_body_has_its_timeout_and_its_deadline() {
 
 #[test]
 fn a_body_that_stalls_at_the_size_of_a_buffer_is_logged() {
+    // 32 KiB is the least buffer that Envoy is expected to have.
     for (size, warnings) in [((32 << 10) - 1, 0), (32 << 10, 1)] {
         let mut proxy = with_reader(json!({"body_timeout": "2s"}));
         let id = upload(&mut proxy, &Request::post("k", ""), &[&"x".repeat(size)]);
@@ -229,6 +248,8 @@ fn a_body_that_stalls_at_the_size_of_a_buffer_is_logged() {
 fn a_report_that_comes_too_late_or_without_its_body_claims_nothing() {
     let mut proxy = with_reader(json!({"body_timeout": "1s"}));
     proxy.host().chain.delays_reports = true;
+    // Three requests end before their reports arrive: by their client, by Envoy's own 413, and by
+    // the timeout.
     let [left, answered, timed_out] = [(); 3].map(|()| proxy.post("k", "b"));
     proxy.disconnect(left);
     proxy.respond_locally(
@@ -243,10 +264,12 @@ fn a_report_that_comes_too_late_or_without_its_body_claims_nothing() {
     proxy.deliver_reports();
     assert_eq!(proxy.outcome(timed_out), "408 body-timeout");
 
+    // Envoy refuses the filter's call for the next request's body.
     proxy.host().refused.push(Call::Body);
     assert_eq!(proxy.retry("b"), "503 store-unavailable");
     assert_eq!((proxy.executions.len(), proxy.worker.exchanges()), (0, 0));
 
+    // None of them has claimed the key, so it runs even with another body.
     proxy.host().refused.clear();
     assert_eq!(proxy.retry("another"), "forwarded");
 }
@@ -266,6 +289,7 @@ fn a_worker_that_ends_leaves_no_copy_in_its_queue() {
 fn a_thousand_bodies_that_end_together_overflow_no_callback() {
     let mut proxy = with_reader(json!({}));
     proxy.host().chain.delays_reports = true;
+    // Each key comes twice.
     let ids: Vec<_> = (0..1000)
         .map(|number| proxy.post(&format!("k{}", number / 2), "b"))
         .collect();
@@ -289,6 +313,7 @@ fn keys_in_the_body_and_values_are_read_from_the_copy() {
     proxy.request_body(first, "", true);
     proxy.respond(first, 201, "paid");
 
+    // The same JSON in another order, another value under the same key, and a body without a key.
     let [same, other, keyless] = [r#"{"n":1,"id":"e1"}"#, r#"{"n":2,"id":"e1"}"#, r#"{"n":1}"#]
         .map(|body| proxy.send(&json_request(body)));
     assert_eq!(
@@ -305,6 +330,7 @@ fn a_detached_execution_sends_the_copy_also_after_waiting() {
     let mut proxy = Proxy::with_remote_store(&Memory::default(), &behind_reader(json!({}), &rule));
     let mut store = ReferenceStore::default();
 
+    // The first request is sent as a callout, and its duplicate waits.
     let [_, waiter] = [(); 2].map(|()| proxy.claim_from(&mut store, "body"));
     assert_eq!(
         (proxy.host().callouts_sent, proxy.outcome(waiter)),
@@ -328,6 +354,7 @@ fn a_detached_execution_sends_the_copy_also_after_waiting() {
 fn the_second_pass_of_a_redirect_has_the_claim_and_is_not_copied() {
     let mut proxy = with_reader(json!({}));
     let first = proxy.post("k", "b");
+    // Envoy follows the service's redirect by passing the request through the filters again.
     let request = proxy.redirect(first);
     proxy.host().chain.delays_reports = true;
     let second = proxy.send(&request);

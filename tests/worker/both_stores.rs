@@ -1,4 +1,6 @@
 //! A worker on each of the two stores, for scenarios that follow one key from its first request to a retry.
+//!
+//! The stores are the embedded one and a simulated Redis. This file has no test of its own.
 
 use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
@@ -23,6 +25,7 @@ impl Scenario {
         Self::each_with(&json!({}), rule, request)
     }
 
+    /// Like [`Self::each`], with `top` as settings of the whole configuration.
     pub fn each_with(top: &Value, rule: &Value, request: &Request) -> [Self; 2] {
         [false, true].map(|is_on_redis| {
             let mut whole = configuration(top, rule);
@@ -56,6 +59,7 @@ impl Scenario {
         self.serve();
 
         let found = match self.proxy.received.get(&id) {
+            // A retry without an answer has gone to the service.
             None => "runs".to_owned(),
             Some(answer) => {
                 match (
@@ -63,6 +67,7 @@ impl Scenario {
                     answer.line("idempotent-replayed"),
                 ) {
                     (Some("failed"), _) => {
+                        // The reason is the word `failed.REASON` in the first request's access log.
                         let log = self.proxy.log(self.first);
                         log.split(' ')
                             .find_map(|word| word.split('=').find(|it| it.starts_with("failed.")))

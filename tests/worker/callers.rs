@@ -1,4 +1,10 @@
-//! Tests caller identity, and that no header lets a covered request escape its rule.
+//! Who a request's caller is, and that no header or spelling lets a covered request escape its
+//! rule.
+//!
+//! A `Proxy` is a simulated worker with one rule, `payments`, for each POST. `Request::post` takes
+//! a key and a body, and makes alice's `POST /pay`. The service answers only when a test says so. A
+//! mark is a header that only the filter may set, such as `x-idempotency-attempt`. A claim in the
+//! first test is one of a JWT.
 
 use idempotency::metrics::Counter;
 use prost::Message;
@@ -18,6 +24,7 @@ struct Metadata {
     filter_metadata: std::collections::BTreeMap<String, Struct>,
 }
 
+/// A protobuf object with these members.
 fn object<const N: usize>(members: [(&str, Kind); N]) -> Struct {
     let fields = members.map(|(name, kind)| (name.to_owned(), Value { kind: Some(kind) }));
     Struct {
@@ -39,14 +46,17 @@ fn with_claim(claim: Kind, shown: impl AsRef<[u8]>) -> Request {
         .attribute("metadata", Metadata { filter_metadata }.encode_to_vec())
 }
 
+/// A request whose claim is this string.
 fn text(text: &str) -> Request {
     with_claim(Kind::StringValue(text.to_owned()), text)
 }
 
+/// A request whose claim is this number.
 fn number(number: f64) -> Request {
     with_claim(Kind::NumberValue(number), number.to_le_bytes())
 }
 
+/// Sends the requests in turn, and returns for each `forwarded` or its answer.
 fn outcomes<const N: usize>(proxy: &mut Proxy, requests: [Request; N]) -> [String; N] {
     requests.map(|request| {
         let id = proxy.send(&request);
@@ -56,9 +66,12 @@ fn outcomes<const N: usize>(proxy: &mut Proxy, requests: [Request; N]) -> [Strin
 
 #[test]
 fn a_claim_that_can_not_tell_callers_apart_is_refused() {
+    /// 2^53, from which on a double can't hold every integer.
     const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
     let mut proxy =
         with_rule(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
+    // Envoy's serialization of a map with one entry: the count, both lengths, the name, and the
+    // value `a`.
     let pairs = |name: &str| {
         [
             &[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0][..],
@@ -99,6 +112,7 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
         "{warning}"
     );
 
+    // Strings, exact integers and booleans are accepted, and each is another caller.
     let accepted = [
         text("alice"),
         text("aaaaaaaa"),
@@ -131,6 +145,7 @@ fn a_method_in_another_case_is_refused() {
         (0, 2)
     );
 
+    // The rule's own method runs, and methods that it doesn't list pass in any case.
     assert_eq!(
         outcomes(&mut proxy, ["POST", "PUT", "get"].map(post)),
         ["forwarded"; 3]
@@ -152,6 +167,7 @@ fn no_header_takes_a_request_out_of_its_rule() {
         ]
     };
 
+    // By default, gRPC and upgrades are refused. A gRPC client gets its refusal with HTTP's 200.
     let mut reject = proxy();
     assert_eq!(
         outcomes(&mut reject, odd()),
@@ -170,12 +186,14 @@ fn no_header_takes_a_request_out_of_its_rule() {
         (2, 1)
     );
 
+    // A media type that only resembles gRPC is protected as usual.
     let not_grpc = [grpc("application/grpcx"), grpc("application/grpcx")];
     assert_eq!(
         outcomes(&mut reject, not_grpc),
         ["forwarded", "409 in-flight"]
     );
 
+    // Only the rule can let them pass.
     let mut pass = with_rule(json!({"grpc": "pass", "upgrade": "pass"}));
     let [first, ..] = odd().map(|request| pass.send(&request));
     assert_eq!(pass.executions.len(), 3);
@@ -195,6 +213,7 @@ fn no_header_takes_a_request_out_of_its_rule() {
 #[test]
 fn a_shadow_counts_what_enforce_would_refuse_for_its_head() {
     let mut proxy = with_rule(json!({"mode": "shadow"}));
+    // An enforcing rule would refuse each of these.
     let requests = [
         (":method", "post"),
         ("content-type", "application/grpc"),
@@ -220,6 +239,7 @@ fn spellings_of_one_host_are_one_host() {
 
     let spellings = ["API.test", "api.test:443", "api.test.", "api.test.:443"].map(on);
     assert_eq!(outcomes(&mut proxy, spellings), ["replayed 201 paid"; 4]);
+    // Another port is another host, and a user in the authority is refused.
     assert_eq!(
         outcomes(&mut proxy, ["api.test:80", "me@api.test"].map(on)),
         ["422 mismatch", "400 invalid-request"]
@@ -245,6 +265,7 @@ fn a_client_can_not_make_envoy_send_a_covered_request_again() {
             request.with(name, value)
         });
 
+    // The headers reach Envoy's router only with `trust_route_retries`.
     for (trust, expected) in [(false, 0), (true, lines.len())] {
         let mut proxy = with_rule(json!({"trust_route_retries": trust}));
         let id = proxy.send(&request);
@@ -270,6 +291,7 @@ fn a_key_that_no_rule_looks_at_is_counted_and_logged() {
         .with("x-idempotency-attempt", "7")
         .with("idempotency-protection", "none");
 
+    // Each request is sent twice, and runs twice, which makes six. It also loses its forged marks.
     for (method, path, why) in [
         ("POST", "/off", "rule_off"),
         ("PUT", "/pay", "method"),
@@ -318,6 +340,8 @@ fn no_spelling_of_a_path_leads_to_a_more_lenient_rule() {
     let top = json!({"rules": rules, "defaults": {"scope": [{"header": "x-account-id"}]}});
     let mut proxy = Proxy::new(&Default::default(), &crate::configuration(&top, &json!({})));
 
+    // These have no key, which only `rest` allows. A path that a service may read in two ways is
+    // invalid.
     let outcomes = [
         "/pay/charges;x",
         "/pay//../charges",
@@ -370,14 +394,19 @@ fn a_request_without_a_claim_is_not_changed_where_routes_choose_rules() {
     };
     let uncovered = forged.clone().with(":path", "/other");
 
+    // Each row says whether the forged mark stays. The route's metadata turns the filter off, or
+    // names a rule.
     for (number, (request, is_unchanged)) in [
         (on_route("off", &[1]), true),
+        // No route has named a rule so far.
         (uncovered.clone(), false),
+        // From this request on, the worker knows that routes name rules.
         (
             on_route("rule", b"payments").without("idempotency-key"),
             true,
         ),
         (uncovered, true),
+        // This one has a claim.
         (on_route("rule", b"payments"), false),
     ]
     .into_iter()

@@ -1,4 +1,9 @@
-//! Tests how records affect requests, and how claims are maintained.
+//! What a request gets for each state of its record, and how a claim is kept alive.
+//!
+//! A `Proxy` is a simulated worker with one rule for each POST, and a lease of 60 s. `post("k",
+//! "b")` sends the key `k` with the body `b`. `execute` does the same and lets the service answer,
+//! and `retry(body)` sends the key `k` again and returns its outcome. `crash` loses a worker, and
+//! returns the next one on the same store. A remote store answers only when the test lets it.
 
 use std::time::Duration;
 
@@ -47,6 +52,7 @@ fn a_duplicate_of_a_live_execution_gets_409_with_retry_after() {
 #[test]
 fn retry_after_follows_the_usual_execution_time() {
     let mut proxy = proxy();
+    // Ten executions take 10 s each.
     for key in ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"] {
         let id = proxy.post(key, "b");
         proxy.pass(SECOND * 10);
@@ -133,6 +139,8 @@ fn a_takeover_that_is_given_back_is_no_new_beginning() {
     let mut next = crash(proxy);
     next.pass(SECOND * 61);
 
+    // The takeover is released by a 503. The record stays, with its fingerprint and its count of
+    // attempts.
     next.execute(503, "busy");
     assert_eq!(next.retry("other"), "422 mismatch");
 
@@ -148,6 +156,7 @@ fn a_takeover_that_is_given_back_is_no_new_beginning() {
 fn a_slow_execution_keeps_its_lease_while_its_exchange_lives() {
     let mut proxy = with_rule(json!({"lock_ttl": "3s"}));
     let slow = proxy.post("k", "b");
+    // 63 seconds pass, which are 21 leases.
     for _ in 0..90 {
         proxy.pass(SECOND * 7 / 10);
         assert_eq!(proxy.retry("b"), "409 in-flight");
@@ -175,6 +184,7 @@ fn an_owner_that_lost_its_lease_says_so_and_never_overwrites() {
     other.respond(second, 201, "second");
     slow.respond(first, 201, "first");
     assert_eq!(other.retry("b"), "replayed 201 second");
+    // The renewal and the completion were both stale.
     assert_eq!(slow.count(Counter::StaleWrites), 2);
 }
 
@@ -183,6 +193,8 @@ fn every_answer_to_a_claim_has_its_reaction() {
     let response = ResponseEncoder::begin(201, [], None)
         .map(ResponseEncoder::finish)
         .unwrap();
+    // Returns what a request gets if the store answers its claim like this. `answer` is given the
+    // request's own fingerprint.
     let outcome =
         |on_store_error: &str, answer: &dyn Fn(Fingerprint) -> Result<ClaimReply, StoreError>| {
             let (top, rule) = (
@@ -199,7 +211,7 @@ fn every_answer_to_a_claim_has_its_reaction() {
             };
             proxy.answer(asked.ticket, Answer::Claim(answer(claim.terms.fingerprint)));
 
-            // No redirect led to another request.
+            // A mismatch makes the filter ask whether a redirect led to this request. None did.
             if let Some(asked) = proxy.next_request() {
                 proxy.answer(asked.ticket, Answer::Write(Ok(WriteReply::Applied)));
             }
@@ -283,6 +295,7 @@ fn every_answer_to_a_claim_has_its_reaction() {
 #[test]
 fn a_store_that_does_not_answer_denies_or_allows_as_configured() {
     let mut deny = proxy();
+    // The embedded store fails from its next step on.
     deny.shared_data().die_at(0);
     let refused = deny.post("k", "b");
     assert_eq!(deny.outcome(refused), "503 store-unavailable");
@@ -299,6 +312,7 @@ fn a_store_that_does_not_answer_denies_or_allows_as_configured() {
         Some("none")
     );
 
+    // The store is back before the service answers.
     allow.shared_data().reset();
     allow.respond(unprotected, 200, "x");
     assert_eq!(
@@ -338,6 +352,7 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
         proxy.disconnect(gone);
         assert_eq!(proxy.worker.exchanges(), 1, "its answer is still to come");
 
+        // The store grants the claim to a request that is gone. The answer may even arrive twice.
         let answer = carry_out(&mut store, &claim.operation, proxy.memory.now());
         proxy.answer(claim.ticket, answer.clone());
         if is_answered_again {
@@ -353,6 +368,7 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
             (0, 0, 1)
         );
 
+        // The release goes through the outbox, and deletes the record.
         proxy.pass(SECOND);
         proxy.answer_from(&mut store);
         assert_eq!((store.0.len(), proxy.gauge(Gauge::Outbox)), (0, 0));
@@ -374,6 +390,7 @@ fn an_end_waits_for_the_renewal_that_is_out() {
     proxy.pass(SECOND * 21);
     proxy.respond(id, 200, "x");
 
+    // The client's response ends only after the store has answered both, one after the other.
     for _ in ["renewal", "end"] {
         assert!(
             !proxy
@@ -399,6 +416,7 @@ fn a_renewal_asks_for_the_whole_lease() {
     proxy.claim_from(&mut store, "b");
     proxy.pass(SECOND * 21);
     let renewal = proxy.next_request().unwrap();
+    // The defaults: a minute and a day.
     let (lock_ttl, record_ttl) = (SECOND * 60, SECOND * 86_400);
     assert!(
         matches!(&renewal.operation, Operation::Write(_, write) if *write == Write::Renew { lock_ttl, record_ttl })

@@ -1,4 +1,9 @@
 //! Compressed responses: the compact format writes them, and every worker reads them.
+//!
+//! Redis's `format` is `compact` or `hash`, and a sealed response is encrypted. A `Proxy` is a
+//! simulated worker, whose store answers when the test lets it (`serve_from`). `claim_from` sends
+//! the key `k`, and has its claim answered. A spill is the unwritten results that an ending worker
+//! leaves to the next.
 
 use std::rc::Rc;
 
@@ -33,6 +38,7 @@ fn order() -> String {
         .collect()
 }
 
+/// The top-level settings: a Redis with 1 MiB for responses, in this format.
 fn settings(format: &str, is_sealed: bool) -> Value {
     let mut top =
         json!({"store": {"redis": {"cluster": "redis", "format": format, "max_bytes": 1 << 20}}});
@@ -59,6 +65,7 @@ fn retry(proxy: &mut Proxy, store: &mut ReferenceStore) -> Message {
     proxy.received[&id].clone()
 }
 
+/// Runs a request with this key to its end. The service answers 201 with `body`.
 fn execute(proxy: &mut Proxy, store: &mut ReferenceStore, key: &str, body: &str) {
     let id = proxy.post(key, "b");
     proxy.serve_from(store);
@@ -66,6 +73,7 @@ fn execute(proxy: &mut Proxy, store: &mut ReferenceStore, key: &str, body: &str)
     proxy.serve_from(store);
 }
 
+/// The stored response of the store's first record.
 fn response_in(store: &mut ReferenceStore) -> &mut Vec<u8> {
     let record = store.0.values_mut().next().unwrap();
     let RecordState::Completed { response } = &mut record.state else {
@@ -133,6 +141,7 @@ fn a_compressed_redirect_is_replayed() {
     for is_sealed in [false, true] {
         let (mut proxy, mut store) = (worker("compact", is_sealed), ReferenceStore::default());
 
+        // The client follows the redirect with the same key, and each path gets a record.
         for (path, status) in [("/pay", 307), ("/pay/", 201)] {
             let id = proxy.send(&Request::post("k", "b").with(":path", path));
             proxy.serve_from(&mut store);
@@ -160,7 +169,8 @@ fn a_response_that_is_shorter_than_its_tombstone_stays_completed_if_it_never_rea
     let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
 
-    // Every write of the response times out.
+    // Every write of more than 30 bytes times out. The long `location` compresses well, but a
+    // tombstone is never compressed.
     redis.longest = 30;
     proxy.respond_with(
         proxy.executions[0],
@@ -217,6 +227,7 @@ fn max_bytes_counts_what_is_stored() {
     for (format, has_room) in [("compact", true), ("hash", false)] {
         let (mut proxy, mut store) = (worker(format, false), ReferenceStore::default());
 
+        // Twenty responses of 60,000 bytes fit 1 MiB only if they are compressed.
         (0..20).for_each(|key| {
             execute(
                 &mut proxy,
@@ -240,6 +251,7 @@ fn max_bytes_counts_what_is_stored() {
 /// The response and its write don't fit the reservation together, so the client gets the body out of the write.
 #[test]
 fn the_first_client_of_a_detached_execution_gets_the_inflated_body() {
+    // Half of the body compresses to almost nothing, and half not at all.
     let body = [vec![b'x'; 100_000], Rng::new(1).bytes(100_000)].concat();
     for (kind, is_sealed) in KINDS.into_iter().zip([false, true]) {
         let whole = kind.configuration(
@@ -267,6 +279,7 @@ fn a_spilled_write_is_replayed_by_the_next_worker() {
     let id = old.claim_from(&mut store, "b");
     old.respond_with(id, 201, &[LOCATION], order());
 
+    // The write doesn't reach Redis before its worker ends.
     let write = old.next_request().unwrap();
     old.answer(write.ticket, Answer::NotSent);
     old.end();
@@ -324,6 +337,7 @@ fn an_embedded_store_takes_a_compressed_write() {
         Ok(WriteReply::Applied)
     );
 
+    // Another owner's claim gets the response inflated.
     let ClaimRef {
         key, fingerprint, ..
     } = claim_ref(1);
@@ -362,6 +376,7 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
     let mut taken = Outbox::new(64 << 20);
     let now = Memory::default().now();
 
+    // A hundred results wait, of which none fits a spill of 10,000 bytes.
     for byte in 0..100 {
         left.push(
             claim_ref(byte),
@@ -392,6 +407,7 @@ fn the_response_of_a_takeover_is_not_compressed() {
     let (mut crashed, mut store) = (worker("compact", false), ReferenceStore::default());
     crashed.claim_from(&mut store, "b");
 
+    // Two leases later, a worker that has seen no outage of the store takes over.
     let mut next = crashed.another();
     next.memory.pass(120 * SECOND);
     next.memory.know_store();
@@ -410,6 +426,7 @@ fn the_response_of_a_takeover_is_not_compressed() {
     );
 }
 
+/// The identity is the owner and the fingerprint. Every command has them as hexadecimal digits.
 #[test]
 fn only_a_compact_writer_sends_its_identity_as_bytes() {
     for (format, is_sent) in [("compact", true), ("hash", false)] {
@@ -418,6 +435,8 @@ fn only_a_compact_writer_sends_its_identity_as_bytes() {
         proxy.respond(proxy.executions[0], 201, "kept");
 
         let (_, commands) = redis.take(&mut proxy).unwrap();
+        // In the completion, they are words 6 and 7. A compact writer repeats them as its last
+        // word.
         let words = crate::redis::words_of_each(&commands).pop().unwrap();
         let digits = idempotency::request::key::hex(words.last().unwrap());
         assert_eq!(

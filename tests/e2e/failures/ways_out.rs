@@ -1,4 +1,8 @@
 //! Tries to disguise covered requests as uncovered. Each must still run at most once.
+//!
+//! A disguise is another spelling of the path, host or method, or a header that might steer Envoy
+//! or the filter. Every request is alice's (`x-account-id`), and is sent twice with one key.
+//! `origin` is the service, which answers 200 and records what it gets.
 
 use serde_json::{Value, json};
 
@@ -30,7 +34,7 @@ fn post(path: &str) -> Request {
     Request::post(path).body(BODY)
 }
 
-/// Returns the cases for both protocols.
+/// Returns the cases that both protocols can carry, each with its expected outcome.
 fn requests() -> Vec<(Request, Outcome)> {
     let with = |lines: &[(&str, &str)]| {
         lines.iter().fold(post(PATH), |request, (name, value)| {
@@ -38,6 +42,7 @@ fn requests() -> Vec<(Request, Outcome)> {
         })
     };
 
+    // A service may take each of these paths for `PATH`.
     let mut requests: Vec<_> = [
         "/pay/charges?a=b",
         "/pay/charges/",
@@ -61,6 +66,7 @@ fn requests() -> Vec<(Request, Outcome)> {
     .map(|path| (post(path), Once))
     .into();
 
+    // Spellings of the host are covered, and a malformed one is refused.
     let hosts = [
         ("API.example.com", Once),
         ("api.example.com.", Once),
@@ -71,6 +77,7 @@ fn requests() -> Vec<(Request, Outcome)> {
     ];
     requests.extend(hosts.map(|(host, outcome)| (post(PATH).authority(host), outcome)));
 
+    // A method in another case is refused. A method that the rule doesn't list is not covered.
     let methods = ["post", "Post", "pOST"];
     requests.extend(methods.map(|method| (post(PATH).method(method), Never)));
     requests.extend(["TRACE", "PURGE"].map(|method| (post(PATH).method(method), Uncovered)));
@@ -83,6 +90,7 @@ fn requests() -> Vec<(Request, Outcome)> {
     // No route allows a tunnel.
     requests.push((post(PATH).method("CONNECT"), Never));
 
+    // Each row has headers to add. A second key or caller is ambiguous, so it is refused.
     #[rustfmt::skip]
     let lines: &[(&[(&str, &str)], Outcome)] = &[
         (&[("content-type", "application/grpc")], Never),
@@ -115,6 +123,7 @@ fn requests() -> Vec<(Request, Outcome)> {
     ];
     requests.extend(lines.iter().map(|(lines, outcome)| (with(lines), *outcome)));
 
+    // A key or caller in the trailers changes nothing, and neither does a body in one-byte chunks.
     requests.push((
         post(PATH)
             .chunked(&[3])
@@ -147,6 +156,8 @@ const HTTP1: &[(&str, Outcome)] = &[
     ("POST /pay/charges HTTP/1.1\r\nhost: api.example.com\r\ncontent-length: 0\r\n", Never),
 ];
 
+/// The filter also matches other spellings of a path, in another case or with another final slash.
+/// `[^A-Z]` and `/$` must not let one of them slip out of the rule.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_negated_class_or_an_anchor_lets_no_spelling_run_twice() {
     let path = json!({"regex": r"/w/[^A-Z]+|^/carts/\d+/$"});
@@ -157,6 +168,7 @@ async fn a_negated_class_or_an_anchor_lets_no_spelling_run_twice() {
     for path in ["/w/abc", "/W/aBc/", "/carts/1", "/carts/1/"] {
         let before = origin.requests().len();
         let request = Request::post(path).key(unique_key());
+        // The request is sent twice: once over each protocol.
         for protocol in Protocol::BOTH {
             send_once(envoy.addr(), protocol, &request).await.unwrap();
         }
@@ -224,6 +236,7 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
         }
     }
 
+    // These heads are written by hand, because the client would not send them.
     for (head, expected) in HTTP1 {
         let before = origin.requests().len();
         let key = unique_key();

@@ -1,4 +1,7 @@
-//! Streaming calls and keys in messages, as Envoy presents them with and without a body reader.
+//! Only unary gRPC calls run: a client's stream is refused. A key may be a field of the message.
+//!
+//! `rule_for("pay", …)` covers the paths that begin with `/pay`. A body reader is a second instance
+//! of the module in front of the filter, which hands it the bodies that Envoy otherwise shows it.
 
 use serde_json::json;
 
@@ -10,8 +13,10 @@ async fn only_unary_calls_run() {
     assert_only_unary_calls_run(BodyWay::Envoy).await;
 }
 
+/// Sends three streaming calls, which are refused, and then a unary one, which runs once.
 async fn assert_only_unary_calls_run(way: BodyWay) {
     let origin = Origin::start().await;
+    // The service answers every call with gRPC's status 5, NOT_FOUND.
     origin.respond("/", Reply::trailers_only(5, "no such account"));
     let rules = [
         rule_for(
@@ -34,6 +39,7 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
         .start()
         .await;
     let client = H2::connect(envoy.addr()).await.unwrap();
+    // Sends the parts as one call's body. With `end`, the last part ends the request.
     let send = async |request: &Request, parts: &[&[u8]], end: bool| {
         let mut stream = client.open(request, true).await.unwrap();
         for (at, part) in parts.iter().enumerate() {
@@ -50,11 +56,15 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
 
     let one = frame("a");
     for (path, parts, end, cause) in [
+        // A whole message, in two parts, after which the stream stays open beyond 100 ms.
         ("/open", [&one[..2], &one[2..]], false, "stayed open"),
+        // A message, and the first byte of a second one.
         ("/pay", [&one, &one[..1]], false, "second message"),
+        // Two whole messages.
         ("/pay", [&one, &one], true, "second message"),
     ] {
         let answer = send(&new_call(path).1, &parts, end).await;
+        // Status 12 is UNIMPLEMENTED.
         assert_eq!(
             answer.grpc_kind(),
             refusal(12, "grpc-not-protected"),
@@ -67,6 +77,7 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
     }
     assert_eq!(origin.requests().len(), 0);
 
+    // The key is field 3, behind a large field. The first part ends within the message's prefix.
     let request = Request::grpc(
         "/field",
         [field(1, [7; 50_000]), field(3, unique_key())].concat(),

@@ -1,4 +1,7 @@
 //! Detached gRPC calls and responses with trailers, through the execution listener and directly.
+//!
+//! `kind.of(request)` picks one of these two ways by the request's host. `origin` is the service.
+//! gRPC's statuses here are 0 `OK`, 5 `NOT_FOUND`, 9 `FAILED_PRECONDITION` and 14 `UNAVAILABLE`.
 
 use serde_json::{Value, json};
 
@@ -7,7 +10,8 @@ use testkit::envoy::config::cluster;
 use testkit::grpc::{assert_replayed, call, call_until_decided, field, new_call, refusal};
 use testkit::*;
 
-/// Calls of `/slow` time out soon.
+/// A detached rule of each kind. In front of them are their twins for `/slow`, which time out after
+/// a second.
 fn plugin() -> Value {
     let mut plugin = with_direct_rule(detached_plugin(json!({"grpc": "protect"})));
     let rules = plugin["rules"].as_array_mut().unwrap();
@@ -29,6 +33,7 @@ fn new_call_of(kind: Kind, path: &str) -> (String, Request) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
+    // Nothing listens behind `/down`. `/http1` leads to the service, but over HTTP/1.1.
     let (origin, down) = (Origin::start().await, Port::new());
     let routes = [("/down", "down"), ("/http1", "http1"), ("/", "origin")]
         .map(|(prefix, cluster)| json!({"match": {"prefix": prefix}, "route": {"cluster": cluster, "timeout": "60s"}}));
@@ -47,6 +52,8 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
         a_client_cancels(&envoy, &origin, kind).await;
         failures_free_only_a_call_that_never_left(&envoy, &origin, kind).await;
     }
+
+    // The calls of `/http1` have lost their trailers, which the filter logs.
     envoy
         .wait_log(
             "a detached gRPC call was answered without grpc-status",
@@ -54,6 +61,7 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
         )
         .await;
 
+    // The service holds the calls of `/slow` until both have timed out.
     let never = origin.hold("/slow");
     tokio::join!(
         time_runs_out(&envoy, &origin, Kind::Listener),
@@ -61,6 +69,7 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
     );
     never.open();
 
+    // No event has surprised the filter, and no detached call has fallen back to inline execution.
     envoy.settled().await;
     assert_eq!(
         (
@@ -73,6 +82,8 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
 
 async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let large = field(1, vec![b'x'; 200_000]);
+    // Each row has a path, the service's reply, and the status and messages that the client must
+    // get.
     #[rustfmt::skip]
     let cases = [
         ("/small", Reply::grpc_ok("paid").trailer("x-sum", "1"), Some(0), vec![b"paid".as_slice()]),
@@ -101,6 +112,7 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
         assert_replayed(envoy, origin, &request, &first).await;
     }
 
+    // Plain HTTP keeps its trailers too.
     origin.respond(
         "/plain",
         Reply::status(201)
@@ -121,6 +133,7 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let path = format!("/held/{kind:?}");
     let (barrier, (key, request)) = (origin.hold(&path), new_call_of(kind, &path));
 
+    // The client leaves while the service holds its call. `1M` is a deadline of one minute.
     let pending = begin(
         envoy,
         Protocol::Http2,
@@ -155,6 +168,7 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
     );
     assert_eq!(origin.executions_of(&key), 1, "{kind:?}");
 
+    // The service got the `te` that gRPC needs, but not the client's deadline.
     let seen = origin
         .requests()
         .into_iter()
@@ -168,6 +182,7 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
 }
 
 async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origin, kind: Kind) {
+    // A call that can't connect is released, so its retry is tried again.
     let released = envoy.metric("released.not_sent").await;
     let request = new_call_of(kind, "/down").1;
     for _ in 0..2 {
@@ -183,9 +198,11 @@ async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origi
         "{kind:?}"
     );
 
+    // Each of these calls has reached the service, so its retry is refused.
     for (path, reply) in [
         ("/reset", Reply::hang_up()),
         ("/cut", Reply::grpc().message("paid").abort()),
+        // A detached execution takes an answer of at most 32 MiB.
         ("/huge", Reply::grpc_ok(vec![0; 33 << 20])),
         ("/busy", Reply::trailers_only(14, "busy")),
         // A cluster without HTTP/2 loses the trailers.
@@ -208,6 +225,7 @@ async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origi
     }
 }
 
+/// The call that times out and its retry are both refused as failed.
 async fn time_runs_out(envoy: &Envoy, origin: &Origin, kind: Kind) {
     let path = format!("/slow/{kind:?}");
     let (key, request) = new_call_of(kind, &path);

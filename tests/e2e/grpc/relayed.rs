@@ -1,4 +1,7 @@
 //! Envoy's words for a call that it never sent free a key only if a proxy says them, and not a handler.
+//!
+//! The words are "no healthy upstream", with status 14 (UNAVAILABLE). A handler may pass them on
+//! from a call of its own after it has done its work. A failed key is refused with status 9.
 
 use serde_json::json;
 
@@ -10,12 +13,15 @@ use testkit::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     let origin = Origin::start().await;
+    // The service says those words on every path. On `/named`, it also names its server.
     let relayed = Reply::trailers_only(14, "no healthy upstream");
     origin
         .respond("/", relayed.clone())
         .respond("/named", relayed.header("server", "Kestrel"));
 
     let route = |prefix: &str, cluster: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": cluster}});
+    // A second Envoy, without the filter, stands in front of the service. Its cluster `down` has no
+    // host.
     let sidecar = Envoy::builder()
         .without_filter()
         .origin_addr(origin.addr())
@@ -25,6 +31,7 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
         .start()
         .await;
 
+    // The request's host selects one of three rules: detached, detached and direct, or inline.
     let mut plugin = with_direct_rule(detached_plugin(json!({"grpc": "protect"})));
     let mut inline = plugin_with(
         json!({"name": "inline", "grpc": "protect", "match": {"hosts": ["inline.example.com"]}}),
@@ -46,11 +53,15 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     .start()
     .await;
 
+    // `None` is the inline rule.
     for kind in [Some(Kind::Listener), Some(Kind::Direct), None] {
+        // Each row has a path, what the retry gets, and how often the service runs.
         for (path, retried, runs) in [
             ("/pay", refusal(9, "failed"), 1),
             ("/named", refusal(9, "failed"), 1),
             ("/sidecar/pay", refusal(9, "failed"), 1),
+            // Only here the sidecar itself says the words. The key is free, so the retry gets them
+            // again.
             ("/sidecar/down", (Some(14), None), 0),
         ] {
             let (key, request) = new_call(path);

@@ -1,4 +1,8 @@
 //! Replays with trailers reach the client whole at any size, and none can crash Envoy.
+//!
+//! Each listener has other buffers or other filters in front, and `place` is a listener's name. The
+//! Wasm module needs a Lua filter (`grpc_lua`) to give a gRPC replay its body, and asks for that
+//! with the header `MARKER`. The service sends this header too, and no client may see it.
 
 use std::net::SocketAddr;
 
@@ -19,8 +23,10 @@ use tokio::task::JoinSet;
 const KIB: u32 = 1024;
 /// The least that Envoy accepts.
 const MIN_WINDOW: u32 = 64 * KIB - 1;
+/// The largest body in these tests, in bytes.
 const LARGEST: u32 = 3_000_000;
-/// Odd, because Envoy 1.36 loses the trailers of any response whose body ends exactly with the client's flow-control window.
+/// The size of the body that is replayed in bursts. It is odd, because Envoy 1.36 loses the
+/// trailers of any response whose body ends exactly with the client's flow-control window.
 const OF_A_BURST: u32 = 70_001;
 const MARKER: &str = "x-idempotency-needs-body";
 
@@ -47,6 +53,7 @@ fn listener(name: &str, connection: u32, window: u32) -> ListenerSpec {
     }
 }
 
+/// The listeners beside the main one.
 fn listeners() -> [ListenerSpec; 8] {
     let mut reader = listener("reader", 32 * KIB, MIN_WINDOW);
     reader.filter_mut().body_way = BodyWay::Reader;
@@ -54,6 +61,7 @@ fn listeners() -> [ListenerSpec; 8] {
     // This filter holds the head and the body until it has seen the trailers.
     let mut buffered = listener("buffered", 2 * LARGEST, 2 * LARGEST);
     buffered.filters_before = vec![lua("function envoy_on_response(h) h:body() end")];
+    // The same filter, with buffers that most bodies don't fit.
     let mut tight = listener("tight", 16 * KIB, MIN_WINDOW);
     tight.filters_before = buffered.filters_before.clone();
 
@@ -62,10 +70,12 @@ fn listeners() -> [ListenerSpec; 8] {
     let call = r#"h:httpCall("origin", {[":method"] = "GET", [":path"] = "/", [":authority"] = "a"}, "", 60000)"#;
     paused.filters_before = vec![lua(&format!("function envoy_on_response(h) {call} end"))];
 
+    // Envoy rewrites the body of each local reply here, and a replay is one.
     let mut formatted = listener("formatted", 16 * KIB, MIN_WINDOW);
     formatted.hcm_patch["local_reply_config"] =
         json!({"body_format": {"json_format": {"error": "%LOCAL_REPLY_BODY%"}}});
 
+    // These two lack the Lua filter. The second translates gRPC-Web.
     let no_lua = ListenerSpec {
         grpc_lua: false,
         ..listener("no_lua", 16 * KIB, MIN_WINDOW)
@@ -91,6 +101,7 @@ fn listeners() -> [ListenerSpec; 8] {
     ]
 }
 
+/// Starts the service, and an Envoy whose main listener has small buffers.
 async fn start() -> (Envoy, Origin) {
     let mut builder = Envoy::builder().workers(1).grpc().main(|main| {
         *main = listener(&main.name, 16 * KIB, MIN_WINDOW);
@@ -126,7 +137,7 @@ struct Case {
 }
 
 impl Case {
-    /// The response's body has `size` bytes.
+    /// Runs a request whose response has a body of `size` bytes, and two trailers.
     async fn run(envoy: &Envoy, origin: &Origin, kind: Kind, size: u32) -> Self {
         let is_grpc = kind == Kind::Grpc;
         let path = format!("/{}/{size}/", if is_grpc { "grpc" } else { "http" });
@@ -163,6 +174,8 @@ impl Case {
         Self { request, first }
     }
 
+    /// Asserts that `retry` has the first response's body and trailers, and no header of the
+    /// filter's own.
     fn assert_replay(&self, retry: &Response, place: &str) {
         let is_whole = retry.replays(&self.first) && retry.trailers == self.first.trailers;
         let is_clean = [MARKER, "x-idempotency-refusal", "grpc-message"]
@@ -182,6 +195,7 @@ impl Case {
         );
     }
 
+    /// Sends a retry to `addr`, and asserts that it is replayed.
     async fn replay(&self, addr: SocketAddr, protocol: Protocol, place: &str) {
         let place = format!("{place} over {protocol:?}");
         let retry = send_once(addr, protocol, &self.request).await;
@@ -191,7 +205,8 @@ impl Case {
         );
     }
 
-    /// Leaves after the head, and within the body.
+    /// Sends four retries that leave: after the head or within the body, by a reset or by closing
+    /// the connection.
     async fn leave(&self, addr: SocketAddr) {
         for (reads_body, drops_connection) in
             [(false, false), (true, false), (false, true), (true, true)]
@@ -313,7 +328,8 @@ async fn assert_web_replay(envoy: &Envoy, case: &Case) {
     assert_eq!(retry.header(MARKER), None);
 }
 
-/// The native module needs no Lua.
+/// Without Lua, the Wasm module refuses the retry with status 6 (`ALREADY_EXISTS`), and logs why.
+/// The native module needs no Lua, and replays.
 async fn assert_fallback_without_lua(envoy: &Envoy, case: &Case) {
     if testkit::native::is_asked_for(0) {
         return case
@@ -342,6 +358,7 @@ async fn assert_fallback_without_lua(envoy: &Envoy, case: &Case) {
         .await;
 }
 
+/// Asserts that the service has run this many keyed requests, and that Envoy is unharmed.
 async fn assert_sound_after(executions: usize, envoy: &Envoy, origin: &Origin) {
     assert_eq!(origin.executions(|seen| seen.key().is_some()), executions);
     assert!(!envoy.has_trapped());
@@ -415,6 +432,7 @@ async fn without_lua_only_the_native_module_replays_a_large_grpc_response() {
 async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_one_head() {
     let (envoy, origin) = start().await;
 
+    // The service answers with a head alone, which has status 5 and no message.
     origin.respond("/missing/", Reply::grpc().header("grpc-status", "5"));
     let key = testkit::unique_key();
     let send = async |place, message| {
@@ -424,6 +442,7 @@ async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_
             .unwrap()
     };
 
+    // The call runs through a plain listener. Its replay gains no message on the formatting one.
     send("large", "pay").await;
     let retry = send("formatted", "pay").await;
     assert_eq!(
@@ -435,6 +454,7 @@ async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_
         (true, Some(5), None)
     );
 
+    // Another message under the same key is refused, in the same words on both listeners.
     let (plain, formatted) = (
         send("large", "other").await,
         send("formatted", "other").await,

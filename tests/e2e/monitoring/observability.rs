@@ -1,4 +1,8 @@
 //! What operators look at: the dashboard, the alert rules and the access log, on a real Envoy and a real Prometheus.
+//!
+//! A scrape is the text of Envoy's `/stats/prometheus`. A `History` holds scrapes under made-up
+//! times and instance names, and Prometheus starts with it as its past. The rule `payments` covers
+//! each POST, and `origin` is the service, which answers 200 unless told otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -31,6 +35,7 @@ fn queries() -> Vec<(String, String, String)> {
             ));
         }
     }
+    // The floor only shows that the queries were found.
     assert!(found.len() > 60, "{}", found.len());
     found
 }
@@ -52,6 +57,7 @@ fn names_in(expr: &str) -> BTreeSet<String> {
         .collect()
 }
 
+/// Returns the names of the series in a scrape.
 fn names_scraped(scrape: &str) -> BTreeSet<String> {
     scrape
         .lines()
@@ -85,6 +91,7 @@ async fn scrape(envoy: &Envoy) -> String {
     envoy.admin_get("/stats/prometheus").await
 }
 
+/// Returns the value of the scrape's line for `series`, which includes the labels.
 fn value_of(scrape: &str, series: &str) -> Option<f64> {
     let line = scrape.lines().find(|line| {
         line.strip_prefix(series)
@@ -93,7 +100,8 @@ fn value_of(scrape: &str, series: &str) -> Option<f64> {
     line.rsplit_once(' ')?.1.parse().ok()
 }
 
-/// Ends a lease in Redis before its time, as if its worker had died long ago.
+/// Waits for `in_flight` records beside the `known` ones, and ends their leases, as if their worker
+/// had died long ago. Returns the names of all records.
 async fn abandon(redis: &Redis, in_flight: usize, known: &BTreeSet<String>) -> BTreeSet<String> {
     let keys = poll_until(PATIENCE, "the claims in Redis", async || {
         let reply = redis.command("KEYS idem:[0-9a-f]*").await;
@@ -112,6 +120,7 @@ async fn abandon(redis: &Redis, in_flight: usize, known: &BTreeSet<String>) -> B
     keys
 }
 
+/// The made-up time of the first scrape, in Unix seconds.
 const START: u64 = 1_700_000_000;
 /// In the middle of the load, while requests are held.
 const HELD: u64 = START + 150;
@@ -160,6 +169,8 @@ mod wasm_only {
     async fn the_access_log_says_what_the_filter_did() {
         let origin = Origin::start().await;
         origin.on("/fails", Behaviour::Respond(Reply::status(500)));
+
+        // The shipped bootstrap runs inline here, with the shipped access log.
         let mut bootstrap = shipped("envoy/embedded.yaml", &[("payments", &[origin.addr()])]);
         replace_text(&mut bootstrap, "\"detached\"", "\"inline\"");
         let manager = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
@@ -167,6 +178,8 @@ mod wasm_only {
             documents_of("observability/access-log.yaml").remove(0);
         let envoy = Envoy::shipped(bootstrap).start().await;
 
+        // A payment, its retry, its key with another query, a failure, no key, and a method that no
+        // rule covers.
         let (paid, failed) = (unique_key(), unique_key());
         let asked = [
             pay("/pay?card=1234", &paid),
@@ -189,6 +202,7 @@ mod wasm_only {
         })
         .await;
 
+        // The log names a record by its short ID, after `key=`.
         let key = lines[0]["idempotency"]
             .as_str()
             .and_then(|line| line.rsplit_once("key="))
@@ -200,6 +214,7 @@ mod wasm_only {
             "{key}"
         );
 
+        // These fields must be in the lines, in the order of `asked`.
         let expected = [
             json!({"status": 200, "details": "via_upstream", "replayed": null, "refusal": null,
                "idempotency": format!("executed rule=payments attempt=1 key={key}"), "path": "/pay"}),
@@ -246,6 +261,7 @@ mod wasm_only {
         let reloads = "envoy_wasm_idempotency_vm_reload_success{}";
         assert_eq!(value_of(&scrape(&envoy).await, reloads), Some(0.0));
 
+        // The build with test hooks traps on this header. Envoy reloads the VM for a later request.
         let trapped = Request::post("/pay")
             .key(unique_key())
             .header("x-test-fault", "trap");
@@ -257,6 +273,8 @@ mod wasm_only {
         .await;
     }
 
+    /// Plays traffic whose counts are known, and asks Prometheus each query of the dashboard about
+    /// it. Then checks the same scrapes against the alert rules and the filter's list of metrics.
     #[tokio::test(flavor = "multi_thread")]
     async fn every_query_of_the_dashboard_tells_what_happened() {
         let (mut redis, origin, envoy) = world().await;
@@ -269,12 +287,14 @@ mod wasm_only {
             history.add(&idle, "b", at);
         }
 
+        // 7 payments run.
         let keys: Vec<String> = (0..7).map(|_| unique_key()).collect();
         for key in &keys {
             assert_eq!(ask(&pay("/pay", key)).await, 200);
         }
         let answered = Instant::now();
 
+        // 11 retries are replayed, 3 have another body, and 6 requests have no key.
         for nth in 0..11 {
             assert_eq!(ask(&pay("/pay", &keys[nth % 7])).await, 200);
         }
@@ -285,6 +305,7 @@ mod wasm_only {
             assert_eq!(ask(&Request::post("/pay").body("amount=1")).await, 400);
         }
 
+        // 4 payments fail and their retries get 424. 1 is released by a 503.
         origin.on("/fails", Behaviour::Respond(Reply::status(500)));
         origin.on("/busy", Behaviour::Respond(Reply::status(503)));
         for _ in 0..4 {
@@ -299,6 +320,8 @@ mod wasm_only {
         }
         assert_eq!(ask(&pay("/busy", &unique_key())).await, 503);
 
+        // 4 executions are held: `lost`, whose lease is ended by hand, its takeover, and two
+        // others.
         let barrier = Barrier::new();
         origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
         let reply = redis.command("KEYS idem:[0-9a-f]*").await;
@@ -320,6 +343,8 @@ mod wasm_only {
         running.push(start(&lost));
         running.extend(held.iter().map(|key| start(key)));
         barrier.wait_arrived(4, PATIENCE).await;
+
+        // 5 duplicates find their keys in flight.
         for nth in 0..5 {
             assert_eq!(ask(&pay("/held", &held[nth % 2])).await, 409);
         }
@@ -331,6 +356,7 @@ mod wasm_only {
             assert_eq!(task.await.unwrap().remove(0).unwrap().status, 200);
         }
 
+        // Without Redis, 3 payments run unprotected, and their results wait in the outbox.
         redis.kill();
         for _ in 0..3 {
             let answer = send_once(addr, Protocol::Http1, &pay("/pay", &unique_key()))
@@ -357,12 +383,15 @@ mod wasm_only {
         let forwarded = origin.executions(|_| true);
         let unprotected =
             origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
+        // The paid, failed, released, held and unprotected executions.
         assert_eq!((forwarded, unprotected), (7 + 4 + 1 + 4 + 3, 3));
         // This counts unanswered claims and completions, plus ongoing outbox retries.
         let errors =
             value_of(&at_end, "idempotency_store_errors{}").expect("store_errors") as usize;
         assert!(errors >= 6, "{errors}");
 
+        // Each row has a panel, a legend, a factor and a count. The factor turns the query's value
+        // into the count: 1 for a total, and `WINDOW` for a rate.
         let expected: &[(&str, &str, u64, usize)] = &[
             ("Executed", "Executed", 1, forwarded),
             ("Replayed", "Replayed", 1, 11),
@@ -380,6 +409,7 @@ mod wasm_only {
                 "Requests by rule",
                 "{{rule}}",
                 WINDOW,
+                // The executions, the replays, and the refusals with 409, 422, 424 and 400.
                 forwarded + 11 + 5 + 3 + 4 + 6,
             ),
             ("Refused before any claim", "no key", WINDOW, 6),
@@ -403,6 +433,8 @@ mod wasm_only {
             let expr = filled_in(expr, &format!("{WINDOW}s"));
             let series = prometheus.query(&expr, Some(END)).await;
             let by_envoy = legend == "{{instance}}";
+            // A query gives a series for each of the two Envoys, one for each outcome, or a single
+            // one.
             let is_right = match legend.as_str() {
                 "{{instance}}" => series.len() == 2,
                 "{{outcome}}" => series.len() > 4,
@@ -484,6 +516,7 @@ mod wasm_only {
             "not in Envoy's /stats/prometheus: {absent:?}"
         );
 
+        // The scrape declares each metric of the filter with its type.
         let types = |kind: &str, names: Vec<&'static str>| {
             for name in names {
                 let line = format!("# TYPE idempotency_{} {kind}\n", name.replace('.', "_"));
@@ -504,6 +537,7 @@ mod wasm_only {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_module_that_never_came_shows_as_the_alert_on_an_absent_filter_asks() {
         let origin = Origin::start().await;
+        // Envoy is to fetch the module from a port on which nothing listens.
         let nowhere = Port::new();
         let remote = json!({
             "http_uri": {"uri": "http://modules.example/idempotency.wasm", "cluster": "modules", "timeout": "1s"},
@@ -530,6 +564,7 @@ mod wasm_only {
             .unwrap();
         assert_eq!((answer.status, origin.executions(|_| true)), (503, 0));
 
+        // The alert's query finds this Envoy in its scrape.
         let mut history = History::default();
         history.add(&scrape(&envoy).await, "a", START);
         let prometheus = Prometheus::start(&history, &[]).await;

@@ -1,4 +1,8 @@
-//! Metrics by rule, traces and the audit trail, as `observability/` ships them, with a collector that may be slow, refuse, or be gone.
+//! Metrics by rule, traces and the audit trail, as `observability/` ships them.
+//!
+//! The audit trail is an access log that goes to a file and to an OpenTelemetry collector. The
+//! collector is a second recording `Origin`, which may be slow, refuse, or be gone. Requests are
+//! alice's, and the default rule `payments` covers each POST.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -23,6 +27,7 @@ fn texts(collector: &Origin, path: &str) -> Vec<String> {
         .collect()
 }
 
+/// Decodes the spans of all whole exports that the collector has got.
 fn spans(collector: &Origin) -> impl Iterator<Item = Span> {
     let sent = collector
         .requests()
@@ -37,6 +42,7 @@ fn spans(collector: &Origin) -> impl Iterator<Item = Span> {
     .flat_map(|scope| scope.spans)
 }
 
+/// Returns the span's attribute of this name, if it is a string.
 fn tag<'a>(span: &'a Span, name: &str) -> Option<&'a str> {
     let value = span
         .attributes
@@ -98,8 +104,11 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         )
         .await
     };
+
+    // One payment runs, and is replayed six times.
     let key = unique_key();
     assert_eq!(pay(&key).await.status, 200);
+    // The trace ID is the second part of `traceparent`.
     let traced = origin.requests()[0]
         .header("traceparent")
         .unwrap()
@@ -110,6 +119,8 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     for _ in 0..6 {
         assert!(pay(&key).await.is_replay());
     }
+
+    // The span of a replay is in a trace of its own, and links to that of the execution.
     let (first, replay) = poll_until(
         PATIENCE,
         "the spans of the execution and a replay",
@@ -134,6 +145,9 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
             .unwrap()
             < PATIENCE.as_secs()
     );
+
+    // The audit trail reaches the collector and the file, which has a line for each of the 7
+    // requests.
     let entry = |outcome: &'static str| {
         let collector = &collector;
         async move || {
@@ -164,6 +178,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         [&of("executed")["trace"], &of("replayed")["first_trace"]],
         [&json!(traced); 2]
     );
+    // The record and the caller appear as short IDs, and nothing secret appears.
     assert_eq!(
         ["record", "caller"].map(|name| of("executed")[name].as_str().unwrap().len()),
         [8; 2]
@@ -191,6 +206,8 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         })
         .await;
     };
+
+    // The collector is slow, then refuses, and then is gone.
     collector.on(
         "/v1",
         Behaviour::Respond(Reply::status(200).after(Duration::from_secs(30))),
@@ -200,6 +217,8 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     hurry("upstream_rq_503").await;
     collector.stop().await;
     hurry("upstream_cx_connect_fail").await;
+
+    // When it is back, it gets the trail again.
     let back = Origin::start_at(collector.addr()).await;
     poll_until(PATIENCE, "the trail goes on", async || {
         assert_eq!(pay(&unique_key()).await.status, 200);
@@ -213,6 +232,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
 async fn each_of_up_to_64_rules_has_counters_of_its_own() {
     let origin = Origin::start().await;
     origin.on("/63/fails", Behaviour::Respond(Reply::status(500)));
+    // Rule number N is named `v1.r-N`, and covers the paths below `/N/`.
     let plugin = |rules: usize, per_rule: bool| {
         let rule = |nth| json!({"name": format!("v1.r-{nth}"), "match": {"path": {"prefix": format!("/{nth}/")}}});
         json!({"store": {"shared_data": {}}, "metrics": {"per_rule": per_rule},
@@ -224,6 +244,8 @@ async fn each_of_up_to_64_rules_has_counters_of_its_own() {
         .plugin(plugin(65, false))
         .origin_addr(origin.addr());
     let mut envoy = builder.bootstrap_patch(labels).start().await;
+
+    // 65 rules are allowed only without counters by rule.
     assert!(!envoy.admin_get("/stats").await.contains("by_rule"));
     let refused = idempotency::config::load(plugin(65, true).to_string().as_bytes())
         .unwrap_err()
@@ -234,6 +256,7 @@ async fn each_of_up_to_64_rules_has_counters_of_its_own() {
     );
     envoy.reload_listener(plugin(64, true)).await.unwrap();
 
+    // Rule 0 gets a payment and two retries, and rule 63 a failure and two retries.
     let (paid, failed) = (unique_key(), unique_key());
     for (path, key, statuses) in [
         ("/0/pay", &paid, [200; 3]),
@@ -249,12 +272,16 @@ async fn each_of_up_to_64_rules_has_counters_of_its_own() {
         }
         assert_eq!(origin.executions_of(key), 1);
     }
+
+    // Rule 7 gets a request without a key.
     assert_eq!(
         ask(&envoy, Protocol::Http1, &Request::post("/7/pay"))
             .await
             .status,
         400
     );
+
+    // Only the counters of these three rules are above zero.
     let scrape = envoy.admin_get("/stats/prometheus").await;
     let by_rule = scrape
         .lines()

@@ -1,4 +1,8 @@
 //! What follows any load: the checks of recovery, records and memory, and the audit of all storms.
+//!
+//! A check doesn't panic: it reports a finding to the clients' log, and the test asserts at its end
+//! that there is none. The front is the Envoy that got the load, and the wire its path to Redis.
+//! The ledger has each try and each execution of every key, and the test kit's `audit` judges it.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -97,6 +101,7 @@ impl Site {
         )
     }
 
+    /// Returns the first sign that service is not normal yet.
     async fn check_service(&self) -> Result<(), String> {
         for gauge in ["in_flight", "outbox", "detached_bytes"] {
             let value = self.front.metric(gauge).await;
@@ -123,7 +128,8 @@ impl Site {
         Ok(())
     }
 
-    /// A retry can't show that a default lease will lapse, but the record does.
+    /// Reports each executed payment whose record is still in flight. A retry can't show that a
+    /// default lease will lapse, but the record does.
     async fn check_records(&self, payments: &[Payment]) {
         let deadline = Instant::now() + RECOVERY;
         let mut in_flight = self.storage.in_flight().await;
@@ -148,6 +154,7 @@ impl Site {
         }
     }
 
+    /// Retries all payments on this Envoy, over `RETRY_CONNECTIONS` connections.
     async fn retry_all(&self, envoy: SocketAddr, payments: &[Payment]) {
         let shares = payments.chunks(payments.len().div_ceil(RETRY_CONNECTIONS));
         let retries =
@@ -157,6 +164,8 @@ impl Site {
         }
     }
 
+    /// Collects what the audit judges: the ledger, and each Envoy's crashes and counters of
+    /// anomalies.
     async fn history(&self, allowance: Allowance) -> History {
         let drops_responses = allowance.drops_responses;
         let keys = self.clients.ledger.keys().clone();
@@ -191,6 +200,7 @@ impl Site {
 
 /// Sends each payment until it gets a final response.
 async fn retry(clients: Clients, envoy: SocketAddr, mut payments: Vec<Payment>) {
+    // The time for all further passes begins with the last progress of the first.
     let mut deadline = None;
     loop {
         let (mut connection, mut undecided) = (Connection::to(envoy).await, Vec::new());
@@ -219,6 +229,7 @@ async fn retry(clients: Clients, envoy: SocketAddr, mut payments: Vec<Payment>) 
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 
+    // The audit reports a key that is marked as wedged: it never got a final response.
     for payment in payments {
         let wedged = Some(millis(RETRY_TIME));
         clients.ledger.key(&payment.key, |it| it.wedged = wedged);

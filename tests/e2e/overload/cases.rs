@@ -1,4 +1,10 @@
 //! Single kinds of overload, each with the smallest load that shows it.
+//!
+//! A `Site` has a `front` Envoy with one worker, a `wire` to Redis that can stall or be slow, and
+//! with Redis a second Envoy. `prepare` opens the connections of a burst, which `send` then writes
+//! at once. `begin` returns when the service has the payments, and it keeps `held()` ones until
+//! they are released. Duplicates of an `awaited()` payment wait for it. `SMALL` and `LARGE` are
+//! sizes of responses, and `Speed::new` takes Mbit/s and the round trip in ms.
 
 use std::time::{Duration, Instant};
 
@@ -22,6 +28,7 @@ fn short_lease() -> Value {
     json!({"defaults": {"lock_ttl": "4s"}})
 }
 
+/// Makes `count` payments, and offers each a caller of its own.
 fn payments(count: usize, payment: impl Fn(&str) -> Payment) -> Vec<Payment> {
     (0..count)
         .map(|number| payment(&format!("caller-{number}")))
@@ -57,6 +64,8 @@ async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_run
         ))
         .await;
     let running = site.begin(&[Payment::new("payer", SMALL).held()]).await;
+
+    // The final audit looks for records in flight. This shows that it can see one.
     let leases: Vec<i64> = site.storage.in_flight().await.into_values().collect();
     assert!(
         leases.iter().any(|left| left.abs() < 60_000),
@@ -127,6 +136,7 @@ async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
         .wait_metric("waited", CROWD as u64, PATIENCE)
         .await;
 
+    // Both timeouts end while Envoy is stopped, so its next tick finds all of them due.
     pause_for(&site.front, Duration::from_secs(1)).await;
     let outcomes = crowd.finish().await;
     site.service.release_all();
@@ -139,6 +149,7 @@ async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
     );
 }
 
+/// Stops Envoy's process for this long.
 async fn pause_for(envoy: &Envoy, time: Duration) {
     envoy.pause();
     tokio::time::sleep(time).await;
@@ -230,6 +241,7 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
         compact(json!({"defaults": {"lock_ttl": "2s"}})),
     )
     .await;
+    // Returns a new payment whose record belongs to this shard.
     let on_shard = |shard: usize| {
         let mut any = std::iter::repeat_with(|| Payment::new("payer", SMALL));
         any.find(|payment| site.storage.shard_of(payment) == shard)
@@ -238,6 +250,7 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     let hung = payments(12, |_| on_shard(1).held());
     let running = site.begin(&hung).await;
 
+    // The payments end while their shard hangs, so their results wait in the front's outbox.
     site.storage.nodes[1].pause();
     site.service.release_all();
 
@@ -300,6 +313,7 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
         site.front.metric("outbox").await
     );
     println!("{seen}");
+    // Fewer than a tenth of the refused requests may cause another operation.
     if retries as usize > CONNECTIONS * EACH / 10 {
         site.clients.report(
             "an idle Envoy repeats operations for refused requests",
@@ -330,6 +344,7 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
         .await;
     }
 
+    // Redis stands still until one more write has failed.
     let errors = site.front.metric("store_errors").await;
     site.front
         .wait_metric("store_errors", errors + 1, PATIENCE)
@@ -337,6 +352,7 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     site.storage.nodes[0].resume();
     let outcomes = running.finish().await;
 
+    // The 64 MiB of the budget get the time that they would need at 100 Mbit/s.
     let due = Instant::now() + Speed::new(100, 0).time_for(64 * MIB);
     assert_unharmed(
         &site,
@@ -349,6 +365,7 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     .await;
     assert_eq!(outcomes, [(Outcome::Ran, huge.len())].into());
 
+    // The budget holds at most 8 of these responses, and at least half of it must be used.
     let log = site.clients.log();
     let is_kept = |payment: &&Payment| {
         log.payments[&payment.key]

@@ -1,4 +1,7 @@
 //! The clients: they send payments, record each response, and keep the list of what went wrong.
+//!
+//! What went wrong is a finding, which fails the test at its end. The ledger, which the service
+//! writes too, has each try of each key for the audit. A push replaces Envoy's configuration.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,6 +26,7 @@ const ANY_ENVOY: usize = 0;
 const OWN_BODY: u8 = 0;
 const OTHER_BODY: u8 = 1;
 
+/// What a client makes of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     Ran,
@@ -82,6 +86,7 @@ pub struct Log {
     pub pushes: Vec<(Instant, Option<Instant>)>,
 }
 
+/// A payment, and the outcome of each request for it that had no flaw.
 #[derive(Clone)]
 pub struct Tries {
     pub payment: Payment,
@@ -111,6 +116,7 @@ impl Connection {
 /// Requests that are ready to be sent, each on an open connection of its own.
 pub struct Burst(Vec<(Connection, Prepared)>);
 
+/// A request's bytes, and its entry in the ledger.
 struct Prepared {
     bytes: Vec<u8>,
     payment: Payment,
@@ -167,11 +173,13 @@ impl Clients {
         self.log.lock().unwrap()
     }
 
+    /// Empties the log and the ledger, so that the warm-up is not audited.
     pub fn forget(&self) {
         *self.log() = Log::default();
         self.ledger.keys().clear();
     }
 
+    /// Counts a finding, and keeps the first example of its kind.
     pub fn report(&self, kind: &'static str, example: String) {
         self.log().findings.entry(kind).or_insert((0, example)).0 += 1;
     }
@@ -208,6 +216,7 @@ impl Clients {
         Crowd(payments.iter().map(start).collect())
     }
 
+    /// Encodes a request, and enters its try in the ledger.
     fn prepare(&self, payment: Payment, flaw: Flaw) -> Prepared {
         // No Envoy dies, so the audit may allow no takeover.
         let history = KeyHistory::new(Rule::Retain);
@@ -229,6 +238,7 @@ impl Clients {
         }
     }
 
+    /// Reads the response to `request`, and enters it in the ledger and the log.
     async fn receive(&self, connection: &mut Connection, request: Prepared) -> Outcome {
         let Prepared {
             payment,
@@ -240,6 +250,7 @@ impl Clients {
         let response =
             tokio::time::timeout(CLIENT_TIMEOUT, connection.stream.read_response()).await;
         let response = response.unwrap_or(Err(ClientError::TimedOut));
+        // A request without a key, or without its end, never asks for the key's record.
         if matches!(flaw, Flaw::None | Flaw::OtherBody) {
             let got = response.as_ref().map_or(Got::Lost, received);
             self.ledger.end_try(&payment.key, begun, got);
@@ -278,6 +289,8 @@ impl Clients {
         outcome
     }
 
+    /// Whether a push explains that this connection was closed: it was opened before the push was
+    /// complete, and the drain time is over.
     fn is_drained(&self, connection: &Connection) -> bool {
         self.log().pushes.iter().any(|(begin, end)| {
             begin.elapsed() >= DRAIN_TIME && end.is_none_or(|end| connection.opened < end)
@@ -297,6 +310,7 @@ fn encode(request: Request, flaw: Flaw) -> Vec<u8> {
     bytes
 }
 
+/// Names a response. It is `Wrong` unless a request with this flaw may get it.
 fn outcome_of(response: &Response, flaw: Flaw) -> Outcome {
     let refusal = response.header("x-idempotency-refusal");
     match (flaw, response.status, refusal) {

@@ -1,4 +1,7 @@
 //! A caller that sends one small payment at a time while others load the site.
+//!
+//! It shows that heavy callers don't starve a light one. If they do, it reports a finding to the
+//! clients' log, which fails the test at its end.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -16,6 +19,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct LightCaller {
     clients: Clients,
     is_stopped: Arc<AtomicBool>,
+    /// When each payment began and ended, and its outcome.
     tries: JoinHandle<Vec<(Range<Instant>, Outcome)>>,
 }
 
@@ -46,6 +50,8 @@ impl LightCaller {
     pub async fn stop(self, excused: &[Range<Instant>]) -> String {
         self.is_stopped.store(true, Ordering::Relaxed);
         let mut tries = self.tries.await.expect("the light caller");
+
+        // A payment doesn't count either if a replaced listener has closed its connection.
         tries.retain(|(time, outcome)| {
             *outcome != Outcome::Drained
                 && !excused

@@ -1,4 +1,8 @@
 //! The storm's generator: a seed decides the site, the faults and the requests of a round.
+//!
+//! In a round, a burst of requests hits one worker while the service holds other executions. One
+//! heavy caller has large responses to write and to replay. `Speed::new` takes the Mbit/s and the
+//! round trip in ms of the wire, which is the path to Redis.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,6 +16,7 @@ use super::service::{Payment, SMALL};
 use super::site::Execution;
 use super::storage::Kind;
 
+/// The number of requests in a burst.
 pub const BURST: usize = 2000;
 /// The default of `max_response_body_bytes`.
 const MAX_KEPT: usize = 256 * 1024;
@@ -23,8 +28,11 @@ const CALLERS: usize = 50;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
+    // The wire delivers nothing for this long.
     Stall(Duration),
+    // The shard with this number is stopped for this long.
     Hang(usize, Duration),
+    // Envoy gets a new configuration.
     Push,
 }
 
@@ -92,6 +100,7 @@ impl Round {
 
     pub fn random(seed: u64) -> Round {
         let mut rng = Rng::new(seed);
+        // A value that is listed more often is drawn more often.
         let kind = rng.pick(&[
             Kind::Embedded,
             Kind::Server,
@@ -108,6 +117,7 @@ impl Round {
             speed
         };
 
+        // The heavy caller's bytes: a few MiB, or what the wire carries in some seconds.
         let mut volume = || match kind {
             Kind::Embedded => rng.pick(&[0, 8, 8, 24]) * MIB,
             Kind::Server | Kind::Cluster => speed
@@ -161,6 +171,7 @@ impl Round {
 
     pub fn load(&self) -> Load {
         let mut rng = Rng::new(!self.seed);
+        // These payments are completed before the burst.
         let stored: Vec<_> = (0..CALLERS).map(|_| ordinary(&mut rng)).collect();
         let running = |rng: &mut Rng| {
             Payment {
@@ -169,16 +180,22 @@ impl Round {
             }
             .held()
         };
+        // Both kinds still run at the burst. Duplicates of the first wait, and those of the second
+        // get 409.
         let awaited: Vec<_> = (0..20).map(|_| running(&mut rng).awaited()).collect();
         let guarded: Vec<_> = (0..10).map(|_| running(&mut rng)).collect();
         let (writes, replays) = (heavy(&mut rng, self.writes), heavy(&mut rng, self.replays));
 
+        // The burst has the heavy caller's retries, and ordinary requests at random places between
+        // them.
         let mut burst: Vec<_> = replays
             .iter()
             .map(|payment| (payment.clone(), Flaw::None))
             .collect();
         while burst.len() < BURST {
             let any = |rng: &mut Rng, of: &[Payment]| of[rng.below(of.len())].clone();
+            // Of 20 requests, 8 are new, 5 are retries, 4 wait, 1 conflicts, 1 has another body,
+            // and 1 no key.
             let request = match rng.below(20) {
                 0..8 => (ordinary(&mut rng), Flaw::None),
                 8..13 => (any(&mut rng, &stored), Flaw::None),

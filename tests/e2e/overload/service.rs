@@ -1,4 +1,6 @@
 //! Payments, and the service that counts their executions and answers each with bytes of its own.
+//!
+//! The counts are in the ledger, which the clients write too and the audit reads.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use testkit::storm::payment;
 use testkit::*;
 use tokio::sync::Semaphore;
 
+/// The length of an ordinary response's body.
 pub const SMALL: usize = 200;
 
 #[derive(Clone, Debug)]
@@ -47,6 +50,8 @@ impl Payment {
         }
     }
 
+    /// The path selects the filter's rule, and tells the service whether to hold and how much to
+    /// answer.
     pub fn request(&self) -> Request {
         let rule = if self.is_awaited { "wait" } else { "pay" };
         let pace = if self.is_held { "held" } else { "quick" };
@@ -65,6 +70,7 @@ pub struct Service {
 
 struct State {
     ledger: Arc<Ledger>,
+    /// A held execution waits for a permit, or until this is closed.
     released: Semaphore,
 }
 
@@ -103,6 +109,7 @@ impl Service {
 }
 
 impl State {
+    /// Answers the `nth` execution of a key, counted from 1. Only the first is ever held.
     async fn execute(self: Arc<State>, seen: Seen, nth: usize) -> Reply {
         if !seen.complete {
             return Reply::hang_up();

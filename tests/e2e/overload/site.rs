@@ -1,4 +1,7 @@
 //! What is under test: an Envoy with one worker, a wire to its Redis, a second Envoy, the service and the clients.
+//!
+//! The first Envoy is the front. The wire is a network path that a test can slow down or stall. The
+//! second Envoy exists only with Redis, and shows what the front has written there.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -59,6 +62,8 @@ impl Site {
 
         let mut plugin = plugin(kind, execution);
         deep_merge(&mut plugin, &settings);
+        // `number` says which Envoy this is, since the environment may ask for the native module in
+        // each.
         let start = |number: usize, redis: &[SocketAddr]| {
             let builder = envoy(&service, execution)
                 .plugin(plugin.clone())
@@ -173,6 +178,7 @@ pub fn shipped_for_cluster() -> Value {
     json!({"store": {"redis": {"timeout": SHIPPED_FOR_CLUSTER.timeout, "streams": 16}}})
 }
 
+/// Two rules cover everything: duplicates wait below `/wait/`, and get 409 elsewhere.
 fn plugin(kind: Kind, execution: Execution) -> Value {
     let store = match kind {
         Kind::Embedded => json!({"shared_data": {}}),
@@ -193,6 +199,7 @@ fn plugin(kind: Kind, execution: Execution) -> Value {
     plugin
 }
 
+/// An Envoy with one worker, whose own limits and buffers don't get in the way of the load.
 fn envoy(service: &Service, execution: Execution) -> Builder {
     let routes =
         vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "35s"}})];

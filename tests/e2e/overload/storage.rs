@@ -1,4 +1,6 @@
 //! The Redis of a site, one server or a cluster, and the records in it.
+//!
+//! The wire is the network path between Envoy and Redis, which a test can slow down or stall.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -51,6 +53,7 @@ pub struct Storage {
     pub over_wire: Vec<SocketAddr>,
     /// Its one rule has the scope of the site's rules.
     config: Config,
+    /// Keeps the ports reserved on which the nodes of a cluster talk to each other.
     _buses: Vec<Port>,
 }
 
@@ -118,10 +121,12 @@ impl Storage {
     }
 }
 
+/// The shards divide the slots evenly, in their order.
 fn first_slot(shard: usize) -> usize {
     shard * SLOTS / SHARDS
 }
 
+/// Starts a node that doesn't give up on a hanging one for two minutes.
 async fn start_shard(bus: &Port) -> Redis {
     let settings = format!(
         "--cluster-enabled yes --cluster-port {} --cluster-node-timeout 120000 --cluster-require-full-coverage no",
@@ -130,7 +135,8 @@ async fn start_shard(bus: &Port) -> Redis {
     Redis::start_with(&settings.split(' ').collect::<Vec<_>>()).await
 }
 
-/// Clients learn the nodes' addresses from the nodes, so these announce the wire's.
+/// Gives each node its slots, and makes them one cluster. Clients learn the nodes' addresses from
+/// the nodes, so these announce the wire's.
 async fn join(nodes: &[Redis], buses: &[Port], over_wire: &[SocketAddr]) {
     for (shard, node) in nodes.iter().enumerate() {
         let (first, last) = (first_slot(shard), first_slot(shard + 1) - 1);

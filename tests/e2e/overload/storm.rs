@@ -1,4 +1,8 @@
 //! Runs the rounds of a storm: a burst on one worker, a heavy and a light caller, and the round's faults.
+//!
+//! `plan.rs` draws the rounds. The heavy caller has large responses, and the light one must be
+//! served beside it. The `front` Envoy gets the load, and reaches Redis over the `wire`. A check
+//! that fails adds a finding to the site, and any finding fails the test.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -40,6 +44,7 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
     let (begin, mut summary) = (Instant::now(), Summary::default());
     let minutes = variable("OVERLOAD_MINUTES");
     if let Some(minutes) = minutes {
+        // Without a given seed, the first is a random number of 24 bits, which is easy to type.
         let first =
             variable("OVERLOAD_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
         while summary.rounds == 0 || begin.elapsed().as_secs() < minutes * 60 {
@@ -66,6 +71,7 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 
     // A single round may refuse its whole burst.
+    // Over several rounds, the storm must have met each usual outcome, or it shows nothing.
     if minutes != Some(0) {
         use Outcome::{InFlight, Mismatch, MissingKey, Ran, Replayed, StoreUnavailable};
         for outcome in [
@@ -85,6 +91,7 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
     }
 }
 
+/// Plays one round on a new site, and adds its outcomes and findings to `summary`.
 async fn run(round: &Round, summary: &mut Summary) {
     let started = Instant::now();
     let settings = if round.kind == Kind::Cluster {
@@ -99,6 +106,7 @@ async fn run(round: &Round, summary: &mut Summary) {
     };
     let mut site = Site::start(round.kind, round.execution, settings).await;
 
+    // Before the burst, some payments are completed, and the service holds others.
     let load = round.load();
     let (allowance, sending_time) = (allowance(round, &load), sending_time(round, &load));
     site.complete(&load.completed).await;
@@ -121,6 +129,7 @@ async fn run(round: &Round, summary: &mut Summary) {
         sending_time + RECOVERY,
     );
 
+    // The burst and the faults run at the same time.
     let clients = site.clients.clone();
     let ((burst, answered), (outages, calm)) = tokio::join!(
         async {
@@ -131,6 +140,7 @@ async fn run(round: &Round, summary: &mut Summary) {
         disturb(&mut site, round),
     );
 
+    // Service is due to be normal once all is answered, and the wire has had time for the backlog.
     let due = answered.max(calm + sending_time);
     // The light caller goes on for as long as the heavy one has a backlog.
     while Instant::now() < due && site.front.metric("outbox").await > 1 {
@@ -174,6 +184,7 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
     } = site;
     let begin = tokio::time::Instant::now();
 
+    // Plays a stall or a hang, and returns the time in which it excuses refusals.
     let outage = async |(at, fault): &(Duration, Fault)| {
         sleep_until(begin + *at).await;
         let start = Instant::now();
@@ -224,6 +235,7 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
     );
     let calm = Instant::now();
 
+    // A long hang that caused no store error has tested nothing.
     if round
         .faults
         .iter()
@@ -251,6 +263,8 @@ fn sending_time(round: &Round, load: &Load) -> Duration {
         .time_for(round.writes.max(round.replays) + ordinary)
 }
 
+/// The memory that a round may take beside the filter's budgets: for connections, for the embedded
+/// table, and for the responses that a push hands over.
 fn allowance(round: &Round, load: &Load) -> Allowance {
     let table = if round.kind == Kind::Embedded {
         round.writes + burst_bytes(load)

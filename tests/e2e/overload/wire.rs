@@ -1,4 +1,7 @@
 //! The test kit's network path does what the other tests rely on.
+//!
+//! A `Wire` carries connections to a server at a limited speed. `lead_to` returns an entrance: an
+//! address whose connections go over the wire to that server.
 
 use std::time::{Duration, Instant};
 
@@ -6,6 +9,7 @@ use testkit::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// Starts a server that sends back what it gets.
 fn echo() -> Server {
     Server::start(Port::new().listen(), async |mut stream| {
         let (mut from, mut to) = stream.split();
@@ -13,6 +17,7 @@ fn echo() -> Server {
     })
 }
 
+/// Sends the bytes, and returns all that comes back.
 async fn round_trip(addr: std::net::SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let (mut stream, mut echoed) = (TcpStream::connect(addr).await.unwrap(), Vec::new());
     stream.write_all(bytes).await.unwrap();
@@ -23,6 +28,7 @@ async fn round_trip(addr: std::net::SocketAddr, bytes: &[u8]) -> Vec<u8> {
 
 #[tokio::test]
 async fn connections_share_the_bandwidth_of_a_wire_and_lose_nothing() {
+    // Four connections each send 50,000 bytes, over 10 Mbit/s with a round trip of 20 ms.
     let (server, mut wire, bytes) = (
         echo(),
         Wire::new(Speed::new(10, 20)),

@@ -1,4 +1,8 @@
 //! Clients of each API of envoy/recipes/apis.yaml, which retry as their specifications say.
+//!
+//! The APIs are MCP's tool calls, OpenAI's completions, checkout sessions, Iceberg's catalog, and
+//! Google's request IDs (AIP-155). One test runs all scenarios, so that Envoy starts once. `origin`
+//! is the service, which answers 200 unless told otherwise.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -7,12 +11,14 @@ use testkit::*;
 struct Api {
     prefix: &'static str,
     request: fn(path: &str, key: &str) -> Request,
-    /// Where an error names its kind.
+    /// The JSON pointer at which an error's body names its kind.
     kind: &'static str,
+    /// This and the next three are the status and the kind of a refusal.
     in_flight: (u16, &'static str),
     mismatch: (u16, &'static str),
     unknown: (u16, &'static str),
     not_kept: (u16, &'static str),
+    // Whether a retry runs again after any 5xx. After a 503, it does in every API.
     runs_after_5xx: bool,
 }
 
@@ -49,6 +55,7 @@ const AIP_155: Api = Api {
     runs_after_5xx: false,
 };
 
+/// A request whose key is in the header `Idempotency-Key`.
 fn with_header(path: &str, key: &str) -> Request {
     Request::post(path).key(key).json(&json!({"title": "a"}))
 }
@@ -70,6 +77,7 @@ impl Site {
     /// A path and a request that no other case has.
     fn case(&self, api: &Api, name: &str) -> (String, Request) {
         let path = format!("{}/{name}", api.prefix);
+        // The key is a UUID that ends with the number of requests so far.
         let key = format!(
             "0197a1b2-0000-7000-8000-{:012}",
             self.origin.requests().len()
@@ -80,6 +88,7 @@ impl Site {
 }
 
 impl Api {
+    /// Asserts that `answer` is an error in this API's format, with this status and kind.
     #[track_caller]
     fn assert_refuses(&self, answer: &Response, (status, kind): (u16, &str)) {
         assert_eq!(answer.status, status, "{}: {answer:?}", self.prefix);
@@ -131,6 +140,7 @@ async fn each_api_runs_a_request_as_often_as_its_specification_says() {
     a_request_id_is_optional_and_may_be_in_the_query(&site).await;
 }
 
+/// An MCP call of the tool `pay`, with this JSON-RPC `id` and no key.
 fn tool_call(id: u8, amount: u8, meta: &Value) -> Request {
     let params = json!({"name": "pay", "arguments": {"amount": amount}, "_meta": meta});
     let call = json!({"jsonrpc": "2.0", "id": id, "method": "tools/call", "params": params});
@@ -139,6 +149,7 @@ fn tool_call(id: u8, amount: u8, meta: &Value) -> Request {
         .json(&call)
 }
 
+/// A JSON-RPC `id` is no key.
 async fn tool_calls_with_the_same_id_each_run(site: &Site) {
     for amount in [1, 1, 2] {
         let answer = site.send(&tool_call(1, amount, &json!({}))).await;
@@ -152,8 +163,12 @@ async fn a_tool_call_with_a_key_runs_once(site: &Site) {
     let call = |id, token: u8| tool_call(id, 1, &json!({"progressToken": token})).key(&key);
     site.origin
         .respond("/mcp", Reply::ok(r#"{"jsonrpc":"2.0","id":1,"result":{}}"#));
+
+    // A retry with another progress token is the same call.
     let first = site.send(&call(1, 1)).await;
     assert!(site.send(&call(1, 2)).await.replays(&first));
+
+    // Another amount is not. Its refusal is a JSON-RPC error with the call's own `id`.
     let other = site.send(&tool_call(2, 2, &json!({})).key(&key)).await;
     let body = other.json();
     assert_eq!(
@@ -176,6 +191,8 @@ async fn a_tool_calls_event_stream_is_replayed(site: &Site) {
         .no_content_length();
     site.origin
         .respond("/mcp", head.chunk(PROGRESS).wait(&barrier).chunk(RESULT));
+
+    // The first event reaches the client while the service still holds back the result.
     let mut stream = begin(&site.envoy, Protocol::Http1, &call).await;
     stream.head().await.unwrap();
     assert_eq!(
@@ -201,11 +218,15 @@ async fn a_client_that_times_out_gets_the_result(site: &Site, api: &Api) {
         .await
         .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
+
+    // A retry is refused while the service works, before and after the first client has left.
     let early = site.send(&request).await;
     api.assert_refuses(&early, api.in_flight);
     assert!(early.header("retry-after").is_some(), "{early:?}");
     first.abort();
     api.assert_refuses(&site.send(&request).await, api.in_flight);
+
+    // Once the service has answered, a retry gets the replay.
     barrier.open();
     let last = poll_until(PATIENCE, "the request has ended", async || {
         Some(site.send(&request).await).filter(|answer| answer.status != api.in_flight.0)
@@ -217,6 +238,7 @@ async fn a_client_that_times_out_gets_the_result(site: &Site, api: &Api) {
         "{path}"
     );
 
+    // The same JSON with other white space is the same request. Another title is not.
     let mut body: Value = serde_json::from_slice(&request.pieces().concat()).unwrap();
     assert!(
         site.send(&request.clone().body(format!("{body:#}")))
@@ -252,6 +274,7 @@ async fn a_retry_after_a_5xx(site: &Site, api: &Api) {
 
 async fn a_retry_after_a_lost_response_does_not_run(site: &Site, api: &Api) {
     for (name, reply, refusal) in [
+        // 300 KiB are more than the filter keeps by default.
         ("large", Reply::ok(vec![b'x'; 300 << 10]), api.not_kept),
         ("dropped", Reply::hang_up(), api.unknown),
     ] {
@@ -276,11 +299,15 @@ async fn a_checkout_needs_a_key_for_its_path(site: &Site) {
     let missing = site.send(&request.without("idempotency-key")).await;
     CHECKOUT.assert_refuses(&missing, (400, "idempotency_key_required"));
     assert_eq!(missing.json()["type"], "invalid_request");
+
+    // A key of 256 characters is too long.
     CHECKOUT.assert_refuses(
         &site.send(&with_header(&path, &"k".repeat(256))).await,
         (400, "invalid-key"),
     );
     assert_eq!(site.runs(&path), 0);
+
+    // One key runs once for each of the two paths.
     let key = unique_key();
     for path in [
         "/checkout_sessions/1",
@@ -292,6 +319,7 @@ async fn a_checkout_needs_a_key_for_its_path(site: &Site) {
     assert_eq!(site.origin.executions_of(&key), 2);
 }
 
+/// Iceberg's 409 for a conflict is a final answer. Without a key, the request runs again.
 async fn a_failed_commit_is_replayed(site: &Site) {
     let (path, request) = site.case(&ICEBERG, "conflict");
     site.origin.respond(&path, Reply::echo(409));
@@ -303,6 +331,7 @@ async fn a_failed_commit_is_replayed(site: &Site) {
 }
 
 async fn a_request_id_is_optional_and_may_be_in_the_query(site: &Site) {
+    // Each request is sent twice.
     for (query, runs) in [
         ("?requestId=8e03978e-40d5-43e8-bc93-6894a57f9324", 1),
         ("", 2),

@@ -1,4 +1,8 @@
-//! Runs the how-to recipes as written.
+//! Runs the how-to recipes of the manual. `recipe` takes one from its page, as written.
+//!
+//! Unless a test sets another, one rule covers each POST, with `x-account-id` as its scope.
+//! `origin` is the service, which answers 200 unless told otherwise. `filters_after` puts filters
+//! between the idempotency filter and the router.
 
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -88,6 +92,8 @@ async fn a_transcoded_response_is_replayed() {
 
     // A message of two bytes: field 1 is 7.
     let frame = [0, 0, 0, 0, 2, 0x08, 7];
+    // Each row has the service's gRPC status and reply, and the HTTP status and JSON that they
+    // become.
     for (grpc_status, reply, status, json) in [
         ("0", Reply::ok(frame.to_vec()), 200, json!({"amount": 7})),
         (
@@ -125,6 +131,7 @@ async fn a_transcoded_response_is_replayed() {
 async fn a_large_upload_is_known_by_its_digest() {
     let plugin = recipe("Protect large uploads", "json");
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
+    // The body has 12 MiB. The recipe compares `content-digest` in its place.
     let body = vec![b'x'; 12 << 20];
 
     for proto in Protocol::BOTH {
@@ -160,6 +167,7 @@ async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
 
     let (key, request) = new_payment("/purchases");
+    // One request is sent four times. The last time it is replayed, so the runs stay at 3.
     for (status, runs) in [(402, 1), (419, 2), (201, 3), (201, 3)] {
         origin.respond("/purchases", Reply::status(status));
         let answer = ask(&envoy, Protocol::Http1, &request).await;
@@ -178,6 +186,7 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
         .with_origin()
         .await;
 
+    // A body of 500,000 bytes exceeds the window. The route's limit helps from Envoy 1.37 on.
     for (path, runs) in [
         ("/default", 0),
         (
@@ -220,6 +229,9 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
         }
     });
 
+    // Each row has Envoy's idle timeout, the connections that it closes, the statuses of the second
+    // payment and its retry, and the runs of both payments. With an hour, the second payment takes
+    // the old connection and fails. With the recipe's second, it gets a new one.
     for (timeout, closed, statuses, runs) in [("3600s", 0, [503, 424], 1), ("1s", 1, [204, 204], 2)]
     {
         let options = recipe("Connections to the service", "yaml")
@@ -251,6 +263,7 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_limit_behind_the_filter_counts_new_keys_only() {
+    /// The recipe's limit for one caller, in a minute.
     const NEW_KEYS: usize = 100;
     let filters = recipe("Limit new keys", "yaml").as_array().unwrap().clone();
     let (envoy, origin) = Envoy::builder().filters_after(filters).with_origin().await;
@@ -263,6 +276,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
     };
 
     let keys: Vec<String> = (0..NEW_KEYS).map(|_| unique_key()).collect();
+    // Each key is sent three times. The retries are replayed before the limit sees them.
     for is_retry in [false, true, true] {
         for key in &keys {
             let answer = client.send(&pay("alice", key)).await.unwrap();
@@ -284,6 +298,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
         late = unique_key();
     }
 
+    // Another caller has a limit of its own, and the refused key was released.
     assert_eq!(
         client
             .send(&pay("bob", &unique_key()))
@@ -301,6 +316,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_can_come_from_the_filter_state_of_another_filter() {
+    // This filter copies the header `x-call` into the filter state `call`.
     let filter = json!({"name": "state", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.set_filter_state.v3.Config",
         "on_request_headers": [{"object_key": "call", "factory_key": "envoy.string",

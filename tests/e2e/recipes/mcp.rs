@@ -1,4 +1,7 @@
 //! A client and a server of the `mcp` package, with the recipe of that name between them. `tests/worker/mcp.rs` has the odd cases.
+//!
+//! The recipe is in `envoy/recipes/apis.yaml`. `mcp_driver.py` makes the calls, and prints what
+//! came of them as JSON. The server answers "payment N of ORDER" at an order's Nth execution.
 
 use std::process::Command;
 
@@ -6,6 +9,7 @@ use serde_json::{Value, json};
 use testkit::envoy::config::repository;
 use testkit::*;
 
+/// A command that runs a script of this folder, with the `mcp` package installed.
 async fn python(program: &str) -> Command {
     let mut python = Command::new("python3");
     python.arg(repository().join("tests/e2e/recipes").join(program));
@@ -23,6 +27,7 @@ async fn a_tool_runs_once_and_each_call_under_its_key_gets_the_result() {
     let (server, envoy) = tokio::join!(server, Envoy::shipped(bootstrap).start());
     let _server = server.unwrap();
 
+    // The client adds its keys with the Python hook that the manual shows.
     let page = files::read("docs/reference/recipes.md");
     let hook = page
         .split("```")
@@ -35,20 +40,25 @@ async fn a_tool_runs_once_and_each_call_under_its_key_gets_the_result() {
         .unwrap();
     let seen: Value = serde_json::from_str(&output).unwrap();
 
+    // Three kinds of calls, each answered as JSON and as a stream, make six cases.
     let cases = seen["again"].as_array().unwrap();
     assert_eq!(cases.len(), 6);
     for case in cases {
         let order = case["order"].as_str().unwrap();
+        // A tool that asks for a confirmation does so once, and not again for a replay.
         let (paid, questions) = (
             format!("payment 1 of {order}"),
             u8::from(order.contains("confirm")),
         );
+        // The first call, a retry, a retry by a new client, and the key with another argument.
         let answers = json!([paid, paid, paid, "error 422"]);
         assert_eq!(
             *case,
             json!({"order": order, "answers": answers, "runs": "1", "questions": questions})
         );
     }
+
+    // A call in a deleted session is refused. In a new session, it runs once and is then replayed.
     let paid = "payment 1 of session";
     assert_eq!(
         seen["session"],

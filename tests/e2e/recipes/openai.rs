@@ -1,4 +1,7 @@
 //! The `openai` package streams chat completions through the recipe of that name.
+//!
+//! The test in `apis.rs` calls these scenarios, with its Envoy on `envoy/recipes/apis.yaml`.
+//! `origin` is the service. A stream is whole if it ends with `[DONE]`.
 
 use serde_json::{Value, json};
 use testkit::envoy::config::repository;
@@ -10,6 +13,7 @@ const REPEATS: usize = 10;
 /// Enough chunks to exceed the default of `max_response_body_bytes`.
 const LONG: usize = 1200;
 
+/// One event of a completion, padded by a long ID.
 fn chunk(text: &str) -> String {
     let choices = json!([{"index": 0, "delta": {"content": text}}]);
     format!(
@@ -24,8 +28,10 @@ fn completion(key: &str) -> Reply {
     let head = Reply::status(200)
         .header("content-type", "text/event-stream; charset=utf-8")
         .no_content_length();
+    // Every stream begins with two chunks, of which the second differs in each execution.
     let begun = head.chunk(chunk("Hello")).chunk(chunk(&unique_key()));
     match key.split('-').next() {
+        // Nobody opens this barrier, so the stream stays open after `[DONE]`.
         Some("lingers") => begun.chunk(DONE).wait(&Barrier::new()),
         Some("long") => begun.chunk(chunk("more").repeat(LONG)).chunk(DONE),
         Some("cut") => begun,
@@ -36,7 +42,8 @@ fn completion(key: &str) -> Reply {
     }
 }
 
-/// Returns the first call and the retry of each key.
+/// Lets the SDK call twice with each key, and returns what it saw of both calls. The empty key
+/// stands for none.
 async fn stream_twice(envoy: &Envoy, keys: &[String]) -> Vec<[Value; 2]> {
     let mut python = std::process::Command::new("python3");
     python.arg(repository().join("tests/e2e/recipes/openai_driver.py"));
@@ -69,6 +76,7 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin
     for (key, [first, retry]) in keys.iter().zip(calls) {
         let chunks = first["chunks"].as_array().map(Vec::len);
         match key.as_str() {
+            // Without a key, both calls run.
             "" => {
                 assert!(
                     chunks == Some(2) && first["chunks"] != retry["chunks"],
@@ -80,6 +88,8 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin
                 );
                 continue;
             }
+
+            // A stream without `[DONE]` is not kept, and doesn't run again either.
             "cut" | "error" => {
                 // The SDK doesn't notice that a stream is cut.
                 assert!(
@@ -93,6 +103,8 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin
                 let refusal = json!({"exception": "ConflictError", "code": "response-not-kept", "type": "invalid_request_error"});
                 assert_eq!(retry, refusal, "{key}");
             }
+
+            // A whole stream is replayed.
             _ => {
                 assert_eq!(
                     chunks,
@@ -111,7 +123,9 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin
     }
 }
 
+/// Both errors have `x-should-retry: true`, but only 529 (overloaded) frees the key.
 pub async fn only_a_status_says_that_a_call_was_not_processed(envoy: &Envoy, origin: &Origin) {
+    // Each row has the service's first status, and then the retry's status and the runs.
     for (status, expected) in [(529, (200, 2)), (500, (424, 1))] {
         let key = unique_key();
         let call = Request::post(PATH).key(&key).json(&json!({"model": "any"}));

@@ -1,4 +1,7 @@
 //! The shipped file of webhook recipes in a real Envoy. `tests/worker/webhooks/` has all cases for all senders.
+//!
+//! A path `/webhooks/SENDER` selects the recipe of that sender, which knows where its events have
+//! their ID. The handler is `origin`, and answers 200 unless told otherwise.
 
 use serde_json::json;
 use testkit::*;
@@ -12,7 +15,8 @@ struct Site {
 }
 
 impl Site {
-    /// Asserts that each delivery gets 200, and how often the handler has run for its path since.
+    /// Sends the deliveries in turn. Asserts that each gets 200, and that the handler has then run
+    /// the given number of times for its path.
     async fn expect(&self, deliveries: &[(&Request, usize)]) {
         for (at, (request, runs)) in deliveries.iter().enumerate() {
             let answer = ask(&self.envoy, Protocol::BOTH[at % 2], request).await;
@@ -29,7 +33,8 @@ impl Site {
         }
     }
 
-    /// The client disconnects while the handler has its request. The handler then answers `status`.
+    /// The client disconnects while the handler has its request, and a duplicate meanwhile gets
+    /// 503. The handler then answers `status`.
     async fn abandon(&self, request: &Request, status: u16) {
         let barrier = Barrier::new();
         self.origin.on(
@@ -60,6 +65,7 @@ fn post(path: &str, media_type: &str, body: impl AsRef<[u8]>) -> Request {
         .body(body)
 }
 
+/// A delivery of JSON.
 fn event(path: &str, body: impl AsRef<[u8]>) -> Request {
     post(path, "application/json", body)
 }
@@ -84,6 +90,7 @@ async fn the_shipped_recipes_lose_no_event_and_acknowledge_each_duplicate() {
     each_endpoint_gets_the_event(&site).await;
 }
 
+/// A success after a failure of the same payment is a new event. A later date alone is not.
 async fn a_payment_that_failed_first_is_paid(site: &Site) {
     // Adyen writes a string.
     for (path, [no, yes]) in [
@@ -119,6 +126,8 @@ async fn a_handler_that_is_slower_than_its_sender_runs_once(site: &Site) {
 async fn an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(site: &Site) {
     let [dropped, forged] =
         ["dropped", "forged"].map(|path| event(&format!("stripe/{path}"), r#"{"id":"evt_1"}"#));
+
+    // The handler hangs up on the first delivery, so the second runs again.
     site.origin.on(
         &dropped.path,
         Behaviour::Sequence(vec![Reply::hang_up(), Reply::ok("done")]),
@@ -129,6 +138,7 @@ async fn an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(site: &Site
     );
     site.expect(&[(&dropped, 2), (&dropped, 2)]).await;
 
+    // The handler rejects a forgery with 401. The real event with that ID still runs, once.
     site.abandon(&forged, 401).await;
     let real = forged
         .header("stripe-signature", "t=1,v1=5257a8")
@@ -137,6 +147,7 @@ async fn an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(site: &Site
 }
 
 async fn only_the_bytes_of_the_key_count(site: &Site) {
+    // The key is in the headers `ce-id` and `ce-source`. A comma in one of them does no harm.
     let binary = |source| {
         event("cloudevents", r#"{"id":17,"source":"web"}"#)
             .header("ce-id", "1")
@@ -146,6 +157,7 @@ async fn only_the_bytes_of_the_key_count(site: &Site) {
     site.expect(&[(&plain, 1), (&plain, 1), (&with_comma, 2), (&with_comma, 2)])
         .await;
 
+    // The key is a field of a form, beside a value that is not UTF-8.
     let form = post(
         "paypal-ipn",
         "application/x-www-form-urlencoded",
@@ -153,6 +165,7 @@ async fn only_the_bytes_of_the_key_count(site: &Site) {
     );
     site.expect(&[(&form, 1), (&form, 1)]).await;
 
+    // The key is in JSON that is labelled as text.
     let text = post(
         "sns",
         "text/plain; charset=UTF-8",
@@ -162,6 +175,7 @@ async fn only_the_bytes_of_the_key_count(site: &Site) {
 }
 
 async fn a_large_push_is_delivered_once(site: &Site) {
+    // Both pushes go to one path, so the second one's run is the second in all.
     for (size, runs) in [(1_200_000, 1), (25_000_000, 2)] {
         let body = format!(r#"{{"commits":"{}"}}"#, "x".repeat(size));
         let push = event("github", &body).header("x-github-delivery", format!("push-{size}"));
@@ -170,6 +184,7 @@ async fn a_large_push_is_delivered_once(site: &Site) {
     }
 }
 
+/// The same event runs once for each host and each query.
 async fn each_endpoint_gets_the_event(site: &Site) {
     let to = |path| event(path, r#"{"event_id":"e1"}"#);
     let (first, other_host) = (to("square"), to("square").authority("other.test"));

@@ -1,4 +1,5 @@
-//! Sealed records with `"format": "compact"`.
+//! With `"format": "compact"`, a record is one Redis string, and its response is compressed. With
+//! `protect`, the response is also sealed: encrypted, with keys from the environment.
 
 use serde_json::json;
 
@@ -22,6 +23,8 @@ async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string(
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
 
     // The last body stays too large for one command.
+    // Each row has the range of the record's size: a small body with the record's own fields,
+    // 188,000 bytes that compress to almost nothing, and random bytes that don't compress.
     for (path, body, stored_bytes) in [
         ("/small", ITEM.as_bytes().to_vec(), 0..500),
         ("/compressible", ITEM.repeat(4000).into_bytes(), 0..2000),
@@ -33,6 +36,8 @@ async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string(
                 .header("location", "/cards/7")
                 .chunk(body.clone()),
         );
+
+        // Of 16 duplicates that arrive at once, one runs.
         let (key, request) = new_payment(path);
         let protocols = Protocol::BOTH.into_iter().cycle().take(16);
         let answers = all_at_once(protocols.map(|protocol| ask(&envoy, protocol, &request))).await;
@@ -54,6 +59,7 @@ async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string(
         );
         assert_eq!(origin.executions_of(&key), 1, "{path}");
 
+        // Redis has only this record, which shows neither the card nor the location.
         envoy.assert_sound().await;
         let record = redis.ask(&["KEYS", "*"]).await;
         let length: usize = redis.ask(&["STRLEN", &record]).await.parse().unwrap();
@@ -63,6 +69,7 @@ async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string(
             !value.contains("4111 1111") && !value.contains("/cards/7"),
             "{path}"
         );
+        // The next row must find its record alone too.
         redis.ask(&["DEL", &record]).await;
     }
 }

@@ -1,4 +1,9 @@
 //! Tests the loss of acknowledged writes by failover or eviction, its mitigations, and a read-only Redis.
+//!
+//! A `Relay` is a TCP hop that a test can cut, mute or redirect. A `HeldRequest` waits at the
+//! service (`origin`) until `finish`, which returns its key, its request and its response. Later
+//! executions of its key are answered at once. `first_payment` pays with new keys until the store
+//! works.
 
 use serde_json::{Value, json};
 
@@ -9,7 +14,9 @@ struct Pair {
     primary: Redis,
     replica: Redis,
     replication: Relay,
+    /// The service.
     origin: Origin,
+    /// For each Envoy, its relay to the current primary.
     roads: Vec<Relay>,
     envoys: Vec<Envoy>,
 }
@@ -81,7 +88,7 @@ impl Pair {
     }
 }
 
-/// Every record and its state.
+/// Returns the name and the state of every record, sorted.
 async fn states(redis: &Redis) -> String {
     let script = "local all = {} for _, k in ipairs(redis.call('KEYS', 'idem:[0-9a-f]*')) do \
         all[#all + 1] = k .. '=' .. (redis.call('HGET', k, 'state') or '?') end table.sort(all) \
@@ -95,6 +102,7 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
     let mut pair = Pair::start(&[], vec![plugin(json!({}))]).await;
     pair.origin.respond("/fails", Reply::status(500));
 
+    // Before the failover, one record is completed, one has failed, and one is in flight.
     let (done_key, done) = new_payment("/pay");
     let first = ask(&pair.envoys[0], Protocol::Http1, &done).await;
     let (key, fails) = new_payment("/fails");
@@ -135,6 +143,7 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     let mut pair = Pair::start(&[], vec![plugin(json!({})); 3]).await;
+    // This is the only payment under test that reaches the replica.
     let kept = Request::payment(unique_key());
     let kept_answer = ask(&pair.envoys[1], Protocol::Http1, &kept).await;
 
@@ -144,6 +153,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     pair.replicated().await;
     pair.stop_replication().await;
 
+    // From here on, the primary alone has each record. First comes a completed one.
     let origin = pair.origin.clone();
     let [one, other, doomed] = pair.envoys.as_mut_slice() else {
         panic!("three Envoys")
@@ -161,6 +171,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
         }
     }
 
+    // One payment is still running, and one has failed because its client left.
     let running = HeldRequest::start(other, &origin, Protocol::Http1, "/held").await;
     let (gone_key, gone) = HeldRequest::start(other, &origin, Protocol::Http2, "/held")
         .await
@@ -182,6 +193,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     doomed.kill9();
     unanswered.finish().await.unwrap_err();
 
+    // After the failover, only `kept` is still known.
     pair.fail_over().await;
     let (one, other) = (&pair.envoys[0], &pair.envoys[1]);
     assert_replayed(other, &origin, Protocol::Http2, &kept, &kept_answer).await;
@@ -193,6 +205,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     assert!(second.ran(), "{second:?}");
     let (held_key, held, first) = running.finish().await;
     assert_ne!(first.execution(), second.execution());
+    // The duplicate now owns the record, so the original's result is stale.
     other.wait_metric("stale_writes", 1, PATIENCE).await;
     let replay = ask(other, Protocol::Http2, &held).await;
     assert_eq!(
@@ -204,6 +217,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
         (true, second.body, 2)
     );
 
+    // The lost keys run again, and are protected from then on. `claimed` had never run.
     for (key, request, runs) in [
         (&gone_key, &gone, 2),
         (&crashed.key, &crashed.request, 2),
@@ -227,6 +241,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
 /// A claim that was lost is only lost until its owner renews it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
+    // The lease is renewed after a third of it, so the test need not wait long.
     let rule = json!({"lock_ttl": "4800ms"});
     let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
 
@@ -243,6 +258,7 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
         .to_owned();
     assert!(name.starts_with("idem:"), "{name}");
 
+    // The promoted replica has never seen the claim. The record appears with the next renewal.
     pair.fail_over().await;
     assert_eq!(pair.origin.executions_of(&running.key), 1);
     pair.replica
@@ -282,6 +298,7 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
 
     pair.replicated().await;
     pair.stop_replication().await;
+    // Without a replica, a new key is refused, and a known one is still answered.
     let (new_key, new) = new_payment("/pay");
     for proto in Protocol::BOTH {
         let refused = ask(&pair.envoys[0], proto, &new).await;
@@ -298,6 +315,7 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     assert_eq!(pair.origin.executions_of(&new_key), 0);
     pair.envoys[0].wait_log("no_replicas", PATIENCE).await;
 
+    // The result can't be written, so the record stays in flight until the failover.
     let (held_key, held, first) = running.finish().await;
     assert_eq!(
         ask(&pair.envoys[0], Protocol::Http1, &held).await.kind(),
@@ -318,7 +336,7 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     );
 }
 
-/// Fills Redis with other keys until `enough`.
+/// Fills Redis with other keys, until `enough` accepts the replies to a batch.
 async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
     let filling = "x".repeat(1000);
     for batch in 0..200 {
@@ -368,6 +386,9 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
             .trim()
             .parse()
             .unwrap();
+
+        // Redis gets 500 kB more than it uses, and is filled until it refuses or has evicted the
+        // claim.
         redis
             .command(&format!("CONFIG SET maxmemory {}", used + 500_000))
             .await;
@@ -409,6 +430,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         );
         assert_eq!(origin.executions_of(&new_key), 0);
 
+        // The result finds no room either. It is written once Redis has room again.
         let (key, request, first) = running.finish().await;
         assert_eq!(
             ask(&envoy, Protocol::Http1, &request).await.kind(),

@@ -1,4 +1,7 @@
 //! HTTP gateways in front of Redis, through the compiled filter: how often the upstream ran, and what a failing gateway does.
+//!
+//! A gateway takes Redis commands over HTTP. Its dialect is that of Webdis, or one of Upstash's
+//! two. `TOKEN` is the one that the test kit's Upstash accepts, and `origin` is the service.
 
 use std::net::SocketAddr;
 
@@ -36,9 +39,12 @@ async fn envoy(gateway: SocketAddr, origin: &Origin, plugin: Value, token: &str)
 const KEYS: usize = 12;
 const DUPLICATES: usize = 8;
 
+/// Races duplicates over two Envoys on one gateway. One writes hashes, and the other compact
+/// records.
 async fn runs_each_key_once(dialect: &str) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let (gateway, _running) = gateway(dialect, &redis).await;
+    // The body has every byte value, and a header is not UTF-8. Both must survive the gateway.
     let body: Vec<u8> = (0..=255).cycle().take(5_000).collect();
     let reply = Reply::status(201)
         .header("x-part", b"\xe9b")
@@ -63,6 +69,7 @@ async fn runs_each_key_once(dialect: &str) {
         assert_eq!(records.matches("idem:").count(), 1, "{kind}: {records}");
     }
 
+    // The duplicates of each key are spread over both Envoys and both protocols.
     let racers = keys
         .iter()
         .flat_map(|key| (0..DUPLICATES).map(move |nth| (key, nth)));
@@ -83,6 +90,7 @@ async fn runs_each_key_once(dialect: &str) {
         );
     }
 
+    // Each Envoy replays each key, whichever has written it.
     for key in &keys {
         for envoy in [&one, &two] {
             let (replay, _) =
@@ -111,6 +119,7 @@ async fn runs_each_key_once(dialect: &str) {
             .await
             .starts_with(&format!(":{KEYS}\r"))
     );
+    // A failure also reaches the ring, which is Redis's list of records that need a decision.
     super::ring::assert_first_failure_is_noted(&one, &origin, &redis).await;
     tokio::join!(one.assert_sound(), two.assert_sound());
 }
@@ -135,6 +144,8 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_gateway_that_fails_or_refuses_forwards_nothing() {
+        // Each row has a dialect, Envoy's token, and what the log must say. Redis is down in all of
+        // them.
         #[rustfmt::skip]
         let cases = [
             ("webdis", TOKEN, "the gateway sent no valid reply in time"),
@@ -159,6 +170,7 @@ mod wasm_only {
             envoy.wait_log(says, PATIENCE).await;
             assert!(!envoy.log_contains(token));
 
+            // With the right token, the refused key runs once Redis is back.
             redis.restart().await;
             if token == TOKEN {
                 eventually("the store is back", async || {

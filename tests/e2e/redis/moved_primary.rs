@@ -1,4 +1,7 @@
 //! Envoy follows a failover by health check (Sentinel), by DNS (managed endpoints), or by a new connection to the same address.
+//!
+//! `first_payment` pays with new keys until the store works. A `Relay` is a TCP hop whose target a
+//! test can change, and `origin` is the service.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -53,6 +56,7 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
     let question = &query[HEADER_BYTES..HEADER_BYTES + name_bytes + A_IN.len()];
     let is_ipv4 = question.ends_with(&A_IN);
 
+    // The header has the query's ID, the flags of an answer, and the counts of its sections.
     let mut answer = [
         &query[..2],
         &[0x81, 0x80, 0, 1, 0, u8::from(is_ipv4), 0, 0, 0, 0],
@@ -60,6 +64,7 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
     ]
     .concat();
     if is_ipv4 {
+        // A pointer to the question's name, A, IN, a life of 1 s, and the 4 bytes of the address.
         answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 1, 0, 4, 127, 0, 0, last]);
     }
     answer
@@ -68,6 +73,8 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
 /// The former primary keeps its connections, and answers each write on them with an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_follows_the_primary_gets_a_new_connection() {
+    // A direct link has no `redis_proxy`. A former primary that is not demoted has lost its
+    // replica.
     for (is_direct, is_demoted) in [(false, true), (false, false), (true, true)] {
         let old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
         let (new, address) = (
@@ -88,6 +95,7 @@ async fn an_address_that_follows_the_primary_gets_a_new_connection() {
         };
         first_payment(&envoy).await;
 
+        // One payment runs during the failover. Its result must reach the new primary.
         let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
         let running = begin(&envoy, Protocol::Http1, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
@@ -95,6 +103,7 @@ async fn an_address_that_follows_the_primary_gets_a_new_connection() {
         if is_demoted {
             old.fail_over_to(&new).await;
         } else {
+            // This waits until the replica has all writes.
             old.wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK")
                 .await;
             old.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"])
@@ -103,6 +112,7 @@ async fn an_address_that_follows_the_primary_gets_a_new_connection() {
             old.wait_reply("INFO replication", "connected_slaves:0")
                 .await;
         }
+        // Only new connections go to the new primary.
         address.follow(new.addr());
         barrier.open();
         let first = running.finish().await.unwrap();
@@ -160,6 +170,7 @@ mod wasm_only {
         });
         let envoy = with_link(builder, old.addr(), &patch).start().await;
 
+        // Sixteen payments are completed and replicated before the primary dies.
         let mut firsts = vec![first_payment(&envoy).await];
         for _ in 0..15 {
             firsts.push(pay(&envoy).await);
@@ -204,6 +215,7 @@ mod wasm_only {
             );
         }
 
+        // This also covers the keys that `first_payment` has tried in vain.
         let runs = origin
             .requests()
             .into_iter()
@@ -225,6 +237,7 @@ mod wasm_only {
             let new = Redis::replica_of(old.addr()).await;
             // The same port at another address leads to the replica.
             let _road = Relay::at(([127, 0, 0, 2], old.addr().port()).into(), new.addr()).await;
+            // The name resolves to 127.0.0.1, the old primary, until this becomes 2.
             let last = Arc::new(AtomicU8::new(1));
             let (dns, origin) = (dns(Arc::clone(&last)).await, Origin::start().await);
 
@@ -253,6 +266,8 @@ mod wasm_only {
             })
             .await;
 
+            // The replica is promoted. While the name still leads to the old primary, payments are
+            // refused.
             assert!(new.command("REPLICAOF NO ONE").await.starts_with("+OK"));
             if dies {
                 old.kill();

@@ -1,4 +1,9 @@
 //! Tests a Redis Cluster with cross-shard batches, slot migration, failover and a dead shard.
+//!
+//! The cluster has three shards. Nodes 0 to 2 begin as their primaries, and nodes 3 to 5 as their
+//! replicas. A record's name hashes to a slot, and each shard has a third of the slots. The filter
+//! groups slots into ranges, and learns which ranges don't answer. A `Pace` is a set of store
+//! timeouts, and a shot is one request with its result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,6 +18,7 @@ use serde_json::json;
 use testkit::redis_cluster::{SHARDS, SLOTS, Slots};
 use testkit::*;
 
+/// Starts an Envoy on the cluster, and waits until it knows all nodes.
 async fn envoy(cluster: &RedisCluster, origin: &Origin, pace: Pace, workers: usize) -> Envoy {
     let mut plugin = on_redis(plugin_with(rule(pace)), pace);
     plugin["store"]["redis"]["streams"] = json!(16);
@@ -35,11 +41,13 @@ async fn wait_for_members(envoy: &Envoy, nodes: usize) {
     .await;
 }
 
+/// The scope is constant, so a key alone decides its slot. The lease suits the timeouts of `pace`.
 fn rule(pace: Pace) -> serde_json::Value {
     let lock_ttl = if pace == Pace::PATIENT { "60s" } else { "5s" };
     json!({"scope": [{"constant": "test"}], "lock_ttl": lock_ttl})
 }
 
+/// Tells the slot of an idempotency key, and finds keys for given slots.
 fn slots_of_keys() -> Slots {
     Slots::under(&on_redis(plugin_with(rule(Pace::CLUSTER)), Pace::CLUSTER))
 }
@@ -51,6 +59,7 @@ struct Shot {
     at: Instant,
     took: Duration,
     status: u16,
+    /// The type of the refusal, if it is one.
     kind: Option<String>,
     is_replay: bool,
 }
@@ -148,7 +157,7 @@ impl Load {
     }
 }
 
-/// Checks that every key settles on one response. Returns the execution counts.
+/// Retries each key until it is replayed. Returns how often the service has run each.
 async fn audit(envoy: &Envoy, origin: &Origin, keys: BTreeSet<String>) -> BTreeMap<String, usize> {
     let all: Vec<String> = keys.into_iter().collect();
     let probes = all.chunks(all.len().div_ceil(16).max(1)).map(async |part| {
@@ -197,6 +206,7 @@ fn summary<'a>(shots: impl Iterator<Item = &'a Shot>) -> (BTreeMap<String, usize
     (kinds, [share(50), share(99), share(100)])
 }
 
+/// How many of Redis's redirects this Envoy has followed.
 async fn redirects(envoy: &Envoy) -> u64 {
     envoy
         .stat("cluster.redis.upstream_internal_redirect_succeeded_total")
@@ -210,9 +220,11 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     let (origin, slots) = (Origin::start().await, slots_of_keys());
     let envoy = envoy(&cluster, &origin, Pace::CLUSTER, 1).await;
 
+    // 48 clients send each new key up to twice.
     let load = Load::start(&[&envoy], 48, 2, unique_key);
     load.wait(200, "load", |shot| shot.is_replay).await;
 
+    // Shard 0 hangs.
     cluster.nodes[0].pause();
     let dead = Instant::now();
     load.wait(100, "a dead shard", |shot| {
@@ -224,6 +236,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
 
     // The live slots in the dead shard's last range wait with its keys. Few random keys are among them.
     let range_of = |slot: usize| range_of_slot(slot.try_into().unwrap());
+    // `apart` is the first slot that shares no range with the dead shard.
     let apart = (0..SLOTS)
         .find(|slot| range_of(*slot) > range_of(SLOTS / SHARDS - 1))
         .unwrap();
@@ -240,6 +253,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     let end = Instant::now();
     let (shots, of_border) = tokio::join!(load.end(), at_border.end());
 
+    // The shots that began after `from`, and ended before the load did.
     let within = |from: Instant| {
         shots
             .iter()
@@ -261,6 +275,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     );
     println!("border      {:?}", summary(of_border.iter()));
 
+    // A key of the dead shard that was first sent during the outage has not run.
     let failed: BTreeSet<String> = shots
         .iter()
         .filter(|shot| shot.at > dead && shot.status == 503 && !is_live(shot))
@@ -275,6 +290,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
         assert_eq!(origin.executions_of(key), 0, "{key}");
     }
 
+    // Keys apart from the dead shard are all served, much faster than its own are refused.
     let of_live: Vec<&Shot> = within(known)
         .filter(|shot| slots.of(&shot.key) >= apart)
         .collect();
@@ -311,6 +327,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
         );
     }
 
+    // When the shard is back, every key ends with one execution.
     cluster.nodes[0].resume();
     let runs = audit(&envoy, &origin, keys_of(&[shots, of_border].concat())).await;
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
@@ -357,6 +374,7 @@ mod wasm_only {
                 (redirects(envoy).await, envoy.metric("store_errors").await),
                 (0, 0)
             );
+            // More commands than streams show that commands share streams.
             let (streams, operations) = (
                 envoy.stat("cluster.redis-link.upstream_rq_total").await,
                 envoy.stat("redis.redis.command.evalsha.total").await,
@@ -367,6 +385,7 @@ mod wasm_only {
             );
         }
 
+        // An even spread gives each primary about 107 of the 320 records.
         let keys = cluster.keys().await;
         assert!(keys[..SHARDS].iter().all(|keys| *keys > 60), "{keys:?}");
         assert_eq!(keys[..SHARDS].iter().sum::<usize>(), LANES * KEYS_OF_A_LANE);
@@ -388,11 +407,13 @@ mod wasm_only {
             envoy(&cluster, &origin, Pace::PATIENT, 2)
         );
 
+        // Half of the keys are in the slots that move.
         let slots = slots_of_keys();
         let some_move = move || slots.key_in(&if fastrand::bool() { MOVED } else { 0..SLOTS });
         let load = Load::start(&[&one, &two], 16, usize::MAX, some_move);
         load.wait(200, "load", |shot| shot.is_replay).await;
 
+        // The slots move from node 0 to node 1. Each phase lasts for 200 replays.
         for slot in MOVED {
             cluster.begin_move(slot, 0, 1).await;
         }
@@ -417,6 +438,8 @@ mod wasm_only {
             "moved 60 slots: {:?}, {redirected} redirects",
             summary(shots.iter())
         );
+
+        // The load has met the move: node 0 has sent it on with ASK, and Envoy has followed.
         assert!(
             cluster.nodes[1]
                 .command("INFO commandstats")
@@ -480,6 +503,7 @@ mod storms {
         let minutes: Option<u64> = std::env::var("CHAOS_MINUTES")
             .ok()
             .and_then(|minutes| minutes.parse().ok());
+        // There are two rounds, or as many as fit a third of `CHAOS_MINUTES`.
         let end = Instant::now() + Duration::from_secs(minutes.unwrap_or(0) * 20);
         let (mut cluster, origin, slots) = (
             RedisCluster::start(&[]).await,
@@ -496,6 +520,7 @@ mod storms {
             let (shard, dies) = (round % SHARDS, round % 2 == 0);
             let range = shard * SLOTS / SHARDS..(shard + 1) * SLOTS / SHARDS;
             let old = cluster.owner_of(range.start).await;
+            // A node and its replica are three places apart.
             let new = (old + SHARDS) % (2 * SHARDS);
 
             let load = Load::start(&[&one, &two], 16, 400, unique_key);
@@ -534,6 +559,7 @@ mod storms {
             cluster.wait_replicas().await;
             let shots = load.end().await;
 
+            // `back` becomes the time from the fault until the shard first runs a new key again.
             let after = |shot: &&Shot| shot.at > fault;
             let back = shots
                 .iter()
@@ -568,6 +594,9 @@ mod storms {
                 .map(|(key, _)| key)
                 .collect();
             println!("  {} keys, {} ran again", runs.len(), again.len());
+
+            // A key may have run twice only if it is of this shard, and had a request under way at
+            // the fault or in the second before it.
             for key in &again {
                 let of_key: Vec<&Shot> = shots.iter().filter(|shot| shot.key == **key).collect();
                 let at_the_fault = of_key.iter().any(|shot| {

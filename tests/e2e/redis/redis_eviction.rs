@@ -1,12 +1,16 @@
 //! The filter reports a Redis that can lose records, or has lost some, in the log and in metrics.
+//!
+//! To learn whether Redis evicts, the filter asks it with `INFO`, beside the requests.
+//! `assert_runs_once` sends a payment with a new key, and its retry.
 
 use serde_json::json;
 
 use testkit::*;
 
+/// The warning about a Redis that evicts.
 const TOLD: &str = "Redis: it evicts records when its memory is full";
 
-/// Uses a timeout that only a hung store reaches.
+/// Starts the service and an Envoy on `redis`, with a timeout that only a hung store reaches.
 async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
     let origin = Origin::start().await;
     let mut plugin = plugin_with(json!({}));
@@ -34,6 +38,7 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
 
     assert_runs_once(&envoy, &origin, "/pay").await;
     envoy.wait_metric("redis.evicting", 1, PATIENCE).await;
+    // This Redis has no append-only file either, which the same check finds.
     envoy.wait_metric("redis.without_aof", 1, PATIENCE).await;
     envoy.wait_log(TOLD, PATIENCE).await;
 
@@ -59,12 +64,13 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
         (1, 0)
     );
 
-    // The check writes no key.
+    // The check writes no key: these two are the payments.
     assert_eq!(redis.command("DBSIZE").await.lines().next(), Some(":2"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
+    // This Redis has no `INFO`.
     let redis = Redis::start_with(&["--rename-command", "INFO", ""]).await;
     let (origin, envoy) = world(&redis, Wasm::Dist).await;
 
@@ -83,6 +89,7 @@ async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
             .any(|line| line.contains("is unknown") && line.contains("[warning]"))
     );
 
+    // Redis loses the record, so the retry runs again. The filter notices that.
     redis.ask(&["FLUSHALL"]).await;
     assert!(ask(&envoy, Protocol::Http1, &request).await.ran());
     envoy.wait_metric("redis.losses", 1, PATIENCE).await;
@@ -102,6 +109,7 @@ mod wasm_only {
     async fn an_acl_without_info_and_a_redis_that_is_gone_are_no_store_errors() {
         let mut redis =
             Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
+        // Redis evicts, but its ACL keeps the filter from finding that out.
         let reply = redis.command("ACL SETUSER default -info").await;
         assert!(reply.starts_with("+OK"), "{reply}");
         let (origin, envoy) = world(&redis, Wasm::TestHooks).await;

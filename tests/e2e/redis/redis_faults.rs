@@ -1,4 +1,8 @@
 //! Checks execution counts, responses and latency bounds when Redis or its link fails.
+//!
+//! A `HeldRequest` waits at the service (`origin`) until it is finished. `redis.restart()` brings
+//! Redis back empty, and `envoy.settled()` waits until no write is pending. A `Relay` is a TCP hop
+//! in front of Redis that can delay or damage what it carries.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -11,6 +15,7 @@ use testkit::*;
 /// The latency bound: up to two store timeouts of 250 ms, plus slack for a busy machine.
 const BOUND: Duration = Duration::from_secs(2);
 
+/// How the link reaches Redis: through Envoy's `redis_proxy`, or without it.
 #[derive(Clone, Copy)]
 enum Wiring {
     Proxied,
@@ -199,6 +204,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     };
     let first_lease = lease_until().await;
 
+    // For three and a half leases, each duplicate finds the key in flight.
     eventually("more than three leases", async || {
         let duplicate = send(&envoy, &running.request).await;
         assert_eq!(
@@ -210,6 +216,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
         claimed.elapsed() > LEASE * 7 / 2
     })
     .await;
+    // The end of the lease, in milliseconds, has moved by at least two leases.
     assert!(lease_until().await >= first_lease + 2000);
 
     let (key, request, first) = finish(running).await;
@@ -220,6 +227,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
 /// A claim that arrives after its release would hold a key for a request that never ran, and so would a renewal. Redis ignores both.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
+    /// A lease is renewed after a third of its 4800 ms.
     const RENEWED: Duration = Duration::from_millis(1600);
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;
@@ -235,6 +243,8 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
             Behaviour::first_waits_and_gets(&busy, || Reply::status(503)),
         );
 
+        // Each key comes with its request, and with how often it must have run in the end: twice
+        // for a released one, and once for one whose client leaves.
         let mut keys = Vec::new();
         let mut running = Vec::new();
         // No lease is renewed before this, however long the payments take to arrive.
@@ -246,6 +256,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         }
         busy.wait_arrived(4, PATIENCE).await;
 
+        // Just before the renewals, the open connections to Redis begin to deliver late.
         tokio::time::sleep_until(first_renewal - Duration::from_millis(50)).await;
         let late = relay.late();
         assert!(relay.delay(delay) > 0);
@@ -259,6 +270,8 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         leaving.into_iter().for_each(Pending::abort);
         tokio::time::sleep(Duration::from_millis(100)).await;
 
+        // The four executions end with 503, so their keys are released before their renewals
+        // arrive.
         busy.open();
         for pending in running {
             assert_eq!(pending.finish().await.unwrap().status, 503);
@@ -268,6 +281,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
         envoy.settled().await;
         assert!(relay.late() > late, "nothing arrived {delay:?} late");
 
+        // After the late commands, each key must be free, unless its request was forwarded.
         for (key, request, runs) in keys {
             if origin.executions_of(&key) == runs {
                 // Its claim took a new connection, and its client left during or after the execution.
@@ -295,6 +309,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
     }
 
     assert!(late_claims > 0, "every client left during its execution");
+    // No execution was a takeover.
     assert!(
         origin
             .requests()
@@ -328,6 +343,7 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
     let addr = envoy.addr();
     let deadline = Instant::now() + PATIENCE;
     let mut paid_after_loss = 0;
+    // The link has recovered once 20 payments that began after the loss have run.
     while paid_after_loss < 20 {
         assert!(Instant::now() < deadline, "the link stays out of step");
         arrivals.tick().await;

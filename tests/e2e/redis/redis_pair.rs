@@ -1,15 +1,21 @@
 //! Races between two Envoys on one Redis, and the mistakes one can make in the link.
+//!
+//! The link is a cluster, `redis-link`, whose framing filter and TCP upstream lead to a listener
+//! with `redis_proxy`. That listener uses the cluster `redis`. `origin` is the service's cluster.
 
 use serde_json::{Value, json};
 
 use testkit::*;
 
+/// Lanes run at the same time. Each sends its keys one after the other.
 const LANES: usize = 8;
 const KEYS_OF_A_LANE: usize = 25;
 const KEYS: usize = LANES * KEYS_OF_A_LANE;
+/// The clients of a lane, which all send each key at once.
 const RACERS: usize = 20;
 
-/// Asserts that a misconfigured link refuses in time, executes nothing, and logs the cause.
+/// Asserts that a misconfigured link refuses in time, executes nothing, and logs one of `says`. The
+/// filter's store is `cluster`, and `change` edits each part of the link by its name.
 async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value)) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = plugin_with(json!({}));
@@ -59,8 +65,10 @@ mod wasm_only {
                 &["Envoy has no cluster of the name in store.redis.cluster"],
                 |_, _| ()
             ),
+            // The store names the service's cluster, or Redis's own in place of the link.
             is_named("origin", &WRONG_WAY, |_, _| ()),
             is_named("redis", &WRONG_WAY, |_, _| ()),
+            // The link lacks its framing filter.
             is_named("redis-link", &WRONG_WAY, |name, part| {
                 if name == "link_cluster" {
                     let filters = part
@@ -70,6 +78,7 @@ mod wasm_only {
                     assert_eq!(filters.remove(0)["name"], "framing");
                 }
             }),
+            // The link lacks its TCP upstream.
             is_named("redis-link", &WRONG_WAY, |name, part| {
                 if name == "link_cluster" {
                     assert!(
@@ -93,6 +102,7 @@ mod both_builds {
         let world =
             Deployment::start(Store::Redis, default_plugin(), |builder| builder.workers(4)).await;
         let lanes = (0..LANES).map(async |_| {
+            // The racers are spread over both Envoys and both protocols.
             let connect = |racer: usize| {
                 Client::connect(
                     world.envoys[racer % 2].addr(),

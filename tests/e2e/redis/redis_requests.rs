@@ -1,4 +1,7 @@
 //! Requests whose claims are in Redis: what waits for the claim, what is forwarded, and what Redis stores.
+//!
+//! One rule covers each POST, and `origin` is the service. `redis.pause()` stops Redis's process,
+//! so that a claim waits. `Pace::PATIENT` gives the store 8 s for it.
 
 use serde_json::{Value, json};
 
@@ -10,6 +13,7 @@ const ASKED: &str = "redis.redis.downstream_rq_total";
 /// How many requests went out to the upstream, whole or not.
 const SENT: &str = "cluster.origin.upstream_rq_total";
 
+/// Starts an Envoy with two workers on `redis`. `change` adds a test's own options.
 async fn envoy(
     redis: &Redis,
     plugin: Value,
@@ -50,6 +54,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
     warm(&envoy).await;
 
     for (nth, proto) in (1..).zip(Protocol::BOTH) {
+        // The claim hangs, so Envoy's idle timeout of 0.4 s answers the client.
         redis.pause();
         let (key, other_key) = (unique_key(), unique_key());
         let request = Request::post("/pay").key(&key).body("amount=1");
@@ -84,6 +89,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
             );
         }
 
+        // The late claim is released, so the retry runs.
         let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
         assert!(retry.ran(), "{retry:?}");
         assert_eq!(origin.executions_of(&key), 1);
@@ -114,6 +120,7 @@ fn patient_processor() -> Server {
                 while let Some(Ok(data)) = body.data().await {
                     let _ = body.flow_control().release_capacity(data.len());
                     unread.extend_from_slice(&data);
+                    // Each whole gRPC message gets one reply. Its prefix has a flag and the length.
                     while unread.len() >= PREFIX {
                         let length =
                             u32::from_be_bytes(unread[1..PREFIX].try_into().unwrap()) as usize;
@@ -140,6 +147,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     const LANES: usize = 8;
     const ROUNDS: usize = 125;
     let (redis, origin) = (Redis::start().await, Origin::start().await);
+    // The fingerprint leaves out the body, so the claim is sent as soon as the head has come.
     let plugin =
         plugin_with(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
     let envoy = envoy(&redis, plugin, |builder| builder.origin_addr(origin.addr())).await;
@@ -150,6 +158,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
         for round in 0..ROUNDS {
             let key = unique_key();
             let head = Request::post("/pay").key(&key);
+            // The pauses vary, so that the claim's answer comes at different points of the body.
             let pause = async |piece: usize| {
                 for _ in 0..(round * 7 + piece * 3) % 40 {
                     tokio::task::yield_now().await;
@@ -257,6 +266,7 @@ mod wasm_only {
             ("redis_cluster", "deny"),
         ];
         all_at_once(cases.map(async |(empty, on_store_error)| {
+            // `empty` is the cluster of the link that gets no hosts.
             let mut plugin = on_redis(default_plugin(), Pace::BRISK);
             plugin["on_store_error"] = json!(on_store_error);
             let builder = Envoy::builder()
@@ -306,6 +316,7 @@ mod wasm_only {
     #[tokio::test(flavor = "multi_thread")]
     async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
+        // Behind the filter, an external processor takes the released body piece by piece.
         let processor = json!({
             "name": "ext_proc",
             "typed_config": {
@@ -343,6 +354,8 @@ mod wasm_only {
                 let mut other = request.clone();
                 *other.body.last_mut().unwrap() ^= 1;
 
+                // The request, its retry, and its key with one changed bit each wait for a stopped
+                // Redis.
                 let mut first: Option<Response> = None;
                 for (request, duplicate) in [(&request, false), (&request, true), (&other, true)] {
                     let (asked, sent) = (envoy.stat(ASKED).await, envoy.stat(SENT).await);
@@ -351,6 +364,7 @@ mod wasm_only {
                         let (addr, request) = (envoy.addr(), request.clone());
                         async move { send_once(addr, proto, &request).await }
                     });
+                    // While the claim is at Redis, nothing goes to the service.
                     envoy.wait_stat(ASKED, asked + 1, PATIENCE).await;
                     assert_eq!(envoy.stat(SENT).await, sent, "{what}");
 

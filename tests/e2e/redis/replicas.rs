@@ -1,10 +1,15 @@
 //! `min_replicas` in the native module: a failover that loses acknowledged writes, and a primary with too few replicas.
+//!
+//! A claim counts only once that many replicas have it. `lose_writes_in_a_failover` starts one
+//! payment, cuts replication, lets that payment end, and begins three more. It then fails over,
+//! retries all four, and returns what became of them.
 
 use serde_json::json;
 
 use testkit::replicated::{Losses, Replicated, lose_writes_in_a_failover};
 use testkit::*;
 
+/// Starts a primary with one replica, the service, and an Envoy with these three settings.
 async fn start(
     min_replicas: u32,
     on_abandoned: &str,
@@ -58,6 +63,7 @@ async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
     let first = ask(&envoy, Protocol::Http1, &done).await;
     redis.cut_replication().await;
 
+    // Without the replica, each new key is refused, and the completed one is still replayed.
     let payments: Vec<_> = (0..20).map(|_| new_payment("/pay")).collect();
     for (key, request) in &payments {
         let refused = ask(&envoy, Protocol::Http1, request).await;
@@ -71,6 +77,7 @@ async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
         .await;
     assert_replayed(&envoy, &origin, Protocol::Http2, &done, &first).await;
 
+    // With the replica back, each refused key runs.
     redis.mend_replication().await;
     first_payment(&envoy).await;
     for (key, request) in &payments {

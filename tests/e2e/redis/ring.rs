@@ -1,4 +1,9 @@
-//! A failure reaches the ring of open records on each way to Redis, and a ring that takes no notes harms no request.
+//! Failures are noted in the ring, on one Redis and on a cluster, and a broken ring harms no
+//! request.
+//!
+//! The ring is one Redis hash that lists the records which need a decision, so that the record
+//! commands need no scan. To note a record is to add its name there, in the fields 0, 1 and so on.
+//! `gateways.rs` checks the same over HTTP gateways.
 
 use serde_json::json;
 
@@ -6,7 +11,8 @@ use testkit::*;
 
 const RING: &str = "idem:open";
 
-/// Lets a new key fail, and checks that its retry is refused. Returns the record's digits.
+/// Lets a new key fail, and checks that its retry is refused. Returns the hexadecimal digits by
+/// which the refusal names the record.
 async fn fail_once(envoy: &Envoy, origin: &Origin) -> String {
     origin.respond("/fails", Reply::status(500));
     let (key, request) = new_payment("/fails");
@@ -35,10 +41,13 @@ async fn a_failure_is_noted_and_a_ring_of_another_type_harms_no_request() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
     let envoy = linked(builder(&origin), redis.addr(), Pace::PATIENT);
     let envoy = envoy.start().await;
+
+    // A success is not noted, and a failure is.
     assert_runs_once(&envoy, &origin, "/pay").await;
     assert_eq!(redis.ask(&["EXISTS", RING]).await, "0");
     assert_first_failure_is_noted(&envoy, &origin, &redis).await;
 
+    // The ring becomes a string, so Redis rejects the next note. Payments go on without an error.
     redis.ask(&["SET", RING, "text"]).await;
     redis.ask(&["CONFIG", "RESETSTAT"]).await;
     fail_once(&envoy, &origin).await;
@@ -59,6 +68,7 @@ async fn a_failure_is_noted_on_a_cluster() {
     })
     .await;
 
+    // The ring is on the node that serves its slot.
     let owner = cluster
         .owner_of(redis_cluster::slot_of(RING.as_bytes()))
         .await;

@@ -1,4 +1,8 @@
 //! Runs the store contract over every Redis transport, with the filter's commands and virtual time.
+//!
+//! The contract is the suite of cases that every store must pass. No filter runs here: the test
+//! builds its commands, and sends them through Envoy's `redis_proxy` or an HTTP gateway. The
+//! scripts read the time from a key that the test sets, so no case waits for a lease.
 
 use std::borrow::Cow;
 use std::io::{Read as _, Write as _};
@@ -66,8 +70,11 @@ struct Way {
     addr: SocketAddr,
     road: Road,
     context: Context,
+    /// The worker's own time, which stands still.
     now: Timestamp,
+    /// The time that the scripts see, in Unix milliseconds.
     clock: u64,
+    /// The name of the record of each operation so far.
     keys: Vec<String>,
 }
 
@@ -107,6 +114,7 @@ impl Way {
             .into_owned()
     }
 
+    /// Sends one command on a new connection, and reads until its reply is whole.
     fn call_proxy(&self, argv: &[Cow<'_, [u8]>]) -> Vec<u8> {
         let (mut command, mut reply) = (Vec::new(), Vec::new());
         encode_command(&mut command, argv);
@@ -122,6 +130,7 @@ impl Way {
         reply
     }
 
+    /// Writes the virtual time into the clock of the record `key`.
     fn set_clock(&mut self, key: &str) {
         let (name, now) = (format!("{{{key}}}clock"), self.clock.to_string());
         let set = "redis.call('SET', KEYS[1], ARGV[1]) return {'set'}";
@@ -130,6 +139,7 @@ impl Way {
         self.keys.push(key.to_owned());
     }
 
+    /// Sends the commands of an operation, one by one, until it has its answer.
     fn run(&mut self, operation: Operation) -> Answer {
         self.set_clock(&operation.key(PREFIX));
         let mut job = PendingCommand::new(
@@ -234,6 +244,8 @@ async fn the_contract_holds_over_a_redis_cluster() {
     let (_envoy, port) =
         link(|builder| linked_to_cluster(builder, &cluster.addrs(), Pace::PATIENT)).await;
     let keys = keeps_the_contract(port.addr(), Road::Proxy).await;
+
+    // The suite has used every shard.
     for shard in 0..SHARDS {
         let range = shard * SLOTS / SHARDS..(shard + 1) * SLOTS / SHARDS;
         assert!(

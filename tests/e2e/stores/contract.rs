@@ -1,4 +1,8 @@
 //! The store contract, through the compiled filter: the same list of cases as natively, and real races.
+//!
+//! The contract is the suite of cases that every store must pass. Here the store is the embedded
+//! table, in an Envoy with four workers. A test build of the module acts as a driver: it takes one
+//! operation as JSON, with the table's limits and the time, and returns the store's reply.
 
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
@@ -86,6 +90,8 @@ where
 {
     let gate = std::sync::Barrier::new(2 * CALLERS);
     let (gate, operation) = (&gate, &operation);
+    // There are two lanes of callers: one for the even keys, and one for the odd. This returns the
+    // work of one caller's thread.
     let lane = |lane: usize, caller: usize| {
         let mut wire = Wire::connect(addr);
         move || {
@@ -124,6 +130,7 @@ where
             })
             .collect();
 
+        // The replies are by thread, and are regrouped by key.
         let of_key = |key: usize| {
             let lane = key % 2 * CALLERS;
             replies[lane..lane + CALLERS]
@@ -184,6 +191,7 @@ mod wasm_only {
     async fn of_racing_claims_exactly_one_is_claimed() {
         let envoy = driver().await;
         let addr = envoy.addr();
+        // Each caller has another owner in each round.
         let hold = |key: usize, round: usize, caller: usize| ClaimRef {
             // As evenly spread as real keys are.
             key: StoreKey::from_bytes(Rng::new(key as u64).bytes(32).try_into().unwrap()),
@@ -191,6 +199,7 @@ mod wasm_only {
         };
 
         tokio::task::spawn_blocking(move || {
+        // In round 1, all callers claim each key.
         let first = winners(&fire(addr, |key, caller| {
             record::claim(&hold(key, 1, caller))
         }));
@@ -205,6 +214,7 @@ mod wasm_only {
             assert_eq!(replies[*winner], WriteReply::Applied, "{replies:?}");
         }
 
+        // In round 2, each released key has one winner again.
         let second = winners(&fire(addr, |key, caller| {
             record::claim(&hold(key, 2, caller))
         }));
@@ -226,6 +236,7 @@ mod wasm_only {
             );
         }
 
+        // In round 3, every claim finds the response.
         let found = fire(addr, |key, caller| record::claim(&hold(key, 3, caller)));
         for reply in found.iter().flatten() {
             assert!(

@@ -1,4 +1,5 @@
-//! Floods of distinct keys: bounded memory, no wrong answer, and room for what the configuration promises.
+//! Floods of distinct keys against the embedded store: its memory stays bounded, and claims in
+//! flight survive.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -8,11 +9,14 @@ use serde_json::{Value, json};
 use testkit::*;
 
 const CONNECTIONS: usize = 24;
+/// How many requests a connection writes before it reads their responses.
 const PIPELINED: usize = 50;
+/// The response to every request of a flood.
 const BODY: &str =
     "paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-paid-";
 
-/// Sends `count` distinct keys. Returns the number of upstream responses and the duration.
+/// Sends `count` distinct keys that begin with `salt`. Returns how many got the upstream's
+/// response, and the duration.
 async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
     let (started, keys) = (Instant::now(), Vec::from_iter(0..count));
     // There are enough callers that none exceeds its share.
@@ -49,7 +53,8 @@ async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
     )
 }
 
-/// `/flood` goes to the cheapest upstream, the rest to `origin`.
+/// Starts an Envoy that routes `/flood` to `answering`, a cheap server that records nothing, and
+/// the rest to the recording `origin`.
 async fn flooded(plugin: Value, answering: &Server) -> (Envoy, Origin) {
     let flood =
         |prefix: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": "answering"}});
@@ -80,12 +85,14 @@ mod longest {
             ("the first flood", 90_000),
             ("the second flood", 20_000),
         ];
+        // The lease is short, so the held claims depend on their renewals during the floods.
         let mut plugin = plugin_with(json!({"lock_ttl": "4s"}));
         plugin["store"]["shared_data"] =
             json!({"max_records": MAX_RECORDS, "when_full": "evict_completed"});
         let answering = frames::start(|stream| frames::ok(stream, BODY.as_bytes()));
         let (envoy, origin) = flooded(plugin, &answering).await;
 
+        // Two payments stay in flight at the service throughout.
         let barrier = origin.hold("/held");
         let mut live = Vec::new();
         for proto in Protocol::BOTH {
@@ -125,14 +132,19 @@ mod longest {
             }
         }
 
+        // The two further executions are the held payments.
         assert_eq!(envoy.metric("executed").await, sent + 2);
         assert_eq!(envoy.metric("store_full").await, 0);
         assert_eq!(envoy.metric("stale_writes").await, 0);
+        // All but the records that the table holds were evicted, and it holds less than twice
+        // `MAX_RECORDS`.
         let evictions = envoy.metric("evictions").await;
         assert!(
             (sent - 2 * MAX_RECORDS..sent).contains(&evictions),
             "{evictions} evictions of {sent}"
         );
+
+        // After the first part, memory grows by at most 4 %.
         for later in &memory[1..] {
             assert!(
                 *later <= memory[0] + memory[0] / 25,

@@ -1,4 +1,8 @@
 //! Tests the embedded store with geometry changes, other plugins in its VM, and races across workers.
+//!
+//! The geometry is the table's number of buckets and their size, which follow from `max_records`. A
+//! namespace names one table in Envoy's shared data, and that table outlives a configuration.
+//! `origin` is the service, and the metric `conflicts` counts the duplicates that got 409.
 
 use std::collections::BTreeMap;
 
@@ -6,14 +10,15 @@ use serde_json::{Value, json};
 
 use testkit::*;
 
+/// The default configuration, with these settings for the embedded store.
 fn with_store(store: Value) -> Value {
     let mut plugin = default_plugin();
     plugin["store"]["shared_data"] = store;
     plugin
 }
 
-/// Sends each request `times` times at once over as many connections, and holds the winners at the barrier until all
-/// others were refused.
+/// Sends each of `keys` new keys `times` times at once, over as many connections. The service holds
+/// the winners until all others were refused.
 async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, times: usize) {
     let path = format!("/race/{proto:?}");
     let barrier = origin.hold(&path);
@@ -22,6 +27,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
     let executed = envoy.metric("executed").await;
     let conflicts = envoy.metric("conflicts").await;
 
+    // Over HTTP/2, all keys share `times` connections. Over HTTP/1.1, each request has its own.
     let shared = if proto == Protocol::Http2 { times } else { 0 };
     let shared =
         all_at_once((0..shared).map(async |_| H2::connect(envoy.addr()).await.unwrap())).await;
@@ -79,6 +85,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
         assert_eq!(origin.executions_of(key), 1, "{proto:?}");
     }
 
+    // Every tenth key is retried, and gets its winner's response.
     for key in keys.iter().step_by(10) {
         let replay = ask(
             envoy,
@@ -120,6 +127,8 @@ mod wasm_only {
             .await;
 
         let payments = Protocol::BOTH.map(|proto| (proto, new_payment("/pay")));
+        // Sends both payments. Asserts whether they are replayed, and how often each has run by
+        // then.
         let pay = async |envoy: &Envoy, is_replay: bool, runs: usize| {
             for (proto, (key, request)) in &payments {
                 let answer = ask(envoy, *proto, request).await;
@@ -131,6 +140,7 @@ mod wasm_only {
         };
         pay(&envoy, false, 1).await;
 
+        // Another `max_records` is refused, and the old configuration goes on.
         let why = envoy
             .reload_listener(with_store(json!({"max_records": 5000})))
             .await
@@ -150,6 +160,7 @@ mod wasm_only {
             .unwrap();
         pay(&envoy, true, 1).await;
 
+        // A new namespace is a new, empty table, so both payments run again.
         envoy
             .reload_listener(with_store(
                 json!({"max_records": 5000, "namespace": "larger"}),
@@ -167,16 +178,18 @@ mod wasm_only {
         pay(&envoy, true, 2).await;
     }
 
-    /// Three more listeners beside the main one, all in the main one's VM: another plugin name, another root id, and
-    /// another plugin name with the main one's namespace.
+    /// Four more listeners run in the main one's VM. One has another plugin name, and one another
+    /// root ID: each gets a table of its own. The last two name the same namespace.
     #[tokio::test(flavor = "multi_thread")]
     async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
         let origin = Origin::start().await;
         let builder = || Envoy::builder().workers(4).origin_addr(origin.addr());
         let active = "wasm.envoy.wasm.runtime.v8.active";
+        // An Envoy with the main listener alone shows how many VMs one plugin has.
         let alone = builder().start().await.stat(active).await;
 
         let mut builder = builder();
+        // Each row has a listener, its plugin's name and root ID, and its store.
         #[rustfmt::skip]
         let cases = [
             ("by_name", "other", "idempotency", json!({})),
@@ -201,6 +214,8 @@ mod wasm_only {
         for proto in Protocol::BOTH {
             let (key, request) = new_payment("/pay");
             let mut runs = 0;
+            // One key goes to each listener in turn. Only the last finds a record, that of
+            // `joined`.
             for (name, shared) in [
                 ("main", false),
                 ("by_name", false),

@@ -1,4 +1,8 @@
-//! The limits admit what they say on a real Envoy, whichever table its module has.
+//! The limits admit what they say on a real Envoy: `max_records` in Redis and in the embedded
+//! store, and the room for many detached payments at once.
+//!
+//! `origin` is the service. In `pay(…, 0..15)`, fifteen callers pay once each, so no caller's share
+//! limits them.
 
 use std::ops::Range;
 
@@ -7,6 +11,7 @@ use serde_json::{Value, json};
 use crate::execution::detached::detached_plugin;
 use testkit::*;
 
+/// The default of `max_response_body_bytes`.
 const MAX_RESPONSE: usize = 256 << 10;
 
 /// Sends a payment with a new key for each of these accounts, and returns how many ran.
@@ -33,6 +38,7 @@ fn payment(path: &str, key: &str, account: &str) -> Request {
         .body("amount=1")
 }
 
+/// A configuration with this store, and these settings in its one rule.
 fn limited(store: Value, rule: Value) -> Value {
     let mut plugin = plugin_with(rule);
     plugin["store"] = store;
@@ -49,9 +55,12 @@ async fn ten_callers_get_ten_records_in_redis_and_ten_more_when_it_is_empty() {
         .plugin(plugin)
         .origin_addr(origin.addr());
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
+
     assert_eq!(pay(&envoy, &origin, "/pay", 0..15).await, 10);
+
     envoy.settled().await;
     redis.command("FLUSHALL").await;
+    // The filter takes a moment to notice the loss. Until then, new callers are refused.
     let mut ran = 0;
     eventually("ten more payments have run", async || {
         ran += pay(&envoy, &origin, "/pay", 100 + ran..101 + ran).await;
@@ -73,10 +82,13 @@ async fn shadow_traffic_leaves_the_whole_table_to_a_shared_scope() {
         .plugin(plugin)
         .with_origin()
         .await;
+
+    // The shadow rule lets all 30 pass, and takes none of the 20 records from the other rule.
     assert_eq!(pay(&envoy, &origin, "/trial", 0..30).await, 30);
     assert_eq!(pay(&envoy, &origin, "/pay", 0..25).await, 20);
 }
 
+/// A client follows a 307 with the same key, and then retries the first path at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redirect_is_replayed_right_after_it_was_followed() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
@@ -102,7 +114,8 @@ async fn a_redirect_is_replayed_right_after_it_was_followed() {
     }
 }
 
-/// Starts `count` payments of one caller, which wait at the service, and returns their requests and the clients' results.
+/// Starts `count` payments of one caller, which wait at the service. Returns their requests, and a
+/// task that yields the status and the body's length of each response.
 async fn run_at_once(
     envoy: &Envoy,
     barrier: &Barrier,
@@ -132,7 +145,8 @@ async fn run_at_once(
     (requests, tokio::spawn(all_at_once(answers)))
 }
 
-/// Another caller is served meanwhile. Afterwards, each client and each retry has the whole response.
+/// Runs `count` payments of one caller at once, with responses of `bytes` bytes. Another caller is
+/// served meanwhile. Afterwards, each client and each retry has the whole response.
 async fn assert_all_are_served(envoy: &Envoy, origin: &Origin, count: usize, bytes: usize) {
     let barrier = Barrier::new();
     origin.respond(
@@ -188,6 +202,7 @@ mod also_native {
         ))
         .start()
         .await;
+        // There are 1,050 payments, with responses of 200 bytes. The breakers' default is 1,024.
         assert_all_are_served(&envoy, &origin, 1_050, 200).await;
     }
 }

@@ -1,10 +1,14 @@
 //! Protected records: Redis holds no byte of a response, and the key changes under load.
+//!
+//! With `protect`, the filter seals (encrypts) each response with the key `seal_with`, and can read
+//! those of all listed keys. Each key comes from an environment variable.
 
 use serde_json::json;
 
 use testkit::*;
 
 const SECRET: &str = "card 4111 1111 1111 1111";
+/// Lanes run at the same time. Each sends its payments one after the other.
 const LANES: usize = 4;
 const KEYS_OF_A_LANE: usize = 40;
 
@@ -35,13 +39,15 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
             .header("location", "/cards/7")
             .chunk(SECRET),
     );
+
+    // The three Envoys are the steps of a rotation: key 1 alone, key 2 listed, and key 2 in use.
     let (old, changing, new) = tokio::join!(
         envoy(&redis, &origin, &["1"], "1"),
         envoy(&redis, &origin, &["1", "2"], "1"),
         envoy(&redis, &origin, &["1", "2"], "2")
     );
 
-    // The last step comes after the first Envoy has its second key.
+    // During a rollout, only neighbouring steps run together. Each payment goes to both at once.
     for pair in [[&old, &changing], [&changing, &new]] {
         let lanes = (0..LANES).map(async |lane| {
             for number in 0..KEYS_OF_A_LANE {
@@ -68,6 +74,7 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
         all_at_once(lanes).await;
     }
 
+    // Redis has the completed records of both pairs, and none shows its response.
     let script = "local all = '' for _, k in ipairs(redis.call('KEYS', '*')) do \
         all = all .. table.concat(redis.call('HGETALL', k), ' ') .. ' ' end return all";
     let all = redis.command(&format!("EVAL \"{script}\" 0")).await;

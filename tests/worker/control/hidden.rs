@@ -1,4 +1,8 @@
 //! The control header passes between the service and the filter only.
+//!
+//! With this header, `CONTROL`, the service tells the filter what to do with the record. A `Setup`
+//! is a simulated worker whose rule has it, and `Setup::each` gives one for each store and kind of
+//! execution. `assert_retry` sends the key `k` again, and checks its answer and the number of runs.
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
@@ -14,6 +18,7 @@ fn assert_hidden(setup: &mut Setup, request: Request, control: &str) {
     let id = setup.send(&request.with(CONTROL, "outcome=release"));
     // A Redis that is down delays the claim and the final write.
     setup.redis.pass(&mut setup.proxy, SECOND * 3);
+    // A detached request reaches the service as a callout.
     let is_forwarded = match setup.proxy.host().callouts.first() {
         Some(callout) => callout.lines.first(CONTROL).is_some(),
         None => setup.proxy.forwarded[&id].line(CONTROL).is_some(),
@@ -32,6 +37,7 @@ fn assert_hidden(setup: &mut Setup, request: Request, control: &str) {
 
 #[test]
 fn neither_a_response_nor_its_record_has_the_header() {
+    // Each row has the service's header, and what a retry gets. The last is malformed.
     for (control, retry) in [
         ("ttl=600", "replayed 201 it"),
         ("response=omit", "409 response-not-kept"),
@@ -54,6 +60,7 @@ fn neither_a_response_nor_its_record_has_the_header() {
 #[test]
 fn a_request_without_a_claim_neither_brings_nor_gets_the_header() {
     let keyless = || Request::post("", "{}").without("idempotency-key");
+    // A request has no claim if it passes without a key, or in shadow mode.
     for (rule, request) in [
         (json!({"missing_key": "pass"}), keyless()),
         (json!({"mode": "shadow"}), keyless()),
@@ -64,6 +71,8 @@ fn a_request_without_a_claim_neither_brings_nor_gets_the_header() {
         assert_hidden(&mut setup, request, "ttl=600");
         assert_eq!(setup.runs(), 2);
     }
+
+    // Nor has it one if it runs unprotected, because the store is down.
     for execution in EXECUTIONS {
         let mut setup = Setup::new(
             json!({"store": redis(), "on_store_error": "allow"}),
@@ -82,6 +91,7 @@ fn the_header_is_obeyed_and_removed_after_an_internal_redirect() {
     let first = setup.post();
     let request = setup.proxy.redirect(first);
     let second = setup.send(&request);
+    // Without the header, a 500 would fail the record. The two runs are the two passes.
     setup.respond(second, 500, &[(CONTROL, "outcome=complete")], "it");
     assert_eq!(setup.proxy.received[&second].line(CONTROL), None);
     assert_eq!(
@@ -93,9 +103,12 @@ fn the_header_is_obeyed_and_removed_after_an_internal_redirect() {
 #[test]
 fn a_record_from_before_the_setting_does_not_replay_the_header() {
     let memory = Memory::default();
+    // A worker without the setting stores the header like any other.
     let mut old = Proxy::new(&memory, &configuration(&json!({}), &json!({})));
     let id = old.post("k", "b");
     old.respond_with(id, 201, &[(CONTROL, "ttl=600")], "it");
+
+    // A worker with the setting shares that store, and leaves the header out of its replay.
     let mut new = Proxy::new(
         &memory,
         &configuration(&json!({}), &json!({"control": {"header": CONTROL}})),
@@ -116,6 +129,7 @@ fn in_shadow_mode_the_setting_changes_no_count_of_a_response_that_overtakes_its_
     .map(|rule| {
         let mut proxy = crate::with_rule(rule);
         let id = proxy.begin(&Request::post("k", ""));
+        // The response begins before the request's body has ended.
         proxy.response_head(id, 201, &[], false);
         proxy.request_body(id, "b", true);
         proxy.response_body(id, "it", true);
@@ -129,5 +143,6 @@ fn in_shadow_mode_the_setting_changes_no_count_of_a_response_that_overtakes_its_
         .map(|counter| proxy.count(counter))
     });
     assert_eq!(counts[0], counts[1]);
+    // Each of the two requests is counted once.
     assert_eq!(counts[0].iter().sum::<u64>(), 2);
 }

@@ -1,4 +1,8 @@
 //! How long a record lives whose service has asked for a `ttl`.
+//!
+//! The service asks in the header `CONTROL`, in seconds. A `Setup` is a simulated worker, and
+//! `Setup::each` gives one for each store and kind of execution. `skip` moves the clock by seconds.
+//! `assert_retry` sends the key again, and checks its answer and the number of runs.
 
 use idempotency::metrics::{Counter, Gauge};
 use serde_json::json;
@@ -9,14 +13,17 @@ use crate::SECOND;
 
 #[test]
 fn a_record_lives_as_long_as_asked_within_the_limits_of_its_rule() {
+    // Each row has the service's status and `ttl`, the rule's `max_ttl`, and the record's life.
     for (status, asked, max_ttl, seconds) in [
         (201, 300, None, 300),
         (500, 300, None, 300),
+        // Without `max_ttl`, the limit is the rule's `record_ttl` or `failed_ttl`.
         (201, 9_000, None, 3_600),
         (500, 9_000, None, 600),
         (201, 7_000, Some("2h"), 7_000),
         (500, 7_000, Some("2h"), 7_000),
         (201, 999_999_999_999_999_u64, Some("2h"), 7_200),
+        // The least is two leases.
         (201, 0, None, 120),
     ] {
         let mut rule =
@@ -57,12 +64,15 @@ fn a_record_lives_as_long_as_asked_within_the_limits_of_its_rule() {
 fn an_unknown_outcome_lives_as_long_as_the_rule_says() {
     let mut setup = Setup::inline(&json!({}));
     let id = setup.post();
+    // The head asks for 120 s, but the response then breaks off.
     setup
         .proxy
         .response_head(id, 201, &[(CONTROL, "ttl=120")], false);
     setup
         .proxy
         .cut(id, "upstream_reset_after_response_started{remote_reset}", 0);
+
+    // After 600 s, the failed record is still there.
     setup.skip(600);
     setup.assert_retry("424 failed", "");
 }
@@ -89,6 +99,7 @@ fn a_longer_life_outlasts_the_outbox_and_its_worker() {
         old.proxy.shared_data().reset();
         old.proxy.end();
 
+        // The record is there 590 s after the response, and gone after 620 s.
         let mut new = old.proxy.another();
         new.pass(SECOND * 5);
         new.memory.pass(SECOND * 580);
@@ -106,9 +117,12 @@ fn a_longer_life_outlasts_the_outbox_and_its_worker() {
 fn a_response_takes_its_room_in_redis_for_as_long_as_it_lives() {
     let store = json!({"redis": {"cluster": "redis-link", "max_bytes": 1 << 20}});
     let rule = json!({"record_ttl": "10m", "control": {"header": CONTROL, "max_ttl": "2h"}});
+    // Each row has the header, the seconds that then pass, and whether the responses have expired
+    // by then.
     for (control, pause, has_room) in [("ttl=120", 300, true), ("ttl=7200", 3_600, false)] {
         let mut setup = Setup::new(json!({"store": store}), "inline", &rule);
         let body = "x".repeat(60_000);
+        // Runs a request, and returns whether its response was stored with its body.
         let is_kept = |setup: &mut Setup, key: &str| {
             let before = setup.proxy.count(Counter::Tombstones);
             let id = setup.send(&Request::post(key, "b"));

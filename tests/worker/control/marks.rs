@@ -1,4 +1,8 @@
 //! Only the service can set the mark of `not_processed`.
+//!
+//! The mark is a response header by which the service says that it has done nothing, so that the
+//! key is released. A `Setup` is a simulated worker, and `Setup::each` gives one for each store and
+//! kind of execution. `assert_retry` sends the key again, and checks its answer.
 
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
@@ -16,10 +20,13 @@ fn rule() -> Value {
 fn a_client_cannot_set_the_mark_through_a_service_that_echoes_headers() {
     for mut setup in Setup::each(&rule()) {
         let id = setup.send(&Request::post("k", "b").with(MARK, "true"));
+        // A detached request reaches the service as a callout.
         let has_arrived = match setup.proxy.host().callouts.first() {
             Some(callout) => callout.lines.first(MARK).is_some(),
             None => setup.proxy.forwarded[&id].line(MARK).is_some(),
         };
+
+        // The service fails, and echoes the mark if it has got it. That would release the key.
         setup.respond(
             id,
             500,
@@ -32,6 +39,8 @@ fn a_client_cannot_set_the_mark_through_a_service_that_echoes_headers() {
 
 #[test]
 fn the_mark_in_an_inner_filters_refusal_releases_nothing_whatever_its_key() {
+    // The inner filter stands behind the service. A timeout makes it refuse another key with the
+    // mark.
     let detached =
         json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": "release"});
     let whole = configuration(&json!({"execute_cluster": "execute"}), &detached);
@@ -42,7 +51,8 @@ fn the_mark_in_an_inner_filters_refusal_releases_nothing_whatever_its_key() {
     assert_eq!((refusal.status, refusal.line(MARK)), (504, Some("true")));
     let lines = [MARK, "x-idempotency-refusal", "x-idempotency-refused-key"]
         .map(|name| (name, refusal.line(name).unwrap()));
-    // A service may pass on the refusal of its own call, and add its own word. That response is then replayed.
+    // The service passes on that refusal, which fails the record. If it adds `outcome=complete`,
+    // the response is replayed, and so shows the inner refusal.
     for (control, retry) in [("", "424 failed"), ("outcome=complete", "504 failed")] {
         for mut setup in Setup::each(&rule()) {
             let id = setup.post();

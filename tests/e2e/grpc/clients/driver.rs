@@ -22,6 +22,7 @@ pub enum Library {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct Call {
+    /// The listener of Envoy to call.
     pub address: SocketAddr,
     /// The method's name selects the kind of call: `Create` is unary, `Watch` a server stream, `Upload` a client stream, and `Chat`
     /// a bidirectional one that the client doesn't end.

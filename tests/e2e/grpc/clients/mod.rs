@@ -1,4 +1,10 @@
 //! grpcio and grpc-js call a grpcio service through the filter, with their own policies, deadlines and cancellation.
+//!
+//! A call's path begins with the name of its rule: `inline`, `detached`, `field` (the key is field
+//! 2 of the message), or `open-…` (with the short default of `grpc_end_timeout`). `asking(…)` tells
+//! the service to `hold` the call until `Site::release`, to `raise` an exception, to `decline` the
+//! payment, or to `gzip` its answer. The service sends the header `x-head` and the trailers
+//! `x-tail` (twice) and `x-tail-bin`.
 
 mod driver;
 mod site;
@@ -71,7 +77,8 @@ fn retry_policy() -> Value {
     config
 }
 
-/// Its own backoff would outlast the call's deadline.
+/// A policy whose own backoff would outlast the call's deadline. It retries in time only if the
+/// client obeys the refusal's pushback, which is gRPC's `Retry-After`.
 fn policy_that_needs_the_pushback() -> Value {
     let mut config = retry_policy();
     for backoff in ["initialBackoff", "maxBackoff"] {
@@ -85,6 +92,7 @@ impl User<'_> {
         Call::new(self.address, format!("/{rule}.Payments/{method}"))
     }
 
+    /// Names the case for the message of a failed assertion.
     fn about(&self, call: &Call) -> String {
         format!(
             "{:?}, {}, {} {:?}",
@@ -104,6 +112,7 @@ impl User<'_> {
         );
     }
 
+    /// Asserts that the call ends with this gRPC status, and that the filter names this problem.
     async fn assert_refused(&mut self, call: &Call, code: &str, problem: &str) {
         let outcome = self.decided(call).await;
         let about = format!("{}: {outcome:?}", self.about(call));
@@ -158,12 +167,14 @@ impl User<'_> {
         self.assert_executions(call, 1).await;
     }
 
+    /// A unary call, a compressed one, a server stream and a declined payment are each replayed.
     async fn gets_replays(&mut self, rule: &str) {
         let compressed = Call {
             gzip: true,
             ..self.new_call(rule, "Create").asking("gzip")
         };
 
+        // Each call comes with the number of messages in its answer.
         for (call, messages) in [
             (self.new_call(rule, "Create"), 1),
             (compressed, 1),
@@ -185,6 +196,7 @@ impl User<'_> {
             self.assert_replayed(&call, &first).await;
         }
 
+        // An error is replayed with its text and its details.
         let call = self.new_call(rule, "Create").asking("decline");
         let first = self.driver.call(&call).await;
         assert_eq!(
@@ -199,6 +211,7 @@ impl User<'_> {
         self.assert_replayed(&call, &first).await;
     }
 
+    /// A client stream and a bidirectional one are refused, and never reach the service.
     async fn cannot_stream(&mut self, rule: &str) {
         let upload = Call {
             messages: vec![message(&[(1, "part")]); 2],
@@ -211,6 +224,7 @@ impl User<'_> {
         }
     }
 
+    /// The library shows the refusals of a missing key, a failed record and another message.
     async fn reads_refusals(&mut self, rule: &str) {
         let mut keyless = self.new_call(rule, "Create");
         keyless.metadata.remove("idempotency-key");
@@ -218,6 +232,7 @@ impl User<'_> {
             .await;
         self.assert_executions(&keyless, 0).await;
 
+        // An exception in the service leaves the outcome unknown.
         let call = self.new_call(rule, "Create").asking("raise");
         assert_eq!(
             self.driver.call(&call).await.code,
@@ -247,6 +262,7 @@ impl User<'_> {
         self.driver.finish().await
     }
 
+    /// Asserts that `outcome` is a success with one message, and that a retry replays it.
     async fn assert_answered_once(&mut self, call: &Call, outcome: &Outcome) {
         assert_eq!(
             (outcome.code.as_str(), outcome.messages.len()),
@@ -257,6 +273,8 @@ impl User<'_> {
         self.assert_replayed(call, outcome).await;
     }
 
+    /// A hedging client sends further attempts while the service holds the first. Only that one
+    /// runs.
     async fn hedges(&mut self, rule: &str) {
         let policy = json!({"maxAttempts": 3, "hedgingDelay": "0.05s", "nonFatalStatusCodes": ["UNAVAILABLE"]});
         let call = self.new_call(rule, "Create").asking("hold");
@@ -297,6 +315,7 @@ impl User<'_> {
         panic!("no call reached the service");
     }
 
+    /// A call outlives its deadline. The retry policy in `config` then gets the replay by itself.
     async fn retries_after_its_deadline(&mut self, config: Value) {
         // On a busy machine, the policy's attempts can run out before the service has answered.
         for _ in 0..10 {
@@ -320,6 +339,7 @@ impl User<'_> {
         );
     }
 
+    /// Returns a call that the service holds, and that its client has cancelled.
     async fn cancelled_call(&mut self, rule: &str) -> Call {
         let call = self.new_call(rule, "Create").asking("hold");
         self.driver.begin(&call).await;
@@ -332,12 +352,14 @@ impl User<'_> {
     }
 
     async fn retries_after_cancelling(&mut self) {
+        // An inline execution ends with its client, so its outcome is unknown.
         let inline = self.cancelled_call("inline").await;
         self.assert_refused(&inline, "FAILED_PRECONDITION", "failed")
             .await;
         self.site.release(&inline).await;
         self.assert_executions(&inline, 1).await;
 
+        // A detached one goes on. A retry finds it in flight, and later gets its answer.
         let detached = self.cancelled_call("detached").await;
         assert_eq!(
             self.driver.call(&detached).await.code,
@@ -351,6 +373,7 @@ impl User<'_> {
         self.assert_replayed(&detached, &answer).await;
     }
 
+    /// Under the rule `field`, a call without field 2 has no key, and one with it is replayed.
     async fn has_the_key_in_a_field(&mut self) {
         for gzip in [false, true] {
             let mut call = Call {

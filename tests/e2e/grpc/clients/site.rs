@@ -9,6 +9,7 @@ use testkit::*;
 
 use super::driver::{Call, FOLDER};
 
+/// The name of the second listener, whose records are encrypted.
 const SEALED: &str = "sealed";
 
 pub struct Site {
@@ -46,6 +47,7 @@ impl Site {
         }
     }
 
+    /// Returns each listener's address, with the name of its store.
     pub fn listeners(&self) -> [(&'static str, SocketAddr); 2] {
         [
             ("embedded", self.envoy.addr()),
@@ -75,6 +77,7 @@ impl Site {
             .count()
     }
 
+    /// Calls the service's control interface directly, without Envoy, about the case of `call`.
     async fn ask_service(&self, method: &str, call: &Call) -> String {
         let request = Request::grpc(&format!("/test.Control/{method}"), call.case());
         let answer = send_once(self.port.addr(), Protocol::Http2, &request)
@@ -84,6 +87,8 @@ impl Site {
     }
 }
 
+/// Starts the Envoy. Both listeners have the same rules, each for the paths that begin with its
+/// name.
 async fn envoy(service: SocketAddr, redis: &Redis) -> Envoy {
     const LOG: &str = "%REQ(x-case)% %RESP(x-idempotency-refusal)%";
     let inline = json!({"grpc": "protect"});
@@ -100,6 +105,7 @@ async fn envoy(service: SocketAddr, redis: &Redis) -> Envoy {
     }
     let plugin = json!({"store": {"shared_data": {}}, "execute_cluster": "idempotency-execute", "rules": rules});
 
+    // The second listener keeps its records in Redis, sealed with keys from the environment.
     let mut sealed = on_redis(plugin.clone(), Pace::PATIENT);
     sealed["protect"] =
         json!({"keys": [{"id": "a", "env": "KEY"}], "seal_with": "a", "hash_key_env": "HASH_KEY"});
