@@ -183,11 +183,12 @@ fn no_subcommand_is_imported_by_another_or_by_what_they_share() {
     assert_eq!(subcommands.len(), SUBCOMMAND_MODULES);
 
     for module in &modules {
+        let own = subcommand(&module.path);
         for imported in module.imports.iter().filter_map(subcommand) {
-            assert_eq!(
-                subcommand(&module.path),
-                Some(imported),
-                "{}",
+            let imports_another = own.as_ref() != Some(&imported);
+            assert!(
+                !imports_another,
+                "{} must not import the subcommand {imported}",
                 module.file.display()
             );
         }
@@ -379,15 +380,15 @@ fn imports_in_circles(modules: &[Module]) -> Vec<String> {
     let mut edges = BTreeMap::new();
     for module in modules {
         for import in &module.imports {
-            // `shared` counts the names that both paths begin with. The next name of each is an end
+            // `common` counts the names that both paths begin with. The next name of each is an end
             // of the edge. Between a module and its own parent or child, there is none.
-            let shared = module
+            let common = module
                 .path
                 .iter()
                 .zip(import)
                 .take_while(|(own, other)| own == other)
                 .count();
-            if let (Some(from), Some(to)) = (module.path.get(..=shared), import.get(..=shared)) {
+            if let (Some(from), Some(to)) = (module.path.get(..=common), import.get(..=common)) {
                 edges.insert(
                     (from, to),
                     format!("{} imports {}", module.file.display(), import.join("::")),

@@ -248,6 +248,25 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
         dashboard.get("uid").is_none() && dashboard.get("id").is_none(),
         "an import must not replace another's"
     );
+
+    assert_data_source_is_a_variable(&dashboard);
+    let shown = check_panels(&dashboard);
+
+    // Every metric of the filter is on some panel.
+    for (name, kind) in metrics() {
+        let name = in_prometheus(name);
+        let name = if kind == "histogram" {
+            format!("{name}_bucket")
+        } else {
+            name
+        };
+        assert!(shown.contains(&name), "{name} is on no panel");
+    }
+}
+
+/// The first variable is the data source, and wherever a data source is named, it is that variable.
+/// The other variables ask for metrics that exist.
+fn assert_data_source_is_a_variable(dashboard: &Value) {
     let variables = dashboard["templating"]["list"].as_array().unwrap();
     assert_eq!(
         (&variables[0]["name"], &variables[0]["type"]),
@@ -255,19 +274,8 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
     );
     assert_eq!(variables[0]["query"], "prometheus");
 
-    // Wherever a data source is named, it is the variable.
-    fn sources<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
-        match value {
-            Value::Object(fields) => {
-                found.extend(fields.get("datasource"));
-                fields.values().for_each(|field| sources(field, found));
-            }
-            Value::Array(items) => items.iter().for_each(|item| sources(item, found)),
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-        }
-    }
     let mut found = vec![];
-    sources(&dashboard, &mut found);
+    sources(dashboard, &mut found);
     // The floor only shows that the data sources were found.
     assert!(found.len() > 60);
     assert!(
@@ -283,7 +291,22 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
             "{variable}"
         );
     }
+}
 
+/// Collects the value of each field `datasource`, at any depth.
+fn sources<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
+    match value {
+        Value::Object(fields) => {
+            found.extend(fields.get("datasource"));
+            fields.values().for_each(|field| sources(field, found));
+        }
+        Value::Array(items) => items.iter().for_each(|item| sources(item, found)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// Checks each panel's place, queries and link. Returns the names of the metrics that they show.
+fn check_panels(dashboard: &Value) -> BTreeSet<String> {
     let panels = dashboard["panels"].as_array().unwrap();
     let ids: BTreeSet<u64> = panels
         .iter()
@@ -337,14 +360,5 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
         }
     }
 
-    // Every metric of the filter is on some panel.
-    for (name, kind) in metrics() {
-        let name = in_prometheus(name);
-        let name = if kind == "histogram" {
-            format!("{name}_bucket")
-        } else {
-            name
-        };
-        assert!(shown.contains(&name), "{name} is on no panel");
-    }
+    shown
 }

@@ -21,6 +21,10 @@ in_both_forms![
 
 const TAKEN_OVER: ClaimReply = ClaimReply::Claimed { attempt: 2 };
 
+// What the worker of a retry believes about Redis.
+const SUSPECTS_OUTAGE: bool = true;
+const SUSPECTS_NOTHING: bool = false;
+
 /// One server with every slot, or one that doesn't say whether it is part of a cluster.
 fn servers_that_may_be_shards() -> [RedisServer; 2] {
     let bus = testkit::Port::new();
@@ -69,14 +73,14 @@ fn a_single_server_takes_over_at_once_unless_the_worker_suspects_an_outage(form:
     writer(&redis, form).claim(claim(&claim_ref(1, 1))).unwrap();
     set_field(&redis, &name(&claim_ref(1, 1)), "lease_until", "1");
     assert!(matches!(
-        retry(&redis, form, true),
+        retry(&redis, form, SUSPECTS_OUTAGE),
         ClaimReply::InFlight { .. }
     ));
-    assert_eq!(retry(&redis, form, false), TAKEN_OVER);
+    assert_eq!(retry(&redis, form, SUSPECTS_NOTHING), TAKEN_OVER);
 }
 
 fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
-    for (redis, is_known) in servers_that_may_be_shards().iter().zip([true, false]) {
+    for (redis, is_known_shard) in servers_that_may_be_shards().iter().zip([true, false]) {
         let holder = claim_ref(1, 1);
         let set = |field, value| set_field(redis, &name(&holder), field, value);
         writer(redis, form).claim(claim(&holder)).unwrap();
@@ -86,7 +90,8 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
             set("lease_until", lease_until);
             // The first retry begins the grace, and the second finds it running.
             for _ in 0..2 {
-                let ClaimReply::InFlight { remaining, .. } = retry(redis, form, false) else {
+                let ClaimReply::InFlight { remaining, .. } = retry(redis, form, SUSPECTS_NOTHING)
+                else {
                     panic!("taken over")
                 };
                 assert!(remaining.as_millis() <= 3_000);
@@ -106,7 +111,7 @@ fn on_a_shard_each_expired_lease_has_a_grace_of_its_own(form: &Scripts) {
 
         // The second grace is over. A known shard takes over even if the worker suspects an outage,
         // since that may be another shard's.
-        assert_eq!(retry(redis, form, is_known), TAKEN_OVER);
+        assert_eq!(retry(redis, form, is_known_shard), TAKEN_OVER);
 
         // A takeover that is released leaves its record, so the next claim is attempt 3.
         assert_eq!(
@@ -135,7 +140,10 @@ fn a_takeover_that_redis_refuses_is_no_store_error(form: &Scripts) {
         set_field(&redis, &name(&claim_ref(1, 1)), "lease_until", "1");
         redis.command(refusal);
         assert!(
-            matches!(retry(&redis, form, false), ClaimReply::InFlight { .. }),
+            matches!(
+                retry(&redis, form, SUSPECTS_NOTHING),
+                ClaimReply::InFlight { .. }
+            ),
             "{refusal:?}"
         );
     }

@@ -157,7 +157,7 @@ fn every_write_sets_the_records_end() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
     // Asserts that the key's record has this long to live, less at most 10 s for the test itself.
-    let lives = |key: u64, expected: Duration| {
+    let assert_lives = |key: u64, expected: Duration| {
         let left: i64 = redis
             .command(&["PTTL", &name(&claim_ref(key, 1))])
             .parse()
@@ -172,9 +172,9 @@ fn every_write_sets_the_records_end() {
 
     // A record lives for its `record_ttl`, or for its lease if that is longer.
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
-    lives(1, LIFE);
+    assert_lives(1, LIFE);
     worker.claim(claim_for(&claim_ref(2, 1), 2 * LIFE)).unwrap();
-    lives(2, 2 * LIFE);
+    assert_lives(2, 2 * LIFE);
 
     for (lock_ttl, record_ttl, life) in [(LEASE, 50 * second, LEASE), (LEASE, 5 * LIFE, 5 * LIFE)] {
         // The first renewal creates the record, and the second updates it.
@@ -189,7 +189,7 @@ fn every_write_sets_the_records_end() {
                 ),
                 Ok(WriteReply::Applied)
             );
-            lives(3, life);
+            assert_lives(3, life);
         }
         worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     }
@@ -211,7 +211,7 @@ fn every_write_sets_the_records_end() {
             worker.write(&claim_ref(key, 1), write.clone()),
             Ok(WriteReply::Applied)
         );
-        lives(key, 90 * second);
+        assert_lives(key, 90 * second);
     }
 }
 

@@ -1,9 +1,9 @@
 //! A large response goes to Redis and back in parts, after the fact that its request has run.
 //!
 //! The first step completes the record with a tombstone: the response without its body. The parts
-//! follow, in fields named `part…`, and retries wait for them until `response_until`. Setting that
-//! field to 1 ends the wait. `claim_ref(1, 2)` is the claim of owner 2 on key 1. A `form` is the
-//! set of scripts for hashes, or for compact records.
+//! follow, in fields named `part…`, and retries wait for them until `response_until`. `claim_ref(1,
+//! 2)` is the claim of owner 2 on key 1. A `form` is the set of scripts for hashes, or for compact
+//! records.
 
 use idempotency::record::Reason;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
@@ -30,8 +30,11 @@ in_both_forms![
     a_retry_right_after_the_outcome_is_replayed_on_a_free_path,
 ];
 
+/// The size of a body that is too large for one command.
+const IN_PARTS: usize = 300_000;
+
 /// An encoded response whose body has `size` bytes.
-fn large(size: usize) -> Vec<u8> {
+fn response_of(size: usize) -> Vec<u8> {
     let mut encoder =
         ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();
     encoder.push(
@@ -58,6 +61,11 @@ fn begin_upload(redis: &RedisServer, form: &Scripts, holder: &ClaimRef, response
     }
 }
 
+/// Moves the end of the time in which retries wait for the response into the past.
+fn end_the_wait(redis: &RedisServer, holder: &ClaimRef) {
+    set_field(redis, &name(holder), "response_until", "1");
+}
+
 /// Claims key 1 as another owner.
 fn retry(redis: &RedisServer) -> ClaimReply {
     Worker::of(redis).claim(claim(&claim_ref(1, 9))).unwrap()
@@ -74,10 +82,10 @@ fn stored(redis: &RedisServer) -> Vec<u8> {
 fn an_uploaded_record_is_the_same_as_one_written_at_once(form: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = writer(&redis, form);
-    for (key, size) in [(1, 300_000), (2, 10)] {
+    for (key, size) in [(1, IN_PARTS), (2, 10)] {
         worker.claim(claim(&claim_ref(key, 1))).unwrap();
         assert_eq!(
-            write_reply(worker.run(complete(&claim_ref(key, 1), &large(size)))),
+            write_reply(worker.run(complete(&claim_ref(key, 1), &response_of(size)))),
             Ok(WriteReply::Applied)
         );
         assert!(
@@ -93,16 +101,16 @@ fn an_uploaded_record_is_the_same_as_one_written_at_once(form: &Scripts) {
         fields(&redis, &claim_ref(1, 1)),
         fields(&redis, &claim_ref(2, 1))
     );
-    assert!(stored(&redis) == large(300_000));
+    assert!(stored(&redis) == response_of(IN_PARTS));
 }
 
 fn a_retry_waits_for_the_response_and_then_gets_its_tombstone(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
-    begin_upload(&redis, form, &holder, &large(300_000));
+    begin_upload(&redis, form, &holder, &response_of(IN_PARTS));
 
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
 
-    set_field(&redis, &name(&holder), "response_until", "1");
+    end_the_wait(&redis, &holder);
     let tombstone = stored(&redis);
     let tombstone = StoredResponse::decode(&tombstone).unwrap();
     // The tombstone has the status and the one header, `location`.
@@ -125,17 +133,17 @@ fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone(form: &Script
     };
 
     // The wait has ended, but no retry has seen that. A renewal still extends it.
-    begin_upload(&redis, form, &holder, &large(300_000));
-    set_field(&redis, &name(&holder), "response_until", "1");
+    begin_upload(&redis, form, &holder, &response_of(IN_PARTS));
+    end_the_wait(&redis, &holder);
     assert_eq!(renew(), Ok(WriteReply::Applied));
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
 
     // Once a retry has got the tombstone, that is final: neither a renewal nor the late response
     // changes it.
-    set_field(&redis, &name(&holder), "response_until", "1");
+    end_the_wait(&redis, &holder);
     let tombstone = stored(&redis);
     assert_eq!(renew(), Ok(WriteReply::Stale));
-    let late = writer(&redis, form).run(complete(&holder, &large(300_000)));
+    let late = writer(&redis, form).run(complete(&holder, &response_of(IN_PARTS)));
     assert_eq!(write_reply(late), Ok(WriteReply::AppliedAsTombstone));
     assert_eq!(stored(&redis), tombstone);
     assert!(
@@ -147,8 +155,8 @@ fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone(form: &Script
 
 fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
-    begin_upload(&redis, form, &holder, &large(300_000));
-    set_field(&redis, &name(&holder), "response_until", "1");
+    begin_upload(&redis, form, &holder, &response_of(IN_PARTS));
+    end_the_wait(&redis, &holder);
     // A Redis that can't write can't make the tombstone final, so the retry waits.
     redis.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
     assert!(matches!(retry(&redis), ClaimReply::InFlight { .. }));
@@ -158,8 +166,8 @@ fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run(form: &
 
 fn a_full_redis_ends_a_cut_off_upload(form: &Scripts) {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
-    begin_upload(&redis, form, &holder, &large(300_000));
-    set_field(&redis, &name(&holder), "response_until", "1");
+    begin_upload(&redis, form, &holder, &response_of(IN_PARTS));
+    end_the_wait(&redis, &holder);
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert_eq!(StoredResponse::decode(&stored(&redis)).unwrap().body, None);
     assert!(
@@ -172,7 +180,7 @@ fn a_full_redis_ends_a_cut_off_upload(form: &Scripts) {
 fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
     let (holder, stranger) = (claim_ref(1, 1), claim_ref(1, 2));
     let write = |size| Write::Complete {
-        response: large(size).into(),
+        response: response_of(size).into(),
         record_ttl: LIFE,
     };
     let fail = Write::Fail {
@@ -184,13 +192,13 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
     // Each row has the write that ends a cut-off upload, and the size of the body that is then
     // stored.
     for (end, size) in [
-        (write(300_000), Some(300_000)),
+        (write(IN_PARTS), Some(IN_PARTS)),
         (write(200_000), Some(200_000)),
         (write(10), Some(10)),
         (fail, None),
     ] {
         let redis = RedisServer::start();
-        begin_upload(&redis, form, &holder, &large(300_000));
+        begin_upload(&redis, form, &holder, &response_of(IN_PARTS));
 
         let mut worker = writer(&redis, form);
         assert_eq!(worker.write(&stranger, end.clone()), Ok(WriteReply::Stale));
@@ -210,7 +218,7 @@ fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
                 .map(<[u8]>::len),
             size
         );
-        assert!(size.is_none_or(|size| stored == large(size)));
+        assert!(size.is_none_or(|size| stored == response_of(size)));
     }
 }
 
@@ -221,7 +229,7 @@ fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step(form: &Script
             let redis = RedisServer::start();
             let mut worker = writer(&redis, form);
             worker.claim(claim(&claim_ref(1, 1))).unwrap();
-            let ticket = worker.submit(complete(&claim_ref(1, 1), &large(2_000_000)));
+            let ticket = worker.submit(complete(&claim_ref(1, 1), &response_of(2_000_000)));
             for _ in 0..step {
                 let replies = worker.send();
                 assert_eq!(worker.receive(&replies), []);
@@ -238,7 +246,7 @@ fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step(form: &Script
                 only(worker.run_all(), ticket),
                 Answer::Write(Ok(WriteReply::Applied))
             );
-            assert!(stored(&redis) == large(2_000_000), "step {step}");
+            assert!(stored(&redis) == response_of(2_000_000), "step {step}");
         }
     }
 }
@@ -246,7 +254,7 @@ fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step(form: &Script
 fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = writer(&redis, form);
-    worker.run(complete(&claim_ref(1, 1), &large(300_000)));
+    worker.run(complete(&claim_ref(1, 1), &response_of(IN_PARTS)));
 
     let mut reader = writer(&redis, form);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
@@ -259,7 +267,7 @@ fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
 
     // Another owner's record replaces the one that is being read.
     redis.command(&["FLUSHALL"]);
-    worker.run(complete(&claim_ref(1, 2), &large(300_000)));
+    worker.run(complete(&claim_ref(1, 2), &response_of(IN_PARTS)));
     assert_eq!(
         claim_reply(only(reader.run_all(), ticket)),
         Err(StoreError::Interrupted)
@@ -271,17 +279,17 @@ fn the_documented_commands_suffice_for_parts() {
     let acl = "ACL SETUSER default reset on nopass ~idem:* +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +ping +echo";
     let redis = RedisServer::start();
     redis.command(&acl.split_whitespace().collect::<Vec<_>>());
-    Worker::of(&redis).run(complete(&claim_ref(1, 1), &large(300_000)));
-    assert!(stored(&redis) == large(300_000));
+    Worker::of(&redis).run(complete(&claim_ref(1, 1), &response_of(IN_PARTS)));
+    assert!(stored(&redis) == response_of(IN_PARTS));
 }
 
 /// The parts come from a temporary copy, which is gone afterwards.
 #[test]
 fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     let redis = RedisServer::start();
-    Worker::of(&redis).run(complete(&claim_ref(1, 1), &large(3_000_000)));
+    Worker::of(&redis).run(complete(&claim_ref(1, 1), &response_of(3_000_000)));
     redis.command(&["CONFIG", "RESETSTAT"]);
-    assert!(stored(&redis) == large(3_000_000));
+    assert!(stored(&redis) == response_of(3_000_000));
     assert!(
         redis
             .command(&["INFO", "commandstats"])
@@ -291,14 +299,14 @@ fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
 
     // A Redis that takes no copy still replays.
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
-    assert!(stored(&redis) == large(3_000_000));
+    assert!(stored(&redis) == response_of(3_000_000));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover() {
     let redis = Replicated::start(&[]).await;
     let (primary, replica) = (redis.primary.blocking(), redis.replica.blocking());
-    Worker::of(primary).run(complete(&claim_ref(1, 1), &large(1_000_000)));
+    Worker::of(primary).run(complete(&claim_ref(1, 1), &response_of(1_000_000)));
 
     // The reader goes on until the primary has made its temporary copy, a second key.
     let mut reader = Worker::of(primary);
@@ -316,7 +324,7 @@ async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover(
     ));
 
     replica.command(&["REPLICAOF", "NO", "ONE"]);
-    assert!(stored(replica) == large(1_000_000));
+    assert!(stored(replica) == response_of(1_000_000));
 }
 
 /// A retry that follows a large completion on the same stream gets the replay, and not "in flight".
@@ -324,11 +332,11 @@ fn a_retry_right_after_the_outcome_is_replayed_on_a_free_path(form: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = writer(&redis, form);
     // A first large response has already gone over this stream.
-    worker.run(complete(&claim_ref(2, 1), &large(100_000)));
+    worker.run(complete(&claim_ref(2, 1), &response_of(100_000)));
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
 
     worker.now = worker.now.after(LEASE);
-    worker.submit(complete(&claim_ref(1, 1), &large(250_000)));
+    worker.submit(complete(&claim_ref(1, 1), &response_of(250_000)));
     let ticket = worker.submit(claim(&claim_ref(1, 9)));
     let (_, answer) = worker
         .run_all()

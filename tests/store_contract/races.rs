@@ -110,7 +110,7 @@ struct Outcome {
 }
 
 /// Probes two keys, now and after all leases have expired.
-fn answers(store: &mut dyn Store, now: Timestamp) -> Vec<Reply> {
+fn probe_both_keys(store: &mut dyn Store, now: Timestamp) -> Vec<Reply> {
     let probe = |now| [1, 2].map(|key| claim(key, 1_000).run(store, now));
     [now, now.after(LEASE)].map(probe).concat()
 }
@@ -135,7 +135,7 @@ fn serial_outcomes(scene: &Scene, first: &Operation, let_in: &[&Operation]) -> V
 
             Outcome {
                 replies,
-                after: answers(&mut store, scene.now),
+                after: probe_both_keys(&mut store, scene.now),
             }
         })
         .collect()
@@ -205,7 +205,7 @@ fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Opt
     }
 
     replies.insert(0, reply);
-    let after = answers(&mut *others.borrow_mut(), now);
+    let after = probe_both_keys(&mut *others.borrow_mut(), now);
     Some(Outcome { replies, after })
 }
 
@@ -299,7 +299,7 @@ fn a_lost_swap_changes_no_reply() {
 
                 let reply = operation.run(&mut worker, scene.now);
                 handle.reset();
-                let after = answers(&mut *others.borrow_mut(), scene.now);
+                let after = probe_both_keys(&mut *others.borrow_mut(), scene.now);
                 let found = Outcome {
                     replies: vec![reply],
                     after,

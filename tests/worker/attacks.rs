@@ -222,7 +222,7 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
 
         // Larger batches would exceed the victim's own share.
         for begin in (0..REQUESTS).step_by(10) {
-            let pairs: Vec<_> = (begin..begin + 10)
+            let duplicates: Vec<_> = (begin..begin + 10)
                 .map(|number| {
                     let (first, outcome) = target.send(&Target::victims(number));
                     assert_eq!(outcome, "forwarded", "{setting:?} {number}");
@@ -234,7 +234,7 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
                 .collect();
 
             target.pass_a_second();
-            for duplicate in pairs {
+            for duplicate in duplicates {
                 assert_eq!(
                     target.proxy.outcome(duplicate),
                     "replayed 201 paid",
@@ -381,7 +381,8 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
             "{early}"
         );
 
-        // No body has ended, so nothing has run. The last key, which was refused, is free.
+        // No body has ended, so nothing has run. Where the keys differ, `a39` was refused, and must
+        // be free.
         target.pass_a_second();
         assert_eq!(target.proxy.executions.len(), 0);
         assert_eq!(

@@ -72,7 +72,7 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
         with_rule(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
     // Envoy's serialization of a map with one entry: the count, both lengths, the name, and the
     // value `a`.
-    let pairs = |name: &str| {
+    let serialized = |name: &str| {
         [
             &[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0][..],
             name.as_bytes(),
@@ -89,9 +89,9 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
     let refused = [
         with_claim(
             Kind::StructValue(object([("a", Kind::StringValue("a".to_owned()))])),
-            pairs("a"),
+            serialized("a"),
         ),
-        with_claim(Kind::ListValue(list), pairs("")),
+        with_claim(Kind::ListValue(list), serialized("")),
         // Accounts 9007199254740992 and …993 round to this double.
         number(FIRST_INEXACT),
         number(-FIRST_INEXACT),

@@ -188,35 +188,38 @@ fn an_owner_that_lost_its_lease_says_so_and_never_overwrites() {
     assert_eq!(slow.count(Counter::StaleWrites), 2);
 }
 
+/// Returns what a request gets if the store answers its claim like this. `answer` is given the
+/// request's own fingerprint.
+fn outcome_after(
+    on_store_error: &str,
+    answer: &dyn Fn(Fingerprint) -> Result<ClaimReply, StoreError>,
+) -> String {
+    let (top, rule) = (
+        json!({"on_store_error": on_store_error}),
+        json!({"on_abandoned": "retain"}),
+    );
+    let configuration = configuration(&top, &rule);
+    let mut proxy = Proxy::with_remote_store(&Memory::default(), &configuration);
+
+    let id = proxy.post("k", "b");
+    let asked = proxy.next_request().unwrap();
+    let Operation::Claim(claim) = &asked.operation else {
+        panic!("{asked:?}")
+    };
+    proxy.answer(asked.ticket, Answer::Claim(answer(claim.terms.fingerprint)));
+
+    // A mismatch makes the filter ask whether this request was redirected before. It was not.
+    if let Some(asked) = proxy.next_request() {
+        proxy.answer(asked.ticket, Answer::Write(Ok(WriteReply::Applied)));
+    }
+    proxy.outcome(id)
+}
+
 #[test]
 fn every_answer_to_a_claim_has_its_reaction() {
     let response = ResponseEncoder::begin(201, [], None)
         .map(ResponseEncoder::finish)
         .unwrap();
-    // Returns what a request gets if the store answers its claim like this. `answer` is given the
-    // request's own fingerprint.
-    let outcome =
-        |on_store_error: &str, answer: &dyn Fn(Fingerprint) -> Result<ClaimReply, StoreError>| {
-            let (top, rule) = (
-                json!({"on_store_error": on_store_error}),
-                json!({"on_abandoned": "retain"}),
-            );
-            let configuration = configuration(&top, &rule);
-            let mut proxy = Proxy::with_remote_store(&Memory::default(), &configuration);
-
-            let id = proxy.post("k", "b");
-            let asked = proxy.next_request().unwrap();
-            let Operation::Claim(claim) = &asked.operation else {
-                panic!("{asked:?}")
-            };
-            proxy.answer(asked.ticket, Answer::Claim(answer(claim.terms.fingerprint)));
-
-            // A mismatch makes the filter ask whether a redirect led to this request. None did.
-            if let Some(asked) = proxy.next_request() {
-                proxy.answer(asked.ticket, Answer::Write(Ok(WriteReply::Applied)));
-            }
-            proxy.outcome(id)
-        };
 
     let other = Fingerprint::from_bytes([0; 32]);
     let (elapsed, remaining) = (Duration::ZERO, SECOND);
@@ -228,7 +231,7 @@ fn every_answer_to_a_claim_has_its_reaction() {
     };
 
     for on_store_error in ["deny", "allow"] {
-        let outcome = |answer: &dyn Fn(Fingerprint) -> _| outcome(on_store_error, answer);
+        let outcome = |answer: &dyn Fn(Fingerprint) -> _| outcome_after(on_store_error, answer);
         assert_eq!(
             outcome(&|_| Ok(ClaimReply::Claimed { attempt: 1 })),
             "forwarded"

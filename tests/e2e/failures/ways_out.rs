@@ -190,24 +190,25 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
         .with_origin()
         .await;
 
-    let mut wrong = vec![];
-    let mut judge =
-        |what: String, answers: [Option<Response>; 2], runs: usize, expected: Outcome| {
-            let is_right = match (expected, &answers) {
-                (Once, [Some(first), Some(again)]) => first.ran() && again.is_replay() && runs == 1,
-                (Never, _) => runs == 0,
-                (Uncovered, _) => runs == 2,
-                _ => false,
-            };
-            if !is_right {
-                let shown =
-                    answers.map(|answer| answer.map(|answer| (answer.kind(), answer.is_replay())));
-                wrong.push(format!(
-                    "{what}: ran {runs} times, {shown:?}, expected {expected:?}"
-                ));
-            }
-        };
+    let mut wrong = send_each_request_twice(&envoy, &origin).await;
+    wrong.extend(send_each_raw_head_twice(&envoy, &origin).await);
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
+    // Control: a clearly different path is not covered.
+    let key = unique_key();
+    for _ in 0..2 {
+        assert!(
+            ask(&envoy, Protocol::Http1, &post("/pay/charges/1").key(&key))
+                .await
+                .ran()
+        );
+    }
+    assert_eq!(origin.executions_of(&key), 2);
+}
+
+/// Sends the cases of [`requests`] over both protocols, and describes those that went wrong.
+async fn send_each_request_twice(envoy: &Envoy, origin: &Origin) -> Vec<String> {
+    let mut wrong = Vec::new();
     for proto in Protocol::BOTH {
         for (request, expected) in requests() {
             // Count all requests, because an attack may change any header, including the key.
@@ -224,19 +225,24 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
                 .iter()
                 .map(|(name, value)| format!("{}: {}", name.escape_ascii(), value.escape_ascii()))
                 .collect();
-            judge(
-                format!(
+            wrong.extend(deviation(
+                &format!(
                     "{proto:?} {} {} {} {lines:?}",
                     request.method, request.authority, request.path
                 ),
                 answers,
                 runs,
                 expected,
-            );
+            ));
         }
     }
 
-    // These heads are written by hand, because the client would not send them.
+    wrong
+}
+
+/// The same for the cases of [`HTTP1`], which are written to the socket as they are.
+async fn send_each_raw_head_twice(envoy: &Envoy, origin: &Origin) -> Vec<String> {
+    let mut wrong = Vec::new();
     for (head, expected) in HTTP1 {
         let before = origin.requests().len();
         let key = unique_key();
@@ -252,24 +258,37 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
             *answer = client.read_response().await.ok();
         }
 
-        judge(
-            format!("{head:?}"),
+        wrong.extend(deviation(
+            &format!("{head:?}"),
             answers,
             origin.requests().len() - before,
             *expected,
-        );
+        ));
     }
 
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    wrong
+}
 
-    // Control: a clearly different path is not covered.
-    let key = unique_key();
-    for _ in 0..2 {
-        assert!(
-            ask(&envoy, Protocol::Http1, &post("/pay/charges/1").key(&key))
-                .await
-                .ran()
-        );
+/// Describes the case `what`, unless its two answers and its runs are the expected outcome. An
+/// answer is `None` if the connection failed.
+fn deviation(
+    what: &str,
+    answers: [Option<Response>; 2],
+    runs: usize,
+    expected: Outcome,
+) -> Option<String> {
+    let is_right = match (expected, &answers) {
+        (Once, [Some(first), Some(again)]) => first.ran() && again.is_replay() && runs == 1,
+        (Never, _) => runs == 0,
+        (Uncovered, _) => runs == 2,
+        _ => false,
+    };
+    if is_right {
+        return None;
     }
-    assert_eq!(origin.executions_of(&key), 2);
+
+    let shown = answers.map(|answer| answer.map(|answer| (answer.kind(), answer.is_replay())));
+    Some(format!(
+        "{what}: ran {runs} times, {shown:?}, expected {expected:?}"
+    ))
 }

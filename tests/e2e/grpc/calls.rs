@@ -8,6 +8,10 @@ use serde_json::json;
 use testkit::grpc::{call, field, frame, new_call, refusal};
 use testkit::*;
 
+// gRPC's status codes.
+const NOT_FOUND: u32 = 5;
+const UNIMPLEMENTED: u32 = 12;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_unary_calls_run() {
     assert_only_unary_calls_run(BodyWay::Envoy).await;
@@ -16,8 +20,8 @@ async fn only_unary_calls_run() {
 /// Sends three streaming calls, which are refused, and then a unary one, which runs once.
 async fn assert_only_unary_calls_run(way: BodyWay) {
     let origin = Origin::start().await;
-    // The service answers every call with gRPC's status 5, NOT_FOUND.
-    origin.respond("/", Reply::trailers_only(5, "no such account"));
+    // The service answers every call with an error that the filter keeps.
+    origin.respond("/", Reply::trailers_only(NOT_FOUND, "no such account"));
     let rules = [
         rule_for(
             "open",
@@ -64,10 +68,9 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
         ("/pay", [&one, &one], true, "second message"),
     ] {
         let answer = send(&new_call(path).1, &parts, end).await;
-        // Status 12 is UNIMPLEMENTED.
         assert_eq!(
             answer.grpc_kind(),
-            refusal(12, "grpc-not-protected"),
+            refusal(UNIMPLEMENTED, "grpc-not-protected"),
             "{cause}"
         );
         assert!(
@@ -85,7 +88,7 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
     let first = send(&request, &[&request.body[..3], &request.body[3..]], true).await;
     let retry = call(&envoy, &request).await;
     assert!(
-        first.grpc_status() == Some(5) && retry.replays_call(&first),
+        first.grpc_status() == Some(NOT_FOUND) && retry.replays_call(&first),
         "{first:?}, then {retry:?}"
     );
     assert_eq!(

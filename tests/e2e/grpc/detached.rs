@@ -1,7 +1,6 @@
 //! Detached gRPC calls and responses with trailers, through the execution listener and directly.
 //!
 //! `kind.of(request)` picks one of these two ways by the request's host. `origin` is the service.
-//! gRPC's statuses here are 0 `OK`, 5 `NOT_FOUND`, 9 `FAILED_PRECONDITION` and 14 `UNAVAILABLE`.
 
 use serde_json::{Value, json};
 
@@ -9,6 +8,12 @@ use crate::execution::detached::{Kind, detached_plugin, with_direct_rule};
 use testkit::envoy::config::cluster;
 use testkit::grpc::{assert_replayed, call, call_until_decided, field, new_call, refusal};
 use testkit::*;
+
+// gRPC's status codes.
+const OK: u32 = 0;
+const NOT_FOUND: u32 = 5;
+const FAILED_PRECONDITION: u32 = 9;
+const UNAVAILABLE: u32 = 14;
 
 /// A detached rule of each kind. In front of them are their twins for `/slow`, which time out after
 /// a second.
@@ -86,10 +91,10 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
     // get.
     #[rustfmt::skip]
     let cases = [
-        ("/small", Reply::grpc_ok("paid").trailer("x-sum", "1"), Some(0), vec![b"paid".as_slice()]),
-        ("/large", Reply::grpc_ok(&large).trailer("x-sum", "1"), Some(0), vec![&large]),
-        ("/head", Reply::trailers_only(5, "no such account").header("x-sum", "1"), Some(5), vec![]),
-        ("/empty", Reply::grpc().grpc_status(9).trailer("x-sum", "1"), Some(9), vec![]),
+        ("/small", Reply::grpc_ok("paid").trailer("x-sum", "1"), Some(OK), vec![b"paid".as_slice()]),
+        ("/large", Reply::grpc_ok(&large).trailer("x-sum", "1"), Some(OK), vec![&large]),
+        ("/head", Reply::trailers_only(NOT_FOUND, "no such account").header("x-sum", "1"), Some(NOT_FOUND), vec![]),
+        ("/empty", Reply::grpc().grpc_status(FAILED_PRECONDITION).trailer("x-sum", "1"), Some(FAILED_PRECONDITION), vec![]),
     ];
     for (path, reply, code, messages) in cases {
         origin.respond(path, reply);
@@ -151,7 +156,7 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
 
     assert_eq!(
         call(envoy, &request).await.grpc_kind(),
-        refusal(14, "in-flight"),
+        refusal(UNAVAILABLE, "in-flight"),
         "{kind:?}"
     );
 
@@ -163,7 +168,7 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
             replay.messages().len(),
             replay.is_replay()
         ),
-        (Some(0), 1, true),
+        (Some(OK), 1, true),
         "{replay:?}"
     );
     assert_eq!(origin.executions_of(&key), 1, "{kind:?}");
@@ -188,7 +193,7 @@ async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origi
     for _ in 0..2 {
         assert_eq!(
             call(envoy, &request).await.grpc_status(),
-            Some(14),
+            Some(UNAVAILABLE),
             "{kind:?}"
         );
     }
@@ -204,7 +209,7 @@ async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origi
         ("/cut", Reply::grpc().message("paid").abort()),
         // A detached execution takes an answer of at most 32 MiB.
         ("/huge", Reply::grpc_ok(vec![0; 33 << 20])),
-        ("/busy", Reply::trailers_only(14, "busy")),
+        ("/busy", Reply::trailers_only(UNAVAILABLE, "busy")),
         // A cluster without HTTP/2 loses the trailers.
         ("/http1", Reply::grpc_ok("paid")),
     ] {
@@ -213,12 +218,12 @@ async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origi
 
         let first = call(envoy, &request).await;
         assert!(
-            first.grpc_status().is_some_and(|code| code != 0),
+            first.grpc_status().is_some_and(|code| code != OK),
             "{kind:?} {path}: {first:?}"
         );
         assert_eq!(
             call(envoy, &request).await.grpc_kind(),
-            refusal(9, "failed"),
+            refusal(FAILED_PRECONDITION, "failed"),
             "{kind:?} {path}"
         );
         assert_eq!(origin.executions_of(&key), 1, "{kind:?} {path}");
@@ -233,7 +238,7 @@ async fn time_runs_out(envoy: &Envoy, origin: &Origin, kind: Kind) {
         let answer = call(envoy, &request).await;
         assert_eq!(
             answer.grpc_kind(),
-            refusal(9, "failed"),
+            refusal(FAILED_PRECONDITION, "failed"),
             "{kind:?}: {answer:?}"
         );
     }

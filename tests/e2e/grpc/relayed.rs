@@ -1,7 +1,7 @@
 //! Envoy's words for a call that it never sent free a key only if a proxy says them, and not a handler.
 //!
-//! The words are "no healthy upstream", with status 14 (UNAVAILABLE). A handler may pass them on
-//! from a call of its own after it has done its work. A failed key is refused with status 9.
+//! The words are "no healthy upstream". A handler may pass them on from a call of its own, after it
+//! has done its work.
 
 use serde_json::json;
 
@@ -10,11 +10,15 @@ use testkit::envoy::config::cluster;
 use testkit::grpc::{call, new_call, refusal};
 use testkit::*;
 
+// gRPC's status codes.
+const FAILED_PRECONDITION: u32 = 9;
+const UNAVAILABLE: u32 = 14;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     let origin = Origin::start().await;
     // The service says those words on every path. On `/named`, it also names its server.
-    let relayed = Reply::trailers_only(14, "no healthy upstream");
+    let relayed = Reply::trailers_only(UNAVAILABLE, "no healthy upstream");
     origin
         .respond("/", relayed.clone())
         .respond("/named", relayed.header("server", "Kestrel"));
@@ -57,12 +61,12 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     for kind in [Some(Kind::Listener), Some(Kind::Direct), None] {
         // Each row has a path, what the retry gets, and how often the service runs.
         for (path, retried, runs) in [
-            ("/pay", refusal(9, "failed"), 1),
-            ("/named", refusal(9, "failed"), 1),
-            ("/sidecar/pay", refusal(9, "failed"), 1),
+            ("/pay", refusal(FAILED_PRECONDITION, "failed"), 1),
+            ("/named", refusal(FAILED_PRECONDITION, "failed"), 1),
+            ("/sidecar/pay", refusal(FAILED_PRECONDITION, "failed"), 1),
             // Only here the sidecar itself says the words. The key is free, so the retry gets them
             // again.
-            ("/sidecar/down", (Some(14), None), 0),
+            ("/sidecar/down", (Some(UNAVAILABLE), None), 0),
         ] {
             let (key, request) = new_call(path);
             let request = kind.map_or_else(

@@ -100,16 +100,21 @@ fn value_of(scrape: &str, series: &str) -> Option<f64> {
     line.rsplit_once(' ')?.1.parse().ok()
 }
 
+/// The names of the records in Redis.
+async fn record_names(redis: &Redis) -> BTreeSet<String> {
+    let reply = redis.command("KEYS idem:[0-9a-f]*").await;
+    reply
+        .lines()
+        .filter(|line| line.starts_with("idem:"))
+        .map(str::to_owned)
+        .collect()
+}
+
 /// Waits for `in_flight` records beside the `known` ones, and ends their leases, as if their worker
 /// had died long ago. Returns the names of all records.
 async fn abandon(redis: &Redis, in_flight: usize, known: &BTreeSet<String>) -> BTreeSet<String> {
     let keys = poll_until(PATIENCE, "the claims in Redis", async || {
-        let reply = redis.command("KEYS idem:[0-9a-f]*").await;
-        let keys: BTreeSet<String> = reply
-            .lines()
-            .filter(|line| line.starts_with("idem:"))
-            .map(str::to_owned)
-            .collect();
+        let keys = record_names(redis).await;
         (keys.len() == known.len() + in_flight).then_some(keys)
     })
     .await;
@@ -324,12 +329,7 @@ mod wasm_only {
         // others.
         let barrier = Barrier::new();
         origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
-        let reply = redis.command("KEYS idem:[0-9a-f]*").await;
-        let known: BTreeSet<String> = reply
-            .lines()
-            .filter(|line| line.starts_with("idem:"))
-            .map(str::to_owned)
-            .collect();
+        let known = record_names(&redis).await;
         let (lost, held) = (unique_key(), [unique_key(), unique_key()]);
         let addr = envoy.addr();
         let start = |key: &str| tokio::spawn(burst(addr, Protocol::Http1, vec![pay("/held", key)]));
@@ -466,7 +466,14 @@ mod wasm_only {
         }
         assert!(left.is_empty(), "the dashboard has no {left:?}");
 
-        // Prometheus itself can scrape it, and finds there what the upstream saw.
+        assert_live_scrape_counts(&prometheus, forwarded).await;
+        assert_alert_rules_are_healthy(&prometheus).await;
+        assert_scrape_has_what_is_queried(&prometheus, &queries, &at_end).await;
+        assert_scrape_declares_each_metric(&at_end);
+    }
+
+    /// Prometheus itself can scrape the Envoy, and finds there as many executions as the service saw.
+    async fn assert_live_scrape_counts(prometheus: &Prometheus, forwarded: usize) {
         poll_until(PATIENCE, "a live scrape", async || {
             let up = prometheus
                 .query(
@@ -481,8 +488,10 @@ mod wasm_only {
             .query("idempotency_executed{job=\"live\"}", None)
             .await;
         assert_eq!(live[0].1, forwarded as f64);
+    }
 
-        // Each alert is evaluated without an error.
+    /// Each alert is evaluated without an error. The floor of 18 only shows that they were loaded.
+    async fn assert_alert_rules_are_healthy(prometheus: &Prometheus) {
         poll_until(PATIENCE, "all alert rules evaluated", async || {
             let data = prometheus.get("/api/v1/rules").await;
             let rules = data["groups"][0]["rules"].as_array().unwrap().clone();
@@ -494,9 +503,15 @@ mod wasm_only {
             (rules.len() >= 18 && rules.iter().all(|rule| rule["health"] == "ok")).then_some(())
         })
         .await;
+    }
 
-        // The scrape has every metric that the dashboard, the alerts and the filter use.
-        let scraped = names_scraped(&at_end);
+    /// The scrape has every metric that the dashboard's queries and the alerts use.
+    async fn assert_scrape_has_what_is_queried(
+        prometheus: &Prometheus,
+        queries: &[(String, String, String)],
+        scrape: &str,
+    ) {
+        let scraped = names_scraped(scrape);
         let mut asked: BTreeSet<String> = queries
             .iter()
             .flat_map(|(_, _, expr)| names_in(expr))
@@ -515,12 +530,14 @@ mod wasm_only {
             absent.is_empty(),
             "not in Envoy's /stats/prometheus: {absent:?}"
         );
+    }
 
-        // The scrape declares each metric of the filter with its type.
+    /// The scrape declares each metric of the filter with its type.
+    fn assert_scrape_declares_each_metric(scrape: &str) {
         let types = |kind: &str, names: Vec<&'static str>| {
             for name in names {
                 let line = format!("# TYPE idempotency_{} {kind}\n", name.replace('.', "_"));
-                assert!(at_end.contains(&line), "{line}");
+                assert!(scrape.contains(&line), "{line}");
             }
         };
         types(

@@ -109,7 +109,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     let key = unique_key();
     assert_eq!(pay(&key).await.status, 200);
     // The trace ID is the second part of `traceparent`.
-    let traced = origin.requests()[0]
+    let first_trace = origin.requests()[0]
         .header("traceparent")
         .unwrap()
         .split('-')
@@ -132,12 +132,15 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         },
     )
     .await;
-    assert_eq!(tag(&replay, "idempotency.first_trace"), Some(&*traced));
-    for (span, trace) in [(&replay, &*traced), (&first, "")] {
+    assert_eq!(tag(&replay, "idempotency.first_trace"), Some(&*first_trace));
+    for (span, trace) in [(&replay, &*first_trace), (&first, "")] {
         let link = format!("https://traces.example.com/trace/{trace}");
         assert_eq!(tag(span, "idempotency.first_trace_url"), Some(&*link));
     }
-    assert_ne!(idempotency::request::key::hex(&replay.trace_id), traced);
+    assert_ne!(
+        idempotency::request::key::hex(&replay.trace_id),
+        first_trace
+    );
     assert!(
         tag(&replay, "idempotency.age")
             .unwrap()
@@ -148,7 +151,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
 
     // The audit trail reaches the collector and the file, which has a line for each of the 7
     // requests.
-    let entry = |outcome: &'static str| {
+    let collector_has = |outcome: &'static str| {
         let collector = &collector;
         async move || {
             texts(collector, "/v1/logs")
@@ -157,7 +160,12 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
                 .then_some(())
         }
     };
-    poll_until(PATIENCE, "the audit trail", entry("replayed rule=payments")).await;
+    poll_until(
+        PATIENCE,
+        "the audit trail",
+        collector_has("replayed rule=payments"),
+    )
+    .await;
     let written = poll_until(PATIENCE, "the audit trail's file", async || {
         std::fs::read_to_string(trail.path())
             .ok()
@@ -176,7 +184,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     };
     assert_eq!(
         [&of("executed")["trace"], &of("replayed")["first_trace"]],
-        [&json!(traced); 2]
+        [&json!(first_trace); 2]
     );
     // The record and the caller appear as short IDs, and nothing secret appears.
     assert_eq!(
@@ -191,7 +199,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     }
 
     // Each fault lasts until an export has met it. A request that waited for the collector would take 30 s.
-    let hurry = async |until: &str| {
+    let pay_quickly_until = async |until: &str| {
         let stat = format!("cluster.otel-collector.{until}");
         let before = envoy.stat(&stat).await;
         poll_until(PATIENCE, until, async || {
@@ -212,11 +220,11 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         "/v1",
         Behaviour::Respond(Reply::status(200).after(Duration::from_secs(30))),
     );
-    hurry("upstream_rq_total").await;
+    pay_quickly_until("upstream_rq_total").await;
     collector.on("/v1", Behaviour::Respond(Reply::status(503)));
-    hurry("upstream_rq_503").await;
+    pay_quickly_until("upstream_rq_503").await;
     collector.stop().await;
-    hurry("upstream_cx_connect_fail").await;
+    pay_quickly_until("upstream_cx_connect_fail").await;
 
     // When it is back, it gets the trail again.
     let back = Origin::start_at(collector.addr()).await;

@@ -129,8 +129,8 @@ pub async fn only_a_status_says_that_a_call_was_not_processed(envoy: &Envoy, ori
     for (status, expected) in [(529, (200, 2)), (500, (424, 1))] {
         let key = unique_key();
         let call = Request::post(PATH).key(&key).json(&json!({"model": "any"}));
-        let refusal = Reply::status(status).header("x-should-retry", "true");
-        origin.on(PATH, Behaviour::Sequence(vec![refusal, Reply::ok("{}")]));
+        let error = Reply::status(status).header("x-should-retry", "true");
+        origin.on(PATH, Behaviour::Sequence(vec![error, Reply::ok("{}")]));
         assert_eq!(ask(envoy, Protocol::Http1, &call).await.status, status);
         let retry = ask(envoy, Protocol::Http1, &call).await;
         assert_eq!(

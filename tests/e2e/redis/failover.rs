@@ -96,6 +96,22 @@ async fn states(redis: &Redis) -> String {
     redis.command(&format!("EVAL \"{script}\" 0")).await
 }
 
+/// The name of the one key that Redis has.
+async fn only_key(redis: &Redis) -> String {
+    // The raw reply has a line for the number of names, one for the name's length, and the name.
+    let reply = redis.command("KEYS *").await;
+    reply.lines().nth(2).unwrap().trim().to_owned()
+}
+
+/// The bytes that Redis counts against `maxmemory`.
+async fn used_memory(redis: &Redis) -> u64 {
+    let info = redis.command("INFO memory").await;
+    let bytes = info
+        .lines()
+        .find_map(|line| line.strip_prefix("used_memory:"));
+    bytes.unwrap().trim().parse().unwrap()
+}
+
 /// Replicated records survive a failover.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_that_loses_nothing_changes_nothing() {
@@ -247,15 +263,7 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
 
     pair.stop_replication().await;
     let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
-    let name = pair
-        .primary
-        .command("KEYS *")
-        .await
-        .lines()
-        .nth(2)
-        .unwrap()
-        .trim()
-        .to_owned();
+    let name = only_key(&pair.primary).await;
     assert!(name.starts_with("idem:"), "{name}");
 
     // The promoted replica has never seen the claim. The record appears with the next renewal.
@@ -369,23 +377,9 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         redis.command("FLUSHDB").await;
 
         let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
-        let name = redis
-            .command("KEYS *")
-            .await
-            .lines()
-            .nth(2)
-            .unwrap()
-            .trim()
-            .to_owned();
+        let name = only_key(&redis).await;
 
-        let used = redis.command("INFO memory").await;
-        let used: u64 = used
-            .lines()
-            .find_map(|line| line.strip_prefix("used_memory:"))
-            .unwrap()
-            .trim()
-            .parse()
-            .unwrap();
+        let used = used_memory(&redis).await;
 
         // Redis gets 500 kB more than it uses, and is filled until it refuses or has evicted the
         // claim.

@@ -133,7 +133,7 @@ mod wasm_only {
     /// All servers are in Envoy's cluster, and the health check lets only the primary in.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_sentinel_failover_is_followed() {
-        let own = [
+        let arguments = [
             "--min-replicas-to-write",
             "1",
             "--min-replicas-max-lag",
@@ -141,9 +141,10 @@ mod wasm_only {
             "--repl-diskless-sync-delay",
             "0",
         ];
-        let mut old = Redis::start_with(&own).await;
+        let mut old = Redis::start_with(&arguments).await;
         let of = format!("127.0.0.1 {}", old.addr().port());
-        let replica = async || Redis::start_with(&[&own[..], &["--replicaof", &of]].concat()).await;
+        let replica =
+            async || Redis::start_with(&[&arguments[..], &["--replicaof", &of]].concat()).await;
         let (one, two) = tokio::join!(replica(), replica());
         old.wait_reply("INFO replication", "min_slaves_good_slaves:2")
             .await;

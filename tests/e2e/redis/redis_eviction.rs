@@ -8,7 +8,7 @@ use serde_json::json;
 use testkit::*;
 
 /// The warning about a Redis that evicts.
-const TOLD: &str = "Redis: it evicts records when its memory is full";
+const EVICTION_WARNING: &str = "Redis: it evicts records when its memory is full";
 
 /// Starts the service and an Envoy on `redis`, with a timeout that only a hung store reaches.
 async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
@@ -40,10 +40,13 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     envoy.wait_metric("redis.evicting", 1, PATIENCE).await;
     // This Redis has no append-only file either, which the same check finds.
     envoy.wait_metric("redis.without_aof", 1, PATIENCE).await;
-    envoy.wait_log(TOLD, PATIENCE).await;
+    envoy.wait_log(EVICTION_WARNING, PATIENCE).await;
 
     let log = envoy.log_text();
-    let line = log.lines().find(|line| line.contains(TOLD)).unwrap();
+    let line = log
+        .lines()
+        .find(|line| line.contains(EVICTION_WARNING))
+        .unwrap();
     assert!(line.contains("[warning]"), "{line}");
     assert!(line.contains("maxmemory-policy allkeys-lru"), "{line}");
     assert!(line.contains("set maxmemory-policy noeviction"), "{line}");
@@ -123,7 +126,10 @@ mod wasm_only {
             envoy.metric("redis.evicting").await,
             envoy.metric("store_errors").await,
         );
-        assert_eq!((counts, envoy.log_contains(TOLD)), ((0, 0), false));
+        assert_eq!(
+            (counts, envoy.log_contains(EVICTION_WARNING)),
+            ((0, 0), false)
+        );
 
         // Without the ACL, the check succeeds. The gauge then survives a Redis outage.
         redis.restart().await;

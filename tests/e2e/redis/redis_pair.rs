@@ -16,7 +16,7 @@ const RACERS: usize = 20;
 
 /// Asserts that a misconfigured link refuses in time, executes nothing, and logs one of `says`. The
 /// filter's store is `cluster`, and `change` edits each part of the link by its name.
-async fn is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value)) {
+async fn assert_mistake_is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value)) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = plugin_with(json!({}));
     plugin["store"] = json!({"redis": {"cluster": cluster, "timeout": "500ms"}});
@@ -60,16 +60,16 @@ mod wasm_only {
             "a reply on the stream to Redis was not the expected one",
         ];
         tokio::join!(
-            is_named(
+            assert_mistake_is_named(
                 "no-such-cluster",
                 &["Envoy has no cluster of the name in store.redis.cluster"],
                 |_, _| ()
             ),
             // The store names the service's cluster, or Redis's own in place of the link.
-            is_named("origin", &WRONG_WAY, |_, _| ()),
-            is_named("redis", &WRONG_WAY, |_, _| ()),
+            assert_mistake_is_named("origin", &WRONG_WAY, |_, _| ()),
+            assert_mistake_is_named("redis", &WRONG_WAY, |_, _| ()),
             // The link lacks its framing filter.
-            is_named("redis-link", &WRONG_WAY, |name, part| {
+            assert_mistake_is_named("redis-link", &WRONG_WAY, |name, part| {
                 if name == "link_cluster" {
                     let filters = part
                         .pointer_mut(FILTERS)
@@ -79,7 +79,7 @@ mod wasm_only {
                 }
             }),
             // The link lacks its TCP upstream.
-            is_named("redis-link", &WRONG_WAY, |name, part| {
+            assert_mistake_is_named("redis-link", &WRONG_WAY, |name, part| {
                 if name == "link_cluster" {
                     assert!(
                         part.as_object_mut()

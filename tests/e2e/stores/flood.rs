@@ -29,7 +29,7 @@ async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
     let connections = keys
         .chunks(keys.len().div_ceil(CONNECTIONS))
         .map(async |keys| {
-            let (mut client, mut fine) = (H1::connect(addr).await.unwrap(), 0);
+            let (mut client, mut served) = (H1::connect(addr).await.unwrap(), 0);
             for keys in keys.chunks(PIPELINED) {
                 let requests: Vec<_> = keys
                     .iter()
@@ -41,10 +41,10 @@ async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
                         .await
                         .unwrap()
                         .unwrap();
-                    fine += u64::from(answer.status == 200 && answer.body == BODY.as_bytes());
+                    served += u64::from(answer.status == 200 && answer.body == BODY.as_bytes());
                 }
             }
-            fine
+            served
         });
 
     (
@@ -105,9 +105,9 @@ mod longest {
         let mut sent = 0;
         let mut memory = Vec::new();
         for (number, (name, count)) in PARTS.into_iter().enumerate() {
-            let (fine, took) = flood(envoy.addr(), ["a", "b", "c"][number], count).await;
+            let (served, took) = flood(envoy.addr(), ["a", "b", "c"][number], count).await;
             assert_eq!(
-                fine, count,
+                served, count,
                 "{name}: every request is answered by the upstream"
             );
             sent += count;

@@ -28,9 +28,9 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
     let conflicts = envoy.metric("conflicts").await;
 
     // Over HTTP/2, all keys share `times` connections. Over HTTP/1.1, each request has its own.
-    let shared = if proto == Protocol::Http2 { times } else { 0 };
+    let connections = if proto == Protocol::Http2 { times } else { 0 };
     let shared =
-        all_at_once((0..shared).map(async |_| H2::connect(envoy.addr()).await.unwrap())).await;
+        all_at_once((0..connections).map(async |_| H2::connect(envoy.addr()).await.unwrap())).await;
     for key in &keys {
         for nth in 0..times {
             let client = match shared.get(nth) {
@@ -121,6 +121,9 @@ mod wasm_only {
     /// Starting empty would run live keys again.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
+        const RUNS: bool = false;
+        const REPLAYED: bool = true;
+
         let (mut envoy, origin) = Envoy::builder()
             .plugin(with_store(json!({"max_records": 1000})))
             .with_origin()
@@ -138,7 +141,7 @@ mod wasm_only {
                 );
             }
         };
-        pay(&envoy, false, 1).await;
+        pay(&envoy, RUNS, 1).await;
 
         // Another `max_records` is refused, and the old configuration goes on.
         let why = envoy
@@ -149,7 +152,7 @@ mod wasm_only {
             assert!(why.contains(part), "{part:?} is not in {why}");
         }
         assert_eq!(envoy.stat("listener_manager.lds.update_rejected").await, 1);
-        pay(&envoy, true, 1).await;
+        pay(&envoy, REPLAYED, 1).await;
 
         // These settings do not affect the geometry.
         let other_bounds =
@@ -158,7 +161,7 @@ mod wasm_only {
             .reload_listener(with_store(other_bounds))
             .await
             .unwrap();
-        pay(&envoy, true, 1).await;
+        pay(&envoy, REPLAYED, 1).await;
 
         // A new namespace is a new, empty table, so both payments run again.
         envoy
@@ -167,15 +170,15 @@ mod wasm_only {
             ))
             .await
             .unwrap();
-        pay(&envoy, false, 2).await;
-        pay(&envoy, true, 2).await;
+        pay(&envoy, RUNS, 2).await;
+        pay(&envoy, REPLAYED, 2).await;
 
         // The original table still exists.
         envoy
             .reload_listener(with_store(json!({"max_records": 1000})))
             .await
             .unwrap();
-        pay(&envoy, true, 2).await;
+        pay(&envoy, REPLAYED, 2).await;
     }
 
     /// Four more listeners run in the main one's VM. One has another plugin name, and one another

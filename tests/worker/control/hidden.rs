@@ -19,11 +19,11 @@ fn assert_hidden(setup: &mut Setup, request: Request, control: &str) {
     // A Redis that is down delays the claim and the final write.
     setup.redis.pass(&mut setup.proxy, SECOND * 3);
     // A detached request reaches the service as a callout.
-    let is_forwarded = match setup.proxy.host().callouts.first() {
+    let has_header = match setup.proxy.host().callouts.first() {
         Some(callout) => callout.lines.first(CONTROL).is_some(),
         None => setup.proxy.forwarded[&id].line(CONTROL).is_some(),
     };
-    assert!(!is_forwarded, "{}", setup.name);
+    assert!(!has_header, "{}", setup.name);
     setup.respond(id, 201, &[(CONTROL, control), (CONTROL, "a=1")], "it");
     setup.redis.pass(&mut setup.proxy, SECOND * 3);
     let response = &setup.proxy.received[&id];
