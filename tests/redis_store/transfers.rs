@@ -1,9 +1,9 @@
 //! A large response goes to Redis and back in parts, after the fact that its request has run.
 //!
 //! The first step completes the record with a tombstone: the response without its body. The parts
-//! follow, in fields named `part…`, and retries wait for them until `response_until`. `claim_ref(1,
-//! 2)` is the claim of owner 2 on key 1. A `form` is the set of scripts for hashes, or for compact
-//! records.
+//! follow, in fields named `part…`, and retries wait for them until `response_until`.
+//! `claim_ref(1, 2)` is the claim of owner 2 on key 1. A `form` is the set of scripts for hashes,
+//! or for compact records.
 
 use idempotency::record::Reason;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};

@@ -1,9 +1,10 @@
 //! What a request gets for each state of its record, and how a claim is kept alive.
 //!
-//! A `Proxy` is a simulated worker with one rule for each POST, and a lease of 60 s. `post("k",
-//! "b")` sends the key `k` with the body `b`. `execute` does the same and lets the service answer,
-//! and `retry(body)` sends the key `k` again and returns its outcome. `crash` loses a worker, and
-//! returns the next one on the same store. A remote store answers only when the test lets it.
+//! A `Proxy` is a simulated worker with one rule for each POST, and a lease of 60 s.
+//! `post("k", "b")` sends the key `k` with the body `b`. `execute` does the same and lets the
+//! service answer, and `retry(body)` sends the key `k` again and returns its outcome. `crash` loses
+//! a worker, and returns the next one on the same store. A remote store answers only when the test
+//! lets it.
 
 use std::time::Duration;
 
