@@ -1,5 +1,9 @@
-//! What a request costs in host calls. Each call that returns bytes makes Envoy enter the module once more for memory, which costs as much
-//! as ten calls that return none.
+//! What a request costs in host calls, which are the filter's calls into Envoy. Each call that
+//! returns bytes makes Envoy enter the module once more for memory, which costs as much as ten
+//! calls that return none.
+//!
+//! A `Proxy` simulates one Envoy worker, and counts them. A cost is the pair of all calls and those
+//! that return bytes. The numbers are measured, and pinned so that no new call goes unnoticed.
 
 use serde_json::json;
 use simulation::proxy::{Proxy, Request, grpc_frame};
@@ -10,6 +14,8 @@ use crate::redis::on_redis;
 #[test]
 fn each_kind_of_request_makes_exactly_these_host_calls() {
     let mut proxy = with_rule(json!({"match": {"methods": ["POST"], "path": {"prefix": "/pay"}}}));
+    // This runs the key `k`, which is replayed below, and pays the costs that a worker has only
+    // once.
     proxy.execute(200, "warm");
 
     let mut cost =
@@ -54,6 +60,8 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
     );
 }
 
+/// A gRPC call has the five calls that return bytes of any first execution, and one for its
+/// trailers.
 #[test]
 fn a_call_that_succeeds_reads_only_its_trailers_more_than_a_request() {
     let mut proxy = with_rule(json!({"grpc": "protect"}));
@@ -98,7 +106,8 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
     );
 }
 
-/// Counts host calls, and those that returned bytes. `serve` simulates Redis.
+/// Sends a request, and returns its cost. The service answers with `status`, which is `None` for a
+/// replay. `serve` lets Redis answer, if that is the store.
 fn cost(
     proxy: &mut Proxy,
     request: &Request,

@@ -1,4 +1,12 @@
 //! Detached execution: the worker sends the request itself, and the exchange outlives its client.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. The worker's own request is a *callout*, which waits in `host().callouts` until the
+//! test answers it. Meanwhile the client's outcome is `held`, so a retry that is `held` runs again.
+//! `retry(body)` sends a payment with the key `k`. The rule has a lease of 3 s and an
+//! `execute_timeout` of 10 s. `host().refused` lists the calls into Envoy that fail. A remote store
+//! acts only in `answer_from` (one operation), `serve_from` (all) and `claim_from` (a payment with
+//! the key `k`, and its claim).
 
 use idempotency::http::header_names::{COPIES, ROUTE_ID_HEADER};
 use idempotency::metrics::{Counter, Gauge};
@@ -10,22 +18,31 @@ use simulation::reference::ReferenceStore;
 use crate::attacks::{REDIS_DETACHED, Target};
 use crate::{SECOND, configuration};
 
+/// The execution listener reports in this header who made a response. `via_upstream` is the
+/// service.
 pub const DETAILS: &str = "x-idempotency-execution-details";
+/// The execution listener reports in this header how often Envoy has tried to send the request.
 pub const ATTEMPTS: &str = "x-idempotency-execution-attempts";
+/// The execution listener reports in this header whether Envoy has followed a redirect.
 const REDIRECTED: &str = "x-idempotency-execution-redirected";
 const ROUTE: &str = "x-idempotency-execution-route";
+/// Envoy's router adds this header to a response that it has received.
 pub const SERVICE_TIME: &str = "x-envoy-upstream-service-time";
 
 /// A kind of detached execution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
+    /// The callout goes through the execution listener.
     Listener,
+    /// The callout goes straight to the route's cluster.
     Direct,
 }
 
 pub const KINDS: [Kind; 2] = [Kind::Listener, Kind::Direct];
 
 impl Kind {
+    /// A rule of this kind for every POST. `top` and `rule` add settings to the whole and to the
+    /// rule.
     pub fn configuration(self, top: &Value, rule: &Value) -> Value {
         let mut whole = configuration(top, rule);
         // A direct rule must ignore it.
@@ -57,6 +74,7 @@ impl Kind {
         self.with_limit(json!({}), json!({}))
     }
 
+    /// A worker on the embedded store, with these `limits` and these settings of its rule.
     fn with_limit(self, limits: Value, rule: Value) -> Proxy {
         Proxy::new(
             &Memory::default(),
@@ -151,6 +169,8 @@ fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
             let (mut proxy, mut store) = kind.with_remote_store(json!({}));
             let id = proxy.claim_from(&mut store, "amount=1");
 
+            // The client goes either before the service answers, or while the record is being
+            // saved.
             if is_saving {
                 proxy.finish_execution("201", "made");
             }
@@ -195,11 +215,13 @@ fn the_lease_is_renewed_without_a_client_but_not_beyond_the_time_out() {
         // Envoy never reports the callout's result.
         proxy.host().callouts.clear();
 
+        // Nine seconds are three leases.
         for _ in 0..9 {
             proxy.pass(SECOND);
             assert_eq!(proxy.retry("amount=1"), "409 in-flight");
         }
 
+        // The renewals stop after 10 s, and the last lease ends within 3 s more.
         proxy.pass(SECOND * 5);
         assert_eq!(
             (proxy.retry("amount=1").as_str(), proxy.runs()),
@@ -215,9 +237,11 @@ fn a_late_answer_settles_an_abandoned_record() {
     for kind in KINDS {
         let mut proxy = kind.proxy();
         proxy.post("k", "amount=1");
+        // Only the other worker's timer runs, so nobody renews the lease.
         let mut other = proxy.another();
         other.pass(SECOND * 60);
         assert_eq!(other.retry("amount=1"), "424 abandoned");
+
         proxy.finish_execution("201", "made");
         assert_eq!(
             (other.retry("amount=1").as_str(), other.runs()),
@@ -232,6 +256,7 @@ fn after_a_takeover_the_first_answer_is_stale() {
         let mut proxy = kind.with_limit(json!({}), json!({"on_abandoned": "takeover"}));
         proxy.post("k", "amount=1");
 
+        // Only the other worker's timer runs, so the lease ends and the retry becomes attempt 2.
         let mut other = proxy.another();
         other.pass(SECOND * 60);
         other.post("k", "amount=1");
@@ -249,7 +274,8 @@ fn after_a_takeover_the_first_answer_is_stale() {
     }
 }
 
-/// Returns the outcomes of a request and its retry. `held` means a second execution.
+/// Answers a payment's callout with these headers and this body. Returns the outcomes of the
+/// payment and of its retry, where `held` means a second execution.
 fn ends(kind: Kind, lines: &[(&str, &str)], body: &str) -> (String, String, Proxy) {
     let mut proxy = kind.proxy();
     let id = proxy.post("k", "amount=1");
@@ -261,6 +287,7 @@ fn ends(kind: Kind, lines: &[(&str, &str)], body: &str) -> (String, String, Prox
 #[test]
 fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connection() {
     const REFUSED: &str = "503 execution-unavailable";
+    // The execution listener either has the client's route pinned, or chooses a route again.
     let mark = "xds/route_metadata/filter_metadata/idempotency_execution/execution";
     let property: Vec<&str> = mark.split('/').collect();
     let pinned = json!({"execute_if": [{"property": property, "equals": "detached"}]});
@@ -297,6 +324,7 @@ fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connec
 #[rustfmt::skip]
 fn what_is_known_of_the_execution_decides_as_inline() {
     let connect = "upstream_reset_before_response_started{remote_connection_failure}";
+    // `-` stands for a value that Envoy doesn't have.
     for (details, attempts, status, redirected, retry) in [
         ("via_upstream", "1", "200", "-", "replayed 200 body"),
         ("via_upstream", "1", "503", "-", "held"),
@@ -410,6 +438,7 @@ fn no_answer_is_a_time_out_or_a_reset_by_the_time_it_took() {
                 let callout = proxy.host().callouts[0].id;
                 proxy.end_callout(callout, None);
             } else {
+                // This completes the 10 s of `execute_timeout`.
                 proxy.pass(SECOND * 9);
             }
 
@@ -435,6 +464,8 @@ fn what_never_left_is_free_again() {
             let id = proxy.post("k", "amount=1");
             proxy.host().refused = vec![refused];
 
+            // The store grants the claim. The request then fails to leave, and the store gets the
+            // release.
             proxy.answer_from(&mut store);
             proxy.answer_from(&mut store);
 
@@ -456,11 +487,13 @@ fn what_never_left_is_free_again() {
 fn what_had_not_left_when_its_worker_ended_is_free_again() {
     for kind in KINDS {
         let mut proxy = kind.proxy();
+        // The callout leaves in a later callback, for which the worker can't be woken now.
         proxy.host().refused = vec![Call::Wake];
         let id = proxy.post("k", "amount=1");
         proxy.disconnect(id);
         proxy.end();
 
+        // The retry runs as a first attempt, which has no attempt header.
         let mut next = proxy.another();
         next.post("k", "amount=1");
         assert_eq!((proxy.runs(), next.runs()), (0, 1));
@@ -477,6 +510,8 @@ fn without_room_nothing_runs_and_the_claim_is_given_back() {
         let rule = json!({"max_request_body_bytes": 1000, "max_response_body_bytes": 2000});
         let mut proxy = kind.with_limit(json!({"detached_bytes": 4000}), rule);
 
+        // An execution reserves its 8 bytes of body and 2,000 for the response, so only one fits
+        // into 4,000.
         proxy.post("k", "amount=1");
         assert_eq!(proxy.gauge(Gauge::DetachedBytes), 2008);
 
@@ -494,6 +529,7 @@ fn without_room_nothing_runs_and_the_claim_is_given_back() {
     }
 }
 
+/// Even an empty execution reserves a minimum, and the limit is too small for two of those.
 #[test]
 fn an_execution_without_a_body_takes_room() {
     for kind in KINDS {
@@ -510,6 +546,7 @@ fn an_execution_without_a_body_takes_room() {
 #[test]
 fn an_answer_beyond_its_room_is_not_read_and_leaves_a_tombstone() {
     for kind in KINDS {
+        // The request's body takes 8 of the 3,000 bytes. Both responses are too long to be kept.
         for (length, is_read) in [(2900, true), (3000, false)] {
             let rule = json!({"max_request_body_bytes": 1000, "max_response_body_bytes": 2000});
             let mut proxy = kind.with_limit(json!({"detached_bytes": 3000}), rule);
@@ -589,6 +626,7 @@ fn a_request_with_trailers_is_executed_inline() {
 fn a_path_that_reaches_its_rule_only_by_a_detour_is_executed_inline() {
     for kind in KINDS {
         for (path, is_inline) in [
+            // These three have the rule's prefix only after `..` is resolved or `%2F` is decoded.
             ("/static/../v1/pay", true),
             ("/static/%2e%2e;/v1/pay", true),
             ("/v1%2Fpay", true),
@@ -599,6 +637,7 @@ fn a_path_that_reaches_its_rule_only_by_a_detour_is_executed_inline() {
             let mut proxy =
                 kind.with_limit(json!({}), json!({"match": {"path": {"prefix": "/v1/pay"}}}));
             proxy.send(&Request::post("k", "amount=1").with(":path", path));
+            // These count the inline and the detached executions.
             let runs = (proxy.executions.len(), proxy.host().callouts_sent);
             assert_eq!(runs, if is_inline { (1, 0) } else { (0, 1) }, "{path}");
         }
@@ -636,6 +675,7 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
         );
         assert_eq!(proxy.count(Counter::DetachedInline), u64::from(is_inline));
 
+        // The client's forged header is replaced with the real name of the route.
         if !is_inline {
             let lines = proxy.host().callouts[0].lines.clone();
             let routes = lines
@@ -647,6 +687,7 @@ fn only_a_request_that_meets_all_of_execute_if_goes_to_the_execution_listener() 
     }
 }
 
+/// The condition that the request came through the filter chain `name`.
 fn on_chain(name: &str) -> serde_json::Value {
     json!([{"property": ["xds", "filter_chain_name"], "equals": name}])
 }
@@ -681,6 +722,8 @@ fn a_request_goes_to_the_first_execution_listener_whose_conditions_hold() {
     }
 }
 
+/// The request fails `execute_if`, so it runs inline. Its client asks for five retries, which the
+/// filter sets to 0, leaves alone, or removes.
 #[test]
 fn an_inline_request_forbids_retries_where_a_mark_says_that_the_router_has_no_guard() {
     const ON_ROUTE: &str =
@@ -777,6 +820,7 @@ fn a_lost_store_write_is_tried_again_and_the_client_is_answered() {
         let mut proxy = kind.proxy();
         let id = proxy.post("k", "amount=1");
 
+        // The embedded store fails until `reset`.
         proxy.shared_data().die_at(0);
         proxy.finish_execution("201", "made");
         assert_eq!(proxy.outcome(id), "201 made");
@@ -819,6 +863,7 @@ fn an_unprotected_execution_is_marked_and_still_kept() {
             &kind.configuration(&json!({"on_store_error": "allow"}), &json!({})),
         );
 
+        // The embedded store fails during the claim, and works again from `reset` on.
         proxy.shared_data().die_at(0);
         let id = proxy.post("k", "amount=1");
         assert_eq!(
@@ -844,6 +889,8 @@ fn a_client_that_leaves_before_the_claim_is_answered_runs_nothing() {
         let (mut proxy, mut store) = kind.with_remote_store(json!({}));
         let id = proxy.post("k", "amount=1");
         proxy.disconnect(id);
+
+        // The store grants the claim too late, and then gets its release.
         proxy.answer_from(&mut store);
         proxy.pass(SECOND);
         proxy.answer_from(&mut store);
@@ -862,6 +909,7 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
         assert!(old.next_request().is_some(), "a renewal");
         old.end();
 
+        // The successor writes the failure that the old worker still owed.
         let mut new = old.another();
         new.pass(SECOND * 2);
         new.answer_from(&mut store);
@@ -876,6 +924,8 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
     let mut target = Target::new(REDIS_DETACHED, json!({}), json!({}));
     let request = |number: usize| Request::post(&format!("k{number}"), "amount=1");
 
+    // The caller sends more than its share of `detached_bytes` admits. `Target` calls a request
+    // that runs `forwarded`.
     let sent: Vec<_> = (0..1_500)
         .map(|number| target.send(&request(number)))
         .collect();
@@ -904,6 +954,7 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
         assert!(received.status == 201 && received.body == response);
     };
 
+    // Each first request and each retry gets the whole response.
     assert_answered(&mut target, other);
     for (number, (first, _)) in sent[..running].iter().enumerate() {
         assert_answered(&mut target, *first);
@@ -930,6 +981,8 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
         let small = json!({"store": {"redis": {"cluster": "redis", "max_bytes": 1 << 20}}});
         let body: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
 
+        // The record is stored plain or encrypted, or meets a small Redis or a tiny budget for
+        // captures.
         for top in [
             json!({}),
             sealing,
@@ -940,6 +993,7 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
                 Proxy::with_remote_store(&Memory::default(), &kind.configuration(&top, &json!({})));
             let mut store = ReferenceStore::default();
 
+            // Eight responses of 200 kB exceed the small Redis's 1 MiB.
             for number in 0..8 {
                 let id = proxy.post(&format!("k{number}"), "amount=1");
                 proxy.answer_from(&mut store);
@@ -990,6 +1044,7 @@ fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
         ("504", "-", "upstream request timeout", "424 failed"),
         ("503", "-", "busy", "held"),
     ] {
+        // The service forges the headers of an execution listener's report.
         let report = [(DETAILS, details), (ATTEMPTS, "0"), (REDIRECTED, "/first")];
         let lines = [&[(":status", status), (SERVICE_TIME, "3")], &report[..]].concat();
         let (told, next, mut proxy) = ends(Kind::Direct, &lines, body);
@@ -1060,6 +1115,7 @@ fn a_direct_request_without_a_cluster_is_left_to_envoy() {
         (0, 1)
     );
 
+    // Envoy finds no route, which frees the key. The retry has a cluster, so it runs detached.
     proxy.respond_as(id, ("route_not_found", None), 404);
     assert_eq!(
         (proxy.retry("amount=1").as_str(), proxy.host().callouts_sent),

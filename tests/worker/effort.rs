@@ -1,4 +1,10 @@
-//! A short record can inflate to a long response, so a callback inflates only so many. Wakes are refused to keep the callbacks apart.
+//! A compressed record can inflate to a long response, so a worker inflates only about 4 MiB in one
+//! callback from Envoy.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. The fake Redis answers only in its own `serve`, `retry` and `pass`, so `proxy.pass` is
+//! time in which it is silent. A worker with work left asks Envoy to *wake* it for another
+//! callback. Refusing `Call::Wake` keeps the callbacks apart, so that a test sees the work of one.
 
 use idempotency::config::load;
 use idempotency::metrics::{Counter, Gauge};
@@ -11,10 +17,11 @@ use crate::redis::on_redis;
 use crate::{SECOND, configuration};
 
 const LARGE: usize = 256_000;
-/// This many large responses are 4 MiB.
+/// This many large responses are the fewest that exceed 4 MiB.
 const MAX_LARGE: usize = 17;
 
-/// Each response is below the 64 KiB that count as one more reply.
+/// A callback may do 64 actions. A reply is one, and so is each 64 KiB that is inflated, which no
+/// single response here reaches.
 #[test]
 fn the_bytes_that_replays_inflate_add_up() {
     let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
@@ -25,6 +32,8 @@ fn the_bytes_that_replays_inflate_add_up() {
     let retries: Vec<_> = (0..60).map(|_| proxy.post("k", "b")).collect();
     proxy.host().refused.push(Call::Wake);
     redis.serve(&mut proxy);
+
+    // Each replay costs 1 + 60,000 / 65,536 actions, so the 34th uses up the 64.
     assert_eq!(
         retries
             .iter()
@@ -33,6 +42,7 @@ fn the_bytes_that_replays_inflate_add_up() {
         34
     );
 
+    // Later callbacks replay the rest.
     redis.pass(&mut proxy, SECOND);
     assert!(
         retries
@@ -63,6 +73,8 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
     let (mut most_outcomes, mut most_degraded) = (0, 0);
     for _ in 0..9_000 {
         while let Some((pipe, commands)) = redis.take(&mut proxy) {
+            // A write that falls back to a tombstone starts with a command that has the word
+            // `outcome`.
             let outcomes = commands
                 .windows(8)
                 .filter(|word| word == b"\noutcome")
@@ -80,6 +92,7 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
     assert!((1..=MAX_LARGE).contains(&most_degraded), "{most_degraded}");
     assert_eq!(proxy.gauge(Gauge::Outbox), 0);
 
+    // Each key ends with a tombstone, which keeps the `location`.
     for key in 0..WRITES {
         let retry = proxy.post(&format!("k{key}"), "b");
         redis.serve(&mut proxy);
@@ -89,6 +102,8 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
     assert_eq!(proxy.executions.len(), WRITES);
 }
 
+/// A worker that ends leaves its outbox as bytes, the *spill*, and another worker *adopts* those.
+/// An outbox without room inflates each response to make its tombstone.
 #[test]
 fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
@@ -108,6 +123,7 @@ fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
     }
     let spill = left.spill(&[], 1 << 20, now).bytes;
 
+    // Sixteen large responses fit into the 4 MiB of one callback. The next call goes on at `next`.
     let next = full
         .adopt_part(&spill, 0, MAX_AT_ONCE, now, &mut |_| {})
         .unwrap();
@@ -122,6 +138,8 @@ fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
     );
 }
 
+/// A worker that ends has no further callback, so it takes all 200 writes at once, but stops
+/// inflating after 16 MiB.
 #[test]
 fn a_worker_that_ends_adopts_all_writes_and_inflates_only_some() {
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();

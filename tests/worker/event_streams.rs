@@ -1,4 +1,8 @@
 //! `event_streams`: a stream passes as it is written, and is replayed in one piece.
+//!
+//! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
+//! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
+//! `replayed`, or gets the named refusal. Here the response is a stream of server-sent events.
 
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};
@@ -9,11 +13,13 @@ use crate::both_stores::Scenario;
 const TEXT: &str = "data: one\n\ndata: two\n\n";
 const DONE: &str = "data: [DONE]\n\n";
 
+/// A rule under which a stream is complete at the event [`DONE`].
 fn until_done() -> Value {
     json!({"event_streams": {"last_event": "data: [DONE]"}})
 }
 
-/// Begins a stream with [`TEXT`], which the client gets at once.
+/// Begins a stream on each store with [`TEXT`], which the client gets at once. `coding` is its
+/// `content-encoding`.
 fn streams(rule: &Value, coding: &str) -> [Scenario; 2] {
     Scenario::each(rule, &Request::post("k", "b")).map(|mut stream| {
         let lines = [
@@ -27,6 +33,7 @@ fn streams(rule: &Value, coding: &str) -> [Scenario; 2] {
     })
 }
 
+/// Returns what the first client has received so far.
 fn seen(stream: &Scenario) -> &str {
     std::str::from_utf8(&stream.proxy.received[&stream.first].body).unwrap()
 }
@@ -36,6 +43,7 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
     for ending in ["open", "end", "disconnect", "reset"] {
         for mut stream in streams(&until_done(), "identity") {
             let id = stream.first;
+            // The last event comes in two pieces, and a comment follows it.
             let (begin, rest) = DONE.split_at(9);
             stream.proxy.response_body(id, begin, false);
             stream
@@ -47,6 +55,7 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
             stream.serve();
             assert_eq!(seen(&stream), format!("{TEXT}{DONE}: bye"));
 
+            // However the stream ends now, the replay stops at the last event.
             match ending {
                 "end" => stream.proxy.response_body(id, "\n\n", true),
                 "disconnect" => stream.proxy.disconnect(id),
@@ -69,6 +78,7 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
 
 #[test]
 fn a_last_frame_that_is_too_large_to_hold_passes_and_is_kept() {
+    // The filter holds back at most 16 KiB.
     let frame = format!("data: {}\n\n{DONE}", "a".repeat(20_000));
     for mut stream in streams(&until_done(), "identity") {
         stream.proxy.response_body(stream.first, &frame, false);
@@ -85,16 +95,21 @@ fn only_a_complete_stream_is_kept_and_none_runs_again() {
     let mut short = until_done();
     short["max_response_body_bytes"] = json!(TEXT.len() + DONE.len() - 1);
 
+    // A row has the rule, the encoding, the stream's last piece, how it ends, and what the retry
+    // gets.
     for (rule, coding, last, ending, expected) in [
         (&until_done(), "identity", "data: {\"error\": 1}\n\n", "end", "response-not-kept"),
         (&until_done(), "identity", "data: say\ndata: [DONE]\n\n", "end", "response-not-kept"),
         (&until_done(), "identity", "data: [DONE]\n", "end", "replayed"),
         (&until_done(), "identity", "data: [DO", "disconnect", "failed.client_gone"),
         (&until_done(), "identity", "data: [DONE]\n", "disconnect", "response-not-kept"),
+        // The last event can't be found in a compressed stream.
         (&until_done(), "gzip", DONE, "disconnect", "failed.client_gone"),
         (&until_done(), "identity", "data: [DO", "reset", "failed.truncated"),
         (&until_done(), "gzip", DONE, "end", "response-not-kept"),
+        // The limit is one byte too small.
         (&short, "identity", DONE, "open", "response-not-kept"),
+        // Without `last_event`, only the end of the response completes a stream.
         (&any, "identity", DONE, "end", "replayed"),
         (&any, "gzip", DONE, "end", "replayed"),
         (&any, "identity", DONE, "open", "in-flight"),

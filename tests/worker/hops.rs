@@ -1,10 +1,17 @@
-//! A second Envoy that loses a request, and reports it in a format of its own.
+//! A second Envoy in front of the service loses a request, and wraps its error in JSON. The filter
+//! has to find Envoy's text in that, because a plain 503 releases the key.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. It is `forwarded` if it runs again.
 
 use idempotency::metrics::Counter;
 
 use crate::proxy;
 
+/// The request may have reached the service.
 const LOST: &str = "upstream connect error or disconnect\\/reset before headers. reset reason: connection termination";
+/// The request has not reached the service.
 const NOT_SENT: &str =
     "upstream connect error or disconnect\\/reset before headers. reset reason: overflow";
 
@@ -15,6 +22,7 @@ fn a_wrapped_error_decides_however_it_is_split() {
         (NOT_SENT, "forwarded", 2),
         ("busy", "forwarded", 2),
     ] {
+        // The padding moves the text back in the body, which arrives in chunks of this size.
         for (padding, chunk_size) in [(0, 1), (250, 7), (10_000, 4_096)] {
             let body = format!(
                 r#"{{"trace":"{}","message":"{text}"}}"#,
@@ -44,6 +52,7 @@ fn a_wrapped_error_decides_however_it_is_split() {
 
 #[test]
 fn a_wrapped_error_that_is_cut_off_before_its_text_is_unknown() {
+    // Only a 503 from an Envoy may be such an error.
     for (status, server, outcome, executions) in [
         (503, "envoy", "424 failed", 1),
         (503, "nginx", "forwarded", 2),

@@ -1,4 +1,9 @@
 //! `key.format: uuid7`: a key that is older than the store's memory doesn't run.
+//!
+//! A UUID of version 7 contains the time at which it was *born*. If that is so long ago that its
+//! record may have expired, the request gets 424 with the reason `forgotten`. Records last an hour
+//! here, and failed ones two. The filter allows five minutes each for a client whose clock is ahead
+//! and a proxy whose clock is behind, so a key is too old after 50 minutes.
 
 use std::time::Duration;
 
@@ -26,12 +31,14 @@ enum Store {
 
 const STORES: [Store; 3] = [Store::Embedded, Store::Redis, Store::Remote];
 
+/// Returns a key that was born at this second.
 fn key_of(born: u64) -> String {
     let millis = born * 1000;
     let (high, low) = (millis >> 16, millis & 0xffff);
     format!("{high:08x}-{low:04x}-7abc-9def-0123456789ab")
 }
 
+/// A simulated Envoy worker with its store. Its time of day begins at [`START`].
 struct Shop {
     memory: Memory,
     proxy: Proxy,
@@ -45,6 +52,7 @@ impl Shop {
         Self::open_with(store, json!({}), rule)
     }
 
+    /// `top` and `rule` add settings to the whole configuration and to its one rule.
     fn open_with(store: Store, mut top: Value, rule: &Value) -> Self {
         top["defaults"] =
             json!({"key": {"format": "uuid7"}, "record_ttl": "1h", "failed_ttl": "2h"});
@@ -82,6 +90,7 @@ impl Shop {
         self.memory.pass(Duration::from_secs(seconds));
     }
 
+    /// Lets the store answer all that waits.
     fn serve(&mut self) {
         match self.store {
             Store::Embedded => {}
@@ -147,6 +156,7 @@ fn the_failure_is_stored_whatever_the_rule_releases_and_however_it_executes() {
     for store in STORES {
         for rule in [&releasing, &detached] {
             let mut shop = Shop::open_with(store, json!({"execute_cluster": "executions"}), rule);
+            // The first request writes the failed record, and the second finds it.
             for _ in 0..2 {
                 assert_eq!(shop.pay(&key_of(START - TTL)), "424 forgotten", "{store:?}");
             }
@@ -165,10 +175,12 @@ fn the_failure_is_stored_whatever_the_rule_releases_and_however_it_executes() {
 fn each_limit_holds_to_the_second() {
     let since_start = json!({"key": {"not_before": "2026-01-10T09:00:00Z"}});
     for (rule, born, expected) in [
+        // A key may be five minutes ahead.
         (json!({}), START + 5 * MINUTE + 1, "400 invalid-key"),
         (json!({}), START + 5 * MINUTE, "201 paid"),
         (json!({}), START - 50 * MINUTE + 1, "201 paid"),
         (json!({}), START - 50 * MINUTE, "424 forgotten"),
+        // Now the two hours of `failed_ttl` are the shorter time, less the ten minutes.
         (json!({"record_ttl": "9h"}), START - 110 * MINUTE + 1, "201 paid"),
         (json!({"record_ttl": "9h"}), START - 110 * MINUTE, "424 forgotten"),
         (since_start.clone(), START, "201 paid"),
@@ -188,6 +200,8 @@ fn the_margin_covers_a_fast_client_together_with_a_slow_proxy() {
             let key = key_of(START + 5 * MINUTE);
             assert_eq!(shop.pay(&key), "201 paid");
 
+            // The record expires, and the proxy's clock falls behind. Beyond five minutes, the key
+            // runs again.
             shop.pass(TTL);
             shop.set_clock(START + TTL + 1 - lag);
             shop.pay(&key);
@@ -201,6 +215,7 @@ fn only_version_7_is_a_key_in_either_case() {
     let mut shop = Shop::open(Store::Embedded, &json!({}));
     let key = key_of(START);
     for other in [
+        // These have version 4, a wrong variant, and no hyphens.
         key.replace("-7abc", "-4abc"),
         key.replace("-9def", "-cdef"),
         key.replace('-', ""),
@@ -218,6 +233,7 @@ fn a_record_of_the_format_uuid_answers_under_uuid7_even_before_not_before() {
     let key = key_of(START - TTL);
     assert_eq!(shop.pay(&key), "201 paid");
 
+    // A new configuration finds the same records.
     let rule = json!({"key": {"format": "uuid7", "not_before": "2026-01-10T09:00:00Z"}});
     shop.proxy = Proxy::new(&shop.memory, &configuration(&json!({}), &rule));
     shop.set_clock(START);
@@ -232,6 +248,7 @@ fn a_key_that_has_grown_old_is_not_taken_over() {
     shop.send(&Request::post(&key, "b"));
     assert_eq!(shop.executions(), 1);
 
+    // The worker crashes while the request runs.
     shop.proxy = shop.proxy.another();
     shop.pass(55 * MINUTE);
     shop.set_clock(START + 55 * MINUTE);
@@ -242,12 +259,14 @@ fn a_key_that_has_grown_old_is_not_taken_over() {
 #[test]
 fn a_waiter_or_a_redirected_request_is_judged_at_its_own_claim() {
     for store in STORES {
+        // A 503 frees the key for the duplicate that waits, and a 307 for the redirected request.
         for (in_flight, status) in [("wait", 503), ("reject", 307)] {
             let mut shop = Shop::open(store, &json!({"in_flight": in_flight}));
             let request = Request::post(&key_of(START), "b");
             let first = shop.send(&request);
             let waiter = (in_flight == "wait").then(|| shop.send(&request));
 
+            // The first request is answered only when its key is too old.
             shop.set_clock(START + 55 * MINUTE);
             shop.proxy.respond(first, status, "");
             shop.set_clock(START + 56 * MINUTE);
@@ -277,6 +296,7 @@ fn an_old_key_does_not_run_unprotected() {
 fn a_body_that_arrives_while_the_failure_is_written_is_not_forwarded() {
     let mut shop = Shop::open(Store::Remote, &json!({"fingerprint": {"body": false}}));
     let id = shop.proxy.begin(&Request::post(&key_of(START - TTL), ""));
+    // The store grants the claim, and has yet to confirm the failure.
     shop.proxy.answer_from(&mut shop.remote);
     shop.proxy.request_body(id, "b", false);
     shop.proxy.request_trailers(id, &[("x-sum", "1")]);
@@ -311,6 +331,8 @@ fn of_a_key_in_several_parts_the_latest_time_counts() {
 fn shadow_mode_only_counts() {
     for store in STORES {
         let mut shop = Shop::open(store, &json!({"mode": "shadow"}));
+        // The two old keys would get 424, the new one would run, and the one from the future is
+        // invalid.
         for born in [START - TTL, START - TTL, START, START + TTL] {
             assert_eq!(shop.pay(&key_of(born)), "201 paid");
         }

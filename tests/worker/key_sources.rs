@@ -1,4 +1,10 @@
 //! Keys that are not in the key's header: `key.from`.
+//!
+//! That setting lists *sources*, such as a header or a place in the body. `all` makes one key of
+//! several values. A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the
+//! clients and the service. An outcome is `held` (in the filter), `forwarded` (to the service), or
+//! what the client got. A request with a known key is a replay, `409 in-flight` or `422 mismatch`,
+//! so each of those shows that the same key was found.
 
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};
@@ -13,12 +19,14 @@ fn with_key(from: Value) -> Proxy {
     with_rule(json!({"key": {"from": from}}))
 }
 
+/// A POST with this JSON body, and without the key's header.
 fn event(body: &str) -> Request {
     Request::post("", body)
         .without("idempotency-key")
         .with("content-type", "application/json")
 }
 
+/// A POST without the key's header. An empty `media_type` leaves `content-type` out.
 fn sent(media_type: &str, body: impl AsRef<[u8]>) -> Request {
     let request = Request::post("", body.as_ref())
         .without("idempotency-key")
@@ -70,6 +78,7 @@ fn assert_runs_once(from: &Value, request: &Request, plain: &Request) {
     );
 }
 
+/// The sources for `CloudEvents`: the headers in binary mode, or else the body in structured mode.
 fn cloud_events() -> Value {
     json!([
         {"all": [{"header": "ce-source"}, {"header": "ce-id"}]},
@@ -133,6 +142,8 @@ fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
             proxy.request_trailers(keyless, &[("x-sum", "1")]);
         }
 
+        // The filter's own header is removed, but a request that passes may still ask Envoy for
+        // retries.
         let forwarded = &proxy.forwarded[&keyless];
         assert_eq!(forwarded.body, br#"{"n":1}"#);
         assert_eq!(
@@ -151,6 +162,7 @@ fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
 
     assert_eq!(proxy.count(Counter::BypassedNoKey), 2);
 
+    // A number is a key by its value.
     let with_key = proxy.send(&event(r#"{"id":1}"#));
     proxy.respond(with_key, 200, "x");
     assert_eq!(
@@ -212,6 +224,7 @@ fn shadow_counts_by_the_key_in_the_body() {
         proxy.respond(id, 200, "x");
     }
 
+    // Two IDs would run and one would be replayed. The last two bodies have no usable key.
     let counters = [
         Counter::ShadowExecuted,
         Counter::ShadowReplayed,
@@ -240,6 +253,7 @@ fn a_key_in_a_header_takes_no_more_calls_than_ever() {
         usual,
         "a body is read once"
     );
+    // The number is measured, and pinned so that no new read goes unnoticed.
     assert_eq!(usual, 7);
 }
 
@@ -253,6 +267,7 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
             json!({"key": {"from": from}, "missing_key": "pass", "fingerprint": {"body": body}}),
         );
 
+        // The key is ambiguous, is no text, or is hidden by a compression or a charset.
         for request in [
             event(r#"{"id":"a","id":"b"}"#),
             event(r#"{"id":"a","\u0069d":"b"}"#).with("content-type", "text/plain"),
@@ -270,6 +285,7 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
             );
         }
 
+        // These run: the first is readable, and the second has its key in a header.
         for request in [
             plain
                 .clone()
@@ -316,6 +332,7 @@ fn the_data_of_a_cloud_event_never_stands_in_for_its_id() {
     for (request, expected) in [
         (binary_event("/a,b", "e1", data), "forwarded"),
         (binary_event("/a,b", "e2", data), "forwarded"),
+        // The headers have two sources, an empty ID, or a body that names another event.
         (binary_event("/a, /b", "e3", data), "400 invalid-key"),
         (binary_event("/a", "", data), "400 invalid-key"),
         (
@@ -346,6 +363,8 @@ fn a_source_that_has_no_key_leaves_it_to_the_others() {
         assert_runs_once(&from, &request, &plain);
     }
 
+    // Even under `pass`, a repeated value is refused, and so is a malformed one with no key beside
+    // it.
     let mut proxy = with_rule(json!({"key": {"from": from}, "missing_key": "pass"}));
     for request in [
         plain.with(":path", "/pay?id=k&id=l"),
@@ -380,6 +399,7 @@ fn a_key_in_a_form_is_read_whatever_the_other_fields_hold() {
     .concat();
 
     for request in [
+        // The other fields are no UTF-8, badly escaped, or repeat the key's name.
         sent(FORM, format!("{plain}&last_name=M%FCller")),
         sent(FORM, format!("off=5%&%zz=1&{plain}&txn_id=T4")),
         sent(
@@ -420,6 +440,7 @@ fn a_key_in_json_is_read_under_any_media_type_and_encoding() {
         }
     }
 
+    // The body has a byte order mark, or is UTF-16 or UTF-32.
     let marked = format!("\u{feff}{plain}");
     for body in [
         marked.clone().into_bytes(),
@@ -437,9 +458,11 @@ fn a_key_in_json_is_read_under_any_media_type_and_encoding() {
 #[test]
 fn a_key_in_json_is_read_whatever_the_other_members_hold() {
     let from = json!([{"all": [{"body": "/items/1/id"}, {"body": "/items/1/success"}]}]);
+    // The key is in the second item, whose `id` is escaped, and whose `12e1` is 120.
     let items = br#""items":[{"id":"other"},{"\u0069d":12e1,"success":"true"}]"#;
     let deep = ["\"n\":", &"[".repeat(200), &"]".repeat(200)].concat();
 
+    // Each of these would stop a strict parser. It stands before the key, and then after it.
     for other in [
         &b"\"n\":\"M\xfcller\""[..],
         br#""\ud83d":"\ud83d""#,
@@ -470,6 +493,7 @@ fn a_body_that_certainly_has_no_key_is_left_to_missing_key() {
             sent(FORM, "name=M%FCller"),
             sent(JSON, b"{\"name\":\"M\xfcller\",\"n\":{\"id\":1}}"),
             sent("text/plain", "id"),
+            // Several documents in one body are a batch, which has no one key.
             sent("text/plain", "{\"id\":1}\n{\"id\":2}"),
             sent("application/stream+json", "{\"id\":1}\n{\"n\":2}"),
             event(r#"{"id":"a"}{"id":"b"}"#),
@@ -484,13 +508,17 @@ fn a_body_that_certainly_has_no_key_is_left_to_missing_key() {
 fn a_part_of_a_source_stands_in_only_where_the_rest_is_missing() {
     let mut proxy =
         with_key(json!([{"all": [{"body": "/id"}, {"body": "/success"}]}, {"body": "/id"}]));
+
+    // The rows build on each other: `422 mismatch` means that an earlier row had the same key.
     for (body, expected) in [
         (r#"{"id":1,"success":{}}"#, "400 invalid-key"),
         (r#"{"id":true}"#, "400 invalid-key"),
         (r#"{"id":1,"success":false}"#, "forwarded"),
         (r#"{"id":1,"success":true}"#, "forwarded"),
+        // `"true"` is the same part as `true`.
         (r#"{"id":1,"success":"true"}"#, "422 mismatch"),
         (r#"{"id":1}"#, "forwarded"),
+        // `null` and an empty string count as missing, so the key is `id` alone.
         (r#"{"id":1,"success":null}"#, "422 mismatch"),
         (r#"{"id":1,"success":""}"#, "422 mismatch"),
     ] {

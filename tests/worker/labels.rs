@@ -1,4 +1,8 @@
-//! `labels`: what a claim and a failure bring to the store.
+//! `labels`: the values of a request that its record keeps for operators, such as the path or an
+//! order's ID. The label `error` keeps the start of a failed response.
+//!
+//! A `Proxy` simulates one Envoy worker. The test plays its remote store: `next_request` takes the
+//! worker's next operation, and `answer` replies. Requests are `POST /pay` of the caller alice.
 
 use idempotency::record::Reason;
 use idempotency::request::labels::{MAX_LABELS_BYTES, MAX_VALUE_BYTES};
@@ -9,6 +13,7 @@ use simulation::proxy::{Memory, Proxy, Request};
 
 use crate::configuration;
 
+/// `top` and `rule` add settings to the whole configuration and to its one rule.
 fn proxy_with(mut top: Value, rule: Value) -> Proxy {
     top["store"] = json!({"redis": {"cluster": "link"}});
     let memory = Memory::default();
@@ -29,6 +34,7 @@ fn grant(proxy: &mut Proxy) -> String {
     claim.provenance.labels.clone()
 }
 
+/// Returns the labels that the claim of `request` stores under `rule`, or null if there are none.
 fn labels_of(rule: Value, request: &Request) -> Value {
     let mut proxy = proxy_with(json!({}), rule);
     proxy.send(request);
@@ -61,6 +67,7 @@ fn error_of(top: Value, labels: Value, status: u16, body: &[u8]) -> Option<Strin
     error.map(|error| error.to_string())
 }
 
+/// A label of the user's own, which is read from the place `from`.
 fn named(name: &str, from: Value) -> Value {
     json!({"name": name, "from": from})
 }
@@ -105,6 +112,7 @@ fn a_value_is_found_in_a_form_a_message_and_a_body_in_pieces() {
     let rule = json!({"labels": [named("order", json!({"form": "order"}))]});
     assert_eq!(labels_of(rule, &form), json!({"order": "A-17"}));
 
+    // The message is field 2 with the string `A-17`.
     let rule = json!({"grpc": "protect", "labels": [named("order", json!({"protobuf": 2}))]});
     assert_eq!(
         labels_of(rule, &Request::grpc("k", b"\x12\x04A-17")),
@@ -132,6 +140,7 @@ fn a_caller_is_whole_and_never_a_credential() {
         .attribute("user", 42.0_f64.to_le_bytes());
     let account = json!({"header": "x-account-id"});
 
+    // A scope that all share has the caller null. One with a credential has no such label.
     for (scope, caller) in [
         (json!("shared"), Some(Value::Null)),
         (json!([{"constant": "eu"}]), Some(Value::Null)),
@@ -150,6 +159,7 @@ fn a_caller_is_whole_and_never_a_credential() {
         assert_eq!(labels.get("caller"), caller.as_ref(), "{scope}");
     }
 
+    // The label `key` brings `caller` along only if that is null.
     assert_eq!(
         labels_of(json!({"labels": ["key"]}), &request),
         json!({"key": "k"})
@@ -189,6 +199,7 @@ fn what_is_too_long_or_no_text_is_left_out_and_never_cut() {
         request.with(name, &longest)
     });
 
+    // The labels may have 1,792 bytes. Beside the key's 1,024, only one value of 512 fits.
     assert_eq!(
         labels_of(
             json!({"labels": labels, "key": {"max_length": 1024}}),
@@ -202,6 +213,7 @@ fn what_is_too_long_or_no_text_is_left_out_and_never_cut() {
 fn a_failure_has_the_start_of_the_error_as_one_line() {
     let error = |body: &[u8]| error_of(json!({}), json!(["error"]), 500, body);
     assert_eq!(error(b"card\0declined\n").unwrap(), r#""card declined""#);
+    // Of the 256 bytes, `a` takes one and each `é` two. No character is cut in half.
     assert_eq!(
         error(format!("a{}", "é".repeat(200)).as_bytes()).unwrap(),
         format!("\"a{}\"", "é".repeat(127))
@@ -212,6 +224,7 @@ fn a_failure_has_the_start_of_the_error_as_one_line() {
         error(b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01\x04\0\xfb\xffoops").unwrap(),
         r#""oops""#
     );
+    // Without the label, no error is stored.
     assert_eq!(error_of(json!({}), json!(["key"]), 500, b"oops"), None);
 }
 
@@ -235,6 +248,8 @@ fn protect_seals_the_labels_and_the_error() {
 fn a_424_has_the_id_of_the_request_that_ran() {
     for (is_failed, ran_as) in [(true, "r-1"), (false, "r-1"), (true, "")] {
         let mut proxy = proxy_with(json!({}), json!({}));
+        // The retry's own ID is `r-2`. The store answers with the first request's, which may be
+        // empty.
         let id = proxy.send(&Request::post("k", "amount=1").with("x-request-id", "r-2"));
         let asked = proxy.next_request().unwrap();
         let Operation::Claim(claim) = asked.operation else {

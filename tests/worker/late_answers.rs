@@ -1,4 +1,11 @@
 //! `respond_timeout`: the client is told to retry, and its execution goes on.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `KINDS` are the two kinds of detached execution: through the execution listener, and
+//! directly to the service. The client waits for at most 2 s (the first limit), and the execution
+//! for 10 s (the second). `finish_execution` is the service's answer, and `runs` counts the
+//! executions. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::StoreError;
@@ -22,6 +29,7 @@ fn proxy(kind: Kind) -> Proxy {
 fn the_retry_gets_an_answer_that_came_after_the_first_limit() {
     for kind in KINDS {
         let mut proxy = proxy(kind);
+
         let id = proxy.post("k", "amount=1");
         proxy.pass(SECOND * 19 / 10);
         assert_eq!(proxy.outcome(id), "held");
@@ -34,6 +42,7 @@ fn the_retry_gets_an_answer_that_came_after_the_first_limit() {
             [Some("true"), Some("1"), Some("application/problem+json")]
         );
 
+        // After 9.1 s the execution still runs, and its lease has been renewed.
         proxy.pass(SECOND * 7);
         assert_eq!(proxy.retry("amount=1"), "409 in-flight");
         proxy.finish_execution("201", "made");
@@ -42,6 +51,8 @@ fn the_retry_gets_an_answer_that_came_after_the_first_limit() {
             (proxy.runs(), proxy.count(Counter::RespondTimeouts)),
             (1, 1)
         );
+
+        // Nothing is left behind.
         assert_eq!(
             (
                 proxy.gauge(Gauge::DetachedBytes),
@@ -100,6 +111,7 @@ fn a_call_gets_a_status_that_clients_retry() {
         let id = proxy.send(&Request::grpc("k", "amount=1"));
         proxy.pass(SECOND * 3);
         let response = &proxy.received[&id];
+        // The status 14 is `UNAVAILABLE`.
         assert_eq!(
             (
                 response.grpc_status(),
@@ -111,7 +123,8 @@ fn a_call_gets_a_status_that_clients_retry() {
     }
 }
 
-/// Its retry would run again.
+/// The store has failed, so the request runs unprotected. A retry would run again, so none is asked
+/// for.
 #[test]
 fn a_client_without_a_claim_waits_for_the_end() {
     let whole = configuration(Kind::Listener, &json!({"on_store_error": "allow"}));

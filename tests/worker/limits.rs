@@ -1,4 +1,8 @@
 //! Each limit admits at least nine tenths of what it says to many callers together, or to a scope that all share.
+//!
+//! A `Target` is a simulated Envoy worker with the store `EMBEDDED` or `REDIS`. `Target::new` takes
+//! the section `limits` and settings of the rule. Its `send` returns the request's ID and its
+//! outcome: `forwarded` if it runs, `held` if it waits, or what the client got.
 
 use std::ops::RangeInclusive;
 
@@ -19,6 +23,7 @@ fn crowds() -> [Value; 3] {
     ]
 }
 
+/// Adds the settings of `more` to `rule`.
 fn with(mut rule: Value, more: Value) -> Value {
     rule.as_object_mut()
         .unwrap()
@@ -32,6 +37,7 @@ pub fn payment(number: usize) -> Request {
         .with("x-account-id", format!("account{}", number % 100))
 }
 
+/// A worker whose store has the limits in `store`.
 pub fn limited(setting: Setting, store: Value, rule: Value) -> Target {
     Target::with_store(setting, json!({"shared_data": store}), json!({}), rule)
 }
@@ -49,7 +55,8 @@ impl Target {
         outcome == "forwarded"
     }
 
-    /// Sends payments until one is refused, and returns how many ran.
+    /// Sends payments from the number `from` on, each with a response of `bytes`, until one is
+    /// refused. Returns how many ran.
     pub fn fill(&mut self, from: usize, bytes: usize) -> usize {
         (from..from + 100_000)
             .take_while(|number| self.pay(&payment(*number), bytes))
@@ -68,6 +75,7 @@ fn max_records_of_redis_admits_exactly_that_many() {
             let mut target = limited(REDIS, json!({"max_records": limit}), rule.clone());
             let ran = target.fill(0, 10);
 
+            // Only many callers may fall short, and only of a limit above 100.
             let allowed = if rule == json!({}) {
                 nearly(limit)
             } else {
@@ -78,6 +86,7 @@ fn max_records_of_redis_admits_exactly_that_many() {
                 "{rule}: {ran} of {limit}"
             );
 
+            // Further payments don't get past the limit either.
             (limit + 1..limit + 200).for_each(|number| _ = target.pay(&payment(number), 10));
             assert!(target.proxy.executions.len() <= limit, "{rule}: {limit}");
         }
@@ -109,6 +118,7 @@ fn max_records_of_the_embedded_table_fit() {
 #[test]
 fn max_bytes_keeps_that_many_bytes_of_responses() {
     const RECORDS: usize = 1_000;
+    // The embedded table's index takes a part of `max_bytes`.
     for (setting, index) in [
         (EMBEDDED, RECORDS * MIN_BYTES_PER_RECORD as usize),
         (REDIS, 0),
@@ -120,6 +130,7 @@ fn max_bytes_keeps_that_many_bytes_of_responses() {
                     json!({"max_records": RECORDS, "max_bytes": limit}),
                     rule.clone(),
                 );
+                // Ten more responses are sent than fit. All run, but not all are kept.
                 let sent = limit / bytes + 10;
                 for number in 0..sent {
                     assert!(target.pay(&payment(number), bytes));
@@ -147,6 +158,7 @@ fn the_limit_of_waiters_lets_that_many_wait() {
         for limit in [10, 500] {
             let waits = with(rule.clone(), json!({"in_flight": "wait"}));
             let mut target = Target::new(EMBEDDED, json!({"waiters": limit}), waits);
+            // A hundred payments keep running, and 600 duplicates of them ask to wait.
             (0..100).for_each(|number| _ = target.send(&payment(number)));
 
             let waiting = (0..600)
@@ -167,6 +179,7 @@ fn held_bytes_holds_that_many_bytes_of_requests() {
         for limit in [10, 200] {
             let mut target =
                 Target::new(EMBEDDED, json!({"held_bytes": limit * 1_000}), rule.clone());
+            // 300 requests each send 1,000 bytes, and all are held before the first one ends.
             let streams: Vec<_> = (0..300)
                 .map(|number| target.proxy.begin(&payment(number)))
                 .collect();
@@ -188,6 +201,7 @@ fn held_bytes_holds_that_many_bytes_of_requests() {
 fn detached_bytes_runs_that_many_bytes_of_executions() {
     for rule in crowds() {
         for limit in [10, 200] {
+            // Each execution reserves these 2,000 bytes.
             let sizes = json!({"max_request_body_bytes": 1, "max_response_body_bytes": 1_999});
             let mut target = Target::new(
                 EMBEDDED_DETACHED,
@@ -215,6 +229,7 @@ fn captured_bytes_captures_that_many_bytes_of_responses() {
                 .map(|number| target.send(&payment(number)).0)
                 .collect();
 
+            // 120 responses are under way at once, and the budget has room for 100.
             for id in &streams {
                 target.proxy.response_head(*id, 201, head, false);
                 (0..5).for_each(|_| target.proxy.response_body(*id, [b'x'; BYTES / 5], false));
@@ -247,13 +262,16 @@ fn the_shared_scope_gets_nine_tenths_and_leaves_room_for_other_rules() {
         "{}",
         proxy.executions.len()
     );
+
+    // The rule `rest` still has room.
     assert_eq!(proxy.retry("b"), "forwarded");
 }
 
 #[test]
 fn a_record_in_redis_counts_for_as_long_as_it_stays() {
     let rule = json!({"record_ttl": "1000s", "failed_ttl": "10000s"});
-    // A release status leaves no record.
+    // Ten records fill the store. A row says how many more fit at once, and after 1,100 s: a 503
+    // leaves no record, a 201's has expired by then, and a 500's has not.
     for (status, [at_once, later]) in [(503, [10, 10]), (201, [0, 10]), (500, [0, 0])] {
         let mut target = limited(REDIS, json!({"max_records": 10}), rule.clone());
         for number in 0..10 {
@@ -278,6 +296,7 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
     let rule = json!({"record_ttl": "1000s"});
     let whole = configuration(&json!({"store": {"shared_data": store}}), &rule);
     let config = config::load(whole.to_string().as_bytes()).unwrap();
+    // 4,096 records in 1,000 s are 409 in 100 s.
     assert_eq!(config.sustained_keys_per_100_seconds(), Some(409));
     assert_eq!(
         config.capacity_note().unwrap(),
@@ -285,6 +304,7 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
          one of several callers gets three quarters of that"
     );
 
+    // These are the note's two rates, 4.09 and 1.22 a second, for 1,000 s.
     for (keys, bytes) in [(4_090, 574), (1_220, 2_048)] {
         for accounts in [1, 100] {
             let keys = if accounts == 1 { keys * 3 / 4 } else { keys };
@@ -314,15 +334,17 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
 
 #[test]
 fn the_limits_follow_a_redis_that_lost_its_records() {
+    // A row has the store's limit, how many responses fit, and their size.
     let limits = [
         (json!({"max_records": 10}), 10, 1),
         (json!({"max_records": 1_000}), 1_000, 1),
         (json!({"max_bytes": MEBIBYTE}), 104, 10_000),
     ];
     for (store, limit, bytes) in limits {
-        // After a loss below the limit, the latest records are there when it is reached.
+        // Redis will lose its records either when it is full, or at two fifths of the limit.
         for before in [limit, limit * 2 / 5] {
             let mut target = limited(REDIS, store.clone(), json!({"scope": "shared"}));
+            // This sends the payments, and counts those that run and are then replayed.
             let keep = |target: &mut Target, numbers: std::ops::Range<usize>| {
                 let is_kept = |number: &usize| {
                     target.pay(&payment(*number), bytes) && target.is_replayed(&payment(*number))
@@ -335,6 +357,7 @@ fn the_limits_follow_a_redis_that_lost_its_records() {
             // Redis loses its records, and the whole limit becomes available again.
             target.redis.as_mut().unwrap().0.clear();
             let mut kept = keep(&mut target, 10_000..10_000 + limit - before);
+            // The worker needs a moment to notice the loss.
             (0..3).for_each(|_| target.pass_a_second());
             kept += keep(&mut target, 20_000..20_010 + before);
             assert!(

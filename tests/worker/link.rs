@@ -1,4 +1,12 @@
-//! Records in Redis: the worker sends its operations on a stream that stays open.
+//! Records in Redis: the worker sends its operations over the link, on a stream (a *pipe*) that
+//! stays open.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. The fake Redis answers only in its own `serve`, `retry` and `pass`, so `proxy.pass` is
+//! time in which it is silent. `redis.retry` sends a payment with the key `k`. `take` removes
+//! commands from the pipe, `answer` carries them out, and `receive_from` delivers the replies. The
+//! store's timeout is 250 ms. An outcome is `held` (in the filter), `forwarded` (to the service),
+//! or what the client got.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
@@ -16,12 +24,16 @@ fn a_retry_is_replayed_from_redis() {
     redis.serve(&mut proxy);
     assert_eq!(proxy.outcome(first), "forwarded");
     assert_eq!(redis.retry(&mut proxy, "b"), "409 in-flight");
+
     proxy.respond(first, 201, "paid");
     assert!(proxy.is_open(first), "its end waits for the record");
+
     redis.serve(&mut proxy);
     assert_eq!(proxy.outcome(first), "201 paid");
+
     assert_eq!(redis.retry(&mut proxy, "b"), "replayed 201 paid");
     assert_eq!(redis.retry(&mut proxy, "other"), "422 mismatch");
+
     assert_eq!(
         (proxy.executions.as_slice(), proxy.worker.exchanges()),
         (&[first][..], 0)
@@ -36,6 +48,7 @@ fn a_stream_that_is_refused_is_opened_again_for_as_long_as_the_store_may_take() 
         ("too-late", "503 store-unavailable"),
         ("in-time", "forwarded"),
     ] {
+        // Envoy refuses to open the stream, for longer than the timeout or for only 100 ms.
         proxy.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
         let id = proxy.post(key, "b");
         proxy.pass(SECOND / 10);
@@ -46,6 +59,7 @@ fn a_stream_that_is_refused_is_opened_again_for_as_long_as_the_store_may_take() 
         redis.pass(&mut proxy, SECOND);
         assert_eq!(proxy.outcome(id), outcome);
     }
+
     let is_named = |warning: &&String| warning.contains("can't be opened");
     assert_eq!(
         proxy.host().warnings.iter().filter(is_named).count(),
@@ -64,6 +78,8 @@ fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
             "forwarded",
             "Redis knows the script from here on"
         );
+
+        // Redis applies a second claim, but its reply doesn't arrive in time.
         let id = proxy.post("other", "b");
         let (pipe, commands) = redis.take(&mut proxy).unwrap();
         let replies = redis.answer(&commands, proxy.memory.now());
@@ -74,8 +90,12 @@ fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
             // The worker has abandoned this stream.
             proxy.receive_from(pipe, &replies);
         }
+
+        // The worker releases that claim, so only the record of `k` is left.
         redis.pass(&mut proxy, SECOND * 2);
         assert_eq!((redis.store.0.len(), proxy.executions.len()), (1, 1));
+
+        // The retry runs as a first attempt, which has no attempt header.
         let retry = proxy.post("other", "b");
         redis.serve(&mut proxy);
         assert_eq!(proxy.forwarded[&retry].line("x-idempotency-attempt"), None);
@@ -88,6 +108,8 @@ fn a_stream_that_ends_loses_no_operation() {
     for is_executed in [false, true] {
         let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
         assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+
+        // The stream ends under three claims, before or after Redis has carried them out.
         let keys = ["a", "b", "c"];
         let ids = keys.map(|key| proxy.post(key, "b"));
         let (pipe, commands) = redis.take(&mut proxy).unwrap();
@@ -101,6 +123,8 @@ fn a_stream_that_ends_loses_no_operation() {
             ["held"; 3],
             "the first try may still be on its way"
         );
+
+        // The claims are sent again, and none is taken for a second attempt.
         redis.pass(&mut proxy, SECOND / 4);
         assert_eq!(ids.map(|id| proxy.outcome(id)), ["forwarded"; 3]);
         for (key, id) in keys.into_iter().zip(ids) {
@@ -118,11 +142,15 @@ fn a_stream_that_ends_loses_no_operation() {
 fn a_reply_that_nobody_asked_for_ends_the_stream() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+
+    // The reply `claimed` to this claim is kept for later.
     proxy.post("a", "b");
     let (pipe, commands) = redis.take(&mut proxy).unwrap();
     let stray = redis.answer(&commands, proxy.memory.now());
     proxy.receive_from(pipe, &stray);
     assert_eq!(proxy.executions.len(), 2);
+
+    // It arrives again in answer to a duplicate, which must not run on it.
     let in_flight = proxy.post("a", "b");
     let (pipe, _) = redis.take(&mut proxy).unwrap();
     proxy.receive_from(pipe, &stray);
@@ -144,6 +172,8 @@ fn a_redis_that_evicts_is_named_for_as_long_as_the_worker_lives() {
         ),
         (1, 0)
     );
+
+    // The worker ends after its last request.
     let id = proxy.executions[0];
     proxy.disconnect(id);
     proxy.end();
@@ -155,10 +185,14 @@ fn a_connection_that_refuses_writes_is_replaced_at_a_steady_pace() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let id = proxy.executions[0];
+
+    // Redis refuses the response for 10 s, and the worker reconnects about once a second.
     redis.is_read_only = true;
     proxy.respond(id, 201, "paid");
     redis.pass(&mut proxy, SECOND * 10);
     assert!((5..=20).contains(&redis.reconnects), "{}", redis.reconnects);
+
+    // Once Redis takes the write, the reconnects stop.
     redis.is_read_only = false;
     redis.pass(&mut proxy, SECOND * 2);
     let reconnects = redis.reconnects;
@@ -180,6 +214,7 @@ fn a_connection_that_refuses_writes_is_replaced_at_a_steady_pace() {
 fn a_lost_record_is_reported_once_and_an_expired_one_never() {
     for is_lost in [false, true] {
         let (mut proxy, mut redis) = on_redis(json!({}), json!({"record_ttl": "120s"}));
+        // The same key runs three times, since its record is gone each time: deleted, or expired.
         for pause in [10, 0, 10] {
             assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
             let id = *proxy.executions.last().unwrap();

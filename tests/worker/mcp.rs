@@ -1,4 +1,10 @@
-//! The recipe `mcp`: a retry has a new JSON-RPC id, and a call may take several rounds.
+//! The shipped rule (*recipe*) for the Model Context Protocol. A retry has a new JSON-RPC id, and a
+//! call may take several *rounds*: the server asks a [`QUESTION`], and the client repeats the call
+//! with its answer.
+//!
+//! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
+//! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
+//! `replayed`, or gets the named refusal. Every call has the key `k`, and the first has the id 1.
 
 use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
@@ -10,6 +16,7 @@ use crate::detached::{Executions as _, Kind};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const STREAM: (&str, &str) = ("content-type", "text/event-stream");
+/// The result for the id 1. Two more `id`s inside it must not be replaced.
 const RESULT: &str = r#"{"result": {"id": 1, "text": "\"id\":1}"}, "id": 1, "jsonrpc": "2.0"}"#;
 const QUESTION: &str =
     r#"{"jsonrpc":"2.0","id":1,"result":{"resultType":"input_required","requestState":"s"}}"#;
@@ -25,7 +32,7 @@ fn recipe() -> Value {
     rules[0].clone()
 }
 
-/// `id` and `more` are JSON as it is written.
+/// A call of the tool `pay`. `id` is its JSON-RPC id and `more` adds parameters, both as JSON text.
 fn call(id: &str, more: &str) -> Request {
     let body = format!(
         r#"{{"jsonrpc":"2.0","method":"tools/call","params":{{"name":"pay","id":0{more}}},"id":{id}}}"#
@@ -35,10 +42,12 @@ fn call(id: &str, more: &str) -> Request {
         .with(JSON.0, JSON.1)
 }
 
+/// Starts the call with the id 1 on each store.
 fn first_calls() -> [Scenario; 2] {
     Scenario::each(&recipe(), &call("1", ""))
 }
 
+/// Sends a request, and lets the store answer before and after it.
 fn send(scenario: &mut Scenario, request: &Request) -> StreamId {
     scenario.serve();
     let id = scenario.proxy.send(request);
@@ -82,6 +91,8 @@ fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
                 first.proxy.outcome(retry),
                 format!("replayed 200 {}", result_for(id))
             );
+            // Another id changes the body, so the `etag` is dropped. The old session is never
+            // replayed.
             let answer = &first.proxy.received[&retry];
             assert_eq!(
                 (answer.line("etag").is_some(), answer.line("mcp-session-id")),
@@ -95,6 +106,7 @@ fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
 
 #[test]
 fn a_stream_is_complete_at_its_result_with_every_line_end_and_split() {
+    // The result's event spans several `data` lines.
     let event = |id| format!("data: {}\n\n", result_for(id).replace("}, ", "},\ndata: "));
     for (line_end, size) in ["\n", "\r\n", "\r"]
         .into_iter()
@@ -113,6 +125,7 @@ fn a_stream_is_complete_at_its_result_with_every_line_end_and_split() {
             assert_eq!(first.proxy.received[&first.first].body, stream.as_bytes());
             first.proxy.disconnect(first.first);
 
+            // A new id gets only the result, and the first id gets the stream as it was.
             let retry = send(&mut first, &call("2", ""));
             assert_eq!(
                 first.proxy.received[&retry].body,
@@ -143,10 +156,12 @@ fn the_round_after_a_question_runs_and_its_result_is_the_answer_to_every_round()
             first
                 .proxy
                 .response_head(first.first, 200, &[media_type], false);
+            // A JSON response ends here, whereas a stream stays open.
             first
                 .proxy
                 .response_body(first.first, &body, media_type == JSON);
 
+            // The second round runs, and a duplicate of it is refused.
             let last = send(&mut first, &answered("2"));
             assert_eq!(
                 ask(&mut first, &answered("3")),
@@ -173,16 +188,19 @@ fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
         json!({"id": 1, "result": {"structuredContent": {"resultType": "input_required"}}});
 
     for (status, body, expected) in [
+        // After these errors, an MCP client sends the call again.
         (404, error(-32600), "runs"),
         (403, String::new(), "runs"),
         (400, error(-32020), "runs"),
         (400, error(-32021), "runs"),
         (400, error(-32022), "runs"),
         (200, error(-32042), "runs"),
+        // These are final, even if the result only quotes a question.
         (400, error(-32602), "replayed"),
         (200, quoted.to_string(), "replayed"),
         (400, "no JSON".to_owned(), "replayed"),
         (500, QUESTION.to_owned(), "failed.status"),
+        // Broken JSON, two ids, or no body can't be replayed under another id.
         (200, QUESTION.replace("}}", "}"), "response-not-kept"),
         (
             200,
@@ -240,11 +258,13 @@ fn a_stream_without_its_result_is_refused() {
 
 #[test]
 fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
+    // With its quotes, this id is one byte over the limit of 1,024.
     let long = format!("\"{}\"", "a".repeat(1023));
     for mut first in first_calls() {
         for (request, id, code) in [
             (call("2", ""), json!(2), 409),
             (call(r#""a\"b""#, r#","amount":2"#), json!("a\"b"), 422),
+            // Without a caller the body is never read, and the other three ids are unusable.
             (call("2", "").without("x-account-id"), Value::Null, 400),
             (call(&long, ""), Value::Null, 400),
             (call("{}", ""), Value::Null, 400),
@@ -266,6 +286,7 @@ fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
 
 #[test]
 fn a_record_of_the_earlier_recipe_is_replayed() {
+    // Release 0.3.0 had these two fingerprints, which the recipe lists under `previous`.
     for authority in [json!(true), json!("host")] {
         let fingerprint =
             json!({"authority": authority, "body": {"as": "value", "exclude": ["/params/_meta"]}});
@@ -289,6 +310,7 @@ fn a_record_of_the_earlier_recipe_is_replayed() {
 #[test]
 fn a_detached_rule_delivers_a_question_and_replays_under_the_new_id() {
     let mut rule = recipe();
+    // A detached rule can't have this setting.
     rule.as_object_mut().unwrap().remove("event_streams");
     let mut proxy = Proxy::new(
         &Memory::default(),
@@ -313,6 +335,7 @@ fn a_truncated_response_is_neither_replayed_nor_run_again() {
     let stream = format!("data: {RESULT}\n\n");
     for (media_type, whole) in [(JSON, RESULT), (STREAM, stream.as_str())] {
         for length in 0..whole.len() {
+            // The embedded store is enough here.
             let [mut first, _] = first_calls();
             first
                 .proxy

@@ -1,4 +1,10 @@
 //! What a worker notes in the ring of open records, and that a failed note harms nothing.
+//!
+//! The *ring* is a list in Redis of the records that have failed or got 424, which spares operators
+//! a scan. A *note* is one command that adds store keys to it, and `redis.notes` has the keys of
+//! each. A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients
+//! and the service. The fake Redis answers only in its own `serve`, `retry` and `pass`, so
+//! `proxy.pass` is time in which it is silent. `redis.retry` sends a payment with the key `k`.
 
 use idempotency::metrics::{Counter, Gauge};
 use serde_json::json;
@@ -15,6 +21,7 @@ fn run(proxy: &mut Proxy, redis: &mut Redis, key: &str, status: u16) {
     redis.serve(proxy);
 }
 
+/// Returns the store keys of all records, as a note spells them.
 fn digits_of_records(redis: &Redis) -> Vec<String> {
     redis.store.0.keys().map(|key| key.hex()).collect()
 }
@@ -43,6 +50,8 @@ fn a_failure_from_the_outbox_is_noted() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     let id = proxy.post("k", "b");
     redis.serve(&mut proxy);
+
+    // The failure can't be written, and waits in the outbox.
     redis.is_down = true;
     proxy.respond(id, 500, "broken");
     redis.pass(&mut proxy, SECOND);
@@ -65,12 +74,15 @@ fn a_424_for_the_record_of_another_worker_is_noted() {
         let mut owner = worker();
         let id = owner.post("k", "b");
         redis.serve(&mut owner);
+        // Without a status, the owner never answers and never renews its lease.
         if let Some(status) = status {
             owner.respond(id, status, "broken");
             redis.serve(&mut owner);
         }
+        // The owner's own note doesn't count.
         redis.notes.clear();
 
+        // The other worker gets retries for 20 s, well past the lease.
         let mut other = worker();
         for _ in 0..20 {
             redis.retry(&mut other, "b");
@@ -89,11 +101,14 @@ fn a_flood_of_failures_is_noted_in_paced_batches_from_a_bounded_queue() {
     for number in 0..1_500 {
         run(&mut proxy, &mut redis, &format!("k{number}"), 500);
     }
+    // The first failure is noted at once.
     assert_eq!(redis.notes.len(), 1, "no time has passed");
 
+    // One more note follows every 100 ms.
     redis.pass(&mut proxy, SECOND);
     assert!(redis.notes.len() <= 11, "{}", redis.notes.len());
 
+    // The queue has kept 1,024 of the other keys, which make 16 notes of 64.
     redis.pass(&mut proxy, SECOND * 3);
     let sizes: Vec<_> = redis.notes.iter().skip(1).map(Vec::len).collect();
     assert_eq!((sizes, proxy.executions.len()), (vec![64; 16], 1_500));
@@ -113,6 +128,8 @@ fn a_note_that_is_refused_only_pauses_the_notes() {
         let failing = proxy.post("k", "b");
         redis.serve(&mut proxy);
         proxy.respond(failing, 500, "broken");
+
+        // The commands are answered by hand, to put a claim between the note and its refusal.
         while let Some((pipe, commands)) = redis.take(&mut proxy) {
             let replies = redis.answer(&commands, proxy.memory.now());
             if redis.notes.is_empty() {
@@ -127,6 +144,7 @@ fn a_note_that_is_refused_only_pauses_the_notes() {
             assert_eq!(proxy.outcome(behind), "forwarded", "{reply:?}");
         }
 
+        // The next note waits for at least 10 s, and then has the same key.
         assert!(redis.retry(&mut proxy, "b").starts_with("424 failed"));
         redis.pass(&mut proxy, SECOND * 9);
         assert_eq!(redis.notes.len(), 1, "{reply:?}");

@@ -1,4 +1,11 @@
 //! How an execution ended, and what becomes of its claim.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. `execute(status, body)` runs the payment with the key `k` and the body `b`,
+//! and gives it that response. A retry that is `forwarded` runs again. `respond_as` makes a
+//! response with Envoy's report of who made it (`via_upstream` is the service) and after how many
+//! attempts. By default, an unknown outcome or a 500 fails the key, and 429 and 503 release it.
 
 use idempotency::metrics::{Counter, Gauge};
 use serde_json::json;
@@ -74,6 +81,7 @@ fn a_not_processed_status_gives_the_claim_back() {
         let mut proxy = proxy();
         proxy.execute(status, "later");
         let again = proxy.execute(200, "ok");
+        // A released key starts anew, so there is no attempt header.
         assert_eq!(
             proxy.forwarded[&again].line("x-idempotency-attempt"),
             None,
@@ -127,6 +135,7 @@ fn a_503_after_an_earlier_attempt_is_unknown_unless_retries_are_trusted() {
 fn what_the_proxy_does_not_say_of_a_response_proves_nothing() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
+    // Envoy fails to give its report, which would have proved that nothing was sent.
     proxy.host().refused = vec![Call::Attribute];
     proxy.respond_as(id, ("no_healthy_upstream", None), 503);
     proxy.host().refused.clear();
@@ -167,6 +176,7 @@ fn a_client_that_leaves_after_forwarding_leaves_an_unknown_outcome() {
     }
 }
 
+/// Envoy's details and response flag for a service that closes its connection within a response.
 const RESET: (&str, u64) = (
     "upstream_reset_after_response_started{connection_termination}",
     0x40,
@@ -174,6 +184,7 @@ const RESET: (&str, u64) = (
 
 #[test]
 fn a_response_that_is_cut_off_is_truncated_and_never_replayed() {
+    // `on_failure` doesn't apply, because a response that is cut off is an unknown outcome.
     for (status, on_failure) in [(200, "retain"), (500, "release")] {
         let mut proxy = with_rule(json!({"on_failure": on_failure}));
         let id = proxy.post("k", "b");
@@ -300,6 +311,7 @@ fn a_307_is_an_answer_where_the_rule_lists_it_or_an_earlier_pass_has_run() {
     listed.execute(307, "there");
     assert_eq!(listed.retry("b"), "replayed 307 there");
 
+    // Envoy has followed a redirect itself, so the service has already run once.
     let mut proxy = proxy();
     let first = proxy.post("k", "b");
     let next = proxy.redirect(first);
@@ -310,6 +322,7 @@ fn a_307_is_an_answer_where_the_rule_lists_it_or_an_earlier_pass_has_run() {
 
 #[test]
 fn a_status_that_the_service_gave_outlives_a_client_that_left() {
+    // The client leaves after the head, or after four of the ten bytes.
     for length in [0, 4] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
@@ -338,6 +351,7 @@ fn a_status_that_the_service_gave_outlives_a_client_that_left() {
 #[test]
 fn the_refusal_after_a_failing_status_names_that_status() {
     for (mut proxy, mut redis) in [
+        // The embedded store ignores the Redis that comes with it.
         (proxy(), Default::default()),
         crate::redis::on_redis(json!({}), json!({})),
     ] {

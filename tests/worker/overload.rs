@@ -1,4 +1,11 @@
-//! Many requests, large responses and stalls on a path of limited bandwidth, with default settings and a virtual clock.
+//! Many requests, large responses, stalls and outages between a simulated Envoy worker (`Proxy`)
+//! and Redis.
+//!
+//! A `Path` is the network between them, with a bandwidth and a delay. Nothing moves on it except
+//! in `path.pass` and `pass_until`, and `stall` stops Redis for a time. The store's timeout is 250
+//! ms, and a lease lasts 60 s. A large response is written in two steps: first its outcome, and
+//! then its bytes, the *upload*. An outcome is `held` (in the filter), `forwarded` (to the
+//! service), or what the client got.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,15 +42,17 @@ fn on_path(megabits: u32, delay_millis: u32) -> (Proxy, Path) {
     (proxy, path)
 }
 
+/// A payment of `caller` with this key.
 fn of(caller: &str, key: &str) -> Request {
     Request::post(key, "").with("x-account-id", caller)
 }
 
+/// A text of about `size` bytes in which no part repeats.
 fn body(size: usize) -> String {
     (0..size / 8).map(|at| format!("{at:07} ")).collect()
 }
 
-/// Waits until each request is forwarded or answered.
+/// Waits until each request is forwarded or answered, and fails if that takes longer than `time`.
 fn decide(proxy: &mut Proxy, path: &mut Path, ids: &[StreamId], time: Duration) {
     let mut open = ids.to_vec();
     let is_decided = path.pass_until(proxy, time, |proxy, _| {
@@ -57,7 +66,7 @@ fn decide(proxy: &mut Proxy, path: &mut Path, ids: &[StreamId], time: Duration) 
     );
 }
 
-/// Starts executions of one caller.
+/// Starts `count` executions of the caller `heavy`, with the keys `k0`, `k1` and so on.
 fn start(proxy: &mut Proxy, path: &mut Path, count: usize) -> Vec<StreamId> {
     let ids: Vec<_> = (0..count)
         .map(|key| proxy.send(&of("heavy", &format!("k{key}"))))
@@ -88,6 +97,7 @@ fn assert_light_caller_is_served(proxy: &mut Proxy, path: &mut Path, key: &str) 
     );
 }
 
+/// Whether nothing is in flight or waits to be written, at the worker and in Redis.
 fn is_drained(proxy: &mut Proxy, redis: &Redis) -> bool {
     (
         proxy.gauge(Gauge::Outbox),
@@ -103,6 +113,7 @@ fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
         panic!()
     };
 
+    // Redis stands still for twice the timeout.
     path.stall(&proxy, SECOND / 2);
     let ids: Vec<_> = (0..700)
         .map(|caller| proxy.send(&of(&format!("c{caller}"), "k")))
@@ -113,6 +124,7 @@ fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
             .all(|id| proxy.outcome(*id) == "503 store-unavailable")
     );
 
+    // The payment that ran before the stall is still recorded.
     proxy.respond(payment, 201, "paid");
     assert!(path.pass_until(&mut proxy, 3 * SECOND, is_drained));
     let retry = proxy.send(&of("heavy", "k0"));
@@ -143,6 +155,7 @@ fn hundreds_of_waiters_and_late_bodies_end_in_one_tick() {
     let mut proxy = with_rule(json!({"in_flight": "wait"}));
     let first = proxy.post("k", "b");
     let waiters: Vec<_> = (0..400).map(|_| proxy.post("k", "b")).collect();
+    // These requests never send their bodies.
     let late: Vec<_> = (0..400)
         .map(|key| proxy.begin(&Request::post(&format!("k{key}"), "b")))
         .collect();
@@ -177,6 +190,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             path.redis.unfinished()
         );
 
+        // Except on the fastest path, the last response is still being uploaded.
         let retry = proxy.send(&of("heavy", "k39"));
         decide(&mut proxy, &mut path, &[retry], SECOND);
         assert!(
@@ -186,6 +200,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
         );
         assert_light_caller_is_served(&mut proxy, &mut path, "during-the-upload");
 
+        // The uploads take at most 5 s more than the bandwidth demands.
         assert!(
             path.pass_until(&mut proxy, 60 * SECOND, is_drained),
             "{megabits} Mbit/s"
@@ -219,6 +234,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
             "{replays}, {refusals}"
         );
 
+        // The worker never puts more on the path than it carries in 100 ms.
         let queue = path.time_for(path.largest_backlog);
         assert!(
             queue < SECOND / 10,
@@ -234,6 +250,7 @@ fn a_crash_during_an_upload_loses_the_response_and_not_the_outcome() {
         panic!()
     };
     proxy.respond_with(id, 201, &[("location", "/payments/1")], body(250_000));
+    // The response needs 200 ms at 10 Mbit/s, so only its start gets through.
     path.pass(&mut proxy, SECOND / 20);
 
     let (mut proxy, mut redis) = (crash(proxy), path.redis);
@@ -243,6 +260,7 @@ fn a_crash_during_an_upload_loses_the_response_and_not_the_outcome() {
         id
     };
 
+    // The record waits for the rest for a while, and then counts as a tombstone.
     let early = retry(&mut proxy);
     assert_eq!(proxy.outcome(early), "409 in-flight");
     let late = retry(&mut proxy);
@@ -265,6 +283,7 @@ fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
     ids.iter()
         .for_each(|id| proxy.respond(*id, 201, body(250_000)));
     path.pass(&mut proxy, 5 * SECOND);
+    // All clients have their answers, and less than one response was ever on the path.
     assert!(
         ids.iter().all(|id| !proxy.is_open(*id)) && path.largest_backlog < 250_000,
         "{}",
@@ -288,6 +307,7 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
     let is_healthy = |key: &StoreKey| slot_of(format!("idem:{}", key.hex()).as_bytes()) >= 12_100;
     path.pass(&mut proxy, 25 * SECOND);
 
+    // The leases on the healthy shard were renewed after 20 s, or they would have only 35 s left.
     let now = proxy.memory.now();
     for (_, record) in path.redis.store.0.iter().filter(|(key, _)| is_healthy(key)) {
         if let RecordState::InFlight { lease_until } = record.state {
@@ -312,6 +332,7 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
         "a quarter of the keys is on the healthy shard, and {forwarded} ran"
     );
 
+    // The shard recovers.
     path.hung_slots = 0..0;
     assert!(path.pass_until(
         &mut proxy,
@@ -327,6 +348,7 @@ fn a_worker_that_was_busy_for_longer_than_the_timeout_still_serves_its_queue() {
 
     proxy.pass(SECOND / 30);
     ids.extend((0..500).map(|key| proxy.send(&of("heavy", &format!("k{key}")))));
+    // The clock moves by twice the timeout without a callback, as for a busy worker.
     proxy.memory.pass(SECOND / 2);
     proxy.pass(SECOND / 20);
 
@@ -384,6 +406,7 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
         let mut redis = Redis::default();
         redis.is_down = true;
 
+        // 3,000 requests each leave a write: a release under `deny`, and a response under `allow`.
         for round in 0..30 {
             let ids: Vec<_> = (0..100)
                 .map(|key| proxy.post(&format!("k{round}-{key}"), "b"))
@@ -432,6 +455,7 @@ fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
 
     let waiter = proxy.post("k", "b");
     redis.serve(&mut proxy);
+    // Redis doesn't answer the duplicate's next claim.
     proxy.pass(SECOND);
     assert_eq!(
         (proxy.outcome(waiter).as_str(), proxy.executions.len()),
@@ -462,6 +486,8 @@ fn a_retained_claim_lives_as_long_as_a_failure() {
         proxy.post("k", "b");
         proxy.pass(running);
         let mut proxy = crash(proxy);
+        // The worker has crashed, and the record outlives `record_ttl` by nearly all of
+        // `failed_ttl`.
         proxy.memory.pass(167 * 3600 * SECOND);
         assert_eq!(
             (proxy.retry("b").as_str(), proxy.executions.len()),
@@ -476,6 +502,7 @@ fn a_failure_waits_in_the_outbox_for_as_long_as_it_would_live() {
     let (mut proxy, mut redis) = on_redis(json!({}), rule);
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
 
+    // The outage lasts three times as long as `record_ttl`.
     redis.is_down = true;
     proxy.respond(proxy.executions[0], 500, "half paid");
     redis.pass(&mut proxy, 30 * SECOND);
@@ -503,6 +530,7 @@ fn storm(rng: &mut Rng) {
     let mut runs = BTreeMap::new();
     let mut answered = proxy.executions.len();
 
+    // This answers each request that has newly reached the service, and notes the run of its key.
     let mut respond = |proxy: &mut Proxy, key_of: &BTreeMap<StreamId, usize>| {
         while let Some(id) = proxy.executions.get(answered).copied() {
             answered += 1;
@@ -515,6 +543,7 @@ fn storm(rng: &mut Rng) {
         }
     };
 
+    // Each of four bursts is followed by three stretches of time, some of them with a stall.
     for _ in 0..4 {
         for _ in 0..rng.below(200) {
             let key = rng.below(keys);

@@ -1,4 +1,12 @@
-//! Final writes that the store rejected are retried by the worker or its successor.
+//! A worker *owes* a final write that the store has not taken. The write waits in the outbox, and
+//! is retried by the worker or its successor.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. The fake Redis answers only in its own `serve`, `retry` and `pass`, so `proxy.pass` is
+//! time in which it is silent. `retry` sends a payment with the key `k`. `die_at(0)` makes the
+//! embedded store fail until `reset`. `another` creates a second worker in the same Envoy, and
+//! `end` stops one, which *spills* its outbox into the shared memory. A lease lasts 60 s by
+//! default.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
@@ -39,6 +47,7 @@ fn a_write_in_the_outbox_keeps_its_lease() {
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let id = proxy.executions[0];
 
+    // Redis refuses the response for 20 s, and the lease of 3 s is renewed all that time.
     redis.is_full = true;
     proxy.respond(id, 201, "paid");
     for _ in 0..20 {
@@ -64,11 +73,13 @@ fn a_response_that_never_reaches_redis_is_given_up_and_its_outcome_is_not() {
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let id = proxy.executions[0];
 
+    // The write of any response above 1,000 bytes times out.
     redis.longest = 1000;
     proxy.respond(id, 201, "x".repeat(2000));
     redis.pass(&mut proxy, SECOND * 30);
     assert_eq!(redis.retry(&mut proxy, "b"), "409 in-flight");
 
+    // The worker gives up, and writes a tombstone.
     redis.pass(&mut proxy, SECOND * 60);
     assert_eq!(
         (proxy.gauge(Gauge::Outbox), proxy.count(Counter::Tombstones)),
@@ -136,11 +147,14 @@ fn a_response_that_a_full_redis_refuses_is_kept_until_there_is_room() {
 #[test]
 fn what_can_be_written_when_the_worker_ends_is_written() {
     let mut proxy = proxy();
+
+    // The response of `k` waits in the outbox.
     let id = proxy.post("k", "b");
     proxy.shared_data().die_at(0);
     proxy.respond(id, 201, "paid");
     proxy.shared_data().reset();
 
+    // This claim waits for the second pass of an internal redirect, which never comes.
     let redirected = proxy.post("redirected", "b");
     proxy.redirect(redirected);
 
@@ -170,6 +184,7 @@ fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
         assert_eq!(redis.retry(&mut old, "b"), "forwarded");
         let id = old.executions[0];
 
+        // The write is either refused and in the outbox, or still on its way.
         redis.is_full = is_refused;
         old.respond(id, 201, "paid");
         if is_refused {
@@ -200,6 +215,7 @@ fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
     let (mut main, mut new) = (old.another(), old.another());
     main.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
 
+    // The client leaves, so the old worker owes a failure when it ends.
     assert_eq!(redis.retry(&mut old, "b"), "forwarded");
     let id = old.executions[0];
     old.disconnect(id);
@@ -211,6 +227,7 @@ fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
     assert_eq!(redis.retry(&mut new, "b"), "424 failed");
 }
 
+/// `old` and `renamed` reach one Redis under two cluster names, and `stranger` has another Redis.
 #[test]
 fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
     let rule = json!({"lock_ttl": "3s", "commit": "after_response"});
@@ -239,7 +256,7 @@ fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
     other_redis.pass(&mut stranger, SECOND * 5);
     assert_eq!(stranger.count(Counter::OutboxQueued), 0);
 
-    // The first probes fail.
+    // The worker probes whether its Redis has the claim, and the first probes fail.
     redis.is_read_only = true;
     redis.pass(&mut renamed, SECOND * 3);
     redis.is_read_only = false;

@@ -1,6 +1,9 @@
-//! A model of the network between a worker and Redis: a bandwidth, a delay, and a backlog in each direction.
+//! A model of the network between a worker and Redis: a bandwidth, a delay, and a backlog in each
+//! direction. The tests in `overload.rs` use it.
 //!
-//! All streams share the path, as they share the connection of `redis_proxy`. What a closed stream has sent still takes its turn.
+//! A *pipe* is one stream of the worker to Envoy's `redis_proxy`. All pipes share the path, as they
+//! share its connection. What a closed pipe has sent still takes its turn. Times in `f64` are
+//! milliseconds of the virtual clock.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,6 +16,7 @@ use simulation::proxy::Proxy;
 
 use crate::redis::Redis;
 
+/// `redis_proxy` gives up on a command after this time.
 const OP_TIMEOUT_MILLIS: f64 = 100.0;
 const STEP: Duration = Duration::from_millis(2);
 
@@ -20,7 +24,9 @@ pub struct Path {
     pub redis: Redis,
     bytes_per_milli: f64,
     delay: f64,
+    /// Commands on their way to Redis.
     up: Direction,
+    /// Replies on their way to the worker.
     down: Direction,
     /// Redis stands still until then, in milliseconds.
     stalled_until: f64,
@@ -35,10 +41,12 @@ struct Direction {
     /// Each message, and when it arrives.
     messages: VecDeque<(f64, PipeId, Vec<u8>)>,
     bytes: usize,
+    /// The time at which the last message has left.
     busy_until: f64,
 }
 
 impl Direction {
+    /// Queues a message. It leaves after the earlier ones, and arrives `delay` later.
     fn send(&mut self, pipe: PipeId, message: Vec<u8>, now: f64, bytes_per_milli: f64, delay: f64) {
         self.busy_until = self.busy_until.max(now) + message.len() as f64 / bytes_per_milli;
         self.bytes += message.len();
@@ -46,6 +54,7 @@ impl Direction {
             .push_back((self.busy_until + delay, pipe, message));
     }
 
+    /// Takes the oldest message, if it has arrived.
     fn arrived(&mut self, now: f64) -> Option<(PipeId, Vec<u8>)> {
         let (_, pipe, message) = self.messages.pop_front_if(|(at, ..)| *at <= now)?;
         self.bytes -= message.len();
@@ -57,6 +66,7 @@ impl Path {
     /// `delay_millis` applies to each direction.
     pub fn new(redis: Redis, megabits: u32, delay_millis: u32) -> Self {
         let (up, down) = Default::default();
+        // One Mbit/s is 125 bytes in a millisecond.
         let (bytes_per_milli, delay) = (f64::from(megabits) * 125.0, f64::from(delay_millis));
         Self {
             redis,
@@ -70,6 +80,7 @@ impl Path {
         }
     }
 
+    /// Makes Redis stand still from now on, for `time`.
     pub fn stall(&mut self, proxy: &Proxy, time: Duration) {
         self.stalled_until = proxy.memory.now().after(time).as_millis() as f64;
     }
@@ -100,6 +111,7 @@ impl Path {
         true
     }
 
+    /// Advances the worker, the path and Redis by one [`STEP`].
     fn step(&mut self, proxy: &mut Proxy) {
         let now = proxy.memory.now().as_millis() as f64;
         // What the worker has sent enters the path, one command at a time.
@@ -130,6 +142,7 @@ impl Path {
                 .send(pipe, reply, now, self.bytes_per_milli, delay);
         }
 
+        // The replies reach the worker, unless it has closed their pipe.
         while let Some((pipe, reply)) = self.down.arrived(now) {
             if proxy.host().pipes.contains_key(&pipe) {
                 proxy.receive_from(pipe, &reply);
@@ -138,6 +151,8 @@ impl Path {
     }
 }
 
+/// Returns the Redis Cluster slot of a command's key, which is its fourth word:
+/// `EVALSHA script 1 key`.
 fn slot(command: &[u8]) -> u16 {
     let Ok((Value::Array(words), _)) = decode(command) else {
         panic!("a command")

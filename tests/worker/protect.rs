@@ -1,4 +1,10 @@
-//! Tests record confidentiality: sealed responses, keyed fingerprints, and key rotation under load.
+//! `protect`: stored responses are encrypted (*sealed*), fingerprints are keyed, and the encryption
+//! keys can change without a second execution.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. Its *shared data* is the memory that Envoy's workers share, where the embedded store
+//! lives. A remote store acts only in `answer_from` (one operation), `serve_from` (all) and
+//! `claim_from` (a payment with the key `k`, and its claim). `store.0` is its map of records.
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
@@ -13,7 +19,8 @@ use crate::{SECOND, configuration};
 const SECRET: &[u8] = b"card 4111 1111 1111 1111";
 const LOCATION: &str = "/payments/secret-7";
 
-/// Each variable has a key: see the fake host.
+/// The section `protect` with the encryption keys of these IDs. The simulated Envoy has a secret in
+/// each of the variables. Without `seal_with`, a worker reads sealed records and writes plain ones.
 fn protect(keys: &[&str], seal_with: Option<&str>) -> Value {
     let keys: Vec<_> = keys
         .iter()
@@ -31,7 +38,9 @@ fn sealing() -> Value {
 }
 
 trait Payments {
+    /// Runs a payment whose response has [`SECRET`] and [`LOCATION`].
     fn pay(&mut self, key: &str);
+    /// Asserts that the payment's retry gets both back.
     fn assert_replayed(&mut self, key: &str);
 }
 
@@ -100,6 +109,7 @@ fn neither_the_outbox_nor_what_it_leaves_has_a_byte_of_a_response() {
     };
     assert!(!shows(format!("{write:?}").as_bytes()));
 
+    // The write fails and the worker ends, which moves the write into shared data.
     old.answer(request.ticket, idempotency::store::redis::Answer::NotSent);
     old.end();
     assert_eq!(old.count(Counter::OutboxSpilled), 1);
@@ -107,6 +117,7 @@ fn neither_the_outbox_nor_what_it_leaves_has_a_byte_of_a_response() {
         old.shared_data().bytes() > SECRET.len() as u64 && !shared_data_shows(old.shared_data())
     );
 
+    // The successor finishes the write.
     let mut new = old.another();
     new.pass(SECOND);
     new.answer_from(&mut store);
@@ -131,6 +142,7 @@ fn a_record_that_was_moved_to_another_key_is_not_replayed_and_nothing_runs_again
         proxy.answer_from(&mut store);
     }
 
+    // Someone with access to the store swaps the two responses.
     let [one, other] = store.0.values_mut().collect::<Vec<_>>().try_into().unwrap();
     std::mem::swap(&mut one.state, &mut other.state);
     assert!(matches!(one.state, RecordState::Completed { .. }));
@@ -146,7 +158,8 @@ fn a_record_that_was_moved_to_another_key_is_not_replayed_and_nothing_runs_again
     assert_eq!(proxy.host().warnings.len(), 1);
 }
 
-/// Follows the how-to worker by worker, with old and new settings side by side.
+/// Follows the documented steps of a key change, with one worker for each step and one store for
+/// all.
 #[test]
 fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
     let memory = Memory::default();
@@ -162,6 +175,7 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
     let mut workers = workers.map(|configuration| Proxy::new(&memory, &configuration));
 
     let mut keys: Vec<String> = Vec::new();
+    // A step's worker and its predecessor take turns, as in a rolling update.
     for at in 1..workers.len() {
         for (number, worker) in [at - 1, at, at - 1, at].into_iter().enumerate() {
             let key = format!("{at}-{number}");
@@ -175,7 +189,7 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
         }
     }
 
-    // The old key is dropped too early.
+    // Key 1 is dropped too early: it has sealed the payment `3-0`.
     let mut last = Proxy::new(
         &memory,
         &configuration(&protect(&["2"], Some("2")), &json!({})),
@@ -188,6 +202,8 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
     assert_eq!(last.count(Counter::Unreadable), 1);
 }
 
+/// This holds when `protect` is turned on. After it is turned off, the keyed fingerprint can't be
+/// compared, so the retry gets 422.
 #[test]
 fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
     let memory = Memory::default();
@@ -197,6 +213,7 @@ fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
         let key = before.to_string().len().to_string();
         let mut worker = Proxy::new(&memory, before);
         worker.post(&key, "amount=1");
+        // The worker crashes, and its lease of 60 s ends.
         drop(worker);
         memory.pass(SECOND * 61);
 

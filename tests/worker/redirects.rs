@@ -1,4 +1,11 @@
-//! Redirects: Envoy follows one by sending the request through the filter again, with its claim. Or the client follows it, with its key.
+//! Redirects. Either the client follows one, with its key. Or Envoy follows it, and sends the
+//! request through the filter again: that second *pass* adopts the claim of the first.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. `redirect` ends a pass, and returns the request of the next. A remote store
+//! acts only in `answer_from` (one operation), `serve_from` (all) and `claim_from` (a payment with
+//! the key `k`, and its claim).
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::redis::Answer;
@@ -35,6 +42,7 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
         };
         let there = Some("/pay/".to_owned());
 
+        // The service redirects `/pay` to `/pay/`, which then runs under the same key.
         assert_eq!(
             send(&first, Some((307, ""))),
             ("307".to_owned(), there.clone(), 1)
@@ -44,6 +52,7 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
             ("201 paid".to_owned(), there.clone(), 2)
         );
 
+        // From now on both steps are replayed, and another body is still refused.
         for _ in 0..2 {
             assert_eq!(
                 send(&first, None),
@@ -72,6 +81,7 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
 /// No time passes, so no tick can have written the redirect's record.
 #[test]
 fn a_redirect_is_replayed_right_after_it_was_followed() {
+    // These are both stores, each with inline and detached execution.
     for setting in SETTINGS {
         let mut target = Target::new(setting, json!({}), json!({}));
         for (path, status) in [("/pay", 307), ("/pay/", 201)] {
@@ -117,6 +127,8 @@ fn the_next_pass_adopts_the_claim() {
 
 #[test]
 fn what_the_last_pass_did_not_do_does_not_give_the_first_back() {
+    // The service or Envoy answers the second pass with a 503, which would otherwise release the
+    // key.
     for made in [("via_upstream", Some(1)), ("no_healthy_upstream", None)] {
         let mut proxy = proxy();
         let first = proxy.post("k", "b");
@@ -140,6 +152,7 @@ fn a_claim_that_no_further_pass_adopts_ends_as_failed() {
     let first = proxy.post("k", "b");
     let next = proxy.redirect(first);
 
+    // A claim waits 2 s for its next pass.
     proxy.pass(SECOND);
     assert_eq!(proxy.retry("b"), "409 in-flight");
     proxy.pass(SECOND * 2);
@@ -171,10 +184,12 @@ fn a_claim_is_not_handed_over_for_longer_than_its_lease() {
 fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let first = proxy.claim_from(&mut store, "b");
+    // The lease of 60 s is due for renewal after 20 s.
     proxy.pass(SECOND * 21);
 
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
+    // The store answers that renewal only now.
     proxy.answer_from(&mut store);
 
     proxy.respond(second, 200, "redirected");
@@ -189,6 +204,8 @@ fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
     );
 }
 
+/// Before it refuses another body with 422, the worker searches the store for a redirect that this
+/// request got earlier.
 #[test]
 fn a_search_for_a_redirect_that_fails_is_no_mismatch() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());

@@ -1,4 +1,10 @@
-//! A fake Redis that implements the scripts with the record rules in Rust.
+//! A fake Redis for a simulated worker (`Proxy`). It speaks the protocol of the filter's Lua
+//! scripts, but applies the record rules in Rust. Its public fields switch faults on.
+//!
+//! Nothing happens by itself: [`Redis::take`] removes commands from the worker's stream (a *pipe*),
+//! [`Redis::answer`] carries them out, and [`Redis::serve`] does both and delivers the replies. A
+//! large response is written as an *upload*: first its outcome, then its parts. A *note* adds keys
+//! to the ring, the list of open records. A *probe* asks whether a record has a given owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -29,6 +35,7 @@ const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.\r\n
 const TIMED_OUT: &str = "-upstream failure\r\n";
 
 pub struct Redis {
+    /// The records.
     pub store: ReferenceStore,
     /// Redis is out of memory and stores no response.
     pub is_full: bool,
@@ -145,17 +152,20 @@ impl Redis {
             .collect()
     }
 
-    /// Executes commands.
+    /// Carries out the commands at the time `now`, and returns their replies.
     pub fn answer(&mut self, commands: &[u8], now: Timestamp) -> Vec<u8> {
         let now = now.after(self.ahead);
         let mut replies = Vec::new();
         for words in words_of_each(commands) {
+            // The filter sends this command only to make `redis_proxy` end its connection.
             if words[0] == b"HGET" {
                 self.reconnects += 1;
                 replies.extend(TIMED_OUT.bytes());
                 continue;
             }
 
+            // Every other command calls a script with one key, a nonce for its reply, and a
+            // deadline.
             let [call, script, b"1", key, nonce, not_after, arguments @ ..] = words.as_slice()
             else {
                 panic!("{words:?}")
@@ -168,6 +178,7 @@ impl Redis {
                 Err(TIMED_OUT)
             } else if is_note {
                 let digits = |entry: &[u8]| entry.escape_ascii().to_string();
+                // A note's entries are store keys of 64 digits each.
                 self.notes
                     .push(arguments[1].chunks(64).map(digits).collect());
                 self.note_reply.map(|word| vec![text(word)])
@@ -186,6 +197,7 @@ impl Redis {
             match answer {
                 Err(error) => replies.extend(error.bytes()),
                 Ok(words) => {
+                    // A reply begins with the command's nonce and Redis's time.
                     push_length(&mut replies, b'*', 2 + words.len());
                     let lead = [
                         text(std::str::from_utf8(nonce).unwrap()),
@@ -231,6 +243,7 @@ impl Redis {
 
         let operation = operation(script, key, arguments);
         if self.is_read_only {
+            // Only an operation that would change something is refused, and so is a probe.
             let mut changed = self.store.clone();
             carry_out(&mut changed, &operation, now);
             if changed != self.store || matches!(operation, Operation::Probe(..)) {
@@ -247,6 +260,7 @@ impl Redis {
             {
                 return Err(TIMED_OUT);
             }
+            // During an upload, a write extends, completes or ends that upload.
             Operation::Write(_, write)
                 if write != Write::Release && self.uploads.contains_key(&key) =>
             {
@@ -275,6 +289,7 @@ impl Redis {
                 vec![text(if is_there { "applied" } else { "stale" })]
             }
             Operation::Claim(claim) => match self.store.claim(&claim, now).unwrap() {
+                // A record whose response is still arriving counts as in flight.
                 ClaimReply::Completed { fingerprint, .. }
                     if self
                         .uploads
@@ -288,6 +303,8 @@ impl Redis {
                         remaining,
                     })
                 }
+                // A response that doesn't fit into the reply is only announced, and then downloaded
+                // in parts.
                 ClaimReply::Completed {
                     fingerprint,
                     response,
@@ -330,6 +347,7 @@ impl Redis {
             return Err(TIMED_OUT);
         }
 
+        // The first step completes the record as a tombstone, and opens the upload.
         let was_completed = self.is_completed(&key);
         if *step == b"outcome" {
             let Operation::Write(claim, tombstone) =
@@ -358,6 +376,7 @@ impl Redis {
                 "no_outcome"
             })]);
         };
+        // The outcome says how long to wait for parts. A part counts only at the expected offset.
         if *step == b"outcome" {
             upload.until = upload
                 .until
@@ -374,6 +393,7 @@ impl Redis {
         Ok(vec![text("applied")])
     }
 
+    /// Replaces the record's tombstone with the whole response.
     fn end_upload(&mut self, key: &StoreKey, response: Vec<u8>) {
         self.uploads.remove(key);
         self.store.0.get_mut(key).unwrap().state = RecordState::Completed { response };
@@ -409,6 +429,7 @@ fn parse(digits: &[u8]) -> usize {
     std::str::from_utf8(digits).unwrap().parse().unwrap()
 }
 
+/// Splits encoded commands into their words.
 pub fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
     let mut all = Vec::new();
     while !commands.is_empty() {
@@ -421,7 +442,8 @@ pub fn words_of_each(mut commands: &[u8]) -> Vec<Vec<&[u8]>> {
     all
 }
 
-/// Looks up a script by hash or source. The model has one form, so a compact script counts as that of a hash.
+/// Looks up a script by its SHA-1 or its source. The fake has one record format, so a script of the
+/// format `compact` counts as its twin of the format `hash`.
 fn script_of(word: &[u8]) -> Option<Script> {
     let [all, compact] = [SCRIPTS, COMPACT_SCRIPTS].map(|scripts| {
         let Scripts {
@@ -446,12 +468,14 @@ fn script_of(word: &[u8]) -> Option<Script> {
         .map(|(hash, _)| hash)
 }
 
+/// Encodes a bulk string of Redis's protocol.
 fn text(word: impl AsRef<[u8]>) -> Vec<u8> {
     let mut encoded = Vec::new();
     push_bulk(&mut encoded, word.as_ref());
     encoded
 }
 
+/// Encodes an integer of Redis's protocol.
 fn number(number: impl std::fmt::Display) -> Vec<u8> {
     format!(":{number}\r\n").into_bytes()
 }
@@ -463,7 +487,8 @@ fn bulk<'a>(word: &Value<'a>) -> &'a [u8] {
     bytes
 }
 
-/// The operation that a script is called for.
+/// The operation that a script is called for. The positions of the arguments are those of `ARGV` in
+/// `src/store/redis/scripts/`, less one.
 fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
     let text = |at: usize| std::str::from_utf8(arguments[at]).unwrap();
     let millis = |at: usize| Duration::from_millis(text(at).parse().unwrap());
@@ -497,6 +522,7 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
     }
 
     if *script == SCRIPTS.release {
+        // A release names only its owner, so the other fields are dummies.
         let fingerprint = Fingerprint::from_bytes([0; 32]);
         return Operation::Write(
             ClaimRef {
@@ -544,6 +570,7 @@ fn operation(script: &Script, key: StoreKey, arguments: &[&[u8]]) -> Operation {
     )
 }
 
+/// Encodes the reply to a claim as the script does.
 fn words_of(reply: &ClaimReply) -> Vec<Vec<u8>> {
     let digits = |fingerprint: &Fingerprint| text(hex(fingerprint.bytes()));
     match reply {

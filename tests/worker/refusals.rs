@@ -1,4 +1,10 @@
 //! The form of refusals: what SDKs and browsers read, and the statuses and formats of a rule.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. Its rule covers every POST. `begin` sends only a request's head, `pass` advances the
+//! clock, and `execute(status, body)` runs the payment with the key `k` and the body `b`. A
+//! `Target` is such a worker for one of the `SETTINGS`: each store, with inline and with detached
+//! execution.
 
 use serde_json::{Value, json};
 use simulation::proxy::{Call, Memory, Message, Proxy, Request};
@@ -8,6 +14,7 @@ use crate::{SECOND, configuration, proxy, with_rule};
 
 const SHOP: &str = "https://shop.example";
 
+/// A browser's payment from [`SHOP`]. All have the same key, so another `body` is a mismatch.
 fn from_shop(body: &str) -> Request {
     Request::post("the-key", body)
         .with("origin", SHOP)
@@ -28,6 +35,7 @@ fn body(message: &Message) -> Value {
     serde_json::from_slice(&message.body).unwrap()
 }
 
+/// Reads the advice to SDKs, which two headers must give alike.
 fn should_retry(message: &Message) -> bool {
     assert_eq!(
         message.line("x-should-retry"),
@@ -36,11 +44,13 @@ fn should_retry(message: &Message) -> bool {
     message.line("x-should-retry").unwrap().parse().unwrap()
 }
 
+/// Sends a request that the filter answers itself, and returns that answer.
 fn answer(proxy: &mut Proxy, request: &Request) -> Message {
     let id = proxy.send(request);
     proxy.received[&id].clone()
 }
 
+/// Asserts a refusal in the form of [`own_form`], which shows neither the key nor the caller.
 #[track_caller]
 fn assert_own_form(message: &Message, status: u16, kind: &str) {
     assert_eq!(
@@ -90,6 +100,8 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
     let first = proxy.send(&from_shop("b"));
     let running = answer(&mut proxy, &from_shop("b"));
     proxy.respond(first, 500, "");
+
+    // This request never sends its body, and `body_timeout` is 15 s.
     let stalled = proxy.begin(&Request::post("another", ""));
     proxy.pass(SECOND * 16);
     let late = proxy.received[&stalled].clone();
@@ -137,6 +149,7 @@ fn an_execution_without_an_answer_asks_for_a_retry_only_if_that_runs() {
         let mut proxy = Proxy::new(&Memory::default(), &whole);
 
         let id = proxy.post("k", "b");
+        // The service doesn't answer within `execute_timeout`.
         proxy.pass(SECOND * 11);
         let message = proxy.received[&id].clone();
         assert_eq!((message.status, should_retry(&message)), (504, runs_again));
@@ -214,6 +227,7 @@ fn the_rules_form_survives_an_internal_redirect() {
     let next = proxy.redirect(first);
     // Without ticks the lease runs out, so the second pass may not go on.
     proxy.memory.pass(SECOND * 3);
+    // The second pass has no `origin`, so the rule must remember that of the first.
     assert_own_form(
         &answer(&mut proxy, &next.without("origin")),
         507,
@@ -224,6 +238,7 @@ fn the_rules_form_survives_an_internal_redirect() {
 
 #[test]
 fn a_request_that_cannot_be_read_is_refused_in_the_rules_form() {
+    // Envoy fails to give the filter the body or the headers.
     for call in [Call::Body, Call::Headers] {
         let mut proxy = with_rule(own_form(json!({})));
         proxy.host().refused.push(call);
@@ -236,6 +251,7 @@ fn a_request_that_cannot_be_read_is_refused_in_the_rules_form() {
     }
 }
 
+/// The body reader is a second filter in front, which reads bodies for this one.
 #[test]
 fn behind_a_reader_a_rule_refuses_in_its_own_form() {
     let whole = configuration(
@@ -250,6 +266,7 @@ fn behind_a_reader_a_rule_refuses_in_its_own_form() {
         "payload-too-large",
     );
 
+    // The reader is missing from Envoy's chain.
     proxy.host().chain.has_reader = false;
     assert_own_form(&answer(&mut proxy, &from_shop("b")), 500, "misconfigured");
     assert!(proxy.executions.is_empty());
@@ -262,6 +279,8 @@ fn a_request_without_a_rule_is_refused_in_the_top_levels_format() {
         &Memory::default(),
         &configuration(&top, &own_form(json!({}))),
     );
+
+    // The route's metadata names a rule that doesn't exist.
     let route = "xds/route_metadata/filter_metadata/idempotency";
     let request = from_shop("b")
         .attribute(route, "{}")
@@ -323,9 +342,11 @@ fn only_allowed_origins_can_read_a_refusal() {
     }
 }
 
-/// A resolution is such a response.
+/// A response that an operator stores to resolve a record has no CORS headers, for example.
 #[test]
 fn a_replay_without_cors_headers_of_its_own_gets_the_rules() {
+    // A row has the origin that the service allows, the retry's origin, and the one that the replay
+    // allows.
     for (own, origin, allowed) in [
         (None, SHOP, Some(SHOP)),
         (None, "https://other.example", None),
@@ -345,7 +366,8 @@ fn a_replay_without_cors_headers_of_its_own_gets_the_rules() {
     }
 }
 
-/// Sends a request through both hops, of which the inner one refuses it.
+/// Sends a request through two Envoys in a row (*hops*), of which the inner one refuses it. Returns
+/// what the client gets.
 fn through(outer: &mut Proxy, inner: &mut Proxy) -> String {
     let id = outer.post("k", "b");
     if outer.outcome(id) == "forwarded" {
@@ -382,6 +404,8 @@ fn an_outer_hop_recognises_refusals_in_any_form() {
         assert_eq!(through(&mut outer, &mut inner), "400 in-flight");
 
         inner.respond(first, status, "too long");
+        // The first retry gets the inner refusal, and the outer hop answers the second from its own
+        // record.
         assert_eq!(
             [
                 through(&mut outer, &mut inner),

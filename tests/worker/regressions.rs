@@ -1,4 +1,12 @@
-//! Executions that earlier versions lost or ran twice.
+//! Stalls, outages and replaced workers, which must neither lose an execution nor run it twice.
+//!
+//! A `Proxy` simulates one Envoy worker, and `another` creates a second with the same clock. `pass`
+//! advances that clock and runs only this worker's timer, so `pass(Duration::ZERO)` lets a worker
+//! catch up, and `memory.pass` runs none. The fake Redis answers a worker only in its own `serve`,
+//! `retry` and `pass`. `retry` sends a payment with the key `k`.
+//!
+//! A lease lasts 60 s by default, and is renewed after a third. A worker takes over only if its
+//! store has been answering, which payments with the key `another` show it.
 
 use std::time::Duration;
 
@@ -12,7 +20,8 @@ use simulation::reference::ReferenceStore;
 use crate::redis::on_redis;
 use crate::{SECOND, configuration, proxy, with_remote_store};
 
-/// A worker spills at most 32 MiB of responses. Beyond that, it records only that they ran.
+/// A worker that ends hands at most 32 MiB of responses to its successor. Beyond that, it records
+/// only that they ran.
 #[test]
 fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
     let keys = ["a", "b", "c"];
@@ -37,6 +46,7 @@ fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
         redis.serve(&mut new);
     }
     assert!(new.executions.is_empty(), "it ran twice");
+    // Two responses of 15 MB fit, and the third becomes a tombstone.
     assert_eq!(
         (
             old.count(Counter::OutboxSpilled),
@@ -100,6 +110,7 @@ fn under_retain_a_retry_right_after_an_outage_gets_409_and_then_the_replay() {
     redis.pass(&mut owner, SECOND * 2);
     answers.push(redis.retry(&mut other, "b"));
 
+    // Apart from 503s and repeats, the client sees only these two answers.
     answers.retain(|answer| !answer.starts_with("503"));
     answers.dedup();
     assert_eq!(answers, ["409 in-flight", "replayed 201 paid"]);
@@ -134,6 +145,7 @@ fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
     let mut other = slow.another();
     let first = slow.claim_from(&mut store, "b");
 
+    // For 59 s no renewal gets through, while the other worker's store answers.
     for second in 0..59 {
         slow.pass(SECOND);
         while let Some(request) = slow.next_request() {
@@ -148,6 +160,7 @@ fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
     let next = slow.redirect(first);
     slow.memory.pass(SECOND * 19 / 10);
     other.claim_from(&mut store, "b");
+    // Six of these are the payments of the loop.
     assert_eq!(other.executions.len(), 7, "it was taken over");
 
     slow.send(&next);
@@ -163,6 +176,7 @@ fn a_detached_request_whose_lease_ended_does_not_leave() {
     let mut slow = Proxy::new(&Memory::default(), &configuration);
     let mut other = slow.another();
 
+    // The callout needs another callback, for which the slow worker isn't woken.
     slow.host().refused = vec![Call::Wake];
     slow.post("k", "b");
     slow.memory.pass(SECOND * 61);
@@ -218,9 +232,11 @@ fn an_end_waits_for_the_renewal_of_the_pass_before() {
         ReferenceStore::default(),
     );
     let first = proxy.claim_from(&mut store, "b");
+    // The first renewal is due after 20 s, and is held back.
     proxy.pass(SECOND * 21);
     let renewal = proxy.next_request().unwrap();
 
+    // Envoy follows a redirect, and the second pass fails, which releases the key.
     let next = proxy.redirect(first);
     let second = proxy.send(&next);
     proxy.respond(second, 500, "x");
@@ -267,6 +283,7 @@ fn a_new_worker_takes_nothing_over_right_after_an_outage() {
     let mut new = owner.another();
     owner.claim_from(&mut store, "b");
 
+    // For longer than the lease, no operation reaches the store.
     for _ in 0..70 {
         owner.pass(SECOND);
         new.pass(Duration::ZERO);
@@ -290,6 +307,7 @@ fn a_new_worker_knows_from_others_that_the_store_answers() {
     redis.serve(&mut gone);
     drop(gone);
 
+    // The other worker hears from Redis until the lease of the crashed one has ended.
     other.post("another", "b");
     redis.pass(&mut other, SECOND * 7);
     let mut new = other.another();
@@ -306,6 +324,7 @@ fn a_process_that_slept_takes_nothing_over_from_itself() {
     other.post("another", "b");
     redis.pass(&mut other, SECOND * 4);
 
+    // The whole process sleeps for ten leases.
     owner.memory.pass(SECOND * 60);
     assert_eq!(redis.retry(&mut other, "b"), "409 in-flight");
 
@@ -322,12 +341,14 @@ fn a_process_that_slept_takes_nothing_over_from_itself() {
 /// worker adopts the release, the key must not stay blocked.
 #[test]
 fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
+    // `late` is the claim's delay, and `before` shifts it against the new worker's timer.
     let times = |step| (0..10).map(move |nth| Duration::from_millis(step) * nth);
     let delays = times(25).chain([SECOND * 2]);
     for (late, before) in delays.flat_map(|late| times(50).map(move |before| (late, before))) {
         let (mut old, mut redis) = on_redis(json!({}), json!({}));
         let mut new = old.another();
 
+        // Both workers have used Redis before, and the old one has no request left.
         for worker in [&mut old, &mut new] {
             worker.post("another", "b");
             redis.serve(worker);
@@ -357,6 +378,7 @@ fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
 /// When Redis recovers, the leases have expired but their owners are alive.
 #[test]
 fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
+    // The service answers during the outage, or is still running after it.
     for (is_running, timeout, lock_ttl) in [
         (false, "250ms", "6s"),
         (true, "250ms", "6s"),
@@ -406,6 +428,7 @@ fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
 
+    // Redis is silent for 10 s, and the test notes the scripts in each message to it.
     for number in 0..300 {
         proxy.post(&format!("refused {number}"), "b");
     }
@@ -440,6 +463,7 @@ fn a_takeover_after_an_outage_is_only_delayed() {
     other.post("another", "b");
     redis.serve(&mut other);
 
+    // Redis is silent for 20 s. Afterwards, a live owner would get a few seconds to renew.
     other.pass(SECOND * 20);
     assert_eq!(redis.retry(&mut other, "b"), "409 in-flight");
     redis.pass(&mut other, SECOND * 4);
@@ -449,13 +473,16 @@ fn a_takeover_after_an_outage_is_only_delayed() {
 /// Leases expire by Redis's clock. Renewals come early enough to survive a jump of half a lease.
 #[test]
 fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
+    // Redis's clock starts this far ahead, so that it can also jump back.
     const HOURS: Duration = Duration::from_secs(10_000);
     for (jumped, runs) in [
         (HOURS + SECOND * 30, 1),
         (HOURS - SECOND * 30, 1),
+        // A jump by more than the whole lease does cause a takeover.
         (HOURS + SECOND * 61, 2),
     ] {
         let mut most = 0;
+        // The jump comes at five moments of the first minute.
         for before in (0..60).step_by(12) {
             let (mut owner, mut redis) = on_redis(json!({}), json!({}));
             redis.ahead = HOURS;
@@ -492,6 +519,7 @@ fn no_request_is_taken_over_after_redis_has_refused_only_writes() {
     other.respond(finished, 201, "paid");
     redis.serve(&mut other);
 
+    // For 10 s the owner can't renew its lease of 6 s.
     redis.is_read_only = true;
     for _ in 0..100 {
         redis.pass(&mut owner, SECOND / 10);

@@ -1,4 +1,12 @@
 //! What happens to a request before its claim.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. An outcome is `held` (in the filter), `forwarded` (to the service), or what
+//! the client got. `begin` sends only a request's head, and `pass` advances the clock.
+//! `execute(status, body)` runs the payment with the key `k` and the body `b`, and gives it that
+//! response. The rule `payments` covers every POST, and its caller is `x-account-id`. By default, a
+//! body may pause for 15 s (`body_timeout`) and take 60 s in all (`body_deadline`).
 
 use idempotency::metrics::Counter;
 use serde_json::json;
@@ -47,6 +55,7 @@ fn a_request_without_a_key_is_refused_or_passes_as_the_rule_says() {
 fn only_the_rules_own_header_is_a_key() {
     let mut proxy = with_rule(json!({"header": "X-Idem"}));
     assert_eq!(proxy.retry("b"), "400 missing-key");
+    // `other` goes into the usual `Idempotency-Key`, which this rule ignores.
     let keyed = |other: &str| Request::post(other, "b").with("x-idem", "k");
     let first = proxy.send(&keyed("one"));
     proxy.respond(first, 200, "x");
@@ -79,6 +88,7 @@ fn log_fields_are_apart_and_a_replay_names_the_first_trace() {
 
         let first = proxy.send(&Request::post("k", "b").with("traceparent", &parent));
         proxy.respond(first, 200, "paid");
+        // The age of 7.5 s is logged in whole seconds.
         proxy.pass(SECOND * 15 / 2);
         let retry = proxy.post("k", "b");
         assert_eq!(proxy.outcome(retry), "replayed 200 paid");
@@ -125,6 +135,7 @@ fn a_body_over_the_limit_is_refused_before_any_claim() {
     proxy.request_body(streamed, "9", false);
     assert_eq!(proxy.outcome(streamed), "413 payload-too-large");
 
+    // Neither request has claimed the key.
     assert_eq!(proxy.retry("small"), "forwarded");
 }
 
@@ -143,6 +154,7 @@ fn a_body_that_does_not_come_is_refused_and_claims_nothing() {
         ),
         ("408 body-timeout", 1)
     );
+    // The worker has never seen a body, so it suspects that this setting of Envoy is missing.
     assert!(proxy.host().warnings[0].contains("allow_on_headers_stop_iteration"));
     assert_eq!(proxy.retry("another"), "forwarded");
 }
@@ -216,12 +228,14 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
     let rule = json!({
         "fingerprint": {"body": false, "headers": ["content-digest"]}, "lock_ttl": "6s", "body_deadline": "20s"
     });
+    // The rule doesn't hash the body, so the key is claimed while the body still arrives.
     for (has_outage, outcome) in [(true, "503 store-unavailable"), (false, "408 body-timeout")] {
         let (mut proxy, mut redis) = on_redis(json!({}), rule.clone());
         let id = proxy.begin(&Request::post("k", ""));
         proxy.request_body(id, "a", false);
         redis.serve(&mut proxy);
 
+        // Either Redis is silent for longer than the lease, or the body misses its deadline.
         if has_outage {
             proxy.pass(SECOND * 7);
         } else {
@@ -234,6 +248,7 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
             (outcome, 0)
         );
 
+        // The claim was given back.
         redis.pass(&mut proxy, SECOND * 5);
         assert_eq!(redis.retry(&mut proxy, ""), "forwarded", "{outcome}");
     }
@@ -242,6 +257,7 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
 /// Envoy below 1.38.4 loses data if a buffered body resumes before its end.
 #[test]
 fn a_body_that_was_held_goes_on_only_whole() {
+    // The rule claims at the head. `part` is what has come of the body when the store grants that.
     let begun = |part: &str| {
         let mut proxy = with_remote_store(
             json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}),
@@ -284,6 +300,7 @@ fn a_body_that_was_held_goes_on_only_whole() {
         );
     }
 
+    // If the rest never comes, the claim is released.
     for is_refused in [false, true] {
         let (mut proxy, mut store, id) = begun("a");
         if is_refused {
@@ -303,6 +320,7 @@ fn a_body_that_was_held_goes_on_only_whole() {
 
 #[test]
 fn a_covered_request_that_the_proxy_does_not_show_is_not_forwarded() {
+    // Envoy fails to give the filter the headers, the body, or random bytes.
     for refused in [Call::Headers, Call::Body, Call::Random] {
         let mut proxy = proxy();
         proxy.host().refused = vec![refused];
@@ -328,6 +346,7 @@ fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
     let other = proxy.send(&request("other"));
     assert_eq!(proxy.outcome(other), "422 mismatch");
 
+    // This collects the access log, the warnings, the refusal, and all of the embedded store.
     let mut shown = format!("{:?}", proxy.host().logs).into_bytes();
     shown.extend(proxy.host().warnings.concat().into_bytes());
     shown.extend_from_slice(&proxy.received[&other].body);
@@ -346,6 +365,7 @@ fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
 #[test]
 fn the_log_tells_a_retry_from_a_request_with_a_new_key() {
     let mut proxy = proxy();
+    // This sends a payment, and returns the short ID that its log line has after `key=`.
     let mut mark = |key| {
         let id = proxy.post(key, "b");
         if proxy.executions.contains(&id) {
@@ -381,6 +401,9 @@ fn configurations_with_other_rules_on_one_table_are_warned() {
     let memory = Memory::default();
     let named =
         |name: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"name": name})));
+
+    // Four configurations in a row use one embedded store. Only the first with a new rule name is
+    // warned, and all share the record.
     for (name, warnings, runs) in [
         ("payments", 0, 1),
         ("payments", 0, 0),

@@ -1,4 +1,13 @@
 //! What is kept of a response, and when its end reaches the client.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. `execute(status, body)` runs the payment with the key `k` and the body `b`,
+//! and gives it that response. "Lines" are header lines, and a *capture* is the filter's copy of a
+//! response. The end of a response waits until its record is written. A remote store acts only in
+//! `answer_from` (one operation), `serve_from` (all) and `claim_from` (a payment with the key `k`,
+//! and its claim). A `Target` is a worker with the given `limits`, and `payment(n)` has a key of
+//! its own.
 
 use idempotency::metrics::Counter;
 use serde_json::json;
@@ -130,6 +139,7 @@ fn captures_beyond_the_workers_budget_are_tombstones_and_give_their_bytes_back()
     for (key, length, outcome) in [
         ("a", 5000, "409 response-not-kept"),
         ("b", 3000, "replayed 200"),
+        // This fits only because the second capture has given its bytes back.
         ("c", 3000, "replayed 200"),
     ] {
         let id = proxy.post(key, "b");
@@ -146,6 +156,8 @@ fn the_frame_that_completes_the_length_waits_for_the_end() {
     proxy.response_head(id, 200, &[("content-length", "4")], false);
     proxy.response_body(id, "wh", false);
     proxy.response_body(id, "ol", false);
+    // The piece that completes `content-length` is held back, or the client would be done before
+    // the record.
     assert_eq!(proxy.received[&id].body, b"wh");
 
     proxy.response_body(id, "", true);
@@ -175,6 +187,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     let lines = [("content-length", announced.as_str())];
                     proxy.response_head(id, 201, if has_length { &lines } else { &[] }, false);
                     proxy.response_body(id, &body, ends_with_it);
+                    // A large piece reaches the client before the store has answered.
                     if length > MAX_HELD_BYTES {
                         assert!(proxy.received[&id].body == body.as_bytes(), "{case}");
                     }
@@ -213,6 +226,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
 fn a_large_reply_in_the_upstreams_place_is_not_held_either() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     let id = proxy.claim_from(&mut store, "b");
+    // Envoy's authorization filter refuses the request, so the claim is released.
     proxy.respond_locally(id, ("ext_authz_denied", None), 403, "x".repeat(66_000));
     assert_eq!(proxy.received[&id].body.len(), 66_000);
 
@@ -234,6 +248,7 @@ fn a_last_frame_whose_end_does_not_come_is_let_go_and_kept() {
     proxy.response_head(id, 200, &[("content-length", "4")], false);
     proxy.response_body(id, "whol", false);
 
+    // The filter holds the last piece for at most a second.
     proxy.pass(SECOND * 2);
     assert_eq!(proxy.received[&id].body, b"whol");
     proxy.disconnect(id);
@@ -293,6 +308,7 @@ fn after_response_never_holds_a_response() {
     proxy.response_body(id, "x", false);
     assert_eq!(proxy.received[&id].body, b"x");
     proxy.response_body(id, "", true);
+    // The response is over although the store has not answered its write.
     assert!(!proxy.is_open(id), "the record is not written");
 }
 
@@ -407,6 +423,8 @@ fn responses_count_towards_the_budget_until_the_store_has_them() {
             json!({}),
         );
 
+        // Fifty responses arrive before `settle` lets the store answer, and the budget has room for
+        // ten.
         let streams: Vec<_> = (0..50)
             .map(|number| target.send(&payment(number)).0)
             .collect();
@@ -431,6 +449,7 @@ fn a_capture_counts_with_its_announced_length_from_the_start() {
     let mut target = Target::new(EMBEDDED, json!({"captured_bytes": 150_000}), json!({}));
     let streams = [0, 1].map(|number| target.send(&payment(number)).0);
 
+    // Both responses announce 100,000 bytes, and the budget has room for only the first.
     for id in streams {
         target
             .proxy

@@ -1,4 +1,12 @@
 //! `mode: shadow`: everything passes, and what `enforce` would have done is counted.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. An outcome is `held` (in the filter), `forwarded` (to the service), or what
+//! the client got. `execute(status, body)` runs the payment with the key `k` and the body `b`, and
+//! gives it that response. The counters whose names begin with `Shadow` say what a request would
+//! have got. A remote store acts only in `answer_from` (one operation), `serve_from` (all) and
+//! `claim_from` (a payment with the key `k`, and its claim). `payment(n)` has a key of its own.
 
 use std::time::Duration;
 
@@ -23,6 +31,7 @@ fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
     assert_eq!(proxy.retry("b"), "forwarded", "a conflict");
     proxy.respond_with(first, 201, &[("content-length", "4")], "paid");
 
+    // The first would be replayed, and the second is a mismatch.
     for body in ["b", "other"] {
         assert_eq!(proxy.retry(body), "forwarded");
     }
@@ -43,6 +52,7 @@ fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
         assert_eq!(proxy.count(counter), expected, "{}", counter.name());
     }
 
+    // Five requests were logged, and the first has only the five headers that it came with.
     let lines = &proxy.host().logs;
     assert_eq!(lines.len(), 5);
     assert!(lines.values().all(|line| line.starts_with("shadow.")));
@@ -59,6 +69,7 @@ fn a_shadow_whose_answer_comes_after_its_response_still_ends() {
     proxy.respond(first, 200, "x");
     assert_eq!(proxy.outcome(first), "200 x");
 
+    // Only now does the store answer the claim, and then the write.
     proxy.answer_from(&mut store);
     proxy.answer_from(&mut store);
     proxy.claim_from(&mut store, "b");
@@ -74,6 +85,7 @@ fn a_shadow_whose_answer_comes_after_its_response_still_ends() {
 #[test]
 fn a_shadow_ignores_its_store() {
     let mut proxy = with_rule(json!({"mode": "shadow"}));
+    // The embedded store fails from here on.
     proxy.shared_data().die_at(0);
     let id = proxy.post("k", "b");
     proxy.respond(id, 200, "x");
@@ -104,6 +116,7 @@ fn several_attempts_are_counted_even_if_the_response_overtakes_the_store() {
     let mut proxy = with_remote_store(json!({"mode": "shadow"}));
     for (key, attempts) in [("once", 1), ("twice", 2)] {
         let id = proxy.post(key, "b");
+        // Envoy reports that the service has answered, and after how many attempts.
         proxy.respond_as(id, ("via_upstream", Some(attempts)), 201);
     }
 
@@ -153,6 +166,7 @@ fn shadow_requests_whose_bodies_never_end_leave_the_budget_to_enforced_rules() {
         &beside_enforced(json!({"limits": {"held_bytes": 10_000}})),
     );
 
+    // Ten of these twenty bodies fill the budget that shadow requests have.
     for number in 0..20 {
         let id = proxy.begin(&trial(number));
         proxy.request_body(id, [b'x'; 1_000], false);
@@ -181,6 +195,7 @@ fn shadow_records_in_redis_have_a_limit_of_their_own() {
         redis.serve(&mut proxy);
     }
 
+    // Ten of the hundred trials get a record, and so do all ten payments.
     assert_eq!((proxy.executions.len(), redis.store.0.len()), (110, 20));
     let counters = [
         Counter::ShadowExecuted,
@@ -197,8 +212,11 @@ fn shadow_records_in_redis_have_a_limit_of_their_own() {
 #[test]
 fn shadow_counts_what_enforce_answers_for_each_response() {
     type Respond = fn(&mut Proxy, StreamId);
+    // A row has the start of what a retry gets under `enforce`, and how the service responds.
     let responses: [(&str, Respond); 8] = [
         ("replayed", |proxy, id| proxy.respond(id, 200, "x")),
+        // These four are not kept: an event stream, a wrong length, too many headers, and a
+        // response that is cut off.
         ("409", |proxy, id| {
             proxy.respond_with(id, 200, &[("content-type", "Text/Event-Stream")], "x")
         }),
@@ -260,6 +278,7 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
             &beside_enforced(json!({"store": store})),
         );
 
+        // 2,000 trials come between the two halves of the 100 payments that fill the store.
         for request in (0..50)
             .map(payment)
             .chain((0..2_000).map(trial))
@@ -286,6 +305,7 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
     }
 }
 
+/// The end of the warning that *names* an error which a retry would wrongly get as a replay.
 const ADVICE: &str = "status 409. If such a request has no effect, set release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]";
 
 fn has_advice(proxy: &mut Proxy) -> bool {
@@ -295,12 +315,15 @@ fn has_advice(proxy: &mut Proxy) -> bool {
 
 #[test]
 fn a_retry_with_another_status_is_counted_and_an_error_that_went_away_is_named() {
+    // A row has the two statuses, the count of `ShadowOtherStatus`, and whether the log has
+    // `ADVICE`.
     for (first, second, count, is_named) in [
         (409, 201, 1, true),
         (201, 409, 1, false),
         (409, 404, 1, false),
         (409, 409, 0, false),
         (201, 201, 0, false),
+        // A 429 releases the key, so the retry has nothing to be compared with.
         (429, 201, 0, false),
     ] {
         let request = Request::post("k", "b");
@@ -379,6 +402,7 @@ fn logged_outcomes(mode: &str) -> Vec<String> {
         streams.push(proxy.send(&request));
     }
 
+    // The key's short ID differs between the modes, so it is cut off.
     streams
         .into_iter()
         .map(|id| proxy.log(id).split(" key=").next().unwrap().to_owned())
@@ -401,6 +425,7 @@ fn a_lost_claim_raises_no_alert() {
     let mut store = ReferenceStore::default();
     proxy.claim_from(&mut store, "b");
 
+    // In a second store, another worker owns the key. The first worker's renewal goes there.
     let mut taken_over = ReferenceStore::default();
     proxy.another().claim_from(&mut taken_over, "b");
     proxy.pass(Duration::from_secs(2));

@@ -1,5 +1,11 @@
 //! Shadow mode under a detached rule: what it counts is what `enforce` does with a request that
 //! outlives its client.
+//!
+//! A `Proxy` simulates one Envoy worker. In shadow mode every request runs inline, so the filter
+//! can't see the end of one whose client leaves, and has to infer it. `KINDS` are the two kinds of
+//! detached execution: through the execution listener, and directly to the service. Every payment
+//! has the key `k`, and `execute_timeout` is 10 s. `ShadowUnchecked` counts what the filter could
+//! not judge.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
@@ -29,12 +35,14 @@ fn in_shadow(kind: Kind) -> Proxy {
     worker(kind, &json!({"mode": "shadow"}))
 }
 
+/// Returns those of [`OF_RETRIES`] that are above zero.
 fn risen(proxy: &mut Proxy) -> Vec<Counter> {
     let mut counters = OF_RETRIES.to_vec();
     counters.retain(|counter| proxy.count(*counter) > 0);
     counters
 }
 
+/// Sends the payment again, and the service answers it with `status`.
 fn retry_with_status(proxy: &mut Proxy, status: u16) {
     let retry = proxy.post("k", "b");
     proxy.respond(retry, status, "x");
@@ -118,8 +126,10 @@ fn a_request_that_would_run_inline_fails_with_its_client() {
 fn a_client_that_leaves_within_the_response_is_judged_by_its_head() {
     for (status, length, expected) in [
         (201, "4", Some(Counter::ShadowReplayed)),
+        // This length is above what the rule keeps.
         (201, "20000000", Some(Counter::ShadowNotKeptReplies)),
         (500, "4", Some(Counter::ShadowFailedReplies)),
+        // A 429 releases the key, so the retry would simply run.
         (429, "4", None),
     ] {
         let mut proxy = in_shadow(Kind::Listener);
@@ -154,6 +164,7 @@ fn a_retry_that_fails_casts_doubt_on_a_first_try_whose_end_was_not_seen() {
     let first = proxy.post("k", "b");
     proxy.disconnect(first);
 
+    // A retry that has no answer either tells nothing.
     let impatient = proxy.post("k", "b");
     proxy.disconnect(impatient);
     assert_eq!(proxy.count(Counter::ShadowUnchecked), 0);

@@ -1,4 +1,11 @@
-//! The worker's side of a stream to the store service.
+//! The worker's side of a stream (a *pipe*) to the store service, which stands between the filter
+//! and its store.
+//!
+//! An instance of the service sends a *greeting* before it takes commands, and a *farewell* when it
+//! shuts down. The worker then *moves* to a new stream. A `Proxy` simulates the worker, and the
+//! fake Redis plays the service: it answers only in its own `serve` and `pass`, and `take` removes
+//! what the worker has sent. The store's timeout is 250 ms. An outcome is `held` (in the filter),
+//! `forwarded` (to the service), or what the client got.
 
 use idempotency::store::redis::service::{FAREWELL, GREETING, NOT_WRITTEN, status};
 use idempotency::worker::host::PipeId;
@@ -18,6 +25,7 @@ fn only_pipe(proxy: &mut Proxy) -> PipeId {
     pipes[0]
 }
 
+/// Greets the worker on its one stream, and returns that.
 fn greet(proxy: &mut Proxy) -> PipeId {
     let pipe = only_pipe(proxy);
     proxy.receive_from(pipe, GREETING);
@@ -79,6 +87,7 @@ fn a_move_past_instances_that_are_gone_fits_into_the_default_timeout() {
     proxy.receive_from(old, FAREWELL);
     let id = proxy.post("next", "b");
 
+    // Four new streams fail, 20 ms apart.
     for _ in 0..4 {
         proxy.pass(SECOND / 50);
         let refused = only_pipe(&mut proxy);
@@ -98,6 +107,7 @@ fn a_move_past_instances_that_are_gone_fits_into_the_default_timeout() {
 fn moves_between_instances_without_redis_do_not_hide_the_outage() {
     let (mut proxy, redis, mut pipe) = connected();
 
+    // Five instances in a row greet the worker, but can't reach their Redis.
     for round in 0..5 {
         proxy.receive_from(pipe, FAREWELL);
         let id = proxy.post(&format!("k{round}"), "b");
@@ -110,10 +120,12 @@ fn moves_between_instances_without_redis_do_not_hide_the_outage() {
         assert_eq!(only_pipe(&mut proxy), pipe, "only a farewell makes it move");
     }
 
+    // The next claim tells the store that the worker suspects an outage, which delays takeovers.
     proxy.receive_from(pipe, FAREWELL);
     proxy.post("after", "b");
     greet(&mut proxy);
     let (_, claim) = redis.take(&mut proxy).unwrap();
+    // Its last three arguments are `1`, `-` and `-`.
     assert!(
         claim.ends_with(b"$1\r\n1\r\n$1\r\n-\r\n$1\r\n-\r\n"),
         "the argument before the identity asks for the grace"
@@ -148,6 +160,7 @@ fn instances_that_are_gone_or_hang_cost_a_claim_no_attempt() {
     let (mut proxy, mut redis) = on_service();
     let id = proxy.post("k", "b");
 
+    // Five streams end at once, and the sixth is never greeted.
     for _ in 0..5 {
         let pipe = only_pipe(&mut proxy);
         proxy.end_pipe(pipe);
@@ -166,6 +179,7 @@ fn instances_that_are_gone_or_hang_cost_a_claim_no_attempt() {
 
 #[test]
 fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
+    // The stream ends with this gRPC status, or with `None` it gets a reply that is no greeting.
     for (end, advice) in [
         (Some(status::UNAUTHENTICATED), "requires a token"),
         (Some(status::PERMISSION_DENIED), "the mesh's policy"),
@@ -177,6 +191,7 @@ fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
         let (mut proxy, mut redis) = on_service();
         let id = proxy.post("k", "b");
 
+        // The worker tries a few streams in a row, and then pauses.
         let mut streams = 0;
         while let Some(pipe) = proxy.host().pipes.keys().next().copied() {
             match end {
@@ -218,6 +233,7 @@ fn only_an_error_that_proves_it_makes_a_claim_count_as_not_sent() {
         let (mut proxy, mut redis, pipe) = connected();
         let id = proxy.post("k", "b");
 
+        // The service answers each try of the claim with the error.
         while proxy.outcome(id) == "held" {
             match redis.take(&mut proxy) {
                 Some(_) => proxy.receive_from(pipe, error.as_bytes()),

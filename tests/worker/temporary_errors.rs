@@ -1,4 +1,9 @@
 //! An error that asks for a retry is replayed by default, and the operator is told.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. It is `forwarded` if it runs again. By default, 2xx and 409 are stored, 429
+//! and 503 release the key, and 500 fails it.
 
 use idempotency::metrics::Counter;
 use serde_json::json;
@@ -40,6 +45,7 @@ fn the_list_in_the_log_lets_the_retry_run_and_keeps_the_defaults() {
     assert_eq!(proxy.retry("b"), "replayed 409 conflict");
     assert_eq!(proxy.executions.len(), 2);
 
+    // The two errors cause one warning, which ends with a list for `release_statuses`.
     let [line] = &proxy.host().warnings[..] else {
         panic!("expected one line");
     };
@@ -47,6 +53,7 @@ fn the_list_in_the_log_lets_the_retry_run_and_keeps_the_defaults() {
     let (_, list) = line.split_once("release_statuses: ").unwrap();
     let list: Vec<u16> = serde_json::from_str(list).unwrap();
 
+    // With that list, 409 releases the key, and 429 and 503 still do.
     for status in [409, 429, 503] {
         let mut proxy = with_rule(json!({"release_statuses": list}));
         let first = proxy.post("k", "b");
@@ -76,6 +83,7 @@ fn a_service_that_asks_for_the_replay_is_not_reported() {
 
 #[test]
 fn a_detached_execution_is_counted_too() {
+    // The worker sends the request itself, through the execution listener or directly.
     for kind in KINDS {
         let configuration = kind.configuration(&json!({}), &json!({}));
         let mut proxy = Proxy::new(&Memory::default(), &configuration);
@@ -98,6 +106,7 @@ fn a_stored_grpc_error_with_a_pushback_is_counted() {
     const OK: u32 = 0;
     const ABORTED: u32 = 10;
 
+    // A pushback asks for a retry after so many milliseconds, and a negative one forbids it.
     for (code, pushback, expected) in [(ABORTED, "100", 1), (ABORTED, "-1", 0), (OK, "100", 0)] {
         let mut proxy = with_rule(json!({"grpc": "protect"}));
         let call = proxy.send(&Request::grpc("k", "pay"));

@@ -1,4 +1,8 @@
 //! HTTP responses with trailers are kept whole.
+//!
+//! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
+//! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
+//! `replayed`, or gets the named refusal.
 
 use idempotency::http::headers::HeaderBlock;
 use serde_json::json;
@@ -6,6 +10,7 @@ use simulation::proxy::Request;
 
 use crate::both_stores::Scenario;
 
+/// The service answers the first request with a body of four bytes, and these trailers.
 fn respond(exchange: &mut Scenario, trailers: &[(&str, &str)]) {
     exchange.proxy.response_head(
         exchange.first,
@@ -27,6 +32,7 @@ fn trailers_are_replayed_without_the_names_that_are_never_kept() {
         ("x-debug", "1"),
         ("x-idempotency-control", "outcome=fail"),
     ];
+
     for grpc in ["reject", "protect"] {
         let rule = json!({"grpc": grpc, "drop_response_headers": ["x-debug"], "control": {}});
         for mut exchange in Scenario::each(&rule, &Request::post("k", "b")) {
@@ -47,6 +53,8 @@ fn trailers_count_against_the_limit_and_the_budget() {
         json!({"max_response_body_bytes": 100}),
         json!({"limits": {"captured_bytes": 20_000}}),
     );
+
+    // With the body's four bytes and the name `x`, a value of 95 bytes makes exactly 100.
     for (top, rule, size, expected) in [
         (&json!({}), &limit, 95, "replayed"),
         (&json!({}), &limit, 96, "response-not-kept"),

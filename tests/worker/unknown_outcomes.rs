@@ -1,4 +1,12 @@
-//! The response of a request that may have taken effect says so, whatever its status is.
+//! The response of a request that may have taken effect says so, whatever its status is: it is
+//! *marked* with `Idempotent-Outcome: unknown`.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. It is `forwarded` if it runs again. `respond_as` makes a response with
+//! Envoy's report of who made it (`via_upstream` is the service) and after how many attempts. In a
+//! detached execution, `finish_execution` is the service's answer, and `runs` counts the
+//! executions.
 
 use idempotency::worker::host::StreamId;
 use serde_json::json;
@@ -10,6 +18,7 @@ use crate::{proxy, with_rule};
 
 const RESET: &str = "upstream_reset_before_response_started{connection_termination}";
 const NO_CONNECTION: &str = "upstream_reset_before_response_started{remote_connection_failure}";
+/// The body with which an Envoy reports a request that it has lost.
 const RESET_TEXT: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
 
 fn is_marked(proxy: &Proxy, id: StreamId) -> bool {
@@ -27,6 +36,7 @@ fn envoys_own_reply_is_marked_unless_nothing_was_sent() {
         (RESET, 1, 503, true),
         ("stream_idle_timeout", 1, 408, true),
         ("lua_response", 1, 403, true),
+        // The first of two attempts may have reached the service.
         (NO_CONNECTION, 2, 503, true),
         (NO_CONNECTION, 1, 503, false),
         ("no_healthy_upstream", 1, 503, false),
@@ -48,6 +58,7 @@ fn envoys_own_reply_is_marked_unless_nothing_was_sent() {
 #[test]
 fn the_services_response_is_marked_if_it_blocks_the_key() {
     let control = json!({"control": {"header": "x-control"}});
+    // `stated` is the value of the service's control header.
     for (rule, status, stated, retry) in [
         (json!({}), 500, "", "424 failed"),
         (json!({"release_statuses": [429]}), 503, "", "424 failed"),
@@ -83,6 +94,8 @@ fn the_503_of_a_retried_request_is_marked() {
 fn a_sidecars_own_503_is_marked_and_one_that_it_passes_on_is_not() {
     let server = ("server", "envoy");
     let time = (SERVICE_TIME, "3");
+    // A sidecar's own response has `server` before the service time, and one that it passes on has
+    // it after.
     for (head, body, retry) in [
         ([server, ("content-type", "text/plain"), time], RESET_TEXT, "424 failed"),
         ([server, ("content-type", "text/html"), time], RESET_TEXT, "424 failed"),
@@ -155,6 +168,7 @@ fn envoys_timeout_while_a_detached_result_is_written_is_marked() {
     let configuration = Kind::Listener.configuration(&json!({}), &json!({}));
     let mut proxy = Proxy::with_remote_store(&Memory::default(), &configuration);
     let first = proxy.claim_from(&mut ReferenceStore::default(), "b");
+    // The store never answers this write.
     proxy.finish_execution("201", "paid");
 
     proxy.respond_as(first, ("stream_idle_timeout", None), 408);

@@ -1,4 +1,10 @@
-//! Tests `fingerprint` with equivalent requests in different encodings.
+//! `fingerprint`: when two requests with one key are the same. With `as: value`, a JSON body or a
+//! form is compared by its meaning. One that can't be parsed *falls back* to its bytes.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. The same request gets `replayed 200 x`, and another gets `422 mismatch`. A *recipe* is
+//! one setting of `fingerprint`, and `previous` lists other recipes whose records are still
+//! recognized.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
@@ -13,6 +19,7 @@ fn value() -> Value {
     json!({"fingerprint": {"body": {"as": "value"}}})
 }
 
+/// Sends a request with the key `k`.
 fn sent(proxy: &mut Proxy, content_type: &str, body: &str) -> StreamId {
     proxy.send(&Request::post("k", body).with("content-type", content_type))
 }
@@ -57,6 +64,7 @@ fn a_retry_that_is_serialised_anew_is_replayed() {
         "422 mismatch"
     );
 
+    // Two bodies fell back to their bytes: the one that repeats `amount`, and the plain text.
     assert_eq!(
         (
             proxy.executions.len(),
@@ -86,6 +94,7 @@ fn a_body_that_is_no_value_is_compared_byte_by_byte() {
             outcome(&mut proxy, content_type, &format!("{body} ")),
             "422 mismatch"
         );
+        // All three requests fell back.
         assert_eq!(proxy.count(Counter::FingerprintFallback), 3, "{body}");
     }
 }
@@ -141,6 +150,7 @@ fn a_body_in_pieces_and_one_with_trailers_are_read_at_their_end() {
         assert_eq!(proxy.outcome(retry), "replayed 200 x");
     }
 
+    // A new request in pieces reaches the service whole.
     let other = proxy.begin(&Request::post("other", "").with("content-type", JSON));
     proxy.request_body(other, r#"{"a""#, false);
     proxy.request_body(other, ":1}", true);
@@ -249,6 +259,8 @@ fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
     }
 }
 
+/// A worker with this recipe and a lease of 10 s. Workers with the same `memory` share their
+/// records.
 fn on(memory: &Memory, fingerprint: Value) -> Proxy {
     Proxy::new(
         memory,
@@ -293,6 +305,7 @@ fn an_abandoned_record_of_an_earlier_recipe_is_taken_over_by_the_same_request_on
     let memory = Memory::default();
     let mut old = on(&memory, json!({}));
     sent(&mut old, JSON, r#"{"a":1}"#);
+    // The worker crashes, and its lease ends.
     drop(old);
     memory.pass(SECOND * 60);
 
@@ -320,6 +333,7 @@ fn a_rolling_change_of_the_recipe_gives_no_422() {
         on(&memory, json!({"body": value})),
     ];
 
+    // Two steps run side by side, and each replays what the other has executed.
     let mut key = 0;
     for neighbours in [[0, 1], [1, 2]] {
         for [first, second] in [neighbours, [neighbours[1], neighbours[0]]] {
@@ -339,6 +353,7 @@ fn a_rolling_change_of_the_recipe_gives_no_422() {
 
     // The last step waits until the records of the old recipe are forgotten.
     memory.pass(SECOND * 86_400);
+    // The last step executes, and the one before it replays.
     for (at, body) in [r#"{"a": 1, "sent_at": 7}"#, r#"{"sent_at": 8, "a": 1}"#]
         .into_iter()
         .enumerate()
@@ -368,6 +383,7 @@ fn a_detached_request_is_compared_by_its_value() {
         outcome(&mut proxy, JSON, r#"{"b":2,"a":2}"#),
         "422 mismatch"
     );
+    // The request that the worker sent itself has the first client's bytes.
     assert_eq!(proxy.host().callouts[0].body, br#"{"a": 1, "b": 2}"#);
 }
 
@@ -387,6 +403,8 @@ fn shadow_counts_the_retries_that_only_bytes_would_refuse() {
         proxy.respond(id, 200, "x");
     }
 
+    // The first body would run. The next two would be replayed, one of them only by its value, and
+    // the last differs.
     let counters = [
         Counter::ShadowExecuted,
         Counter::ShadowReplayed,

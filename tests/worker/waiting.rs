@@ -1,4 +1,9 @@
 //! Duplicates under `in_flight: wait`.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
+//! returns its outcome. An outcome is `held` (in the filter), `forwarded` (to the service), or what
+//! the client got. `pass` advances the clock. At most two duplicates may wait, each for 10 s.
 
 use idempotency::metrics::Counter;
 use serde_json::json;
@@ -21,6 +26,7 @@ fn a_duplicate_that_waits_gets_the_replay() {
     let duplicate = proxy.post("k", "b");
     proxy.pass(SECOND * 5);
     assert_eq!(proxy.outcome(duplicate), "held");
+
     proxy.respond(first, 201, "paid");
     proxy.pass(SECOND * 2);
     assert_eq!(proxy.outcome(duplicate), "replayed 201 paid");
@@ -50,6 +56,7 @@ fn a_duplicate_that_waits_may_become_the_one_that_executes() {
     let mut proxy = proxy();
     let first = proxy.post("k", "b");
     let duplicate = proxy.post("k", "b");
+    // A 503 releases the key.
     proxy.respond(first, 503, "busy");
     proxy.pass(SECOND);
     assert_eq!(proxy.outcome(duplicate), "forwarded");
@@ -62,7 +69,9 @@ fn no_more_duplicates_wait_than_may_and_places_come_back() {
     let mut proxy = proxy();
     proxy.post("k", "b");
     let waiters = [proxy.post("k", "b"), proxy.post("k", "b")];
+    // Both places are taken, so the third duplicate is refused at once.
     assert_eq!(proxy.retry("b"), "409 in-flight");
+
     for waiter in waiters {
         proxy.disconnect(waiter);
     }

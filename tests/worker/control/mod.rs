@@ -1,4 +1,8 @@
-//! The service's word on its record: `control` and `not_processed`, on both stores and with each kind of execution.
+//! The fixture for the tests in which the service says what becomes of its record. It does so in
+//! the response header that `control` names, or in the one that `not_processed` names.
+//!
+//! Each [`Setup`] has a simulated Envoy worker (`Proxy`), and the test plays the client and the
+//! service. Every request is the same payment, with the key `k`. "Lines" are header lines.
 
 mod hidden;
 mod lifetimes;
@@ -29,11 +33,13 @@ struct Setup {
     redis: Redis,
     /// How many detached executions the service has answered.
     answered: usize,
+    /// Describes the configuration in the message of a failed assertion.
     name: String,
 }
 
 impl Setup {
-    /// The rule has a control header unless it says otherwise.
+    /// `top` and `rule` add settings to the whole configuration and to its one rule. The rule has
+    /// the control header [`CONTROL`] unless it says otherwise.
     fn new(mut top: Value, execution: &str, rule: &Value) -> Self {
         let name = format!("{top} {execution} {rule}");
         top["execute_cluster"] = json!("execute");
@@ -55,6 +61,7 @@ impl Setup {
         Self::new(json!({}), "inline", rule)
     }
 
+    /// Returns six setups: the embedded store and Redis, each with every kind of execution.
     fn each(rule: &Value) -> impl Iterator<Item = Self> {
         let stores = [json!({}), json!({"store": redis()})];
         stores
@@ -62,6 +69,7 @@ impl Setup {
             .flat_map(|top| EXECUTIONS.map(|kind| Self::new(top.clone(), kind, rule)))
     }
 
+    /// Sends a request, and lets Redis answer its claim.
     fn send(&mut self, request: &Request) -> StreamId {
         let id = self.proxy.send(request);
         self.redis.serve(&mut self.proxy);
@@ -72,8 +80,11 @@ impl Setup {
         self.send(&Request::post("k", "b"))
     }
 
+    /// The service answers the running request, and Redis then stores the outcome.
     fn respond(&mut self, id: StreamId, status: u16, lines: &[(&str, &str)], body: &str) {
+        // Envoy's router adds this header to what the service has sent.
         let lines = [lines, &[("x-envoy-upstream-service-time", "3")]].concat();
+        // A callout is the request that the filter sends itself in a detached execution.
         if self.proxy.host().callouts.is_empty() {
             self.proxy.respond_with(id, status, &lines, body);
         } else {
@@ -113,6 +124,8 @@ impl Setup {
         id
     }
 
+    /// Counts the requests that reached the service: inline, detached and answered, or detached and
+    /// still open.
     fn runs(&mut self) -> usize {
         self.proxy.executions.len() + self.answered + self.proxy.host().callouts.len()
     }
@@ -122,6 +135,7 @@ impl Setup {
     fn assert_retry(&mut self, expected: &str, case: &str) -> StreamId {
         let id = self.post();
         let outcome = self.proxy.outcome(id);
+        // A retry that runs detached stays `held` in the filter, and an inline one is `forwarded`.
         let found = if matches!(outcome.as_str(), "held" | "forwarded") {
             "runs"
         } else {
@@ -142,6 +156,7 @@ impl Setup {
         self.proxy.memory.pass(Duration::from_secs(seconds));
     }
 
+    /// Returns the logged warnings that are about the control header.
     fn warnings(&mut self) -> Vec<String> {
         let all = self.proxy.host().warnings.iter();
         all.filter(|line| line.contains("control header"))

@@ -1,4 +1,10 @@
-//! When a stated outcome counts, and when it doesn't.
+//! When the outcome that a service states in its control header counts, and when it doesn't.
+//!
+//! `Setup::each` gives a simulated worker for each store and each kind of execution, under a rule
+//! that obeys the header `CONTROL`. `execute(status, control)` runs a payment whose response has
+//! that header and the body `it`. `assert_retry(expected, case)` checks that the retry `runs`, or
+//! gets that answer. Without the header, a 500 fails the key, 307 and 503 release it, and 200 and
+//! 409 are replayed.
 
 use idempotency::metrics::Counter;
 use serde_json::json;
@@ -6,6 +12,8 @@ use serde_json::json;
 use super::{CONTROL, Setup};
 
 const SHOULD_RETRY: &str = "stripe-should-retry";
+/// The body of the 503 with which a proxy in front of the service reports a request that it has
+/// lost.
 const LOST: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
 
 #[test]
@@ -27,6 +35,7 @@ fn the_stated_outcome_wins_over_the_status_lists_and_on_failure() {
         (200, "outcome=fail", "release", "424 failed"),
         (500, "outcome=fail", "release", "424 failed"),
         (503, "outcome=fail", "retain", "424 failed"),
+        // An unknown member states nothing, so `on_failure` decides.
         (500, "later=1", "release", "runs"),
     ] {
         for mut setup in Setup::each(&json!({"on_failure": on_failure})) {
@@ -75,6 +84,8 @@ fn a_success_is_released_only_with_consent() {
 fn a_malformed_header_is_ignored_as_a_whole_and_logged_without_its_value() {
     for mut setup in Setup::each(&json!({})) {
         let id = setup.post();
+
+        // Only the second line is malformed: a TTL must be a number.
         setup.respond(
             id,
             500,
@@ -118,11 +129,13 @@ fn the_mark_of_not_processed_releases_all_but_a_success_and_reaches_the_client()
     let mark = (SHOULD_RETRY, "true");
 
     for (status, lines, retry) in [
+        // A row has the response's status and headers, and what the retry gets.
         (409, &[mark][..], "runs"),
         (500, &[mark, (CONTROL, "ttl=600")], "runs"),
         (200, &[mark], "replayed 200 it"),
         (409, &[(SHOULD_RETRY, "false")], "replayed 409 it"),
         (409, &[mark, (SHOULD_RETRY, "false")], "replayed 409 it"),
+        // The control header wins over the mark.
         (
             409,
             &[mark, (CONTROL, "outcome=complete")],
@@ -155,6 +168,7 @@ fn the_error_of_an_intermediary_is_unknown_whatever_its_route_adds() {
         for mut setup in Setup::each(&rule) {
             let id = setup.post();
             setup.respond(id, 503, &[line], LOST);
+            // Ten minutes outlast `ttl=120`, so the retry would run if that counted.
             setup.skip(600);
             setup.assert_retry("424 failed", line.1);
             assert_eq!(setup.proxy.count(Counter::RetainedIntermediary), 1);
@@ -173,6 +187,7 @@ fn a_service_that_states_a_failure_and_quotes_a_proxy_is_not_run_again() {
 
 #[test]
 fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
+    // A second filter, nearer to the service, has a failed record and refuses the retry.
     let mut inner = crate::proxy();
     inner.execute(500, "no");
     let refused = inner.post("k", "b");
@@ -186,6 +201,7 @@ fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
         .filter(|(name, _)| name.starts_with("x-idempotency-"))
         .collect();
 
+    // That refusal arrives with a control header, which is not even parsed: `(` is malformed.
     for control in ["outcome=release", "outcome=complete", "("] {
         for mut setup in Setup::each(&json!({})) {
             let id = setup.post();
@@ -204,6 +220,8 @@ fn a_release_counts_only_from_the_service_and_at_its_only_attempt() {
         ("x-envoy-upstream-service-time", "3"),
     ];
 
+    // Envoy reports who made a response (`via_upstream` is the service), and after how many
+    // attempts.
     for (details, attempts, status, retry) in [
         ("via_upstream", 1, 200, "runs"),
         ("via_upstream", 2, 200, "424 failed"),
@@ -221,6 +239,7 @@ fn a_release_counts_only_from_the_service_and_at_its_only_attempt() {
         detached.post();
         detached.answer_callout((details, &attempts.to_string()), status, &lines, "");
 
+        // The first request has the same ID in both setups.
         for mut setup in [inline, detached] {
             assert_eq!(setup.proxy.received[&id].line(CONTROL), None);
             setup.assert_retry(retry, &format!("{details} {attempts} {status}"));
@@ -240,6 +259,7 @@ fn a_stated_outcome_stands_if_the_body_is_cut_off() {
             "downstream_remote_disconnect",
             "upstream_reset_after_response_started{remote_reset}",
         ] {
+            // `on_unknown` is set so that it would give the opposite result.
             let on_unknown = if retry == "runs" { "retain" } else { "release" };
             let mut setup = Setup::inline(&json!({"on_unknown": on_unknown}));
             let id = setup.post();
@@ -253,6 +273,7 @@ fn a_stated_outcome_stands_if_the_body_is_cut_off() {
     }
 }
 
+/// Only its body would show whether an Envoy in front of the service has made this 504.
 #[test]
 fn a_release_that_is_cut_off_before_it_can_show_its_sender_is_unknown() {
     let mut setup = Setup::inline(&json!({}));
@@ -269,6 +290,8 @@ fn a_release_that_is_cut_off_before_it_can_show_its_sender_is_unknown() {
 
 #[test]
 fn shadow_mode_counts_what_the_header_would_have_done() {
+    // In shadow mode both requests run. `ShadowExecuted` is 2 if the retry would also run under
+    // `enforce`.
     for (status, control, counter, count) in [
         (500, "outcome=release", Counter::ShadowExecuted, 2),
         (500, "outcome=complete", Counter::ShadowReplayed, 1),
@@ -279,6 +302,7 @@ fn shadow_mode_counts_what_the_header_would_have_done() {
     ] {
         let mut setup = Setup::inline(&json!({"mode": "shadow", "on_failure": "release"}));
         setup.execute(status, control);
+        // Ten minutes outlast `ttl=120`.
         setup.skip(600);
         setup.assert_retry("runs", control);
         assert_eq!(setup.proxy.count(counter), count, "{control}");

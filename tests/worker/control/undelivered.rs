@@ -1,4 +1,8 @@
 //! A detached response that can't be delivered is refused with what became of its record.
+//!
+//! A simulated worker executes one payment, and Envoy fails to give it the body of the service's
+//! 200. So the client gets the refusal `response-not-kept`, which this rule sends as 200 after a
+//! success and otherwise as 409. The service states the record's outcome in the header `CONTROL`.
 
 use serde_json::json;
 use simulation::proxy::Call;
@@ -8,14 +12,18 @@ use super::{CONTROL, Setup};
 #[test]
 fn only_a_completed_record_is_a_success_and_only_a_released_one_asks_for_a_retry() {
     let rule = json!({"control": {"header": CONTROL, "release_success": true}, "statuses": {"response_not_kept": 200}});
+
+    // A row has the stated outcome, Envoy's attempts, the refusal's status, and what a retry gets.
     for (control, attempts, status, retry) in [
         ("outcome=complete", "1", 200, "200 response-not-kept"),
         ("outcome=fail", "1", 409, "424 failed"),
         ("outcome=release", "1", 409, "runs"),
+        // The first of two attempts may have run, so the release doesn't count.
         ("outcome=release", "2", 409, "424 failed"),
     ] {
         let mut setup = Setup::new(json!({}), "detached", &rule);
         let id = setup.post();
+        // Reading the response's body fails from here on.
         setup.proxy.host().refused.push(Call::AnswerBody);
         setup.answer_callout(("via_upstream", attempts), 200, &[(CONTROL, control)], "it");
 
@@ -25,6 +33,7 @@ fn only_a_completed_record_is_a_success_and_only_a_released_one_asks_for_a_retry
             "{control}"
         );
 
+        // The refusal's header and its text both say whether a retry will run.
         let (refusal, runs) = (&setup.proxy.received[&id], retry == "runs");
         assert_eq!(
             refusal.line("x-should-retry"),

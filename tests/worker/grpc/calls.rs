@@ -1,4 +1,10 @@
-//! Which gRPC calls are unary, and so are claimed.
+//! Which gRPC calls are unary, and so are claimed. A unary call has one message and then ends. A
+//! message is framed by five bytes: a flag and its length.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. The *body reader* is a second filter in front, which reads bodies where Envoy hides
+//! them from the first. A refusal reads `14 in-flight`: gRPC's status (3 invalid argument, 8
+//! exhausted, 12 unimplemented, 14 unavailable) and its kind.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::body_reader::STATE;
@@ -25,6 +31,7 @@ fn all_kinds() -> impl Iterator<Item = Proxy> {
     rules.into_iter().flat_map(proxies)
 }
 
+/// Counts the calls that reached the service, inline or detached.
 pub(super) fn executions(proxy: &mut Proxy) -> usize {
     proxy.executions.len() + proxy.host().callouts.len()
 }
@@ -42,6 +49,7 @@ fn open<'a>(
     id
 }
 
+/// A call with the key `k`, whose body [`open`] sends separately.
 fn call() -> Request {
     Request::grpc("k", "")
 }
@@ -58,6 +66,7 @@ pub(super) fn verdict(proxy: &Proxy, id: StreamId) -> String {
     )
 }
 
+/// Asserts that the call is refused as a stream, with a message that names `cause`.
 #[track_caller]
 fn assert_not_unary(proxy: &Proxy, id: StreamId, cause: &str) {
     assert_eq!(verdict(proxy, id), "12 grpc-not-protected");
@@ -69,6 +78,8 @@ fn assert_not_unary(proxy: &Proxy, id: StreamId, cause: &str) {
 fn a_unary_call_runs_once_however_its_body_is_cut_and_ended() {
     let body = grpc_frame("\x0a\x03pay");
     for mut proxy in all_kinds() {
+        // The body comes in pieces of each size, and ends in three ways: with its last piece, with
+        // an empty piece, or with trailers.
         for size in 1..=body.len() {
             let (last, parts) = (body.chunks(size).last().unwrap(), body.chunks(size).count());
             let first = open(&mut proxy, &call(), body.chunks(size).take(parts - 1));
@@ -77,12 +88,16 @@ fn a_unary_call_runs_once_however_its_body_is_cut_and_ended() {
                 [(); 2].map(|()| open(&mut proxy, &call(), body.chunks(size)));
             proxy.request_body(empty_end, "", true);
             proxy.request_trailers(trailers, &[("checksum", "1")]);
+
+            // Only the very first call runs. All later ones are its duplicates.
             assert_eq!(
                 [empty_end, trailers].map(|id| verdict(&proxy, id)),
                 ["14 in-flight"; 2]
             );
             assert!(size == 1 || verdict(&proxy, first) == "14 in-flight");
         }
+
+        // The service has the whole body, in a detached request or an inline one.
         assert_eq!(executions(&mut proxy), 1);
         let sent = proxy
             .host()
@@ -100,14 +115,18 @@ fn a_unary_call_runs_once_however_its_body_is_cut_and_ended() {
 fn the_first_byte_of_a_second_message_is_refused_before_any_claim() {
     let (one, two) = (grpc_frame("a"), [grpc_frame("a"), grpc_frame("b")].concat());
     for mut proxy in all_kinds() {
+        // The first message and one more byte arrive, in pieces of each size.
         for size in 1..=one.len() + 1 {
             let id = open(&mut proxy, &call(), two[..=one.len()].chunks(size));
             assert_not_unary(&proxy, id, "second message");
         }
+
         let finished = proxy.begin(&call());
         proxy.request_body(finished, &two, true);
         assert_not_unary(&proxy, finished, "second message");
         assert_eq!(executions(&mut proxy), 0);
+
+        // The seven sizes and the finished call make eight refusals.
         assert_eq!(proxy.count(Counter::RejectedGrpc), 8);
         proxy.send(&Request::grpc("k", "c"));
         assert_eq!(executions(&mut proxy), 1, "the key is still free");
@@ -118,8 +137,11 @@ fn the_first_byte_of_a_second_message_is_refused_before_any_claim() {
 fn a_call_may_stay_open_for_a_second_after_its_whole_message() {
     let body = grpc_frame("slow");
     for mut proxy in all_kinds() {
+        // The message lacks its last two bytes, so these three seconds don't count.
         let id = open(&mut proxy, &call(), body[..7].chunks(3));
         proxy.pass(3 * SECOND);
+
+        // Now it is whole. An empty piece after 0.9 s doesn't restart the second.
         proxy.request_body(id, &body[7..], false);
         proxy.pass(SECOND * 9 / 10);
         proxy.request_body(id, "", false);
@@ -134,6 +156,7 @@ fn a_call_may_stay_open_for_a_second_after_its_whole_message() {
 fn body_timeout_applies_until_the_message_is_whole() {
     let body = grpc_frame("a");
     for mut proxy in proxies(json!({"body_timeout": "2s", "grpc_end_timeout": "5s"})) {
+        // The calls have sent nothing, only the frame's five bytes, and the whole message.
         let [silent, cut, whole] =
             [0, 5, 6].map(|size| open(&mut proxy, &call(), body[..size].chunks(6)));
         proxy.pass(3 * SECOND);
@@ -146,6 +169,7 @@ fn body_timeout_applies_until_the_message_is_whole() {
     }
 }
 
+/// The filter's request to the reader is a line of six words. A seventh asks for the body's start.
 #[test]
 fn a_reader_is_asked_for_the_start_of_calls_only() {
     let [_, mut proxy] = proxies(json!({}));
@@ -164,6 +188,8 @@ fn a_body_that_is_not_one_whole_message_is_refused() {
     for mut proxy in all_kinds() {
         for (body, expected) in [
             (&b""[..], "12 grpc-not-protected"),
+            // These have half a prefix, half a message, an unknown flag, no framing, and a length
+            // of 4 GiB.
             (b"\0\0\0", "3 invalid-request"),
             (b"\0\0\0\0\x02a", "3 invalid-request"),
             (b"\x02\0\0\0\x01a", "3 invalid-request"),
@@ -180,6 +206,7 @@ fn a_body_that_is_not_one_whole_message_is_refused() {
                 "{body:?}"
             );
         }
+
         let head_only =
             proxy.send(&Request::post("k", "").with("content-type", "application/grpc"));
         assert_not_unary(&proxy, head_only, "no message");
@@ -190,6 +217,8 @@ fn a_body_that_is_not_one_whole_message_is_refused() {
 #[test]
 fn an_announced_length_over_the_limit_is_refused_at_once() {
     for mut proxy in proxies(json!({"max_request_body_bytes": 1024})) {
+        // Only the five bytes of the prefix are sent. With them, a message of 1,019 bytes just
+        // fits.
         let ids =
             [1019, 1020].map(|size| open(&mut proxy, &call(), [&grpc_frame(vec![0; size])[..5]]));
         assert_eq!(
@@ -208,6 +237,7 @@ fn a_stream_without_a_key_passes_untouched_if_the_rule_says_so() {
         json!({"missing_key": "pass", "key": {"from": from}}),
     ];
     for mut proxy in rules.into_iter().flat_map(proxies) {
+        // Two messages make a stream.
         let message = grpc_frame("a");
         let id = open(
             &mut proxy,
@@ -219,6 +249,8 @@ fn a_stream_without_a_key_passes_untouched_if_the_rule_says_so() {
             (verdict(&proxy, id), &proxy.forwarded[&id].body),
             ("forwarded".into(), &message.repeat(2))
         );
+
+        // The same stream with a key is refused.
         let with_key = open(&mut proxy, &call(), [&message[..]; 2]);
         assert_not_unary(&proxy, with_key, "second message");
         assert_eq!(proxy.executions, [id]);
@@ -257,11 +289,17 @@ fn a_client_cannot_make_envoy_retry_its_call() {
 fn shadow_mode_counts_the_calls_that_would_be_refused_and_passes_them() {
     let message = grpc_frame("a");
     for mut proxy in proxies(json!({"mode": "shadow"})) {
+        // A second message would be refused.
         open(&mut proxy, &call(), [&message[..]; 2]);
         assert_eq!(proxy.count(Counter::ShadowRejected), 1);
+
+        // So would a call that stays open after its message.
         open(&mut proxy, &call(), [&message[..]]);
         proxy.pass(2 * SECOND);
         assert_eq!(proxy.count(Counter::ShadowRejected), 2);
+
+        // Half a message would be refused too, a whole one would run, and its duplicate would
+        // conflict.
         for size in [3, message.len(), message.len()] {
             let id = open(&mut proxy, &call(), message[..size].chunks(2));
             proxy.request_body(id, "", true);
@@ -272,6 +310,8 @@ fn shadow_mode_counts_the_calls_that_would_be_refused_and_passes_them() {
             Counter::ShadowConflicts,
         ];
         assert_eq!(counters.map(|counter| proxy.count(counter)), [3, 1, 1]);
+
+        // All five went to the service, and the filter answered none.
         assert_eq!((proxy.executions.len(), proxy.received.len()), (5, 0));
     }
 }

@@ -1,4 +1,10 @@
-//! How a reply with trailers or gRPC messages gets through proxy-wasm.
+//! How a replay with gRPC messages or trailers reaches its client.
+//!
+//! A Wasm filter's own reply to a gRPC call can't have a body. So the filter marks it with the
+//! header `NEEDS_BODY`, a Lua filter behind gives it one, and the filter fills that in over further
+//! callbacks, for which it asks Envoy to *wake* it. A `Proxy` simulates one Envoy worker:
+//! `host().chain` describes its other filters, and `host().refused` lists the calls into Envoy that
+//! fail.
 
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency::metrics::Counter;
@@ -24,6 +30,8 @@ fn call() -> Request {
     Request::grpc("k", "pay")
 }
 
+/// Asserts a whole replay of `message` with the status OK, without the headers of a refusal, and
+/// that the service ran once.
 fn assert_replay(proxy: &Proxy, id: StreamId, message: &[u8]) {
     let retry = &proxy.received[&id];
     assert!(retry.is_whole && retry.body == grpc_frame(message));
@@ -67,6 +75,8 @@ fn without_lua_the_client_gets_the_fallback_and_nothing_claims_a_replay() {
     let mut proxy = after_call(json!({}), json!({}), b"paid");
     proxy.host().chain.has_lua = false;
     let retry = proxy.send(&call());
+
+    // The fallback is a refusal with the status 6, `ALREADY_EXISTS`.
     assert_eq!(proxy.outcome(retry), "200 response-not-kept");
     let answer = &proxy.received[&retry];
     assert_eq!(
@@ -88,6 +98,7 @@ fn without_lua_the_client_gets_the_fallback_and_nothing_claims_a_replay() {
             .any(|warning| warning.contains("Lua"))
     );
 
+    // Envoy keeps the body of a reply to gRPC-Web, so that needs no Lua.
     let web = proxy.send(&call().through_grpc_web());
     assert_replay(&proxy, web, b"paid");
 }
@@ -98,6 +109,8 @@ fn the_marker_of_a_client_or_a_service_goes_nowhere() {
     let mut proxy = crate::with_rule(rule);
     let first = proxy.send(&call().and(NEEDS_BODY, "1"));
     assert_eq!(proxy.forwarded[&first].line(NEEDS_BODY), None);
+
+    // The service sends the marker too, and the rule even asks to keep it.
     let lines = [("content-type", "application/grpc"), (NEEDS_BODY, "1")];
     proxy.respond_with_trailers(first, 200, &lines, "", &[("grpc-status", "5")]);
     let retry = proxy.send(&call());
@@ -116,6 +129,8 @@ fn the_marker_of_a_client_or_a_service_goes_nowhere() {
 #[test]
 fn a_burst_is_resumed_in_parts_and_clients_may_leave_meanwhile() {
     let mut proxy = after_call(json!({}), json!({}), b"paid");
+
+    // 900 retries pile up. A third of their clients will leave, and half of those do so at once.
     proxy.host().refused.push(Call::Wake);
     let (gone, stay): (Vec<_>, Vec<_>) = (0..900)
         .map(|_| proxy.send(&call()))
@@ -124,11 +139,14 @@ fn a_burst_is_resumed_in_parts_and_clients_may_leave_meanwhile() {
     // Without wakes, a tick resumes the first heads, whose bodies then pause.
     proxy.pass(SECOND);
     assert!(proxy.received.values().any(|answer| !answer.is_whole));
+
+    // The other half leaves in the middle of the replay.
     for id in gone {
         if proxy.is_open(id) {
             proxy.disconnect(id);
         }
     }
+
     proxy.host().refused.clear();
     proxy.pass(SECOND);
     stay.into_iter()
@@ -143,6 +161,9 @@ fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
     let mut proxy = after_call(json!({"store": store}), json!({}), &message);
     let first = proxy.send(&bob);
     proxy.respond_grpc(first, "paid");
+
+    // Without wakes, alice's replays of 1 MiB pile up until her share is used. The last is told to
+    // retry (14, `UNAVAILABLE`).
     proxy.host().refused.push(Call::Wake);
     let retries: Vec<_> = (0..50).map(|_| proxy.send(&call())).collect();
     assert_eq!(
@@ -153,8 +174,12 @@ fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
     assert_eq!(refused.grpc_status(), Some(14));
     assert!(!refused.line("grpc-message").unwrap().contains("executed"));
     assert!(proxy.log(retries[49]).starts_with("replay_no_room "));
+
+    // Bob's replay still has room to wait.
     let of_bob = proxy.send(&bob);
     assert_eq!(proxy.outcome(of_bob), "held");
+
+    // Once the replays are delivered, alice has room again.
     proxy.host().refused.clear();
     proxy.pass(SECOND);
     let again = proxy.send(&call());
@@ -203,6 +228,7 @@ fn a_replay_with_trailers_waits_for_the_end_of_an_upload() {
     let first = proxy.begin(&upload);
     proxy.request_body(first, &body, true);
     proxy.respond_with_trailers(first, 201, &[], &body, &[("x-sum", "1")]);
+
     let retry = proxy.begin(&upload);
     assert_eq!(proxy.outcome(retry), "held");
     proxy.request_body(retry, &body, true);
@@ -248,6 +274,8 @@ fn after_request() -> Proxy {
     proxy
 }
 
+/// A filter in front has changed the request's `content-type`. Envoy still turns the reply into
+/// gRPC's form: the 201 becomes the status 2, `UNKNOWN`, and the body becomes `grpc-message`.
 #[test]
 fn a_replay_that_only_envoy_takes_for_grpc_stays_as_envoy_makes_it() {
     let mut proxy = after_request();
@@ -271,6 +299,7 @@ fn a_replay_that_only_envoy_takes_for_grpc_stays_as_envoy_makes_it() {
 #[test]
 fn a_plain_replay_with_trailers_obeys_a_status_mapper() {
     let mut proxy = after_request();
+    // This stands for a `local_reply_config` that changes the status.
     proxy.host().chain.mapped_status = Some(202);
     let retry = proxy.post("k", "pay");
     assert_eq!(
@@ -289,7 +318,7 @@ fn a_replay_whose_body_a_filter_behind_delays_is_whole_or_broken_off() {
     let retry = proxy.post("k", "pay");
     assert_eq!(proxy.outcome(retry), "replayed 201 made");
     assert_eq!(proxy.received[&retry].trailer("x-sum"), Some("1"));
-    // This one has to pause at its head, for an upload that never ends.
+    // This retry has to pause at its head, for an upload that never ends.
     let lingering = proxy.begin(&Request::post("k", "").with("content-length", "100000"));
     proxy.pass(2 * SECOND);
     assert!(!proxy.is_open(lingering) && !proxy.received[&lingering].is_whole);

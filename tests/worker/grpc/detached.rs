@@ -1,4 +1,11 @@
 //! Detached execution of gRPC calls, and of requests whose response has trailers.
+//!
+//! A [`Site`] has a simulated Envoy worker, and the test plays the client and the service. The
+//! worker's own request is a *callout*, and goes through the execution listener or directly to the
+//! service. `"14 passed on, held, 2"` is what the first client got, what its retry gets, and how
+//! often the call was sent. A retry that is `held` runs again. The statuses are 0 OK, 4 deadline
+//! exceeded, 5 not found, 6 already exists, 9 failed precondition, 13 internal, 14 unavailable and
+//! 16 unauthenticated.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::StreamId;
@@ -12,6 +19,7 @@ use crate::detached::{ATTEMPTS, DETAILS, Executions, KINDS, Kind, SERVICE_TIME};
 type Lines<'a> = &'a [(&'a str, &'a str)];
 
 const GRPC: [(&str, &str); 2] = [(":status", "200"), ("content-type", "application/grpc")];
+/// The trailers of a success.
 const OK: [(&str, &str); 2] = [("grpc-status", "0"), ("x-sum", "1")];
 const RESET: &str = "upstream connect error or disconnect/reset before headers";
 
@@ -49,6 +57,7 @@ fn sites() -> Vec<Site> {
 }
 
 impl Site {
+    /// Lets a remote store answer all that waits.
     fn serve(&mut self) {
         if let Some(store) = &mut self.store {
             self.proxy.serve_from(store);
@@ -65,6 +74,7 @@ impl Site {
         self.send(&Request::grpc("k", "amount=1"))
     }
 
+    /// Gives the oldest callout exactly this answer.
     fn end_callout(&mut self, answer: Answer) {
         let callout = self.proxy.host().callouts[0].id;
         self.proxy.end_callout(callout, Some(answer));
@@ -113,6 +123,7 @@ impl Site {
     }
 }
 
+/// The head of a response that has its status there, and neither a message nor trailers.
 fn trailers_only<'a>(code: &'a str, message: &'a str) -> Vec<(&'a str, &'a str)> {
     [
         &GRPC[..],
@@ -132,6 +143,7 @@ fn a_client_whose_deadline_expires_gets_the_one_answer_on_its_retry() {
         );
         assert_eq!(sent.body, grpc_frame("amount=1"));
 
+        // The client's deadline expires, so it resets its stream.
         site.proxy.cut(id, "http2.remote_reset", 0);
         let early = site.call();
         assert_eq!(site.outcome(early), "14 in-flight");
@@ -194,6 +206,7 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
         ("13", "13 passed on, 9 failed, 1"),
     ] {
         let status = [("grpc-status", code), ("grpc-message", "no")];
+        // The status is in the only head, in trailers, or in trailers after a message.
         for (head, body, trailers) in [
             (&trailers_only(code, "no")[..], Vec::new(), &[][..]),
             (&GRPC, Vec::new(), &status),
@@ -220,6 +233,7 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
 #[rustfmt::skip]
 fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
     let (free, failed) = ("14 execution-unavailable, held, 2", "9 failed, 9 failed, 1");
+    // A row has Envoy's `grpc-message`, the outcomes, and the start of the access log's line.
     for (message, expected, word) in [
         ("no healthy upstream", free, "released.not_sent"),
         (&format!("{RESET}. reset reason: remote connection failure, transport failure reason: 111"), free, "released.not_sent"),
@@ -249,6 +263,7 @@ fn envoys_words_in_a_longer_response_free_nothing() {
     for (head, body, trailers) in [
         (&head[..], grpc_frame("part"), &[][..]),
         (&head, Vec::new(), &OK),
+        // Here the status and the message are the trailers.
         (&GRPC, Vec::new(), &head[2..]),
     ] {
         for mut site in sites() {
@@ -271,6 +286,7 @@ fn the_report_of_the_execution_listener_counts_and_not_its_message() {
         (reset, "1", "14 passed on, 9 failed, 1"),
         ("response_timeout", "1", "14 passed on, 9 failed, 1"),
     ] {
+        // This puts Envoy's whole code around a reason in braces.
         let details = details.replace('{', "upstream_reset_before_response_started{");
         let head = [
             trailers_only("14", "no healthy upstream"),
@@ -292,6 +308,7 @@ fn the_report_of_the_execution_listener_counts_and_not_its_message() {
 fn a_call_without_an_answer_in_time_has_failed() {
     for mut site in sites() {
         let first = site.call();
+        // `execute_timeout` is 10 s.
         for _ in 0..11 {
             site.proxy.pass(SECOND);
             site.serve();
@@ -362,6 +379,7 @@ fn an_http_response_keeps_its_trailers_except_the_filters_own_and_envoys_remarks
                 ["201 made", "replayed 201 made"]
             );
             for response in [first, retry].map(|id| site.received(id)) {
+                // Only `x-sum` is left, or there are no trailers at all.
                 let count = response.trailers.as_ref().map(|trailers| trailers.len());
                 assert_eq!((response.trailer("x-sum"), count), (sum, sum.map(|_| 1)));
             }
@@ -375,10 +393,12 @@ fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
     const LARGE: usize = 22 << 20;
     for commit in ["before_response_end", "after_response"] {
         let top = json!({"limits": {"detached_bytes": 256 << 20}});
+        // The first site has the execution listener and the embedded store.
         let mut site = sites_with(&top, json!({"commit": commit})).remove(0);
         site.call();
         site.respond(&GRPC, grpc_frame("paid"), &OK);
 
+        // Bob's three large responses pile up, because the worker can't be woken to deliver them.
         let large = ["a", "b", "c"]
             .map(|key| site.send(&Request::grpc(key, "1").with("x-account-id", "bob")));
         site.proxy.host().refused.push(Call::Wake);
@@ -386,6 +406,7 @@ fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
             site.respond(&GRPC, grpc_frame(vec![7; LARGE]), &OK);
         }
 
+        // Alice's replay waits too, and is not refused for lack of room.
         let retry = site.call();
         assert_eq!(site.outcome(retry), "held", "{commit}");
         assert!(site.proxy.gauge(Gauge::DetachedBytes) > 0, "{commit}");
@@ -410,6 +431,8 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
     let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
     let (free, failed) = ("14 passed on, held, 2", "14 passed on, 9 failed, 1");
 
+    // An Envoy that made the error itself has `server` in front of the router's service time. The
+    // execution listener reports the `server` that it received in `SERVER`.
     for (kind, lines, expected) in [
         // The listener adds `server`, or replaces that of the service.
         (Kind::Listener, &[time, details, attempts, server][..], failed),

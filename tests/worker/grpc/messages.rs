@@ -1,4 +1,10 @@
 //! Keys in protobuf fields, and which messages are the same.
+//!
+//! [`assert_verdicts`] sends gRPC calls to a simulated worker whose service never answers, so a
+//! later call with the same key is [`SAME`] or [`OTHER`]. `field(3, "k")` encodes a protobuf field,
+//! and `{"protobuf": 3}` reads the key from it. `Request::grpc(key, message)` has its key in the
+//! header. In raw bytes, a field's first byte is its number times 8 plus its type: `\x18\x01` is
+//! field 3 with the number 1, and `\x0f` has a type that doesn't exist.
 
 use idempotency::metrics::Counter;
 use miniz_oxide::deflate::{compress_to_vec, compress_to_vec_zlib};
@@ -8,9 +14,11 @@ use testkit::grpc::field;
 
 use super::calls::{proxies, verdict};
 
-/// The verdicts on a new call, and on the same and another one while the first runs.
+/// The call runs, with a new key or without one.
 const NEW: &str = "forwarded";
+/// The call has the key of a running one, and is the same request.
 const SAME: &str = "14 in-flight";
+/// The call has the key of a running one, and is another request.
 const OTHER: &str = "3 mismatch";
 const INVALID: &str = "3 invalid-key";
 
@@ -47,6 +55,7 @@ fn from(sources: Value) -> Value {
     json!({"key": {"from": sources}, "missing_key": "pass", "max_request_body_bytes": 8192})
 }
 
+/// A rule that compares messages by their value instead of their bytes.
 fn by_value() -> Value {
     json!({"fingerprint": {"body": {"as": "value"}}})
 }
@@ -74,12 +83,14 @@ fn assert_verdicts(rule: Value, calls: &[(Request, &str)]) -> [Proxy; 2] {
 #[test]
 fn the_key_is_the_top_level_string_of_its_number() {
     let beside = |other: &[u8]| keyless([other, &field(3, "k")].concat());
+    // This is field 3 inside a group of field 1, after an empty inner group.
     let in_group = [&b"\x0b\x13\x14"[..], &field(3, "x"), b"\x0c"].concat();
     assert_verdicts(
         json!({"key": {"from": [{"protobuf": 3}]}}),
         &[
             (beside(b""), NEW),
             (beside(b""), SAME),
+            // A varint, a 64-bit and a 32-bit field come before the key.
             (beside(b"\x08\x96\x01\x1112345678\x251234"), OTHER),
             (beside(&field(1, field(3, "x"))), OTHER),
             (beside(&in_group), OTHER),
@@ -95,16 +106,22 @@ fn the_key_is_the_top_level_string_of_its_number() {
 fn a_message_that_may_hide_a_key_never_passes() {
     let key = field(3, "k");
     let too_deep = [[0x0b; 101], [0x0c; 101]].concat();
+
+    // Each of these follows a valid key.
     let unreadable: [&[u8]; 11] = [
+        // The key's field comes again: as a string, empty, and as a number.
         &key,
         &field(3, ""),
         b"\x18\x01",
+        // Two types don't exist, and neither does field 0.
         b"\x0e",
         b"\x0f",
         b"\x00\x00",
+        // A string is cut off, a group doesn't end, and a group ends under another number.
         b"\x0a\x7fa",
         b"\x0b",
         b"\x0b\x14",
+        // A varint overflows, and groups nest 101 deep.
         b"\x08\xff\xff\xff\xff\xff\xff\xff\xff\xff\x02",
         &too_deep,
     ];
@@ -118,6 +135,7 @@ fn a_message_that_may_hide_a_key_never_passes() {
             keyless(r#"{"id": "k"}"#).with("content-type", "application/grpc+json"),
             INVALID,
         ),
+        // The compression is unknown, wrong, cut off, in two members, or named twice.
         (compressed("snappy", &key), INVALID),
         (compressed("identity", &key), INVALID),
         (compressed("gzip", &key), INVALID),
@@ -130,11 +148,13 @@ fn a_message_that_may_hide_a_key_never_passes() {
             compressed("gzip", &gzip(&key)).and("grpc-encoding", "deflate"),
             INVALID,
         ),
+        // With the field's three bytes, 8,189 inflate to exactly the limit of 8,192.
         (
             compressed("gzip", &gzip(&field(1, [0; 8190]))),
             "8 payload-too-large",
         ),
         (compressed("gzip", &gzip(&field(1, [0; 8189]))), NEW),
+        // A readable message without a key passes each time.
         (keyless(field(1, "no key")), NEW),
         (keyless(field(1, "no key")), NEW),
     ]);
@@ -175,20 +195,24 @@ fn a_field_goes_together_with_other_sources() {
             (Request::grpc("k", field(3, "k")), NEW),
             (keyless(field(3, "k")), SAME),
             (Request::grpc("k", ""), OTHER),
+            // The header has the key, so a message that can't be read only counts as another body.
             (
                 compressed("snappy", b"?").with("idempotency-key", "k"),
                 OTHER,
             ),
+            // Two different keys are refused.
             (Request::grpc("l", field(3, "m")), INVALID),
             (
                 Request::grpc("l", [field(3, "l"), field(3, "m")].concat()),
                 INVALID,
             ),
+            // A key from JSON is the same key in protobuf.
             (json, NEW),
             (keyless(field(3, "j")), OTHER),
         ],
     );
 
+    // With `all`, the values are the key together.
     let both = |one: &str, other: &str| keyless([field(2, other), field(1, one)].concat());
     assert_verdicts(
         from(json!([{"all": [{"protobuf": 1}, {"header": "x-account-id"}, {"protobuf": 2}]}])),
@@ -198,6 +222,7 @@ fn a_field_goes_together_with_other_sources() {
             (both("a", "bc"), NEW),
             (both("a b", "c"), NEW),
             (both("a b", "c"), SAME),
+            // A part is empty, so there is no key and both calls pass.
             (both("a", ""), NEW),
             (both("a", ""), NEW),
         ],
@@ -215,6 +240,7 @@ fn noise(size: usize) -> Vec<u8> {
         .collect()
 }
 
+/// A message may have 16 blocks, and one more for each KiB that it inflates to.
 #[test]
 fn a_message_has_a_bounded_number_of_deflate_blocks() {
     const GZIP_HEADER: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03";
@@ -228,6 +254,8 @@ fn a_message_has_a_bounded_number_of_deflate_blocks() {
         .concat();
         compressed("gzip", &[GZIP_HEADER, &blocks, &[0; 8]].concat())
     };
+
+    // This block holds 1 KiB uncompressed, so a hundred of them are allowed.
     let stored_block = [&b"\0\0\x04\xff\xfb"[..], &field(1, [0; 1021])].concat();
     let long = [stored_block.repeat(100), compress_to_vec(&field(3, "d"), 1)].concat();
 
@@ -245,6 +273,7 @@ fn a_message_has_a_bounded_number_of_deflate_blocks() {
     );
 }
 
+/// Only a message above 64 KiB counts as long.
 #[test]
 fn a_long_message_inflates_to_at_most_100_times_its_size() {
     let call = |key: &str, zeros: usize, others: usize| {
@@ -262,6 +291,7 @@ fn a_long_message_inflates_to_at_most_100_times_its_size() {
         &[
             (call("a", 65_000, 0), NEW),
             (call("b", 66_000, 0), INVALID),
+            // The noise makes the compressed message larger than a hundredth of the whole.
             (call("c", 100_000, 1100), NEW),
         ],
     );
@@ -269,6 +299,7 @@ fn a_long_message_inflates_to_at_most_100_times_its_size() {
 
 #[test]
 fn inflated_bytes_count_towards_the_work_of_a_callback() {
+    // The body reader sends the worker one report for each body.
     let [_, mut proxy] = proxies(json!({"key": {"from": [{"protobuf": 3}]}}));
     let message = [
         field(1, vec![0; 1_000_000]),
@@ -278,6 +309,7 @@ fn inflated_bytes_count_towards_the_work_of_a_callback() {
     .concat();
     let call = compressed("gzip", &gzip(&message));
 
+    // Seven calls of 1 MB each wait in the queue, and one callback takes four of them.
     proxy.host().chain.delays_reports = true;
     for _ in 0..7 {
         proxy.send(&call);
@@ -299,6 +331,7 @@ fn inflated_bytes_count_towards_the_work_of_a_callback() {
 
 #[test]
 fn no_fallback_stands_in_for_a_field_that_cannot_be_read() {
+    // The key is the header together with field 3, or else the header alone.
     let header = json!({"header": "idempotency-key"});
     assert_verdicts(
         from(json!([{"all": [header, {"protobuf": 3}]}, header])),
@@ -314,6 +347,7 @@ fn no_fallback_stands_in_for_a_field_that_cannot_be_read() {
             ),
             (Request::grpc("k", "\x0f"), INVALID),
             (Request::grpc("k", "\x18\x01"), INVALID),
+            // Only here is the field certainly missing.
             (Request::grpc("k", ""), NEW),
         ],
     );
@@ -353,20 +387,26 @@ fn a_number_in_one_field_hides_no_key_in_another_or_the_same() {
 #[rustfmt::skip]
 fn by_value_only_the_order_of_map_entries_is_ignored() {
     let (a, b, c) = (entry(4, "a", "1"), entry(4, "b", "2"), entry(4, "c", "3"));
+    // A third field makes this no entry of a map.
     let longer = |key: &str| field(4, [field(1, key), field(2, "1"), field(3, "1")].concat());
     let as_key = |map: [&[u8]; 2]| field(5, [field(1, map.concat()), field(2, "")].concat());
+    // Both entries have the key 1, which the second spells with a needless byte.
     let (one, one_padded) = (
         field(4, b"\x08\x01\x10\x01"),
         field(4, b"\x08\x81\x00\x10\x02"),
     );
 
     for (first, second, expected) in [
+        // The entries are reordered: at the top, inside a value, and inside a key.
         ([&*a, &b, &c].concat(), [&*c, &a, &b].concat(), SAME),
         (entry(1, "x", [&*a, &b].concat()), entry(1, "x", [&*b, &a].concat()), SAME),
         ([as_key([&a, &c]), as_key([&b, &b])].concat(), [as_key([&c, &a]), as_key([&b, &b])].concat(), SAME),
+        // Two values are swapped.
         ([&*a, &b].concat(), [entry(4, "a", "2"), entry(4, "b", "1")].concat(), OTHER),
+        // With a repeated key the last entry wins, so the order counts.
         ([a.clone(), entry(4, "a", "2")].concat(), [entry(4, "a", "2"), a.clone()].concat(), OTHER),
         ([&*one, &one_padded].concat(), [&*one_padded, &one].concat(), OTHER),
+        // These are no entries of one map.
         ([longer("a"), longer("b")].concat(), [longer("b"), longer("a")].concat(), OTHER),
         ([field(4, "a"), field(4, "b")].concat(), [field(4, "b"), field(4, "a")].concat(), OTHER),
         ([a.clone(), entry(5, "b", "2")].concat(), [entry(5, "b", "2"), a.clone()].concat(), OTHER),
@@ -376,6 +416,8 @@ fn by_value_only_the_order_of_map_entries_is_ignored() {
             by_value(),
             &[(first.clone(), NEW), (second.clone(), expected)],
         );
+
+        // Compared by their bytes, all pairs differ.
         assert_verdicts(json!({}), &[(first, NEW), (second, OTHER)]);
     }
 }
@@ -437,6 +479,8 @@ fn pointers_leave_nothing_out_of_a_message() {
     }
 }
 
+/// A *recipe* is a setting of `fingerprint`. It changes from bytes to value and back, and
+/// `previous` lists the old one.
 #[test]
 fn a_previous_recipe_recognises_a_call() {
     let message = [entry(4, "b", ""), entry(4, "a", "")].concat();

@@ -1,4 +1,4 @@
-//! gRPC calls, trailers and event streams.
+//! Tests of gRPC calls and of responses with trailers, on a simulated Envoy worker.
 
 mod calls;
 mod delivery;

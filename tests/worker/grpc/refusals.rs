@@ -1,4 +1,10 @@
 //! Refusals of gRPC calls, as a client's library and an outer hop read them.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. A gRPC refusal is HTTP 200 with its status in headers: 3 invalid argument, 6 already
+//! exists, 8 exhausted, 9 failed precondition, 12 unimplemented, 13 internal, or 14 unavailable. A
+//! *pushback* tells the client after how many milliseconds to retry. A *hop* is one of two Envoys
+//! in a row that both have the filter.
 
 use std::collections::HashMap;
 
@@ -73,6 +79,7 @@ fn details(headers: &HeaderBlock) -> (Status, ErrorInfo) {
     (status, info)
 }
 
+/// Sends a request that the filter answers itself, and returns that answer.
 fn answer(proxy: &mut Proxy, request: &Request) -> Message {
     let id = proxy.send(request);
     proxy.received[&id].clone()
@@ -85,6 +92,7 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
     let config = load(config.to_string().as_bytes()).unwrap();
     let request = HeaderBlock::from_pairs([("content-type", "application/grpc+proto")]);
     let context = RefusalContext::of_request(&config.rules[0], &request);
+    // This text needs percent-encoding in `grpc-message`.
     let why = || "100%41 näive\n".to_owned();
     let not_kept = |end| Problem::ResponseNotKept {
         status: 200,
@@ -129,6 +137,7 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
             "{problem:?}"
         );
         assert_eq!(headers.first("retry-after"), None);
+        // A message never names the HTTP status of a response that was not kept.
         assert!(!status.message.contains("200"), "{status:?}");
     }
 }
@@ -143,6 +152,7 @@ fn the_statuses_and_formats_of_a_rule_are_for_http_and_its_cors_is_for_both() {
         "cors": {"origins": [SHOP]},
     }));
 
+    // The first call keeps running, so its duplicates are refused as in flight.
     let call = Request::grpc("the-key", "pay").with("origin", SHOP);
     proxy.send(&call);
 
@@ -163,6 +173,7 @@ fn the_statuses_and_formats_of_a_rule_are_for_http_and_its_cors_is_for_both() {
         assert!(!format!("{details:?}").contains("the-key"));
     }
 
+    // A plain request's duplicate gets the rule's status.
     proxy.post("k", "b");
     assert_eq!(
         (proxy.retry("b").as_str(), proxy.executions.len()),
@@ -217,11 +228,16 @@ fn through(outer: &mut Proxy, inner: &mut Proxy, call: &Request) -> String {
 
 #[test]
 fn an_outer_hop_does_not_take_an_inner_refusal_for_the_answer_of_the_service() {
+    // The inner hop replays the status 5, and fails the key after 13.
     for (code, outcome, retained) in [(5, "replayed 200", 0), (13, "200 failed", 1)] {
         let [mut outer, mut inner] = [(); 2].map(|()| with_rule(json!({"grpc": "protect"})));
         let call = Request::grpc("k", "pay");
         let id = inner.send(&call);
+        // Its refusal of a duplicate leaves the key free at the outer hop.
         assert_eq!(through(&mut outer, &mut inner, &call), "200 in-flight");
+
+        // The outer hop stores the inner one's replay or failure, and answers the second retry
+        // itself.
         inner.respond_trailers_only(id, code, &[]);
         for _ in 0..2 {
             assert_eq!(through(&mut outer, &mut inner, &call), outcome);
@@ -237,6 +253,7 @@ fn a_call_on_a_misconfigured_route_gets_internal_if_a_rule_protects_calls() {
     for (rule, is_in_grpc_form) in [(json!({"grpc": "protect"}), true), (json!({}), false)] {
         let mut proxy = with_rule(rule);
 
+        // The route's metadata names a rule that doesn't exist.
         let [call, post] = [Request::grpc("k", "pay"), Request::post("k", "b")].map(|request| {
             proxy.send(
                 &request
@@ -258,6 +275,7 @@ fn a_call_on_a_misconfigured_route_gets_internal_if_a_rule_protects_calls() {
 #[test]
 fn a_call_that_cannot_be_read_is_refused_with_a_pushback() {
     let mut proxy = with_rule(json!({"grpc": "protect"}));
+    // Envoy fails to give the filter the request's headers.
     proxy.host().refused.push(Call::Headers);
     let id = proxy.send(&Request::grpc("k", "pay"));
     let answer = &proxy.received[&id];

@@ -1,4 +1,11 @@
 //! Replays of gRPC responses and of trailers: their form, and their way through the stores.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
+//! service. A remote store acts only in `answer_from` (one operation), `serve_from` (all) and
+//! `claim_from` (a payment with the key `k`, and its claim). The statuses of gRPC here are 0 OK, 2
+//! unknown, 3 invalid argument, 5 not found, 7 permission denied and 12 unimplemented. 6, already
+//! exists, is the refusal `response-not-kept`. The first byte of a stored response is the version
+//! of its format.
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
@@ -45,6 +52,7 @@ fn completed() -> (Proxy, ReferenceStore) {
     (proxy, store)
 }
 
+/// Returns the stored response of the store's only record.
 fn response_in(store: &mut ReferenceStore) -> &mut Vec<u8> {
     let RecordState::Completed { response } = &mut store.0.values_mut().next().unwrap().state
     else {
@@ -99,11 +107,13 @@ fn http_trailers_without_a_body_never_become_headers() {
 
 #[test]
 fn a_response_that_is_cut_off_before_its_announced_trailers_is_not_replayed() {
+    // `trailer` announces trailers, and so does the content type of gRPC.
     for (line, expected) in [
         (("trailer", "x-sum"), "response-not-kept"),
         (GRPC, "response-not-kept"),
         (("x", "1"), "replayed"),
     ] {
+        // The whole body has arrived when the client leaves.
         for mut post in Scenario::each(&json!({}), &Request::post("k", "b")) {
             post.proxy
                 .response_head(post.first, 200, &[("content-length", "4"), line], false);
@@ -189,6 +199,7 @@ fn a_compressed_message_is_replayed_only_to_a_client_that_accepts_its_encoding()
     ] {
         let mut proxy = protecting();
         let id = proxy.send(&call().with("grpc-accept-encoding", "gzip"));
+        // The second message has the one byte 9, and is compressed if `flag` is 1.
         let body = [grpc_frame("plain"), vec![flag, 0, 0, 0, 1, 9]].concat();
         proxy.respond_with_trailers(id, 200, &[GRPC, ("grpc-encoding", "gzip")], &body, &[OK]);
 
@@ -211,11 +222,14 @@ fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() 
     let (mut proxy, mut store) = completed();
     let html = ("content-type", "text/html");
 
+    // The record is overwritten with each of these responses.
     for (status, headers, code, is_replay, has_body) in [
+        // An HTTP error is replayed with the status that gRPC maps it to, or with its own.
         (404, &[html][..], 12, true, false),
         (403, &[OK], 7, true, false),
         (409, &[], 2, true, false),
         (400, &[("grpc-status", "3")], 3, true, false),
+        // A success that is no whole gRPC response can't be replayed.
         (200, &[html], 6, false, false),
         (201, &[GRPC, OK], 6, false, false),
         (200, &[GRPC], 6, false, false),
@@ -262,6 +276,8 @@ fn a_plain_request_never_gets_the_response_of_a_call() {
     assert_eq!((answer.status, answer.line("grpc-status")), (422, None));
 }
 
+/// `protect` encrypts (*seals*) responses. A worker that ends leaves its outbox to the next one as
+/// a *spill*.
 #[test]
 fn trailers_survive_a_seal_the_outbox_and_its_spill() {
     let protect = json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"});
@@ -280,11 +296,13 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
             &[OK, ("x-card", "4111-1111")],
         );
 
+        // The write fails, and the worker ends.
         let write = old.next_request().unwrap();
         old.answer(write.ticket, Answer::NotSent);
         old.end();
         assert_eq!(old.count(Counter::OutboxSpilled), 1);
 
+        // Its successor writes the record, which shows the trailer only without `protect`.
         let mut new = old.another();
         new.pass(SECOND);
         new.serve_from(&mut store);
@@ -310,7 +328,8 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
     }
 }
 
-/// The releases read version 1 and refuse any other.
+/// Earlier releases read version 1 and refuse any other, so they can't replay a response without
+/// its trailers.
 #[test]
 fn only_grpc_and_trailers_are_stored_in_a_version_that_the_releases_refuse() {
     let version = |request: &Request, respond: fn(&mut Proxy, _)| {
@@ -358,6 +377,7 @@ fn the_tombstone_of_a_stored_grpc_response_is_of_version_1_and_keeps_the_status(
     let stored = StoredResponse::decode(&tombstone).unwrap();
     assert_eq!((tombstone[0], stored.body), (1, None));
     assert_eq!(stored.headers, [(OK.0.as_bytes(), OK.1.as_bytes())]);
+    // A tombstone is its own tombstone.
     assert_eq!(tombstone_of(&tombstone), Some(tombstone));
 }
 

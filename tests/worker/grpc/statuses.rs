@@ -1,4 +1,13 @@
 //! What the status of a gRPC response means for the claim.
+//!
+//! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
+//! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
+//! `replayed`, or gets the named refusal. `failed.REASON` is a refusal with that reason in the
+//! access log.
+//!
+//! By default, 12 (unimplemented) and 16 (unauthenticated) release the key. 0 (OK) and errors such
+//! as 5 (not found) are replayed. 1 (cancelled) and 4 (deadline exceeded) leave the outcome
+//! unknown. 8 (exhausted), 13 (internal) and 14 (unavailable) are failures.
 
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};
@@ -8,7 +17,8 @@ use crate::both_stores::Scenario;
 
 type Lines<'a> = [(&'a str, &'a str)];
 
-/// With the router's mark, which spares the filter a look at the attempts of a success.
+/// The head of a response: its content type, and the *mark* that Envoy's router adds to what it has
+/// received. The mark spares the filter a look at the attempts of a success.
 const HEAD: [(&str, &str); 2] = [
     ("content-type", "application/grpc"),
     ("x-envoy-upstream-service-time", "3"),
@@ -16,6 +26,7 @@ const HEAD: [(&str, &str); 2] = [
 /// The length of `grpc_frame("paid")`.
 const FRAME_BYTES: usize = 9;
 const CONTROL: &str = "x-idempotency-control";
+/// With this header, a server asks for a retry after so many milliseconds.
 const PUSHBACK: &str = "grpc-retry-pushback-ms";
 const ENVOY: (&str, &str) = ("server", "envoy");
 const RESET: &str = "upstream connect error or disconnect/reset before headers. reset reason:";
@@ -29,11 +40,13 @@ enum Form {
 }
 use Form::{TrailersOnly, WithMessage, WithoutMessage};
 
+/// Starts a call on the embedded store and one on Redis, under `rule`.
 fn calls(mut rule: Value) -> [Scenario; 2] {
     rule["grpc"] = json!("protect");
     Scenario::each(&rule, &Request::grpc("k", "pay"))
 }
 
+/// The service answers the first call in this form.
 fn respond(call: &mut Scenario, form: Form, trailers: &Lines<'_>) {
     if form == TrailersOnly {
         // The router appends its mark.
@@ -59,6 +72,8 @@ fn check(rule: &Value, form: Form, trailers: &Lines<'_>, expected: &str) {
     }
 }
 
+/// grpcio, gRPC for Python, answers 8 when it is overloaded. The page adds that to the releasing
+/// statuses.
 #[test]
 fn a_call_that_grpcio_sheds_runs_on_its_retry_with_the_setting_that_the_page_shows() {
     let page = testkit::files::read("docs/reference/grpc.md");
@@ -130,6 +145,7 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
         &["OK"],
         &["+0"],
         &["12,0"],
+        // This is 12 plus 2 to the 32nd.
         &["4294967308"],
     ] {
         let mut lines: Vec<_> = values.iter().map(|value| ("grpc-status", *value)).collect();
@@ -150,6 +166,8 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
     }
 }
 
+/// A proof is an error of Envoy's own about a call that it never sent, or a pushback in the only
+/// head.
 #[test]
 #[rustfmt::skip]
 fn unavailable_and_exhausted_release_only_with_a_proof() {
@@ -160,6 +178,7 @@ fn unavailable_and_exhausted_release_only_with_a_proof() {
         (TrailersOnly, "8", &[("grpc-message", &overflow), ENVOY], "runs"),
         // A handler passes on the error of a call of its own.
         (TrailersOnly, "14", &[("grpc-message", "no healthy upstream")], "failed.status"),
+        // `server` after the router's mark was only added on the way.
         (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), HEAD[1], ENVOY], "failed.status"),
         (TrailersOnly, "8", &[("grpc-message", &overflow), ("server", "nginx")], "failed.status"),
         (TrailersOnly, "14", &[(PUSHBACK, "0")], "runs"),
@@ -167,6 +186,7 @@ fn unavailable_and_exhausted_release_only_with_a_proof() {
         (WithoutMessage, "8", &[(PUSHBACK, "250")], "failed.status"),
         (TrailersOnly, "14", &[("grpc-message", "the bank says: no healthy upstream"), ENVOY], "failed.status"),
         (WithoutMessage, "14", &[("grpc-message", "no healthy upstream"), ENVOY], "failed.status"),
+        // A negative pushback forbids a retry.
         (TrailersOnly, "14", &[(PUSHBACK, "-1")], "failed.status"),
         (TrailersOnly, "14", &[(PUSHBACK, "1"), (PUSHBACK, "-1")], "failed.status"),
         (TrailersOnly, "13", &[(PUSHBACK, "1")], "failed.status"),
@@ -184,6 +204,8 @@ fn unavailable_and_exhausted_release_only_with_a_proof() {
 
 #[test]
 fn a_call_that_another_envoy_lost_is_never_released() {
+    // The rule and each header below would release the key, but the text says that a proxy has lost
+    // the call.
     let rule =
         json!({"grpc_release_statuses": ["UNAVAILABLE"], "on_failure": "release", "control": {}});
     for (code, text) in [
@@ -203,6 +225,9 @@ fn a_call_that_another_envoy_lost_is_never_released() {
 #[rustfmt::skip]
 fn the_routers_mark_releases_nothing() {
     let not_processed = json!({"not_processed": {"header": "x-not-processed", "value": "1"}});
+
+    // `made` is Envoy's report: who made the response (`via_upstream` is the service), and after
+    // how many attempts.
     for (rule, made, trailers, expected) in [
         (&json!({}), ("lua_response", Some(1)), &[("grpc-status", "12")][..], "failed.truncated"),
         (&not_processed, ("via_upstream", Some(1)), &[("grpc-status", "13"), ("x-not-processed", "1")], "runs"),
@@ -219,6 +244,8 @@ fn the_routers_mark_releases_nothing() {
 
 #[test]
 fn envoys_report_and_the_http_status_come_first() {
+    // `made` is Envoy's report: who made the response (`via_upstream` is the service), and after
+    // how many attempts.
     for (made, status, code, expected) in [
         (("response_timeout", Some(1)), 200, "14", "failed.timeout"),
         (("lua_response", Some(1)), 200, "0", "failed.replaced"),
@@ -246,6 +273,8 @@ fn envoys_report_and_the_http_status_come_first() {
     }
 }
 
+/// A second filter, nearer to the service, refuses a duplicate. The outer call always has the key
+/// `k`.
 #[test]
 fn an_inner_hops_refusal_counts_only_for_its_own_key() {
     for (inner_key, has_failed, expected) in [
@@ -259,6 +288,7 @@ fn an_inner_hops_refusal_counts_only_for_its_own_key() {
             respond(&mut inner, TrailersOnly, &[("grpc-status", "13")]);
         }
 
+        // The headers of that refusal become the response to the outer call.
         let id = inner.proxy.send(&request);
         let text = |bytes| std::str::from_utf8(bytes).unwrap();
         let lines = inner.proxy.received[&id]
@@ -273,6 +303,7 @@ fn an_inner_hops_refusal_counts_only_for_its_own_key() {
     }
 }
 
+/// A service may copy the headers of a refusal that a call of its own got into its response.
 #[test]
 fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
     let [mut inner, _] = calls(json!({}));
@@ -285,7 +316,8 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
     .map(|name| (name, inner.proxy.received[&id].line(name).unwrap()));
 
     let assert_replayed = |mut exchange: Scenario, case: &str| {
-        // The replay has the copied mark too.
+        // `assert_retry` reads the copied header as a refusal, so the replay's own mark is checked
+        // too.
         let retry = exchange.assert_retry("in-flight", case);
         assert_eq!(
             exchange.proxy.received[&retry].line("idempotent-replayed"),
@@ -320,6 +352,7 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
 #[test]
 fn a_client_that_cancels_before_the_status_leaves_the_outcome_unknown() {
     let message = grpc_frame("paid");
+    // The client has nothing, only the head, a part of the message, or all of it.
     for sent in [None, Some(0), Some(3), Some(message.len())] {
         for mut call in calls(json!({"on_failure": "release"})) {
             if let Some(sent) = sent {
@@ -342,6 +375,7 @@ fn a_client_that_cancels_before_the_status_leaves_the_outcome_unknown() {
 #[test]
 fn the_status_waits_for_the_record_and_no_message_does() {
     for form in [TrailersOnly, WithMessage] {
+        // This is the call on Redis, which confirms the write only in `serve`.
         let [_, mut call] = calls(json!({}));
         respond(&mut call, form, &[("grpc-status", "0")]);
 
@@ -359,6 +393,7 @@ fn the_status_waits_for_the_record_and_no_message_does() {
 
 #[test]
 fn a_server_stream_runs_once_and_is_replayed_if_it_fits() {
+    // Three messages of 9 bytes fit into the limit of 100, and twelve don't.
     for (messages, expected) in [(3, "replayed"), (12, "response-not-kept")] {
         for mut call in calls(json!({"max_response_body_bytes": 100})) {
             call.proxy.response_head(call.first, 200, &HEAD, false);
@@ -462,6 +497,7 @@ fn shadow_mode_counts_by_the_status() {
 
 #[test]
 fn shadow_mode_compares_the_status_of_a_retry() {
+    // The retry ends with OK, which differs from a first status of 5.
     for (form, first, count) in [(TrailersOnly, "5", 1), (WithMessage, "0", 0)] {
         for mut call in calls(json!({"mode": "shadow"})) {
             respond(&mut call, form, &[("grpc-status", first)]);

@@ -1,5 +1,9 @@
 //! Enumerates delayed Redis messages and lost replies on the real worker and link. A claim or renewal applied after its release would
 //! block the key without an owner.
+//!
+//! Each run has two simulated Envoy workers (`Proxy`) and a fake Redis. The first worker gets a
+//! payment, and the second gets two retries. A *mishap* is a message to Redis that is delayed or
+//! loses its replies. A *careless* Redis carries out commands after their deadline.
 
 use std::time::Duration;
 
@@ -40,11 +44,14 @@ enum Story {
 /// Enumerates all combinations of choices, one per run.
 #[derive(Debug, Default)]
 struct Choices {
+    /// For each choice of this run, the option that it takes and the number of options.
     taken: Vec<(usize, usize)>,
+    /// How many choices this run has made.
     at: usize,
 }
 
 impl Choices {
+    /// Returns this run's option for the next choice. A new choice begins with its first option.
     fn pick<T: Copy>(&mut self, of: &[T]) -> T {
         if self.at == self.taken.len() {
             self.taken.push((0, of.len()));
@@ -53,7 +60,8 @@ impl Choices {
         of[self.taken[self.at - 1].0]
     }
 
-    /// Prepares the next run, or returns `false` when done.
+    /// Prepares the next run like an odometer: the last choice with options left takes its next
+    /// one. Returns `false` when done.
     fn advance(&mut self) -> bool {
         self.at = 0;
         while let Some((chosen, of)) = self.taken.pop() {
@@ -69,6 +77,7 @@ impl Choices {
 /// A message on its way to Redis.
 struct Message {
     due: Timestamp,
+    /// The index of the worker that sent it.
     from: usize,
     pipe: PipeId,
     commands: Vec<u8>,
@@ -80,11 +89,13 @@ struct Sea<'a> {
     workers: [Proxy; 2],
     redis: Redis,
     messages: Vec<Message>,
+    /// How many more messages may have a mishap.
     mishaps: u8,
     choices: &'a mut Choices,
 }
 
 impl Sea<'_> {
+    /// Advances the clock, runs both workers' timers, and moves their messages.
     fn pass(&mut self, time: Duration) {
         for _ in 0..time.as_millis() / STEP.as_millis() {
             let [old, new] = &mut self.workers;
@@ -94,6 +105,7 @@ impl Sea<'_> {
         }
     }
 
+    /// Collects what the workers have sent, and lets Redis answer each message that is due.
     fn carry(&mut self) {
         loop {
             for from in 0..self.workers.len() {
@@ -119,6 +131,7 @@ impl Sea<'_> {
         }
     }
 
+    /// Puts a message on its way, with one of [`FATES`].
     fn send(&mut self, from: usize, pipe: PipeId, commands: Vec<u8>) {
         let fates = if self.mishaps == 0 {
             &FATES[..1]
@@ -151,6 +164,7 @@ impl Sea<'_> {
 
 /// Runs one scenario with up to `mishaps` faulty messages. Returns any violation.
 fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), String> {
+    // Both workers have used Redis before, and the old one has no request left.
     let (mut old, mut redis) = on_redis(json!({}), json!({}));
     let mut new = old.another();
     for worker in [&mut old, &mut new] {
@@ -170,6 +184,9 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
         mishaps,
         choices,
     };
+
+    // The first request is claimed. Two stories go on without mishaps until its renewal, after 20
+    // s.
     let first = sea.workers[0].post("k", "b");
     let is_renewed = matches!(story, Story::NotSent | Story::Paid);
     if is_renewed {
@@ -180,6 +197,8 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
         sea.mishaps = mishaps;
     }
     sea.carry();
+
+    // Its story happens, after one of these delays.
     let later = sea.choices.pick(&[0, 100, 150, 250]);
     sea.pass(Duration::from_millis(later));
     let mut has_run = sea.workers[0].executions.contains(&first);
@@ -198,6 +217,8 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
     if story == Story::Replaced {
         sea.workers[0].end();
     }
+
+    // The first retry goes to the other worker.
     let retried = sea.choices.pick(&[0, 200]);
     sea.pass(Duration::from_millis(retried));
     let second = sea.workers[1].post("k", "b");
@@ -206,10 +227,13 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
     if ran_again {
         sea.workers[1].respond(second, 201, "paid");
     }
+
     sea.mishaps = 0;
     // Wait until even the slowest message has arrived.
     sea.workers[0].memory.pass(SECOND * 10);
     sea.pass(SECOND * 2);
+
+    // The last retry shows what the record says. It may run only if nothing has run before.
     let third = sea.workers[1].post("k", "b");
     sea.carry();
     let outcome = sea.workers[1].outcome(third);
@@ -252,9 +276,11 @@ fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
     };
     let runs = all(mishaps, false).unwrap_or_else(|why| panic!("{why}"));
     println!("{runs} runs");
+    // Fewer runs would mean that the enumeration has lost its choices.
     assert!(runs > 500);
 }
 
+/// This shows that the test above can fail.
 #[test]
 fn a_redis_that_carries_out_what_is_too_late_is_found() {
     println!("{}", all(1, true).expect_err("a ghost claim"));

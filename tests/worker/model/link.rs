@@ -1,4 +1,9 @@
-//! Models the link to the remote store, with delays, failures and outages.
+//! The random model's link between its workers and the remote store, with delays, failures and
+//! outages.
+//!
+//! An operation is first *carried* out by the store and then *answered*, in separate steps, or the
+//! worker *gives up* on it. The store is *away* during an outage. Each method returns a `Verdict`,
+//! which is an error if the oracle finds a guarantee broken. Times are in milliseconds.
 
 use idempotency::clock::Timestamp;
 use idempotency::store::redis::{Answer, Operation};
@@ -19,7 +24,9 @@ pub struct Op {
     ticket: Ticket,
     operation: Operation,
     asked_at: u64,
+    /// The store's answer, once it has carried the operation out.
     pub answer: Option<Answer>,
+    /// Whether its worker is still there to get the answer.
     pub is_awaited: bool,
 }
 
@@ -31,6 +38,7 @@ impl World {
         {
             let (ticket, operation) = (request.ticket, request.operation);
             let owner = *operation.owner();
+            // A probe only asks whether the store answers, so it is no step of the model.
             if let Operation::Probe(..) = operation {
                 let answer = if self.is_away() {
                     Answer::NotSent
@@ -41,6 +49,7 @@ impl World {
                 continue;
             }
 
+            // An operation belongs to the request whose claim has this owner.
             let id = *self
                 .owners
                 .entry(owner)
@@ -67,6 +76,7 @@ impl World {
                 self.count("the store was away");
                 self.give_up(op_id)?;
             } else if self.settings.at_once || self.is_prompt {
+                // A planned failure loses the operation (`false`), or only its reply (`true`).
                 let fails = self.fails_next.remove(&thread);
                 if fails != Some(false) {
                     self.carry(op_id)?;
@@ -108,7 +118,7 @@ impl World {
             self.count("an operation was carried out late");
         }
         if self.streams[&id.0].store_key != Some(*operation.store_key()) {
-            // This is a redirect lookup.
+            // This looks up a redirect under another store key, which the oracle doesn't follow.
             return Ok(());
         }
 
@@ -185,6 +195,7 @@ impl World {
             ..
         } = self.ops.remove(&id).expect("an operation that is out");
 
+        // Once a final write has its result, the client may get the end of its response.
         let is_end = matches!(&operation, Operation::Write(_, write) if !matches!(write, Write::Renew { .. }));
         self.stream(id.0).waits_for_record &= !is_end;
         let is_answered = matches!(answer, Answer::Claim(Ok(_)) | Answer::Write(Ok(_)));

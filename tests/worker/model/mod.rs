@@ -2,6 +2,11 @@
 //!
 //! `MODEL_SEED`, `MODEL_RUNS` and `MODEL_STEPS` change the budget. A failure prints the seed that repeats it and the shortest sequence
 //! of steps found that still fails.
+//!
+//! A `World` holds simulated Envoys with their clients, a service and a store. It takes one `Step`
+//! at a time, and its oracle checks the guarantees. At the end, `settle` stops the faults and lets
+//! everything finish, and `probe` checks that no key is stuck. A `Mistake` is a deliberate bug that
+//! the model must detect.
 
 mod late;
 mod link;
@@ -66,6 +71,7 @@ fn run(seed: u64, steps: u64, mistake: Option<Mistake>) -> Result<(Tally, usize)
     let verdict = judge(|| {
         for _ in 0..steps {
             let step = world.choose(&mut rng, next_id);
+            // A step and the action that interrupts it may each start a request.
             next_id += 2;
             taken.push(step);
             world.step(step)?;
@@ -112,6 +118,7 @@ fn judge(act: impl FnOnce() -> Verdict) -> Verdict {
     })
 }
 
+/// Plays these steps again in a new world.
 fn repeat(settings: &Settings, steps: &[Step]) -> Verdict {
     judge(|| {
         let mut world = World::new(settings);
@@ -121,7 +128,8 @@ fn repeat(settings: &Settings, steps: &[Step]) -> Verdict {
     })
 }
 
-/// Removes steps as long as the same guarantee is violated.
+/// Removes steps as long as the same guarantee is violated: first half of them at a time, then ever
+/// shorter stretches.
 fn shorten(
     settings: &Settings,
     mut steps: Vec<Step>,

@@ -1,5 +1,8 @@
 //! Checks the guarantees using only client traffic, upstream executions and granted claims. It shares no decision logic with the
 //! product. All times are milliseconds on the store's clock.
+//!
+//! The model tells the [`Oracle`] each event, and gets a [`Verdict`]. `id` numbers a request. `key`
+//! and `body` are small numbers that stand for its key and its body.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +12,13 @@ use idempotency::store::{ClaimReply, Write, WriteReply};
 /// The settings that say what may happen.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Rules {
+    /// `on_abandoned` is `takeover`.
     pub takeover: bool,
+    /// `on_unknown` is `release`.
     pub release_unknown: bool,
+    /// `on_failure` is `release`.
     pub release_failure: bool,
+    /// `on_store_error` is `allow`.
     pub allow: bool,
     pub lock_ttl: u64,
     pub record_ttl: u64,
@@ -78,7 +85,8 @@ enum Due {
 }
 
 impl Rules {
-    /// `ran_before`: an attempt before the one that ended may have run, by the route's retries or a redirect.
+    /// Returns what the end of an execution must do to its claim. `ran_before` says that an earlier
+    /// attempt may have run, by the route's retries or a redirect.
     fn due(&self, ending: Ending, ran_before: bool) -> Due {
         let unknown = if self.release_unknown {
             Due::Release
@@ -112,6 +120,7 @@ struct Run {
     guarded: u64,
     /// The earliest time for a fresh claim.
     expires: u64,
+    /// What must become of the claim, once the execution has ended.
     due: Option<Due>,
     ended_at: u64,
     /// The store acknowledged the result.
@@ -178,6 +187,8 @@ impl Oracle {
             ..
         } = self.rules;
 
+        // While another run holds the key, only a takeover of the same request is allowed, after
+        // the lease.
         for (other, run) in self
             .runs
             .iter_mut()
@@ -214,6 +225,7 @@ impl Oracle {
             );
         }
 
+        // A repeated claim doesn't extend its lease.
         if at >= run.expires {
             (run.lease, run.expires) = (at + lock_ttl, at + record_ttl);
             self.last_lease = self.last_lease.max(run.lease);
@@ -288,6 +300,7 @@ impl Oracle {
         });
         match write {
             Write::Release => run.is_released = true,
+            // The store may reject a write only if its run no longer holds the claim.
             _ if reply == WriteReply::Stale => {
                 if at < run.expires && !run.is_superseded && !run.is_recorded && !run.is_released {
                     return broken(
@@ -407,6 +420,7 @@ impl Oracle {
             .collect();
         let before = self.shown.get(&key).filter(|shown| at < shown.until);
 
+        // A replay must be the answer of some run, and agree with the previous replay.
         if sources.is_empty() || before.is_some_and(|shown| shown.answer != answer) {
             return broken(
                 Broken::ReplayDiffers,

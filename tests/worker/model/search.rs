@@ -3,6 +3,10 @@
 //! Each request has its own worker, so the order of events across workers does not affect the state. Workers cannot be cloned or
 //! compared, so a state stores their event logs and rebuilds them by replay. Time is discrete and budgets are finite, so every path
 //! ends, and "eventually" is checked at its end.
+//!
+//! The model checker `stateright` tries every [`Action`] in every [`State`], and the oracle checks
+//! the guarantees. A *push* replaces a worker, as a new configuration does. A *spill* is the outbox
+//! that it leaves. Times are in milliseconds.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -27,7 +31,7 @@ use super::store::{Mistake, carry_out_with, unavailable};
 
 const LOCK_TTL: u64 = 60_000;
 const DAY: u64 = 24 * 3_600_000;
-/// A third of the lease, when it is renewed.
+/// Just over a third of the lease, when it is renewed.
 const RENEWED: u64 = 21_000;
 /// Longer than an outbox waits before it tries again.
 const PAUSE: u64 = 1_500;
@@ -96,6 +100,7 @@ struct Known {
     forwarded: Option<bool>,
     /// The response that the client received.
     response: Option<Message>,
+    /// The worker has no exchange and no write left.
     is_at_rest: bool,
 }
 
@@ -191,7 +196,8 @@ impl Search {
         CONFIGS.with_borrow_mut(|configs| Rc::clone(configs.entry(self.name).or_insert_with(load)))
     }
 
-    /// Appends an event to a worker's log.
+    /// Appends an event to a worker's log, and returns the new log's ID. Each new log is replayed
+    /// once, and the result is cached.
     fn told(&self, client: u8, before: Option<LogId>, at: u64, told: Told) -> LogId {
         let mut hasher = DefaultHasher::new();
         (self.name, client, before, at, &told).hash(&mut hasher);
@@ -218,6 +224,7 @@ impl Search {
         let mut response = None;
         let mut outbox = 0;
         for (at, told) in &log {
+            // Each earlier tick has moved this worker's own clock by a pause.
             memory.pass(Duration::from_millis(
                 (at + ticks * PAUSE).saturating_sub(memory.now().as_millis()),
             ));
@@ -252,6 +259,7 @@ impl Search {
                 }
             }
 
+            // A probe only asks whether the store answers, so it is no part of the state.
             while let Some(request) = proxy.next_request() {
                 if let Operation::Probe(..) = request.operation {
                     proxy.answer(request.ticket, Answer::Write(Ok(WriteReply::Applied)));
@@ -290,6 +298,7 @@ impl Search {
         client.log = Some(log);
         let (phase, known) = (client.phase, known(log));
 
+        // The worker's new operations are now on their way.
         for nth in before..known.operations.len() {
             state.ops.insert(
                 (id, u8::try_from(nth).unwrap()),
@@ -300,6 +309,7 @@ impl Search {
             );
         }
 
+        // The oracle learns what the client or the upstream has seen. The only key is number 0.
         let key_and_body = (0, self.bodies[usize::from(id)]);
         let oracle = Arc::make_mut(&mut state.oracle);
         match (phase, &known.response) {
@@ -325,6 +335,7 @@ impl Search {
                     return oracle.forwarded(id.into(), key_and_body, is_protected);
                 }
             }
+            // A client must not have its whole response while the final write is unanswered.
             (Phase::Ended, Some(_)) => {
                 client.phase = Phase::Over;
                 let is_end = |nth: u8| match &known.operations[usize::from(nth)] {
@@ -344,6 +355,7 @@ impl Search {
         Ok(())
     }
 
+    /// Counts an event, which a test can then demand as a witness.
     fn saw(&self, what: &str) {
         *self
             .seen
@@ -390,6 +402,7 @@ impl Search {
         told
     }
 
+    /// Tells the worker that the store has not answered an operation.
     fn give_up(&self, state: &mut State, id: OpId) -> Verdict {
         let log = state.clients[usize::from(id.0)].log.expect("it asked");
         state.ops.remove(&id);
@@ -403,6 +416,7 @@ impl Search {
         )
     }
 
+    /// Tells the oracle how a request's execution ended.
     fn end(&self, state: &mut State, id: u8, ending: Ending) {
         let body = if state.clients[usize::from(id)].phase == Phase::Responding {
             response(id)
@@ -541,6 +555,7 @@ impl Search {
     /// Adds the actions that are possible in `state` and within its budget.
     fn offer(&self, state: &State, actions: &mut Vec<Action>) {
         let budget = &state.budget;
+        // An action is offered if its budget has something left. A budget of 1 means always.
         let mut may = |left: u8, action| actions.extend((left > 0).then_some(action));
 
         for (id, client) in (0..).zip(&state.clients) {
@@ -603,6 +618,7 @@ impl Search {
     }
 }
 
+/// Returns the cached state of the worker with this log.
 fn known(log: LogId) -> Rc<Known> {
     KNOWN.with_borrow(|known| Rc::clone(&known[&log]))
 }
@@ -716,7 +732,8 @@ fn search(name: &'static str, on_abandoned: &str, bodies: &[u8], budget: Budget)
     }
 }
 
-/// Visits everything. `least` and `witnesses` keep the model from becoming trivial unnoticed.
+/// Visits every state, and asserts the properties. There must be `least` states, and each of the
+/// `witnesses` must have happened, so that the model can't become trivial unnoticed.
 fn visit(search: Search, least: usize, witnesses: &[&str]) {
     let (name, seen) = (search.name, Arc::clone(&search.seen));
     let checker = search.checker().spawn_bfs().join();

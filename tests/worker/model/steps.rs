@@ -1,4 +1,9 @@
-//! The steps that a run consists of, and which of them can be taken next.
+//! The steps that a run of the random model consists of, and which of them can be taken next.
+//!
+//! Each `offer_` function adds the actions that are possible now, with a weight: the higher, the
+//! likelier, and 0 for never. `rng.one_in(n)` makes an action rarer still. `id` numbers a request,
+//! and a *stream* is the model's view of one. *Shrinking* removes steps from a failed run. Times
+//! are in milliseconds.
 
 use simulation::Rng;
 
@@ -89,12 +94,14 @@ pub struct Step {
     pub meets: Option<(usize, Action)>,
 }
 
+/// Envoy's details for its own reply to a request that may have reached the upstream.
 const DETAILS: [&str; 4] = [
     "response_timeout",
     "upstream_reset_before_response_started{connection_termination}",
     "lua_response",
     "upstream_per_try_timeout",
 ];
+/// Envoy's details for its own reply to a request that has not.
 const DETAILS_NOT_SENT: [&str; 2] = [
     "no_healthy_upstream",
     "upstream_reset_before_response_started{remote_connection_failure}",
@@ -148,6 +155,8 @@ impl World {
         self.offer_operations(rng, &mut choices);
         self.offer_workers(rng, &mut choices);
 
+        // Time can always pass, from a moment to more than a lease, and rarely until records
+        // expire.
         let thread = rng.below(self.threads());
         let pass = |millis| Action::Pass { millis, busy: None };
         choices.add(
@@ -155,7 +164,7 @@ impl World {
             pass(rng.pick(&[5, 30, 400, 1_500, 6_000, 21_000, LOCK_TTL + 1_000])),
         );
         choices.add(usize::from(rng.one_in(8)), pass(RECORD_TTL));
-        // Claims that come as soon as the store is back.
+        // This ends an outage exactly, so that claims come as soon as the store is back.
         let left = self.away_until.saturating_sub(self.now());
         choices.add(if left > 0 { 2 } else { 0 }, pass(left));
         let millis = rng.pick(&[1_000, LOCK_TTL / 2, LOCK_TTL + TICK]);
@@ -176,6 +185,7 @@ impl World {
                 rng.below(self.threads()),
                 rng.below(usize::from(self.settings.keys)),
             );
+            // One request in six has another body, which is a mismatch.
             let (key, body) = (u8::try_from(key).unwrap(), u8::from(rng.one_in(6)));
             choices.add(
                 8,
@@ -289,6 +299,7 @@ impl World {
             choices.add(3, Action::End(seat.thread));
         }
 
+        // A worker is often replaced just while it owes the store a response.
         let owes =
             |id: u32| self.settings.remote && self.oracle.is_response_owed(id, self.store_now());
         for (_, stream) in self.streams.iter().filter(|(id, _)| owes(**id)) {
@@ -312,6 +323,7 @@ impl World {
     }
 }
 
+/// Actions with their weights.
 #[derive(Default)]
 struct Choices(Vec<(usize, Action)>);
 
@@ -322,6 +334,7 @@ impl Choices {
         }
     }
 
+    /// Draws an action, with a chance in proportion to its weight.
     fn pick(&self, rng: &mut Rng) -> Action {
         let mut left = rng.below(self.0.iter().map(|(weight, _)| weight).sum());
         let chosen = self.0.iter().find(|(weight, _)| {

@@ -1,4 +1,7 @@
-//! The remote store, and faulty variants that the model must detect.
+//! The model's remote store, and deliberate bugs in it that the model must detect.
+//!
+//! `ReferenceStore` is a correct store in memory, whose field is its map of records. A [`Mistake`]
+//! changes an operation before that store gets it.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
@@ -36,6 +39,7 @@ pub fn carry_out_with(
     operation: &Operation,
     now: Timestamp,
 ) -> Answer {
+    // These are the owner and the fingerprint of the record that is there.
     let found = store
         .0
         .get(operation.store_key())
@@ -80,6 +84,7 @@ pub fn carry_out_with(
             claim.terms.fingerprint =
                 found.map_or(claim.terms.fingerprint, |(_, fingerprint)| fingerprint);
         }
+        // `NoVersions` and `Silence` act outside this store.
         _ => {}
     }
 

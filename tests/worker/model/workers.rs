@@ -1,4 +1,10 @@
-//! The workers of each Envoy: how time passes for them, how they are replaced, and how they die.
+//! The workers of each Envoy in the random model: how time passes for them, how they are replaced,
+//! and how they die.
+//!
+//! A *tick* is a call of a worker's timer. A *trap* kills one thread's workers, and a *crash* a
+//! whole Envoy with its shared data. A *push* of a configuration gives each thread a new worker.
+//! The old one ends later, and leaves its outbox in shared data as a *spill*. A `Verdict` is an
+//! error if a guarantee is broken. Times are in milliseconds.
 
 use std::time::Duration;
 
@@ -21,6 +27,7 @@ pub struct Seat {
 }
 
 impl World {
+    /// Gives a thread a new worker. Its number in `seats` is what other methods call `worker`.
     pub fn seat(&mut self, thread: usize, proxy: Proxy) {
         self.last_seat += 1;
         self.seats.insert(
@@ -72,6 +79,8 @@ impl World {
     pub fn pass(&mut self, millis: u64, busy: Option<usize>) -> Verdict {
         let mut left = millis;
         while left > 0 {
+            // Time passes in ticks, which stop at the end of an outage and are short right after
+            // it.
             let since_outage = self.now().checked_sub(self.away_until);
             let time = left.min(match since_outage {
                 None => TICK.min(self.away_until - self.now()),
@@ -130,8 +139,10 @@ impl World {
         self.left_in_outbox[envoy] = None;
     }
 
+    /// Replaces an Envoy with a new process, whose shared data is empty.
     pub fn crash(&mut self, envoy: usize) {
         self.count("an Envoy crashed");
+        // A new process number gives it random bytes of its own.
         let memory = Memory::of_process(self.last_seat as u64 + 1_000);
         memory.pass(Duration::from_millis(self.now() - memory.now().as_millis()));
         for thread in self.threads_of(envoy) {
@@ -142,6 +153,8 @@ impl World {
         self.left_in_outbox[envoy] = Some(0);
     }
 
+    /// Removes a thread's workers, and marks the requests as lost that no worker cares for any
+    /// more.
     fn lose(&mut self, thread: usize) {
         let envoy = self.threads_of(self.envoy_of(thread));
         self.seats.retain(|_, seat| seat.thread != thread);
@@ -167,6 +180,7 @@ impl World {
             .for_each(|op| op.is_awaited &= seats.contains_key(&op.worker));
     }
 
+    /// Gives each thread of an Envoy a new worker, and leaves the old ones their open streams.
     pub fn push(&mut self, envoy: usize) {
         self.count("a configuration was pushed");
         for thread in self.threads_of(envoy) {
@@ -180,6 +194,7 @@ impl World {
         }
     }
 
+    /// A push without time to drain: the thread's clients are cut off, and its old workers end.
     pub fn replace(&mut self, thread: usize) -> Verdict {
         self.push(self.envoy_of(thread));
         let of_thread = self
@@ -233,6 +248,7 @@ impl World {
         self.disturb(self.envoy_of(thread));
         self.is_at_rest(worker)?;
 
+        // What it has spilled stays in its gauge, until another worker takes that off its own.
         let (envoy, left) = (
             self.envoy_of(thread),
             self.proxy(worker).gauge(Gauge::Outbox),
@@ -249,6 +265,7 @@ impl World {
         if shared_data.get(name).is_none_or(|spill| spill.is_empty()) {
             // The fields before a response take no room.
             let room = room + 128;
+            // The entry has one leading byte, four bytes of length, and zeros.
             let mut spill = vec![0; 5 + room];
             spill[0] = 1;
             spill[1..5].copy_from_slice(&u32::try_from(room).unwrap().to_le_bytes());

@@ -1,4 +1,11 @@
-//! Envoys, their workers, their clients, an upstream and a store, all driven one step at a time.
+//! The world of the random model: simulated Envoys, their workers, their clients, an upstream and a
+//! store, all driven one step at a time.
+//!
+//! After each callback of a worker, the world observes what happened and tells the oracle, whose
+//! `Verdict` is an error if a guarantee is broken. An action that is not possible any more does
+//! nothing, so a failed run can be *shrunk* by removing steps. A *callout* is a detached request,
+//! and a *pass* is one trip through the filter, of which a redirect makes two. Times are in
+//! milliseconds.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,7 +35,9 @@ pub const TICK: u64 = LOCK_TTL / 12;
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     rules: Rules,
+    /// `in_flight` is `wait`.
     waits: bool,
+    /// `commit` is `after_response`.
     pub after_response: bool,
     detached: bool,
     /// Whether the store is remote, rather than a single Envoy's shared data.
@@ -46,6 +55,7 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Draws settings under which the mistake, if there is one, can show.
     pub fn random(rng: &mut Rng, mistake: Option<Mistake>) -> Self {
         let remote = match mistake {
             Some(Mistake::NoVersions) => false,
@@ -118,15 +128,22 @@ pub struct Stream {
     key: u8,
     body: u8,
     pub is_open: bool,
+    /// The client has sent the whole request.
     pub is_sent: bool,
     /// The request was forwarded, inline or detached.
     pub is_executed: bool,
     pub callout: Option<CalloutId>,
+    /// The request has reached the upstream.
     pub has_reached: bool,
+    /// An earlier attempt or pass may have run.
     ran_before: bool,
+    /// The status of a response that has begun.
     pub head: Option<u16>,
+    /// The response's `content-length`.
     announced: Option<usize>,
+    /// What the upstream has sent of the response's body.
     sent: Vec<u8>,
+    /// The execution has ended.
     pub has_ended: bool,
     /// Its client may get the end of its response only once the record is written.
     pub waits_for_record: bool,
@@ -149,17 +166,21 @@ pub struct World {
     pub settings: Settings,
     /// What the workers of each Envoy share.
     pub envoys: Vec<Memory>,
+    /// The living workers, by their number.
     pub seats: BTreeMap<usize, Seat>,
     pub last_seat: usize,
     pub streams: BTreeMap<u32, Stream>,
     pub store: ReferenceStore,
+    /// How far the store's clock is ahead of Envoy's.
     store_offset: i64,
+    /// The end of the store's outage.
     pub away_until: u64,
     /// Forces the store to reply immediately.
     pub is_prompt: bool,
     pub ops: BTreeMap<OpId, Op>,
+    /// The request that each claim's owner belongs to.
     pub owners: BTreeMap<Owner, u32>,
-    /// What happens to the next answer to a thread.
+    /// For each thread whose next operation fails, whether the store still carries it out.
     pub fails_next: BTreeMap<usize, bool>,
     /// For each Envoy, the time since which the store has replied promptly.
     pub calm_since: Vec<u64>,
@@ -167,6 +188,7 @@ pub struct World {
     pub left_in_outbox: Vec<Option<i64>>,
     /// The action that interrupts the next callback.
     meets: Option<(usize, Action)>,
+    /// No lease can be alive any more, so `in-flight` is a violation.
     is_probing: bool,
     pub oracle: Oracle,
     pub tally: Tally,
@@ -296,11 +318,13 @@ impl World {
         self.observe(worker, id)
     }
 
+    /// Runs a callback for the latest pass of the request `id`.
     fn on_stream(&mut self, id: u32, handle: impl FnOnce(&mut Proxy, StreamId)) -> Verdict {
         let Stream { worker, at, .. } = self.streams[&id];
         self.call(worker, Some(id), |proxy| handle(proxy, at))
     }
 
+    /// A client sends the head of a request.
     fn start(&mut self, id: u32, thread: usize, key: u8, body: u8) -> Verdict {
         let worker = self.newest(thread);
         // `x-request` identifies the request to the upstream and the execution listener.
@@ -334,6 +358,7 @@ impl World {
         })
     }
 
+    /// The client leaves. That ends an inline execution, and a detached one goes on.
     pub fn abort(&mut self, id: u32) -> Verdict {
         let Some(stream) = self.open(id) else {
             return Ok(());
@@ -359,6 +384,7 @@ impl World {
         })
     }
 
+    /// The upstream makes its next move, if that is possible now.
     fn upstream(&mut self, id: u32, to: Move) -> Verdict {
         let Some(stream) = self.streams.get_mut(&id) else {
             return Ok(());
@@ -534,6 +560,7 @@ impl World {
             ..
         } = self.streams[&id];
 
+        // The request may have newly left for the upstream, detached or inline.
         if !self.streams[&id].is_executed {
             let proxy = self.proxy(worker);
             let is_its = |lines: &idempotency::http::headers::HeaderBlock| {
@@ -569,6 +596,7 @@ impl World {
                 });
                 *self.tally.entry("a takeover ran").or_default() += u64::from(attempt > 1);
 
+                // The model sees no operations of the embedded store, so it infers the claim.
                 if !self.settings.remote {
                     self.oracle.claimed(id, (key, body), attempt, at)?;
                 }
@@ -600,6 +628,7 @@ impl World {
             return Ok(());
         }
 
+        // The client may have its whole response by now.
         let proxy = self.proxy(worker);
         let received = proxy
             .received
@@ -688,6 +717,7 @@ impl World {
         (0..self.settings.envoys).try_for_each(|envoy| self.is_drained(envoy))
     }
 
+    /// Moves each request and each operation towards its end, and lets a second pass.
     fn settle_once(&mut self) -> Verdict {
         for id in self.streams.keys().copied().collect::<Vec<_>>() {
             self.request_end(id, false)?;
@@ -720,6 +750,7 @@ impl World {
         // The worker may have to find out first that the store answers.
         for is_probing in [false, true] {
             self.is_probing = is_probing;
+            // These requests take their IDs from the top, where no step has any.
             let first = u32::MAX - u32::from(is_probing) * 256;
             (0..self.settings.keys)
                 .try_for_each(|key| self.start(first - u32::from(key), 0, key, 0))?;
@@ -748,6 +779,7 @@ impl World {
         self.stream(id).waits_for_record = true;
     }
 
+    /// Tells the oracle how an execution ended, unless it has ended before.
     pub fn end(&mut self, id: u32, ending: Ending) {
         let at = self.store_now();
         let stream = self.streams.get_mut(&id).expect("a known stream");

@@ -1,4 +1,8 @@
-//! A handler behind one shipped recipe, and a sender's retries against it.
+//! A webhook's handler behind one shipped rule (a *recipe*), and a sender's retries against it.
+//!
+//! An [`Endpoint`] has a simulated Envoy worker (`Proxy`) with its store, and plays both the sender
+//! and the handler. A recipe executes inline, or detached: then the worker sends the request
+//! itself, as a *callout*.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,12 +27,14 @@ pub enum Handling {
     /// It answers 200 a second after the sender has given up.
     AnswersLate,
     DropsTheConnection,
+    /// Envoy's route times out, and answers 504.
     OutlastsTheRoute,
     EnvoyCrashes,
 }
 
 #[derive(Debug, Clone, Copy)]
 pub enum Store {
+    /// The embedded store.
     SharedData,
     Redis,
 }
@@ -88,6 +94,7 @@ impl Endpoint {
         }
     }
 
+    /// Advances the clock, while the store keeps answering.
     pub fn pass(&mut self, time: Duration) {
         self.serve();
         match &mut self.redis {
@@ -100,6 +107,7 @@ impl Endpoint {
         self.respond_with(id, status, &[], body);
     }
 
+    /// The handler answers the request `id`, whether that runs inline or detached.
     pub fn respond_with(
         &mut self,
         id: StreamId,
@@ -141,7 +149,8 @@ impl Endpoint {
         }
     }
 
-    /// Grows by one when the handler gets a request, inline or detached. Only the end of a detached one lowers it.
+    /// Grows by one when the handler gets a request, inline or detached. Only the end of a detached
+    /// one lowers it.
     fn sent(&mut self) -> usize {
         self.proxy.executions.len() + self.proxy.host().callouts.len()
     }
@@ -166,6 +175,8 @@ impl Endpoint {
     pub fn attempt(&mut self, request: &Request, handling: Handling) -> Option<u16> {
         let (before, id) = (self.sent(), self.proxy.send(request));
         self.serve();
+
+        // The delivery may have to wait, for example behind a duplicate.
         let deadline = self.proxy.memory.now().after(self.sender.timeout);
         while self.proxy.outcome(id) == "held"
             && self.sent() == before
@@ -173,6 +184,7 @@ impl Endpoint {
         {
             self.pass(SECOND);
         }
+
         if self.sent() > before {
             self.runs += 1;
             self.handle(id, handling);
@@ -190,11 +202,13 @@ impl Endpoint {
     /// `troubles` are used up.
     pub fn deliver(&mut self, event: &str, troubles: &[Handling]) -> bool {
         let (start, runs) = (self.proxy.memory.now(), self.runs);
+        // The first delivery is due at once, and each retry at its time in the sender's schedule.
         for (attempt, due) in [0].iter().chain(self.sender.retries).enumerate() {
             let due = start.after(Duration::from_secs(*due)).as_millis();
             self.idle(Duration::from_millis(
                 due.saturating_sub(self.proxy.memory.now().as_millis()),
             ));
+            // Only a delivery that reaches the handler uses up a trouble.
             let handling = troubles
                 .get(self.runs - runs)
                 .copied()
@@ -218,6 +232,7 @@ impl Endpoint {
         self.pass(with_probes);
     }
 
+    /// Plays what `handling` says for a delivery that has reached the handler.
     fn handle(&mut self, id: StreamId, handling: Handling) {
         match handling {
             Handling::Answers(status) => self.respond(id, status, "done"),

@@ -1,4 +1,11 @@
-//! The recipes for webhooks, each against a sender that delivers and retries as documented.
+//! The shipped rules (*recipes*) for webhooks, each against a sender that delivers and retries as
+//! documented.
+//!
+//! An `Endpoint` is a handler behind a simulated Envoy, and `runs` counts the handler's calls.
+//! `sender.delivery(event, attempt)` builds a request. `send` delivers it once to a handler that
+//! answers 200, and returns the sender's status. `begin` leaves it running.
+//! `deliver(event, troubles)` retries on the sender's schedule, while the handler has each of the
+//! troubles in turn, and returns whether the sender got a 2xx.
 
 mod endpoint;
 mod odd_keys;
@@ -14,6 +21,7 @@ use self::senders::{SENDERS, at, named, post};
 use crate::SECOND;
 
 const OK: Option<u16> = Some(200);
+/// These recipes take bodies of any size, so they can't hold one, and execute inline.
 const RECIPES_OF_ANY_SIZE: [&str; 3] = ["github", "shopify", "standard-webhooks"];
 
 #[test]
@@ -40,6 +48,8 @@ fn each_recipe_has_a_sender_and_says_that_the_handler_may_run_twice() {
 fn each_event_runs_once_for_each_endpoint_and_subscriber() {
     for (sender, store) in each_sender_and_store() {
         let (first, path) = (sender.delivery("e1", 0), sender.path);
+        // Each differs from the first: by its ID, host, path or query, or as another event under
+        // the same ID.
         let mut distinct = vec![
             first.clone(),
             sender.delivery("e2", 0),
@@ -86,6 +96,7 @@ fn a_duplicate_is_acknowledged_until_the_last_retry_whatever_changed() {
         assert!(endpoint.deliver("e1", &[]));
         endpoint.idle(Duration::from_secs(*sender.retries.last().unwrap()));
 
+        // The duplicates differ from the first delivery in a header or in an added field.
         let again = sender.delivery("e1", 7).with("user-agent", "newer");
         let mut duplicates = vec![again.clone()];
         if sender.body.starts_with('{') {
@@ -122,6 +133,7 @@ fn a_duplicate_is_acknowledged_if_the_response_was_not_kept() {
     for (sender, store) in each_sender_and_store() {
         let mut endpoint = Endpoint::of(sender, store);
         let first = endpoint.begin(&sender.delivery("e1", 0));
+        // The response is above the 256 KiB that are kept.
         endpoint.respond(first, 200, vec![b'x'; 300_000]);
         let again = endpoint.begin(&sender.delivery("e1", 1));
         assert_eq!(
@@ -142,6 +154,7 @@ fn a_duplicate_of_a_running_event_is_retried() {
                 (Some(503), 1)
             );
 
+            // The sender's next retry runs only if the first delivery has failed.
             endpoint.respond(first, status, "");
             assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, runs));
         }
@@ -153,6 +166,8 @@ fn an_event_that_meets_a_failed_store_or_stalls_is_retried() {
     for (sender, store) in each_sender_and_store() {
         let mut endpoint = Endpoint::of(sender, store);
 
+        // The body never comes. Either the filter refuses that after 15 s, or it has forwarded the
+        // head.
         let stalled = endpoint.proxy.begin(&sender.delivery("e1", 0));
         endpoint.pass(16 * SECOND);
         if endpoint.proxy.executions.contains(&stalled) {
@@ -188,6 +203,8 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
             &[OutlastsTheRoute, DropsTheConnection, Answers(502)],
         ] {
             let mut endpoint = Endpoint::of(sender, store);
+            // The handler runs once for each trouble and once to succeed. A second delivery adds no
+            // run.
             for delivery in [troubles, &[]] {
                 let is_delivered = endpoint.deliver("e1", delivery);
                 assert_eq!(
@@ -204,6 +221,7 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
 fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body() {
     for (sender, store) in each_sender_and_store() {
         let takes_any_size = RECIPES_OF_ANY_SIZE.contains(&sender.recipe);
+        // An inline request ends when its sender gives up, so every retry runs and none succeeds.
         let expected = if takes_any_size {
             (false, sender.retries.len() + 1)
         } else {
@@ -224,6 +242,7 @@ fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body
 #[test]
 fn a_recipe_of_any_size_can_be_detached_as_the_page_shows() {
     let page = testkit::files::read("docs/reference/recipes.md");
+    // The page's first YAML block has the settings.
     let block = page
         .split("```")
         .find_map(|block| block.strip_prefix("yaml\n"))
@@ -251,6 +270,7 @@ fn both_spellings_of_a_header_name_the_same_event() {
     ] {
         let mut endpoint = Endpoint::of(named(recipe), Store::SharedData);
         let nameless = endpoint.sender.delivery("", 0).without(usual);
+        // The first request runs, and the other two are its duplicates.
         for names in [&[other][..], &[usual], &[usual, other]] {
             let request = names
                 .iter()
@@ -313,6 +333,7 @@ fn githubs_only_delivery_waits_for_the_end_of_a_forged_call() {
     assert_eq!(endpoint.proxy.executions, [forged, real]);
 }
 
+/// Their keys include the secret, so a forged call has another key than the real event.
 #[test]
 fn a_handler_for_slack_or_paypal_may_answer_before_it_verifies() {
     for sender in SENDERS
@@ -330,6 +351,8 @@ fn a_handler_for_slack_or_paypal_may_answer_before_it_verifies() {
             endpoint.send(&sender.changed("e1", 0, (sender.body, &without_a_secret))),
             OK
         );
+
+        // Both forgeries and the real event have run.
         assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 3));
     }
 }

@@ -1,4 +1,9 @@
 //! Events whose key has a part that is missing, empty or not plain ASCII.
+//!
+//! An `Endpoint` is a webhook's handler behind a simulated Envoy with a shipped rule, and `runs`
+//! counts the handler's calls. `send` delivers a request once and returns the status, and `deliver`
+//! retries until a 2xx. `sender.delivery(event, attempt)` builds a sender's request, and `changed`
+//! also replaces one text in it.
 
 use simulation::proxy::Request;
 
@@ -10,6 +15,7 @@ use super::senders::{SENDERS, named};
 fn a_resent_paypal_message_with_a_new_signature_runs_again() {
     let sender = named("paypal-ipn");
     let mut endpoint = Endpoint::of(sender, Store::SharedData);
+    // The signature, `SECRET` in the sender's template, is a part of the key.
     let resent = sender.changed("e1", 1, ("SECRET", "another&resend=true"));
     assert_eq!(
         (
@@ -38,6 +44,8 @@ fn assert_each_runs_once(recipe: &str, requests: &[Request]) {
 
 #[test]
 fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
+    // The key is made of `txn_id`, `payment_status` and `verify_sign`. Each message replaces the
+    // whole body.
     let paypal = named("paypal-ipn");
     let messages = [
         "txn_id=&payment_status=Completed&verify_sign=A1",
@@ -52,6 +60,7 @@ fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
         &messages.map(|body| paypal.changed("", 0, (paypal.body, body))),
     );
 
+    // Slack's token and Adyen's merchant account are parts of their keys.
     for (recipe, part) in [("slack", r#""first-SECRET""#), ("adyen", r#""ShopEU""#)] {
         let values = [
             ("e1", "null"),
@@ -65,6 +74,7 @@ fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
         );
     }
 
+    // Without its headers, an SNS message is known by the ID in its body.
     let without_headers = |id| {
         let request = named("sns").delivery(id, 0);
         request
@@ -85,6 +95,7 @@ fn a_cloudevent_runs_once_whatever_characters_its_id_has() {
         assert_each_runs_once("cloudevents", &ids.map(|id| sender.delivery(id, 0)));
     }
 
+    // In structured mode, the second of the two, an escape in an ID is not decoded.
     let similar = ["a b c", "a%20b%20c", "a%20b c", "a b%20c"];
     assert_each_runs_once("cloudevents", &similar.map(|id| modes[1].delivery(id, 0)));
 }
@@ -96,6 +107,7 @@ fn an_event_whose_id_is_empty_passes() {
         Endpoint::of(sender, Store::SharedData),
         sender.delivery("", 0),
     );
+    // Without a key, both deliveries run.
     assert_eq!(
         (
             endpoint.send(&request),

@@ -1,4 +1,7 @@
-//! How each sender delivers an event. `docs/reference/recipes.md` names the sources, and what they leave open.
+//! How each sender of webhooks delivers an event. `docs/reference/recipes.md` names the sources,
+//! and what they leave open.
+//!
+//! This is data for the tests beside it. A *recipe* is the shipped rule for one sender.
 
 use std::time::Duration;
 
@@ -16,23 +19,29 @@ pub struct Sender {
     pub path: &'static str,
     pub headers: &'static [(&'static str, &'static str)],
     pub body: &'static str,
+    /// How long the sender waits for a response.
     pub timeout: Duration,
     /// Seconds from the first delivery to each retry. Of a long schedule, these are the first retries and the last.
     pub retries: &'static [u64],
+    /// Whether the sender retries after this status.
     pub is_retried: fn(u16) -> bool,
     /// Replacements, each of which gives another event, or another subscriber, under the same id.
     pub siblings: &'static [(&'static str, &'static str)],
 }
 
 impl Sender {
+    /// The genuine request for an event. `attempt` is 0 for its first delivery.
     pub fn delivery(&self, event: &str, attempt: usize) -> Request {
         self.changed(event, attempt, ("SECRET", "genuine"))
     }
 
+    /// A request with the event's ID, but with a wrong secret.
     pub fn forgery(&self, event: &str) -> Request {
         self.changed(event, 0, ("SECRET", "guessed"))
     }
 
+    /// A delivery in whose headers and body `from` is replaced with `to`, before the placeholders
+    /// are filled.
     pub fn changed(&self, event: &str, attempt: usize, (from, to): (&str, &str)) -> Request {
         let fill = |text: &str| {
             let text = text.replace(from, to).replace("SECRET", "genuine");
@@ -46,6 +55,7 @@ impl Sender {
     }
 }
 
+/// A POST to `hooks.test` with neither a key's header nor a caller's.
 pub fn post(path: &str, body: &str) -> Request {
     let request = Request::post("", body)
         .without("idempotency-key")
@@ -57,6 +67,7 @@ pub fn post(path: &str, body: &str) -> Request {
     )
 }
 
+/// Addresses a request, both in its headers and in the attributes that a recipe's scope reads.
 pub fn at(request: Request, host: &str, path: &str) -> Request {
     let request = request.with(":authority", host).with(":path", path);
     request
@@ -64,6 +75,7 @@ pub fn at(request: Request, host: &str, path: &str) -> Request {
         .attribute("request/path", path)
 }
 
+/// Returns the first sender that uses this recipe.
 pub fn named(recipe: &str) -> Sender {
     *SENDERS
         .iter()
@@ -180,6 +192,7 @@ pub const SENDERS: [Sender; 14] = [
         ],
         ..STRIPE
     },
+    // The same event comes in binary mode, and in structured mode.
     CLOUDEVENTS,
     Sender {
         headers: &[("content-type", "application/cloudevents+json")],
@@ -230,6 +243,7 @@ pub const SENDERS: [Sender; 14] = [
         ..SNS
     },
     PAYPAL,
+    // These two kinds of message lack a part of the usual key.
     Sender {
         body: "txn_type=new_case&txn_id=T1&verify_sign=EVENT-SECRET",
         siblings: &[],
