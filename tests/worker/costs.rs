@@ -9,6 +9,7 @@ use serde_json::json;
 use simulation::proxy::{Proxy, Request, grpc_frame};
 
 use super::{configuration, with_rule};
+use crate::MORE_FOLLOWS;
 use crate::redis::on_redis;
 
 #[test]
@@ -19,7 +20,7 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
     proxy.execute(200, "warm");
 
     let mut cost =
-        |request: &Request, status: Option<u16>| cost(&mut proxy, request, status, |_| {});
+        |request: &Request, status: Option<u16>| host_calls_of(&mut proxy, request, status, |_| {});
     let get = Request::post("k", "").with(":method", "GET");
     let uncovered = Request::post("k", "b")
         .with(":path", "/other")
@@ -50,7 +51,7 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
         &json!({"match": {"path": {"prefix": "/pay"}}}),
     );
     assert_eq!(
-        self::cost(
+        host_calls_of(
             &mut Proxy::new(&proxy.memory, &lean),
             &uncovered,
             Some(200),
@@ -66,16 +67,17 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
 fn a_call_that_succeeds_reads_only_its_trailers_more_than_a_request() {
     let mut proxy = with_rule(json!({"grpc": "protect"}));
     let mut cost = |key| {
-        let before = proxy.host_calls();
+        let [_, with_bytes_before] = proxy.host_calls();
         let id = proxy.send(&Request::grpc(key, "pay"));
         let head = [
             ("content-type", "application/grpc"),
             ("x-envoy-upstream-service-time", "1"),
         ];
-        proxy.response_head(id, 200, &head, false);
-        proxy.response_body(id, grpc_frame("paid"), false);
+        proxy.response_head(id, 200, &head, MORE_FOLLOWS);
+        proxy.response_body(id, grpc_frame("paid"), MORE_FOLLOWS);
         proxy.response_trailers(id, &[("grpc-status", "0")]);
-        proxy.host_calls()[1] - before[1]
+        let [_, with_bytes] = proxy.host_calls();
+        with_bytes - with_bytes_before
     };
 
     cost("warm");
@@ -92,7 +94,7 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
     );
 
     let mut cost = |key, status| {
-        cost(&mut proxy, &Request::post(key, "b"), status, |proxy| {
+        host_calls_of(&mut proxy, &Request::post(key, "b"), status, |proxy| {
             redis.serve(proxy)
         })
     };
@@ -108,7 +110,7 @@ fn an_operation_in_redis_is_one_message_and_one_reply() {
 
 /// Sends a request, and returns its cost. The service answers with `status`, which is `None` for a
 /// replay. `serve` lets Redis answer, if that is the store.
-fn cost(
+fn host_calls_of(
     proxy: &mut Proxy,
     request: &Request,
     status: Option<u16>,

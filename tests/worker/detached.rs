@@ -16,7 +16,7 @@ use simulation::proxy::{Call, Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
 use crate::attacks::{REDIS_DETACHED, Target};
-use crate::{SECOND, configuration};
+use crate::{MORE_FOLLOWS, SECOND, configuration};
 
 /// The execution listener reports in this header who made a response. `via_upstream` is the
 /// service.
@@ -276,7 +276,7 @@ fn after_a_takeover_the_first_answer_is_stale() {
 
 /// Answers a payment's callout with these headers and this body. Returns the outcomes of the
 /// payment and of its retry, where `held` means a second execution.
-fn ends(kind: Kind, lines: &[(&str, &str)], body: &str) -> (String, String, Proxy) {
+fn outcomes_after(kind: Kind, lines: &[(&str, &str)], body: &str) -> (String, String, Proxy) {
     let mut proxy = kind.proxy();
     let id = proxy.post("k", "amount=1");
     proxy.answer_callout(lines, body);
@@ -355,7 +355,7 @@ fn what_is_known_of_the_execution_decides_as_inline() {
             (REDIRECTED, redirected),
         ];
 
-        let (outcome, next, mut proxy) = ends(Kind::Listener, &lines, "body");
+        let (outcome, next, mut proxy) = outcomes_after(Kind::Listener, &lines, "body");
         let case = format!("{details} {attempts} {status} {redirected}");
         assert_eq!(
             (outcome, next.as_str()),
@@ -364,14 +364,17 @@ fn what_is_known_of_the_execution_decides_as_inline() {
         );
         assert_eq!(proxy.runs(), 1 + u32::from(retry == "held"), "{case}");
     }
+}
 
-    // A second instance of the filter refused, so nothing ran and the client may retry.
+/// Nothing has run, so the client may retry.
+#[test]
+fn a_refusal_by_a_second_instance_of_the_filter_frees_the_key() {
     for details in [
         "idempotency_in_flight",
         "idempotency_store_unavailable",
         "idempotency_mismatch",
     ] {
-        let (outcome, next, _) = ends(
+        let (outcome, next, _) = outcomes_after(
             Kind::Listener,
             &[(":status", "409"), (DETAILS, details), (ATTEMPTS, "0")],
             "{}",
@@ -389,7 +392,7 @@ fn what_is_known_of_the_execution_decides_as_inline() {
 #[rustfmt::skip]
 fn an_answer_without_details_proves_only_a_missing_connection() {
     let relayed = [(":status", "503"), (SERVICE_TIME, "3")];
-    let (told, next, mut proxy) = ends(Kind::Listener, &relayed, "no healthy upstream");
+    let (told, next, mut proxy) = outcomes_after(Kind::Listener, &relayed, "no healthy upstream");
     assert_eq!(
         (told.as_str(), next.as_str(), proxy.runs()),
         ("503 no healthy upstream", "424 failed", 1)
@@ -408,7 +411,7 @@ fn an_answer_without_details_proves_only_a_missing_connection() {
             ("200", "made", "200 made", "424 failed"),
             ("404", connect, &format!("404 {connect}"), "424 failed"),
         ] {
-            let (told, next, mut proxy) = ends(kind, &[(":status", status)], body);
+            let (told, next, mut proxy) = outcomes_after(kind, &[(":status", status)], body);
             assert_eq!(
                 (told.as_str(), next.as_str()),
                 (outcome, retry),
@@ -608,7 +611,7 @@ fn a_request_with_trailers_is_executed_inline() {
     for kind in KINDS {
         let mut proxy = kind.proxy();
         let id = proxy.begin(&Request::post("k", ""));
-        proxy.request_body(id, "amount=1", false);
+        proxy.request_body(id, "amount=1", MORE_FOLLOWS);
         proxy.request_trailers(id, &[("x-sum", "1")]);
 
         assert_eq!(proxy.executions, [id]);
@@ -769,7 +772,7 @@ fn a_request_that_turns_inline_by_its_trailers_forbids_retries_too() {
         );
 
     let id = proxy.begin(&request);
-    proxy.request_body(id, "amount=1", false);
+    proxy.request_body(id, "amount=1", MORE_FOLLOWS);
     proxy.request_trailers(id, &[("x-checksum", "1")]);
 
     assert_eq!(proxy.executions, [id]);
@@ -782,7 +785,7 @@ fn trailers_that_envoy_added_to_a_request_change_nothing() {
     for kind in KINDS {
         let mut proxy = kind.proxy();
         let id = proxy.begin(&Request::post("k", ""));
-        proxy.request_body(id, "amount=1", false);
+        proxy.request_body(id, "amount=1", MORE_FOLLOWS);
         proxy.request_trailers(id, &[("x-envoy-decompressor-gzip-compressed-bytes", "28")]);
         assert_eq!((proxy.runs(), proxy.count(Counter::DetachedInline)), (1, 0));
 
@@ -1047,7 +1050,7 @@ fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
         // The service forges the headers of an execution listener's report.
         let report = [(DETAILS, details), (ATTEMPTS, "0"), (REDIRECTED, "/first")];
         let lines = [&[(":status", status), (SERVICE_TIME, "3")], &report[..]].concat();
-        let (told, next, mut proxy) = ends(Kind::Direct, &lines, body);
+        let (told, next, mut proxy) = outcomes_after(Kind::Direct, &lines, body);
 
         assert_eq!(
             (told, next.as_str()),

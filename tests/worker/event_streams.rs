@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use simulation::proxy::Request;
 
 use crate::both_stores::Scenario;
+use crate::{LAST_PIECE, MORE_FOLLOWS};
 
 const TEXT: &str = "data: one\n\ndata: two\n\n";
 const DONE: &str = "data: [DONE]\n\n";
@@ -26,8 +27,10 @@ fn streams(rule: &Value, coding: &str) -> [Scenario; 2] {
             ("content-type", "text/event-stream; charset=utf-8"),
             ("content-encoding", coding),
         ];
-        stream.proxy.response_head(stream.first, 200, &lines, false);
-        stream.proxy.response_body(stream.first, TEXT, false);
+        stream
+            .proxy
+            .response_head(stream.first, 200, &lines, MORE_FOLLOWS);
+        stream.proxy.response_body(stream.first, TEXT, MORE_FOLLOWS);
         assert_eq!(seen(&stream), TEXT);
         stream
     })
@@ -45,10 +48,10 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
             let id = stream.first;
             // The last event comes in two pieces, and a comment follows it.
             let (begin, rest) = DONE.split_at(9);
-            stream.proxy.response_body(id, begin, false);
+            stream.proxy.response_body(id, begin, MORE_FOLLOWS);
             stream
                 .proxy
-                .response_body(id, format!("{rest}: bye"), false);
+                .response_body(id, format!("{rest}: bye"), MORE_FOLLOWS);
 
             // Redis has yet to confirm the write, whereas the embedded store does so at once.
             assert_eq!(seen(&stream).ends_with(begin), stream.is_on_redis);
@@ -57,7 +60,7 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
 
             // However the stream ends now, the replay stops at the last event.
             match ending {
-                "end" => stream.proxy.response_body(id, "\n\n", true),
+                "end" => stream.proxy.response_body(id, "\n\n", LAST_PIECE),
                 "disconnect" => stream.proxy.disconnect(id),
                 "reset" => {
                     stream
@@ -81,7 +84,9 @@ fn a_last_frame_that_is_too_large_to_hold_passes_and_is_kept() {
     // The filter holds back at most 16 KiB.
     let frame = format!("data: {}\n\n{DONE}", "a".repeat(20_000));
     for mut stream in streams(&until_done(), "identity") {
-        stream.proxy.response_body(stream.first, &frame, false);
+        stream
+            .proxy
+            .response_body(stream.first, &frame, MORE_FOLLOWS);
         assert!(seen(&stream).ends_with(DONE));
         stream.proxy.disconnect(stream.first);
         stream.assert_retry("replayed", "");
@@ -170,7 +175,7 @@ fn shadow_mode_holds_nothing_and_counts_the_replay() {
         (TEXT, Counter::ShadowFailedReplies),
     ] {
         for mut stream in streams(&rule, "identity") {
-            stream.proxy.response_body(stream.first, last, false);
+            stream.proxy.response_body(stream.first, last, MORE_FOLLOWS);
             assert_eq!(seen(&stream), format!("{TEXT}{last}"));
             stream.proxy.disconnect(stream.first);
             stream.assert_retry("runs", last);

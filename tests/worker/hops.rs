@@ -7,7 +7,7 @@
 
 use idempotency::metrics::Counter;
 
-use crate::proxy;
+use crate::{LAST_PIECE, MORE_FOLLOWS, proxy};
 
 /// The request may have reached the service.
 const LOST: &str = "upstream connect error or disconnect\\/reset before headers. reset reason: connection termination";
@@ -31,11 +31,16 @@ fn a_wrapped_error_decides_however_it_is_split() {
             let mut proxy = proxy();
             let id = proxy.post("k", "b");
 
-            proxy.response_head(id, 503, &[("content-type", "application/json")], false);
+            proxy.response_head(
+                id,
+                503,
+                &[("content-type", "application/json")],
+                MORE_FOLLOWS,
+            );
             body.as_bytes()
                 .chunks(chunk_size)
-                .for_each(|chunk| proxy.response_body(id, chunk, false));
-            proxy.response_body(id, "", true);
+                .for_each(|chunk| proxy.response_body(id, chunk, MORE_FOLLOWS));
+            proxy.response_body(id, "", LAST_PIECE);
 
             assert_eq!(
                 (proxy.retry("b").as_str(), proxy.executions.len()),
@@ -65,9 +70,9 @@ fn a_wrapped_error_that_is_cut_off_before_its_text_is_unknown() {
             id,
             status,
             &[("server", server), ("content-type", "application/json")],
-            false,
+            MORE_FOLLOWS,
         );
-        proxy.response_body(id, r#"{"code":503,"mess"#, false);
+        proxy.response_body(id, r#"{"code":503,"mess"#, MORE_FOLLOWS);
         proxy.disconnect(id);
 
         assert_eq!(proxy.retry("b"), outcome, "{status} {server}");

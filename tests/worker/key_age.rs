@@ -14,7 +14,7 @@ use simulation::proxy::{Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
 use crate::redis::Redis;
-use crate::{SECOND, configuration};
+use crate::{MORE_FOLLOWS, SECOND, configuration};
 
 /// 2026-01-10T09:00:00Z. Times are in seconds here.
 const START: u64 = 1_768_035_600;
@@ -298,7 +298,7 @@ fn a_body_that_arrives_while_the_failure_is_written_is_not_forwarded() {
     let id = shop.proxy.begin(&Request::post(&key_of(START - TTL), ""));
     // The store grants the claim, and has yet to confirm the failure.
     shop.proxy.answer_from(&mut shop.remote);
-    shop.proxy.request_body(id, "b", false);
+    shop.proxy.request_body(id, "b", MORE_FOLLOWS);
     shop.proxy.request_trailers(id, &[("x-sum", "1")]);
     assert_eq!(shop.answer(id), "held");
 
@@ -343,7 +343,7 @@ fn shadow_mode_only_counts() {
             Counter::ShadowRejected,
         ];
         assert_eq!(
-            counters.map(|it| shop.proxy.count(it)),
+            counters.map(|counter| shop.proxy.count(counter)),
             [2, 1, 1],
             "{store:?}"
         );

@@ -10,7 +10,7 @@ use idempotency::metrics::Counter;
 use serde_json::{Value, json};
 use simulation::proxy::{Proxy, Request};
 
-use crate::with_rule;
+use crate::{MORE_FOLLOWS, with_rule};
 
 const JSON: &str = "application/json";
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -27,7 +27,7 @@ fn event(body: &str) -> Request {
 }
 
 /// A POST without the key's header. An empty `media_type` leaves `content-type` out.
-fn sent(media_type: &str, body: impl AsRef<[u8]>) -> Request {
+fn keyless_post(media_type: &str, body: impl AsRef<[u8]>) -> Request {
     let request = Request::post("", body.as_ref())
         .without("idempotency-key")
         .without("content-type");
@@ -135,7 +135,7 @@ fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
             .with("x-idempotency-attempt", "7")
             .with("x-envoy-retry-on", "5xx");
         let keyless = proxy.begin(&request);
-        proxy.request_body(keyless, r#"{"n""#, false);
+        proxy.request_body(keyless, r#"{"n""#, MORE_FOLLOWS);
         assert_eq!(proxy.outcome(keyless), "held");
         proxy.request_body(keyless, ":1}", !has_trailers);
         if has_trailers {
@@ -273,10 +273,10 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
             event(r#"{"id":"a","\u0069d":"b"}"#).with("content-type", "text/plain"),
             event(r#"{"id":"a\ud83d"}"#),
             event("id=a&name=M%FCller").with("content-type", FORM),
-            sent(JSON, b"\x1f\x8b\x08").with("content-encoding", "gzip"),
-            sent(FORM, b"\x1f\x8b\x08").with("content-encoding", "gzip"),
-            sent("application/x-www-form-urlencoded; charset=ibm037", b"\x89\x84\x7e\x81"),
-            sent("application/json; charset=shift_jis", b"{\"n\":\"\x95\x5c\",\"id\":\"a\"}"),
+            keyless_post(JSON, b"\x1f\x8b\x08").with("content-encoding", "gzip"),
+            keyless_post(FORM, b"\x1f\x8b\x08").with("content-encoding", "gzip"),
+            keyless_post("application/x-www-form-urlencoded; charset=ibm037", b"\x89\x84\x7e\x81"),
+            keyless_post("application/json; charset=shift_jis", b"{\"n\":\"\x95\x5c\",\"id\":\"a\"}"),
         ] {
             assert_eq!(
                 outcome(&mut proxy, &request),
@@ -307,7 +307,7 @@ fn a_key_in_a_body_that_only_the_service_can_read_is_not_ignored() {
 #[test]
 fn a_cloud_event_in_binary_mode_is_known_by_its_headers() {
     for source in ["/shop", "//shop/a,b", "urn:a;v=1(b)", "?a=1"] {
-        let structured = sent(
+        let structured = keyless_post(
             "application/cloudevents+json",
             json!({"source": source, "id": "e1"}).to_string(),
         );
@@ -357,8 +357,8 @@ fn a_source_that_has_no_key_leaves_it_to_the_others() {
         event(r#"{"a":null}"#).with("x-id", "k"),
         event(r#"{"a":null,"b":1}"#).with("x-id", "k"),
         // What only a search would find doesn't contradict the header.
-        sent("text/plain", r#"{"a":1,"b":2}"#).with("x-id", "k"),
-        sent(FORM, r#"{"a":1,"b":2}"#).with("x-id", "k"),
+        keyless_post("text/plain", r#"{"a":1,"b":2}"#).with("x-id", "k"),
+        keyless_post(FORM, r#"{"a":1,"b":2}"#).with("x-id", "k"),
     ] {
         assert_runs_once(&from, &request, &plain);
     }
@@ -400,23 +400,23 @@ fn a_key_in_a_form_is_read_whatever_the_other_fields_hold() {
 
     for request in [
         // The other fields are no UTF-8, badly escaped, or repeat the key's name.
-        sent(FORM, format!("{plain}&last_name=M%FCller")),
-        sent(FORM, format!("off=5%&%zz=1&{plain}&txn_id=T4")),
-        sent(
+        keyless_post(FORM, format!("{plain}&last_name=M%FCller")),
+        keyless_post(FORM, format!("off=5%&%zz=1&{plain}&txn_id=T4")),
+        keyless_post(
             FORM,
             b"n\xe4me=M\xfcller&txn%5Fid=T%33&payment_status=Completed",
         ),
-        sent(FORM, format!("\u{feff}{plain}")),
-        sent(&format!("{FORM}; charset=windows-1252"), plain),
-        sent("multipart/form-data; boundary=b", parts),
+        keyless_post(FORM, format!("\u{feff}{plain}")),
+        keyless_post(&format!("{FORM}; charset=windows-1252"), plain),
+        keyless_post("multipart/form-data; boundary=b", parts),
     ] {
-        assert_runs_once(&from, &request, &sent(FORM, plain));
+        assert_runs_once(&from, &request, &keyless_post(FORM, plain));
     }
 
     assert_runs_once(
         &json!([{"form": "txn_id"}]),
-        &sent(FORM, "txn_id=T3&last_name=M%FCller"),
-        &sent(FORM, plain),
+        &keyless_post(FORM, "txn_id=T3&last_name=M%FCller"),
+        &keyless_post(FORM, plain),
     );
 }
 
@@ -436,7 +436,7 @@ fn a_key_in_json_is_read_under_any_media_type_and_encoding() {
         latin,
     ] {
         for body in [plain, r#" {"MessageId":"m1"}"#] {
-            assert_runs_once(&from, &sent(media_type, body), &event(plain));
+            assert_runs_once(&from, &keyless_post(media_type, body), &event(plain));
         }
     }
 
@@ -451,7 +451,7 @@ fn a_key_in_json_is_read_under_any_media_type_and_encoding() {
             .flat_map(|c| u32::from(c).to_le_bytes())
             .collect(),
     ] {
-        assert_runs_once(&from, &sent(JSON, body), &event(plain));
+        assert_runs_once(&from, &keyless_post(JSON, body), &event(plain));
     }
 }
 
@@ -477,7 +477,7 @@ fn a_key_in_json_is_read_whatever_the_other_members_hold() {
             let body = [b"{", &members.join(&b',')[..], b"}"].concat();
             assert_runs_once(
                 &from,
-                &sent(JSON, body),
+                &keyless_post(JSON, body),
                 &event(r#"{"items":[0,{"id":120,"success":"true"}]}"#),
             );
         }
@@ -490,14 +490,14 @@ fn a_body_that_certainly_has_no_key_is_left_to_missing_key() {
         let from = json!([{"body": "/id"}, {"form": "txn_id"}]);
         let mut proxy = with_rule(json!({"key": {"from": from}, "missing_key": missing_key}));
         for request in [
-            sent(FORM, "name=M%FCller"),
-            sent(JSON, b"{\"name\":\"M\xfcller\",\"n\":{\"id\":1}}"),
-            sent("text/plain", "id"),
+            keyless_post(FORM, "name=M%FCller"),
+            keyless_post(JSON, b"{\"name\":\"M\xfcller\",\"n\":{\"id\":1}}"),
+            keyless_post("text/plain", "id"),
             // Several documents in one body are a batch, which has no one key.
-            sent("text/plain", "{\"id\":1}\n{\"id\":2}"),
-            sent("application/stream+json", "{\"id\":1}\n{\"n\":2}"),
+            keyless_post("text/plain", "{\"id\":1}\n{\"id\":2}"),
+            keyless_post("application/stream+json", "{\"id\":1}\n{\"n\":2}"),
             event(r#"{"id":"a"}{"id":"b"}"#),
-            sent("application/x-ndjson", "{\"id\":1}\n{\"id\":2}\n"),
+            keyless_post("application/x-ndjson", "{\"id\":1}\n{\"id\":2}\n"),
         ] {
             assert_eq!(outcome(&mut proxy, &request), expected, "{request:?}");
         }
@@ -537,8 +537,8 @@ fn a_fault_at_one_place_of_a_body_leaves_the_key_at_another() {
     );
     assert_runs_once(
         &json!([{"form": "id"}, {"form": "ref"}]),
-        &sent(FORM, "id=k&ref=5%"),
-        &sent(FORM, "id=k"),
+        &keyless_post(FORM, "id=k&ref=5%"),
+        &keyless_post(FORM, "id=k"),
     );
 }
 
@@ -550,8 +550,8 @@ fn a_search_ends_after_100_000_names() {
     for (request, expected) in [
         (event(&format!(r#"{{"id":"a",{members}"n":0}}"#)), "forwarded"),
         (event(&format!(r#"{{{members}"id":"b"}}"#)), "400 invalid-key"),
-        (sent(FORM, format!("ref=c&{fields}")), "forwarded"),
-        (sent(FORM, format!("{fields}ref=d")), "400 invalid-key"),
+        (keyless_post(FORM, format!("ref=c&{fields}")), "forwarded"),
+        (keyless_post(FORM, format!("{fields}ref=d")), "400 invalid-key"),
     ] {
         assert_eq!(outcome(&mut proxy, &request), expected);
     }

@@ -11,7 +11,7 @@ use idempotency::store::{ClaimReply, Write};
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
 
-use crate::configuration;
+use crate::{LAST_PIECE, MORE_FOLLOWS, configuration};
 
 /// `top` and `rule` add settings to the whole configuration and to its one rule.
 fn proxy_with(mut top: Value, rule: Value) -> Proxy {
@@ -124,8 +124,8 @@ fn a_value_is_found_in_a_form_a_message_and_a_body_in_pieces() {
         json!({"labels": [named("order", json!({"body": "/order"}))]}),
     );
     let id = proxy.begin(&Request::post("k", r#"{"order":"A-17"}"#));
-    proxy.request_body(id, r#"{"order":"A"#, false);
-    proxy.request_body(id, r#"-17"}"#, true);
+    proxy.request_body(id, r#"{"order":"A"#, MORE_FOLLOWS);
+    proxy.request_body(id, r#"-17"}"#, LAST_PIECE);
     assert_eq!(grant(&mut proxy), r#"{"order":"A-17"}"#);
 }
 
@@ -186,8 +186,11 @@ fn what_is_too_long_or_no_text_is_left_out_and_never_cut() {
         let request = Request::post("k", json!({"order": value}).to_string());
         assert_eq!(labels_of(rule.clone(), &request), expected, "{value}");
     }
+}
 
-    // Each value fits, but not all of them together.
+#[test]
+fn labels_that_fit_alone_but_not_together_are_left_out() {
+    let longest = "o".repeat(MAX_VALUE_BYTES);
     let names = ["a", "b", "c", "d"];
     let mut labels: Vec<_> = names
         .iter()

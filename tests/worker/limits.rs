@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
 
 use crate::attacks::{EMBEDDED, EMBEDDED_DETACHED, MEBIBYTE, REDIS, Setting, Target};
-use crate::{SECOND, configuration};
+use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration};
 
 /// Rules under which the requests of [`payment`] come from many callers, or from one that stands for all.
 fn crowds() -> [Value; 3] {
@@ -24,7 +24,7 @@ fn crowds() -> [Value; 3] {
 }
 
 /// Adds the settings of `more` to `rule`.
-fn with(mut rule: Value, more: Value) -> Value {
+fn merged(mut rule: Value, more: Value) -> Value {
     rule.as_object_mut()
         .unwrap()
         .extend(more.as_object().unwrap().clone());
@@ -156,7 +156,7 @@ fn max_bytes_keeps_that_many_bytes_of_responses() {
 fn the_limit_of_waiters_lets_that_many_wait() {
     for rule in crowds() {
         for limit in [10, 500] {
-            let waits = with(rule.clone(), json!({"in_flight": "wait"}));
+            let waits = merged(rule.clone(), json!({"in_flight": "wait"}));
             let mut target = Target::new(EMBEDDED, json!({"waiters": limit}), waits);
             // A hundred payments keep running, and 600 duplicates of them ask to wait.
             (0..100).for_each(|number| _ = target.send(&payment(number)));
@@ -186,10 +186,10 @@ fn held_bytes_holds_that_many_bytes_of_requests() {
 
             streams
                 .iter()
-                .for_each(|id| target.proxy.request_body(*id, [b'x'; 1_000], false));
+                .for_each(|id| target.proxy.request_body(*id, [b'x'; 1_000], MORE_FOLLOWS));
             streams
                 .iter()
-                .for_each(|id| target.proxy.request_body(*id, "", true));
+                .for_each(|id| target.proxy.request_body(*id, "", LAST_PIECE));
 
             let ran = target.proxy.executions.len();
             assert!(nearly(limit).contains(&ran), "{rule}: {ran} of {limit}");
@@ -206,7 +206,7 @@ fn detached_bytes_runs_that_many_bytes_of_executions() {
             let mut target = Target::new(
                 EMBEDDED_DETACHED,
                 json!({"detached_bytes": limit * 2_000}),
-                with(rule.clone(), sizes),
+                merged(rule.clone(), sizes),
             );
             (0..300).for_each(|number| _ = target.send(&payment(number)));
             let ran = target.proxy.host().callouts_sent as usize;
@@ -231,12 +231,16 @@ fn captured_bytes_captures_that_many_bytes_of_responses() {
 
             // 120 responses are under way at once, and the budget has room for 100.
             for id in &streams {
-                target.proxy.response_head(*id, 201, head, false);
-                (0..5).for_each(|_| target.proxy.response_body(*id, [b'x'; BYTES / 5], false));
+                target.proxy.response_head(*id, 201, head, MORE_FOLLOWS);
+                (0..5).for_each(|_| {
+                    target
+                        .proxy
+                        .response_body(*id, [b'x'; BYTES / 5], MORE_FOLLOWS)
+                });
             }
             streams
                 .iter()
-                .for_each(|id| target.proxy.response_body(*id, "", true));
+                .for_each(|id| target.proxy.response_body(*id, "", LAST_PIECE));
 
             let kept = (0..120)
                 .filter(|number| target.is_replayed(&payment(*number)))

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
 
 use crate::both_stores::Scenario;
-use crate::configuration;
 use crate::detached::{Executions as _, Kind};
+use crate::{MORE_FOLLOWS, configuration};
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 const STREAM: (&str, &str) = ("content-type", "text/event-stream");
@@ -70,9 +70,9 @@ fn result_for(id: &str) -> String {
 
 #[test]
 fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
-    for mut first in first_calls() {
-        first.proxy.respond_with(
-            first.first,
+    for mut scenario in first_calls() {
+        scenario.proxy.respond_with(
+            scenario.first,
             200,
             &[JSON, ("etag", "e"), ("mcp-session-id", "old")],
             RESULT,
@@ -86,21 +86,21 @@ fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
             r#""a\"\n ü""#,
             "123456789012345678901234567890",
         ] {
-            let retry = send(&mut first, &call(id, "").with("mcp-session-id", "new"));
+            let retry = send(&mut scenario, &call(id, "").with("mcp-session-id", "new"));
             assert_eq!(
-                first.proxy.outcome(retry),
+                scenario.proxy.outcome(retry),
                 format!("replayed 200 {}", result_for(id))
             );
             // Another id changes the body, so the `etag` is dropped. The old session is never
             // replayed.
-            let answer = &first.proxy.received[&retry];
+            let answer = &scenario.proxy.received[&retry];
             assert_eq!(
                 (answer.line("etag").is_some(), answer.line("mcp-session-id")),
                 (id == "1", None)
             );
         }
 
-        assert_eq!(first.proxy.executions.len(), 1);
+        assert_eq!(scenario.proxy.executions.len(), 1);
     }
 }
 
@@ -113,26 +113,31 @@ fn a_stream_is_complete_at_its_result_with_every_line_end_and_split() {
         .flat_map(|end| [1, 7, 1000].map(|size| (end, size)))
     {
         let stream = format!("{PRELUDE}id: 9\n{}", event("1")).replace('\n', line_end);
-        for mut first in first_calls() {
-            first
+        for mut scenario in first_calls() {
+            scenario
                 .proxy
-                .response_head(first.first, 200, &[STREAM], false);
+                .response_head(scenario.first, 200, &[STREAM], MORE_FOLLOWS);
             for piece in stream.as_bytes().chunks(size) {
-                first.proxy.response_body(first.first, piece, false);
-                first.serve();
+                scenario
+                    .proxy
+                    .response_body(scenario.first, piece, MORE_FOLLOWS);
+                scenario.serve();
             }
 
-            assert_eq!(first.proxy.received[&first.first].body, stream.as_bytes());
-            first.proxy.disconnect(first.first);
+            assert_eq!(
+                scenario.proxy.received[&scenario.first].body,
+                stream.as_bytes()
+            );
+            scenario.proxy.disconnect(scenario.first);
 
             // A new id gets only the result, and the first id gets the stream as it was.
-            let retry = send(&mut first, &call("2", ""));
+            let retry = send(&mut scenario, &call("2", ""));
             assert_eq!(
-                first.proxy.received[&retry].body,
+                scenario.proxy.received[&retry].body,
                 format!("event: message\n{}", event("2")).as_bytes()
             );
             assert_eq!(
-                ask(&mut first, &call("1", "")),
+                ask(&mut scenario, &call("1", "")),
                 (format!("replayed 200 {}", stream.trim_end()), 1)
             );
         }
@@ -152,28 +157,28 @@ fn the_round_after_a_question_runs_and_its_result_is_the_answer_to_every_round()
         (JSON, QUESTION.to_owned()),
         (STREAM, format!("{PRELUDE}data: {QUESTION}\n\n")),
     ] {
-        for mut first in first_calls() {
-            first
+        for mut scenario in first_calls() {
+            scenario
                 .proxy
-                .response_head(first.first, 200, &[media_type], false);
+                .response_head(scenario.first, 200, &[media_type], MORE_FOLLOWS);
             // A JSON response ends here, whereas a stream stays open.
-            first
+            scenario
                 .proxy
-                .response_body(first.first, &body, media_type == JSON);
+                .response_body(scenario.first, &body, media_type == JSON);
 
             // The second round runs, and a duplicate of it is refused.
-            let last = send(&mut first, &answered("2"));
+            let last = send(&mut scenario, &answered("2"));
             assert_eq!(
-                ask(&mut first, &answered("3")),
+                ask(&mut scenario, &answered("3")),
                 ("409 in-flight".to_owned(), 2)
             );
 
-            first
+            scenario
                 .proxy
                 .respond_with(last, 200, &[JSON], result_for("2"));
             for retry in [answered("4"), call("4", "")] {
                 assert_eq!(
-                    ask(&mut first, &retry),
+                    ask(&mut scenario, &retry),
                     (format!("replayed 200 {}", result_for("4")), 2)
                 );
             }
@@ -209,11 +214,11 @@ fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
         ),
         (202, String::new(), "response-not-kept"),
     ] {
-        for mut first in first_calls() {
-            first
+        for mut scenario in first_calls() {
+            scenario
                 .proxy
-                .respond_with(first.first, status, &[JSON], &body);
-            first.assert_retry(expected, &body);
+                .respond_with(scenario.first, status, &[JSON], &body);
+            scenario.assert_retry(expected, &body);
         }
     }
 }
@@ -230,11 +235,11 @@ fn a_cancelled_call_has_an_unknown_outcome() {
             (JSON, error.to_string()),
             (STREAM, format!("data: {error}\n\n")),
         ] {
-            for mut first in first_calls() {
-                first
+            for mut scenario in first_calls() {
+                scenario
                     .proxy
-                    .respond_with(first.first, 200, &[media_type], &body);
-                first.assert_retry(expected, &body);
+                    .respond_with(scenario.first, 200, &[media_type], &body);
+                scenario.assert_retry(expected, &body);
             }
         }
     }
@@ -243,15 +248,17 @@ fn a_cancelled_call_has_an_unknown_outcome() {
 #[test]
 fn a_stream_without_its_result_is_refused() {
     for (is_cut, expected) in [(true, "424 failed"), (false, "409 response-not-kept")] {
-        for mut first in first_calls() {
-            first
+        for mut scenario in first_calls() {
+            scenario
                 .proxy
-                .response_head(first.first, 200, &[STREAM], false);
-            first.proxy.response_body(first.first, PRELUDE, !is_cut);
+                .response_head(scenario.first, 200, &[STREAM], MORE_FOLLOWS);
+            scenario
+                .proxy
+                .response_body(scenario.first, PRELUDE, !is_cut);
             if is_cut {
-                first.proxy.disconnect(first.first);
+                scenario.proxy.disconnect(scenario.first);
             }
-            assert_eq!(ask(&mut first, &call("2", "")), (expected.to_owned(), 1));
+            assert_eq!(ask(&mut scenario, &call("2", "")), (expected.to_owned(), 1));
         }
     }
 }
@@ -260,7 +267,7 @@ fn a_stream_without_its_result_is_refused() {
 fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
     // With its quotes, this id is one byte over the limit of 1,024.
     let long = format!("\"{}\"", "a".repeat(1023));
-    for mut first in first_calls() {
+    for mut scenario in first_calls() {
         for (request, id, code) in [
             (call("2", ""), json!(2), 409),
             (call(r#""a\"b""#, r#","amount":2"#), json!("a\"b"), 422),
@@ -270,8 +277,9 @@ fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
             (call("{}", ""), Value::Null, 400),
             (call("01", ""), Value::Null, 400),
         ] {
-            let refused = send(&mut first, &request);
-            let body: Value = serde_json::from_slice(&first.proxy.received[&refused].body).unwrap();
+            let refused = send(&mut scenario, &request);
+            let body: Value =
+                serde_json::from_slice(&scenario.proxy.received[&refused].body).unwrap();
             assert_eq!(
                 (&body["id"], &body["error"]["code"]),
                 (&id, &json!(code)),
@@ -280,7 +288,7 @@ fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
             assert!(!body.to_string().contains("new key"), "{body}");
         }
 
-        assert_eq!(first.proxy.executions.len(), 1);
+        assert_eq!(scenario.proxy.executions.len(), 1);
     }
 }
 
@@ -336,12 +344,12 @@ fn a_truncated_response_is_neither_replayed_nor_run_again() {
     for (media_type, whole) in [(JSON, RESULT), (STREAM, stream.as_str())] {
         for length in 0..whole.len() {
             // The embedded store is enough here.
-            let [mut first, _] = first_calls();
-            first
+            let [mut scenario, _] = first_calls();
+            scenario
                 .proxy
-                .respond_with(first.first, 200, &[media_type], &whole[..length]);
+                .respond_with(scenario.first, 200, &[media_type], &whole[..length]);
             assert_eq!(
-                ask(&mut first, &call("2", "")),
+                ask(&mut scenario, &call("2", "")),
                 ("409 response-not-kept".to_owned(), 1),
                 "{length}"
             );

@@ -11,7 +11,7 @@ use idempotency::metrics::{Counter, Gauge};
 use serde_json::json;
 use simulation::proxy::{Call, Request};
 
-use crate::{proxy, with_rule};
+use crate::{MORE_FOLLOWS, proxy, with_rule};
 
 /// On replaying a failure, see KeeperHub/keeperhub#1840 and ietf-wg-httpapi/idempotency#46.
 #[test]
@@ -176,11 +176,10 @@ fn a_client_that_leaves_after_forwarding_leaves_an_unknown_outcome() {
     }
 }
 
-/// Envoy's details and response flag for a service that closes its connection within a response.
-const RESET: (&str, u64) = (
-    "upstream_reset_after_response_started{connection_termination}",
-    0x40,
-);
+/// Envoy's details for a service that closes its connection within a response.
+const RESET: &str = "upstream_reset_after_response_started{connection_termination}";
+/// Envoy's response flag for the same.
+const UPSTREAM_CONNECTION_TERMINATION: u64 = 0x40;
 
 #[test]
 fn a_response_that_is_cut_off_is_truncated_and_never_replayed() {
@@ -188,9 +187,9 @@ fn a_response_that_is_cut_off_is_truncated_and_never_replayed() {
     for (status, on_failure) in [(200, "retain"), (500, "release")] {
         let mut proxy = with_rule(json!({"on_failure": on_failure}));
         let id = proxy.post("k", "b");
-        proxy.response_head(id, status, &[("content-length", "10")], false);
-        proxy.response_body(id, "half", false);
-        proxy.cut(id, RESET.0, RESET.1);
+        proxy.response_head(id, status, &[("content-length", "10")], MORE_FOLLOWS);
+        proxy.response_body(id, "half", MORE_FOLLOWS);
+        proxy.cut(id, RESET, UPSTREAM_CONNECTION_TERMINATION);
         assert_eq!(
             (
                 proxy.retry("b").as_str(),
@@ -206,7 +205,7 @@ fn a_response_that_is_cut_off_is_truncated_and_never_replayed() {
 fn once_a_not_processed_status_was_seen_a_cut_off_changes_nothing() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
-    proxy.response_head(id, 429, &[("content-length", "100")], false);
+    proxy.response_head(id, 429, &[("content-length", "100")], MORE_FOLLOWS);
     proxy.disconnect(id);
     assert_eq!(proxy.retry("b"), "forwarded");
 }
@@ -234,11 +233,11 @@ fn a_503_that_a_sidecar_made_for_a_lost_request_is_unknown() {
             ("content-length", "95"),
         ];
 
-        proxy.response_head(id, 503, &head, false);
+        proxy.response_head(id, 503, &head, MORE_FOLLOWS);
         if length > 0 {
-            proxy.response_body(id, &TEXT[..length], false);
+            proxy.response_body(id, &TEXT[..length], MORE_FOLLOWS);
         }
-        proxy.cut(id, RESET.0, RESET.1);
+        proxy.cut(id, RESET, UPSTREAM_CONNECTION_TERMINATION);
 
         assert_eq!(
             (proxy.retry("b").as_str(), proxy.executions.len()),
@@ -331,10 +330,10 @@ fn a_status_that_the_service_gave_outlives_a_client_that_left() {
             id,
             201,
             &[("location", "/pay/1"), ("content-length", "10")],
-            false,
+            MORE_FOLLOWS,
         );
         if length > 0 {
-            proxy.response_body(id, "half", false);
+            proxy.response_body(id, "half", MORE_FOLLOWS);
         }
         proxy.disconnect(id);
 

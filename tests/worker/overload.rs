@@ -43,7 +43,7 @@ fn on_path(megabits: u32, delay_millis: u32) -> (Proxy, Path) {
 }
 
 /// A payment of `caller` with this key.
-fn of(caller: &str, key: &str) -> Request {
+fn payment_of(caller: &str, key: &str) -> Request {
     Request::post(key, "").with("x-account-id", caller)
 }
 
@@ -69,7 +69,7 @@ fn decide(proxy: &mut Proxy, path: &mut Path, ids: &[StreamId], time: Duration) 
 /// Starts `count` executions of the caller `heavy`, with the keys `k0`, `k1` and so on.
 fn start(proxy: &mut Proxy, path: &mut Path, count: usize) -> Vec<StreamId> {
     let ids: Vec<_> = (0..count)
-        .map(|key| proxy.send(&of("heavy", &format!("k{key}"))))
+        .map(|key| proxy.send(&payment_of("heavy", &format!("k{key}"))))
         .collect();
     decide(proxy, path, &ids, 2 * SECOND);
     assert!(ids.iter().all(|id| proxy.forwarded.contains_key(id)));
@@ -78,7 +78,7 @@ fn start(proxy: &mut Proxy, path: &mut Path, count: usize) -> Vec<StreamId> {
 
 /// A light caller's request runs, and its retry is replayed, each within a second.
 fn assert_light_caller_is_served(proxy: &mut Proxy, path: &mut Path, key: &str) {
-    let id = proxy.send(&of("light", key));
+    let id = proxy.send(&payment_of("light", key));
     decide(proxy, path, &[id], SECOND);
     assert_eq!(proxy.outcome(id), "forwarded", "{key}");
 
@@ -88,7 +88,7 @@ fn assert_light_caller_is_served(proxy: &mut Proxy, path: &mut Path, key: &str) 
         "{key}"
     );
 
-    let retry = proxy.send(&of("light", key));
+    let retry = proxy.send(&payment_of("light", key));
     decide(proxy, path, &[retry], SECOND);
     assert!(
         proxy.outcome(retry).starts_with("replayed 201"),
@@ -116,7 +116,7 @@ fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
     // Redis stands still for twice the timeout.
     path.stall(&proxy, SECOND / 2);
     let ids: Vec<_> = (0..700)
-        .map(|caller| proxy.send(&of(&format!("c{caller}"), "k")))
+        .map(|caller| proxy.send(&payment_of(&format!("c{caller}"), "k")))
         .collect();
     decide(&mut proxy, &mut path, &ids, SECOND / 3);
     assert!(
@@ -127,7 +127,7 @@ fn a_stall_under_700_requests_refuses_each_and_loses_no_payment() {
     // The payment that ran before the stall is still recorded.
     proxy.respond(payment, 201, "paid");
     assert!(path.pass_until(&mut proxy, 3 * SECOND, is_drained));
-    let retry = proxy.send(&of("heavy", "k0"));
+    let retry = proxy.send(&payment_of("heavy", "k0"));
     decide(&mut proxy, &mut path, &[retry], SECOND);
     assert_eq!(proxy.outcome(retry), "replayed 201 paid");
 }
@@ -139,7 +139,7 @@ fn a_stall_shorter_than_the_timeout_refuses_no_request() {
         path.stall(&proxy, Duration::from_millis(stall));
 
         let ids: Vec<_> = (0..200)
-            .map(|caller| proxy.send(&of(&format!("c{caller}"), "k")))
+            .map(|caller| proxy.send(&payment_of(&format!("c{caller}"), "k")))
             .collect();
         decide(&mut proxy, &mut path, &ids, SECOND);
         let forwarded = ids
@@ -191,7 +191,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
         );
 
         // Except on the fastest path, the last response is still being uploaded.
-        let retry = proxy.send(&of("heavy", "k39"));
+        let retry = proxy.send(&payment_of("heavy", "k39"));
         decide(&mut proxy, &mut path, &[retry], SECOND);
         assert!(
             megabits > 100 || proxy.outcome(retry) == "409 in-flight",
@@ -214,7 +214,7 @@ fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
 
         // All are retried at once. Only the slowest paths may refuse some of the replays.
         let retries: Vec<_> = (0..40)
-            .map(|key| proxy.send(&of("heavy", &format!("k{key}"))))
+            .map(|key| proxy.send(&payment_of("heavy", &format!("k{key}"))))
             .collect();
         assert_light_caller_is_served(&mut proxy, &mut path, "during-the-download");
         decide(&mut proxy, &mut path, &retries, needed + 5 * SECOND);
@@ -255,7 +255,7 @@ fn a_crash_during_an_upload_loses_the_response_and_not_the_outcome() {
 
     let (mut proxy, mut redis) = (crash(proxy), path.redis);
     let mut retry = |proxy: &mut Proxy| {
-        let id = proxy.send(&of("heavy", "k0"));
+        let id = proxy.send(&payment_of("heavy", "k0"));
         redis.pass(proxy, 10 * SECOND);
         id
     };
@@ -320,7 +320,7 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
     }
 
     let new: Vec<_> = (0..200)
-        .map(|key| proxy.send(&of("heavy", &format!("new{key}"))))
+        .map(|key| proxy.send(&payment_of("heavy", &format!("new{key}"))))
         .collect();
     decide(&mut proxy, &mut path, &new, SECOND);
     let forwarded = new
@@ -344,10 +344,10 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
 #[test]
 fn a_worker_that_was_busy_for_longer_than_the_timeout_still_serves_its_queue() {
     let (mut proxy, mut path) = on_path(1000, 0);
-    let mut ids = vec![proxy.send(&of("heavy", "first"))];
+    let mut ids = vec![proxy.send(&payment_of("heavy", "first"))];
 
     proxy.pass(SECOND / 30);
-    ids.extend((0..500).map(|key| proxy.send(&of("heavy", &format!("k{key}")))));
+    ids.extend((0..500).map(|key| proxy.send(&payment_of("heavy", &format!("k{key}")))));
     // The clock moves by twice the timeout without a callback, as for a busy worker.
     proxy.memory.pass(SECOND / 2);
     proxy.pass(SECOND / 20);
@@ -522,7 +522,7 @@ fn a_failure_waits_in_the_outbox_for_as_long_as_it_would_live() {
 fn storm(rng: &mut Rng) {
     let (mut proxy, mut path) = on_path(rng.pick(&[10, 100, 1000]), rng.below(21) as u32);
     let (keys, callers) = (20 + rng.below(200), rng.pick(&[1, 3, 200]));
-    let request = |key: usize| of(&format!("c{}", key % callers), &format!("k{key}"));
+    let request = |key: usize| payment_of(&format!("c{}", key % callers), &format!("k{key}"));
     let sizes: Vec<_> = (0..keys)
         .map(|_| rng.pick(&[200, 200, 2_000, 20_000, 200_000]))
         .collect();

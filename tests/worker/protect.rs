@@ -208,17 +208,18 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
 fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
     let memory = Memory::default();
     let plain = configuration(&json!({}), &json!({}));
-    for (before, after) in [(&plain, &sealing()), (&sealing(), &plain)] {
-        // The two configurations differ in length, so each round has a key of its own.
-        let key = before.to_string().len().to_string();
+    for (key, before, after) in [
+        ("turned-on", &plain, &sealing()),
+        ("turned-off", &sealing(), &plain),
+    ] {
         let mut worker = Proxy::new(&memory, before);
-        worker.post(&key, "amount=1");
+        worker.post(key, "amount=1");
         // The worker crashes, and its lease of 60 s ends.
         drop(worker);
         memory.pass(SECOND * 61);
 
         let mut worker = Proxy::new(&memory, after);
-        let retry = worker.post(&key, "amount=1");
+        let retry = worker.post(key, "amount=1");
         let expected = if after == &plain {
             "422 mismatch"
         } else {

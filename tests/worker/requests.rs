@@ -9,11 +9,13 @@
 //! body may pause for 15 s (`body_timeout`) and take 60 s in all (`body_deadline`).
 
 use idempotency::metrics::Counter;
+use idempotency::worker::host::StreamId;
 use serde_json::json;
 use simulation::proxy::{Call, Memory, Proxy, Request};
+use simulation::reference::ReferenceStore;
 
 use crate::redis::on_redis;
-use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
+use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration, proxy, with_remote_store, with_rule};
 
 /// See jox-sm/deepslate-rpg#104 and nensii21/devlink#773.
 #[test]
@@ -130,9 +132,9 @@ fn a_body_over_the_limit_is_refused_before_any_claim() {
     assert_eq!(proxy.outcome(announced), "413 payload-too-large");
 
     let streamed = proxy.begin(&Request::post("k", ""));
-    proxy.request_body(streamed, "12345678", false);
+    proxy.request_body(streamed, "12345678", MORE_FOLLOWS);
     assert_eq!(proxy.outcome(streamed), "held");
-    proxy.request_body(streamed, "9", false);
+    proxy.request_body(streamed, "9", MORE_FOLLOWS);
     assert_eq!(proxy.outcome(streamed), "413 payload-too-large");
 
     // Neither request has claimed the key.
@@ -175,7 +177,7 @@ fn a_body_that_keeps_coming_is_not_late() {
     let slow = proxy.begin(&Request::post("k", ""));
     for _ in 0..10 {
         proxy.pass(SECOND * 14);
-        proxy.request_body(slow, "x", false);
+        proxy.request_body(slow, "x", MORE_FOLLOWS);
     }
     assert_eq!(proxy.outcome(slow), "held");
 
@@ -195,7 +197,7 @@ fn a_body_that_trickles_is_late_in_the_end() {
     let slow = proxy.begin(&Request::post("k", ""));
     for _ in 0..5 {
         proxy.pass(SECOND * 10);
-        proxy.request_body(slow, "x", false);
+        proxy.request_body(slow, "x", MORE_FOLLOWS);
     }
     assert_eq!(proxy.outcome(slow), "held");
 
@@ -211,7 +213,7 @@ fn a_request_whose_body_does_not_end_claims_nothing() {
     for is_refused in [false, true] {
         let mut proxy = proxy();
         let half = proxy.begin(&Request::post("k", ""));
-        proxy.request_body(half, "half", false);
+        proxy.request_body(half, "half", MORE_FOLLOWS);
         if is_refused {
             proxy.respond_as(half, ("request_payload_too_large", None), 413);
         } else {
@@ -232,7 +234,7 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
     for (has_outage, outcome) in [(true, "503 store-unavailable"), (false, "408 body-timeout")] {
         let (mut proxy, mut redis) = on_redis(json!({}), rule.clone());
         let id = proxy.begin(&Request::post("k", ""));
-        proxy.request_body(id, "a", false);
+        proxy.request_body(id, "a", MORE_FOLLOWS);
         redis.serve(&mut proxy);
 
         // Either Redis is silent for longer than the lease, or the body misses its deadline.
@@ -242,7 +244,7 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
             redis.pass(&mut proxy, SECOND * 21);
         }
 
-        proxy.request_body(id, "b", true);
+        proxy.request_body(id, "b", LAST_PIECE);
         assert_eq!(
             (proxy.outcome(id).as_str(), proxy.executions.len()),
             (outcome, 0)
@@ -254,24 +256,24 @@ fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
     }
 }
 
+/// Begins a request under a rule that claims at the head. `part` is what has come of the body when
+/// the store grants the claim.
+fn claimed_after(part: &str) -> (Proxy, ReferenceStore, StreamId) {
+    let mut proxy =
+        with_remote_store(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
+    let mut store = ReferenceStore::default();
+    let id = proxy.begin(&Request::post("k", ""));
+    if !part.is_empty() {
+        proxy.request_body(id, part, MORE_FOLLOWS);
+    }
+    proxy.answer_from(&mut store);
+    (proxy, store, id)
+}
+
 /// Envoy below 1.38.4 loses data if a buffered body resumes before its end.
 #[test]
 fn a_body_that_was_held_goes_on_only_whole() {
-    // The rule claims at the head. `part` is what has come of the body when the store grants that.
-    let begun = |part: &str| {
-        let mut proxy = with_remote_store(
-            json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}),
-        );
-        let mut store = simulation::reference::ReferenceStore::default();
-        let id = proxy.begin(&Request::post("k", ""));
-        if !part.is_empty() {
-            proxy.request_body(id, part, false);
-        }
-        proxy.answer_from(&mut store);
-        (proxy, store, id)
-    };
-
-    let (proxy, _, id) = begun("");
+    let (proxy, _, id) = claimed_after("");
     assert_eq!(
         proxy.outcome(id),
         "forwarded",
@@ -279,8 +281,8 @@ fn a_body_that_was_held_goes_on_only_whole() {
     );
 
     for has_trailers in [false, true] {
-        let (mut proxy, mut store, id) = begun("a");
-        proxy.request_body(id, "b", false);
+        let (mut proxy, mut store, id) = claimed_after("a");
+        proxy.request_body(id, "b", MORE_FOLLOWS);
         assert_eq!(proxy.outcome(id), "held", "a part had come");
         let duplicate = proxy.claim_from(&mut store, "");
         assert_eq!(proxy.outcome(duplicate), "409 in-flight");
@@ -288,7 +290,7 @@ fn a_body_that_was_held_goes_on_only_whole() {
         if has_trailers {
             proxy.request_trailers(id, &[]);
         } else {
-            proxy.request_body(id, "c", true);
+            proxy.request_body(id, "c", LAST_PIECE);
         }
         assert_eq!(
             proxy.forwarded[&id].body,
@@ -299,10 +301,12 @@ fn a_body_that_was_held_goes_on_only_whole() {
             }
         );
     }
+}
 
-    // If the rest never comes, the claim is released.
+#[test]
+fn a_held_body_whose_rest_never_comes_releases_its_claim() {
     for is_refused in [false, true] {
-        let (mut proxy, mut store, id) = begun("a");
+        let (mut proxy, mut store, id) = claimed_after("a");
         if is_refused {
             proxy.respond_as(id, ("stream_idle_timeout", None), 408);
         } else {
@@ -366,14 +370,15 @@ fn nothing_that_is_logged_or_kept_shows_a_key_a_scope_or_a_request() {
 fn the_log_tells_a_retry_from_a_request_with_a_new_key() {
     let mut proxy = proxy();
     // This sends a payment, and returns the short ID that its log line has after `key=`.
-    let mut mark = |key| {
+    let mut logged_id = |key| {
         let id = proxy.post(key, "b");
         if proxy.executions.contains(&id) {
             proxy.respond(id, 500, "");
         }
-        proxy.log(id).rsplit_once("key=").unwrap().1.to_owned()
+        let (_, short_id) = proxy.log(id).rsplit_once("key=").unwrap();
+        short_id.to_owned()
     };
-    let [first, retry, other] = ["one", "one", "two"].map(&mut mark);
+    let [first, retry, other] = ["one", "one", "two"].map(&mut logged_id);
     assert!(first == retry && first != other, "{first} {retry} {other}");
 }
 

@@ -16,7 +16,7 @@ use simulation::reference::ReferenceStore;
 
 use crate::attacks::{EMBEDDED, REDIS, Target};
 use crate::limits::payment;
-use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
+use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration, proxy, with_remote_store, with_rule};
 
 /// The default of `max_response_body_bytes`.
 const MAX_KEPT_BYTES: usize = 256 << 10;
@@ -153,14 +153,14 @@ fn captures_beyond_the_workers_budget_are_tombstones_and_give_their_bytes_back()
 fn the_frame_that_completes_the_length_waits_for_the_end() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
-    proxy.response_head(id, 200, &[("content-length", "4")], false);
-    proxy.response_body(id, "wh", false);
-    proxy.response_body(id, "ol", false);
+    proxy.response_head(id, 200, &[("content-length", "4")], MORE_FOLLOWS);
+    proxy.response_body(id, "wh", MORE_FOLLOWS);
+    proxy.response_body(id, "ol", MORE_FOLLOWS);
     // The piece that completes `content-length` is held back, or the client would be done before
     // the record.
     assert_eq!(proxy.received[&id].body, b"wh");
 
-    proxy.response_body(id, "", true);
+    proxy.response_body(id, "", LAST_PIECE);
     assert_eq!(
         (proxy.outcome(id).as_str(), proxy.retry("b").as_str()),
         ("200 whol", "replayed 200 whol")
@@ -185,7 +185,12 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
 
                     let announced = length.to_string();
                     let lines = [("content-length", announced.as_str())];
-                    proxy.response_head(id, 201, if has_length { &lines } else { &[] }, false);
+                    proxy.response_head(
+                        id,
+                        201,
+                        if has_length { &lines } else { &[] },
+                        MORE_FOLLOWS,
+                    );
                     proxy.response_body(id, &body, ends_with_it);
                     // A large piece reaches the client before the store has answered.
                     if length > MAX_HELD_BYTES {
@@ -193,7 +198,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
                     }
 
                     if !ends_with_it {
-                        proxy.response_body(id, "", true);
+                        proxy.response_body(id, "", LAST_PIECE);
                     }
                     proxy.answer_from(&mut store);
                     let response = &proxy.received[&id];
@@ -245,8 +250,8 @@ fn a_large_reply_in_the_upstreams_place_is_not_held_either() {
 fn a_last_frame_whose_end_does_not_come_is_let_go_and_kept() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
-    proxy.response_head(id, 200, &[("content-length", "4")], false);
-    proxy.response_body(id, "whol", false);
+    proxy.response_head(id, 200, &[("content-length", "4")], MORE_FOLLOWS);
+    proxy.response_body(id, "whol", MORE_FOLLOWS);
 
     // The filter holds the last piece for at most a second.
     proxy.pass(SECOND * 2);
@@ -265,8 +270,8 @@ fn trailers_after_the_announced_length_are_kept_unless_they_are_envoys_remarks()
     ] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
-        proxy.response_head(id, 200, &[("content-length", "4")], false);
-        proxy.response_body(id, "whol", false);
+        proxy.response_head(id, 200, &[("content-length", "4")], MORE_FOLLOWS);
+        proxy.response_body(id, "whol", MORE_FOLLOWS);
         proxy.pass(SECOND * wait);
         proxy.response_trailers(id, &[(name, "1")]);
 
@@ -304,10 +309,10 @@ fn after_response_never_holds_a_response() {
     let mut proxy = with_remote_store(json!({"commit": "after_response"}));
     let id = proxy.post("k", "b");
     proxy.answer_from(&mut ReferenceStore::default());
-    proxy.response_head(id, 200, &[("content-length", "1")], false);
-    proxy.response_body(id, "x", false);
+    proxy.response_head(id, 200, &[("content-length", "1")], MORE_FOLLOWS);
+    proxy.response_body(id, "x", MORE_FOLLOWS);
     assert_eq!(proxy.received[&id].body, b"x");
-    proxy.response_body(id, "", true);
+    proxy.response_body(id, "", LAST_PIECE);
     // The response is over although the store has not answered its write.
     assert!(!proxy.is_open(id), "the record is not written");
 }
@@ -453,10 +458,12 @@ fn a_capture_counts_with_its_announced_length_from_the_start() {
     for id in streams {
         target
             .proxy
-            .response_head(id, 201, &[("content-length", "100000")], false);
+            .response_head(id, 201, &[("content-length", "100000")], MORE_FOLLOWS);
     }
     for id in streams {
-        target.proxy.response_body(id, vec![b'x'; 100_000], true);
+        target
+            .proxy
+            .response_body(id, vec![b'x'; 100_000], LAST_PIECE);
     }
 
     assert_eq!(

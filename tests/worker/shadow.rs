@@ -19,7 +19,7 @@ use simulation::reference::ReferenceStore;
 use crate::both_stores::Scenario;
 use crate::limits::payment;
 use crate::redis::Redis;
-use crate::{configuration, with_remote_store, with_rule};
+use crate::{LAST_PIECE, MORE_FOLLOWS, configuration, with_remote_store, with_rule};
 
 #[test]
 fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
@@ -27,7 +27,7 @@ fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
 
     let first = proxy.begin(&Request::post("k", ""));
     assert_eq!(proxy.outcome(first), "forwarded", "nothing is held");
-    proxy.request_body(first, "b", true);
+    proxy.request_body(first, "b", LAST_PIECE);
     assert_eq!(proxy.retry("b"), "forwarded", "a conflict");
     proxy.respond_with(first, 201, &[("content-length", "4")], "paid");
 
@@ -103,7 +103,7 @@ fn a_shadow_ignores_its_store() {
 fn a_request_that_ends_before_its_body_is_counted_as_unchecked() {
     let mut proxy = with_rule(json!({"mode": "shadow"}));
     let id = proxy.begin(&Request::post("k", ""));
-    proxy.request_body(id, "the first half", false);
+    proxy.request_body(id, "the first half", MORE_FOLLOWS);
     proxy.respond(id, 200, "x");
 
     assert_eq!(proxy.executions.len(), 1);
@@ -169,7 +169,7 @@ fn shadow_requests_whose_bodies_never_end_leave_the_budget_to_enforced_rules() {
     // Ten of these twenty bodies fill the budget that shadow requests have.
     for number in 0..20 {
         let id = proxy.begin(&trial(number));
-        proxy.request_body(id, [b'x'; 1_000], false);
+        proxy.request_body(id, [b'x'; 1_000], MORE_FOLLOWS);
     }
 
     assert_eq!(
@@ -227,12 +227,12 @@ fn shadow_counts_what_enforce_answers_for_each_response() {
             proxy.respond_with(id, 200, &[("x", "y"); 1_100], "x")
         }),
         ("409", |proxy, id| {
-            proxy.response_head(id, 200, &[], false);
+            proxy.response_head(id, 200, &[], MORE_FOLLOWS);
             proxy.disconnect(id);
         }),
         ("replayed", |proxy, id| {
-            proxy.response_head(id, 200, &[("content-length", "1")], false);
-            proxy.response_body(id, "x", false);
+            proxy.response_head(id, 200, &[("content-length", "1")], MORE_FOLLOWS);
+            proxy.response_body(id, "x", MORE_FOLLOWS);
             proxy.disconnect(id);
         }),
         ("424", |proxy, id| proxy.respond(id, 500, "x")),
@@ -479,7 +479,7 @@ fn a_client_that_leaves_within_its_body_leaves_nothing_unknown() {
     for mode in ["shadow", "enforce"] {
         let mut proxy = with_rule(json!({"mode": mode}));
         let id = proxy.begin(&Request::post("k", ""));
-        proxy.request_body(id, "the first half", false);
+        proxy.request_body(id, "the first half", MORE_FOLLOWS);
 
         proxy.disconnect(id);
 

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
-use crate::SECOND;
 use crate::detached::{Executions, KINDS, Kind};
+use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND};
 
 /// The counters of a retry, and those that speak against enforcing.
 const OF_RETRIES: [Counter; 7] = [
@@ -99,7 +99,7 @@ fn a_request_that_would_run_inline_fails_with_its_client() {
         }),
         ("trailers", |proxy| {
             let id = proxy.begin(&Request::post("k", ""));
-            proxy.request_body(id, "b", false);
+            proxy.request_body(id, "b", MORE_FOLLOWS);
             proxy.request_trailers(id, &[("x-checksum", "1")]);
             id
         }),
@@ -134,7 +134,7 @@ fn a_client_that_leaves_within_the_response_is_judged_by_its_head() {
     ] {
         let mut proxy = in_shadow(Kind::Listener);
         let first = proxy.post("k", "b");
-        proxy.response_head(first, status, &[("content-length", length)], false);
+        proxy.response_head(first, status, &[("content-length", length)], MORE_FOLLOWS);
         proxy.disconnect(first);
 
         retry_with_status(&mut proxy, 201);
@@ -215,11 +215,11 @@ fn a_response_above_32_mib_would_have_failed() {
     for (rest, over_limits) in [("", 0), ("x", 1)] {
         let mut proxy = in_shadow(Kind::Listener);
         let first = proxy.post("k", "b");
-        proxy.response_head(first, 200, &[], false);
+        proxy.response_head(first, 200, &[], MORE_FOLLOWS);
         for _ in 0..32 {
-            proxy.response_body(first, &mebibyte, false);
+            proxy.response_body(first, &mebibyte, MORE_FOLLOWS);
         }
-        proxy.response_body(first, rest, true);
+        proxy.response_body(first, rest, LAST_PIECE);
 
         assert_eq!(proxy.count(Counter::ShadowOverLimits), over_limits);
     }

@@ -8,6 +8,7 @@ use idempotency::http::headers::HeaderBlock;
 use serde_json::json;
 use simulation::proxy::Request;
 
+use crate::MORE_FOLLOWS;
 use crate::both_stores::Scenario;
 
 /// The service answers the first request with a body of four bytes, and these trailers.
@@ -16,9 +17,11 @@ fn respond(exchange: &mut Scenario, trailers: &[(&str, &str)]) {
         exchange.first,
         200,
         &[("content-type", "application/json")],
-        false,
+        MORE_FOLLOWS,
     );
-    exchange.proxy.response_body(exchange.first, "[{}]", false);
+    exchange
+        .proxy
+        .response_body(exchange.first, "[{}]", MORE_FOLLOWS);
     exchange.proxy.response_trailers(exchange.first, trailers);
 }
 

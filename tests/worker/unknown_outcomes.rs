@@ -14,7 +14,7 @@ use simulation::proxy::{Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
 
 use crate::detached::{ATTEMPTS, DETAILS, Executions as _, KINDS, Kind, SERVICE_TIME};
-use crate::{proxy, with_rule};
+use crate::{LAST_PIECE, MORE_FOLLOWS, proxy, with_rule};
 
 const RESET: &str = "upstream_reset_before_response_started{connection_termination}";
 const NO_CONNECTION: &str = "upstream_reset_before_response_started{remote_connection_failure}";
@@ -82,8 +82,8 @@ fn the_services_response_is_marked_if_it_blocks_the_key() {
 fn the_503_of_a_retried_request_is_marked() {
     let mut proxy = proxy();
     let first = proxy.post("k", "b");
-    proxy.begin_response(first, ("via_upstream", Some(2)), 503, &[], false);
-    proxy.response_body(first, "busy", true);
+    proxy.begin_response(first, ("via_upstream", Some(2)), 503, &[], MORE_FOLLOWS);
+    proxy.response_body(first, "busy", LAST_PIECE);
 
     assert!(is_marked(&proxy, first));
     assert_eq!(proxy.retry("b"), "424 failed");

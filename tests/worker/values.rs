@@ -11,34 +11,34 @@ use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
 
-use crate::{SECOND, configuration, with_rule};
+use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration, with_rule};
 
 const JSON: &str = "application/json";
 
-fn value() -> Value {
+fn by_value() -> Value {
     json!({"fingerprint": {"body": {"as": "value"}}})
 }
 
 /// Sends a request with the key `k`.
-fn sent(proxy: &mut Proxy, content_type: &str, body: &str) -> StreamId {
+fn send(proxy: &mut Proxy, content_type: &str, body: &str) -> StreamId {
     proxy.send(&Request::post("k", body).with("content-type", content_type))
 }
 
 /// The outcome of a request with the key `k`.
 fn outcome(proxy: &mut Proxy, content_type: &str, body: &str) -> String {
-    let id = sent(proxy, content_type, body);
+    let id = send(proxy, content_type, body);
     proxy.outcome(id)
 }
 
 /// A first request with the key `k` is executed, and answered `x`.
 fn execute(proxy: &mut Proxy, content_type: &str, body: &str) {
-    let first = sent(proxy, content_type, body);
+    let first = send(proxy, content_type, body);
     proxy.respond(first, 200, "x");
 }
 
 #[test]
 fn a_retry_that_is_serialised_anew_is_replayed() {
-    let mut proxy = with_rule(value());
+    let mut proxy = with_rule(by_value());
     execute(&mut proxy, JSON, r#"{"amount": 100, "to": ["a", "b"]}"#);
 
     for (body, expected) in [
@@ -87,7 +87,7 @@ fn a_body_that_is_no_value_is_compared_byte_by_byte() {
         ),
         ("multipart/form-data", "--b--"),
     ] {
-        let mut proxy = with_rule(value());
+        let mut proxy = with_rule(by_value());
         execute(&mut proxy, content_type, body);
         assert_eq!(outcome(&mut proxy, content_type, body), "replayed 200 x");
         assert_eq!(
@@ -101,7 +101,7 @@ fn a_body_that_is_no_value_is_compared_byte_by_byte() {
 
 #[test]
 fn a_form_is_the_same_whatever_its_boundary_is() {
-    let mut proxy = with_rule(value());
+    let mut proxy = with_rule(by_value());
     let part = |boundary: &str, value: &str| {
         format!(
             "--{boundary}\r\ncontent-disposition: form-data; name=\"a\"\r\n\r\n{value}\r\n--{boundary}--"
@@ -135,13 +135,13 @@ fn a_form_is_the_same_whatever_its_boundary_is() {
 
 #[test]
 fn a_body_in_pieces_and_one_with_trailers_are_read_at_their_end() {
-    let mut proxy = with_rule(value());
+    let mut proxy = with_rule(by_value());
     execute(&mut proxy, JSON, r#"{"a":1,"b":2}"#);
 
     for has_trailers in [false, true] {
         let retry = proxy.begin(&Request::post("k", "").with("content-type", JSON));
-        proxy.request_body(retry, r#"{"b": 2,"#, false);
-        proxy.request_body(retry, r#" "a""#, false);
+        proxy.request_body(retry, r#"{"b": 2,"#, MORE_FOLLOWS);
+        proxy.request_body(retry, r#" "a""#, MORE_FOLLOWS);
         assert_eq!(proxy.outcome(retry), "held");
         proxy.request_body(retry, ": 1}", !has_trailers);
         if has_trailers {
@@ -152,8 +152,8 @@ fn a_body_in_pieces_and_one_with_trailers_are_read_at_their_end() {
 
     // A new request in pieces reaches the service whole.
     let other = proxy.begin(&Request::post("other", "").with("content-type", JSON));
-    proxy.request_body(other, r#"{"a""#, false);
-    proxy.request_body(other, ":1}", true);
+    proxy.request_body(other, r#"{"a""#, MORE_FOLLOWS);
+    proxy.request_body(other, ":1}", LAST_PIECE);
     assert_eq!(proxy.forwarded[&other].body, br#"{"a":1}"#);
 }
 
@@ -162,9 +162,9 @@ fn a_body_over_the_limit_is_refused_as_it_arrives() {
     let mut proxy =
         with_rule(json!({"fingerprint": {"body": {"as": "value"}}, "max_request_body_bytes": 8}));
     let long = proxy.begin(&Request::post("k", "").with("content-type", JSON));
-    proxy.request_body(long, "[1234567", false);
+    proxy.request_body(long, "[1234567", MORE_FOLLOWS);
     assert_eq!(proxy.outcome(long), "held");
-    proxy.request_body(long, "8", false);
+    proxy.request_body(long, "8", MORE_FOLLOWS);
     assert_eq!(proxy.outcome(long), "413 payload-too-large");
 }
 
@@ -261,7 +261,7 @@ fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
 
 /// A worker with this recipe and a lease of 10 s. Workers with the same `memory` share their
 /// records.
-fn on(memory: &Memory, fingerprint: Value) -> Proxy {
+fn worker_with(memory: &Memory, fingerprint: Value) -> Proxy {
     Proxy::new(
         memory,
         &configuration(
@@ -274,10 +274,10 @@ fn on(memory: &Memory, fingerprint: Value) -> Proxy {
 #[test]
 fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
     let memory = Memory::default();
-    execute(&mut on(&memory, json!({})), JSON, r#"{"a":1}"#);
+    execute(&mut worker_with(&memory, json!({})), JSON, r#"{"a":1}"#);
 
     let value = json!({"as": "value"});
-    let mut proxy = on(&memory, json!({"body": value, "previous": [{}]}));
+    let mut proxy = worker_with(&memory, json!({"body": value, "previous": [{}]}));
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":1}"#), "replayed 200 x");
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":2}"#), "422 mismatch");
     assert_eq!(
@@ -289,7 +289,7 @@ fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
     );
 
     // Without `previous`, even the same request is a mismatch.
-    let mut without = on(&memory, json!({"body": value}));
+    let mut without = worker_with(&memory, json!({"body": value}));
     assert_eq!(outcome(&mut without, JSON, r#"{"a":1}"#), "422 mismatch");
     assert_eq!(
         (
@@ -303,16 +303,16 @@ fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
 #[test]
 fn an_abandoned_record_of_an_earlier_recipe_is_taken_over_by_the_same_request_only() {
     let memory = Memory::default();
-    let mut old = on(&memory, json!({}));
-    sent(&mut old, JSON, r#"{"a":1}"#);
+    let mut old = worker_with(&memory, json!({}));
+    send(&mut old, JSON, r#"{"a":1}"#);
     // The worker crashes, and its lease ends.
     drop(old);
     memory.pass(SECOND * 60);
 
-    let mut proxy = on(&memory, json!({"body": {"as": "value"}, "previous": [{}]}));
+    let mut proxy = worker_with(&memory, json!({"body": {"as": "value"}, "previous": [{}]}));
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":2}"#), "422 mismatch");
 
-    let takeover = sent(&mut proxy, JSON, r#"{"a":1}"#);
+    let takeover = send(&mut proxy, JSON, r#"{"a":1}"#);
     assert_eq!(
         proxy.forwarded[&takeover].line("x-idempotency-attempt"),
         Some("2")
@@ -327,10 +327,10 @@ fn a_rolling_change_of_the_recipe_gives_no_422() {
     let memory = Memory::default();
     let value = json!({"as": "value", "exclude": ["/sent_at"]});
     let mut steps = [
-        on(&memory, json!({})),
-        on(&memory, json!({"previous": [{"body": value}]})),
-        on(&memory, json!({"body": value, "previous": [{}]})),
-        on(&memory, json!({"body": value})),
+        worker_with(&memory, json!({})),
+        worker_with(&memory, json!({"previous": [{"body": value}]})),
+        worker_with(&memory, json!({"body": value, "previous": [{}]})),
+        worker_with(&memory, json!({"body": value})),
     ];
 
     // Two steps run side by side, and each replays what the other has executed.
@@ -372,7 +372,7 @@ fn a_detached_request_is_compared_by_its_value() {
     let top = json!({"execute_cluster": "executions"});
     let rule = json!({"execution": "detached", "execute_timeout": "30s", "fingerprint": {"body": {"as": "value"}}});
     let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &rule));
-    let first = sent(&mut proxy, JSON, r#"{"a": 1, "b": 2}"#);
+    let first = send(&mut proxy, JSON, r#"{"a": 1, "b": 2}"#);
     assert_eq!(proxy.outcome(first), "held");
 
     assert_eq!(
@@ -398,8 +398,8 @@ fn shadow_counts_the_retries_that_only_bytes_would_refuse() {
     ] {
         let id = proxy.begin(&Request::post("k", "").with("content-type", JSON));
         let (begin, end) = body.split_at(3);
-        proxy.request_body(id, begin, false);
-        proxy.request_body(id, end, true);
+        proxy.request_body(id, begin, MORE_FOLLOWS);
+        proxy.request_body(id, end, LAST_PIECE);
         proxy.respond(id, 200, "x");
     }
 

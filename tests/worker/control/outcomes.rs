@@ -10,6 +10,7 @@ use idempotency::metrics::Counter;
 use serde_json::json;
 
 use super::{CONTROL, Setup};
+use crate::{LAST_PIECE, MORE_FOLLOWS};
 
 const SHOULD_RETRY: &str = "stripe-should-retry";
 /// The body of the 503 with which a proxy in front of the service reports a request that it has
@@ -233,7 +234,7 @@ fn a_release_counts_only_from_the_service_and_at_its_only_attempt() {
         let id = inline.post();
         inline
             .proxy
-            .begin_response(id, (details, Some(attempts)), status, &lines, true);
+            .begin_response(id, (details, Some(attempts)), status, &lines, LAST_PIECE);
 
         let mut detached = Setup::new(json!({}), "detached", &rule);
         detached.post();
@@ -265,8 +266,8 @@ fn a_stated_outcome_stands_if_the_body_is_cut_off() {
             let id = setup.post();
             setup
                 .proxy
-                .response_head(id, status, &[(CONTROL, control)], false);
-            setup.proxy.response_body(id, "half", false);
+                .response_head(id, status, &[(CONTROL, control)], MORE_FOLLOWS);
+            setup.proxy.response_body(id, "half", MORE_FOLLOWS);
             setup.proxy.cut(id, details, 0);
             setup.assert_retry(retry, &format!("{control} {details}"));
         }
@@ -282,7 +283,7 @@ fn a_release_that_is_cut_off_before_it_can_show_its_sender_is_unknown() {
         id,
         504,
         &[(CONTROL, "outcome=release"), ("server", "envoy")],
-        false,
+        MORE_FOLLOWS,
     );
     setup.proxy.disconnect(id);
     setup.assert_retry("424 failed", "");

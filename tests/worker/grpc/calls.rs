@@ -12,7 +12,7 @@ use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request, grpc_frame};
 
-use crate::{SECOND, configuration};
+use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration};
 
 /// Returns a proxy that Envoy shows each body to, and one behind a body reader. `rule` is added to `protect`.
 pub(super) fn proxies(mut rule: Value) -> [Proxy; 2] {
@@ -45,7 +45,7 @@ fn open<'a>(
     let id = proxy.begin(request);
     parts
         .into_iter()
-        .for_each(|part| proxy.request_body(id, part, false));
+        .for_each(|part| proxy.request_body(id, part, MORE_FOLLOWS));
     id
 }
 
@@ -83,10 +83,10 @@ fn a_unary_call_runs_once_however_its_body_is_cut_and_ended() {
         for size in 1..=body.len() {
             let (last, parts) = (body.chunks(size).last().unwrap(), body.chunks(size).count());
             let first = open(&mut proxy, &call(), body.chunks(size).take(parts - 1));
-            proxy.request_body(first, last, true);
+            proxy.request_body(first, last, LAST_PIECE);
             let [empty_end, trailers] =
                 [(); 2].map(|()| open(&mut proxy, &call(), body.chunks(size)));
-            proxy.request_body(empty_end, "", true);
+            proxy.request_body(empty_end, "", LAST_PIECE);
             proxy.request_trailers(trailers, &[("checksum", "1")]);
 
             // Only the very first call runs. All later ones are its duplicates.
@@ -122,7 +122,7 @@ fn the_first_byte_of_a_second_message_is_refused_before_any_claim() {
         }
 
         let finished = proxy.begin(&call());
-        proxy.request_body(finished, &two, true);
+        proxy.request_body(finished, &two, LAST_PIECE);
         assert_not_unary(&proxy, finished, "second message");
         assert_eq!(executions(&mut proxy), 0);
 
@@ -142,9 +142,9 @@ fn a_call_may_stay_open_for_a_second_after_its_whole_message() {
         proxy.pass(3 * SECOND);
 
         // Now it is whole. An empty piece after 0.9 s doesn't restart the second.
-        proxy.request_body(id, &body[7..], false);
+        proxy.request_body(id, &body[7..], MORE_FOLLOWS);
         proxy.pass(SECOND * 9 / 10);
-        proxy.request_body(id, "", false);
+        proxy.request_body(id, "", MORE_FOLLOWS);
         assert_eq!(verdict(&proxy, id), "held");
         proxy.pass(SECOND / 5);
         assert_not_unary(&proxy, id, "stayed open");
@@ -164,7 +164,7 @@ fn body_timeout_applies_until_the_message_is_whole() {
             [silent, cut].map(|id| verdict(&proxy, id)),
             ["14 body-timeout"; 2]
         );
-        proxy.request_body(whole, "", true);
+        proxy.request_body(whole, "", LAST_PIECE);
         assert_eq!(proxy.executions, [whole]);
     }
 }
@@ -197,7 +197,7 @@ fn a_body_that_is_not_one_whole_message_is_refused() {
             (b"\0\xff\xff\xff\xffa", "8 payload-too-large"),
         ] {
             let whole = proxy.begin(&call());
-            proxy.request_body(whole, body, true);
+            proxy.request_body(whole, body, LAST_PIECE);
             let in_parts = open(&mut proxy, &call(), body.chunks(2));
             proxy.request_trailers(in_parts, &[("checksum", "1")]);
             assert_eq!(
@@ -302,7 +302,7 @@ fn shadow_mode_counts_the_calls_that_would_be_refused_and_passes_them() {
         // conflict.
         for size in [3, message.len(), message.len()] {
             let id = open(&mut proxy, &call(), message[..size].chunks(2));
-            proxy.request_body(id, "", true);
+            proxy.request_body(id, "", LAST_PIECE);
         }
         let counters = [
             Counter::ShadowRejected,

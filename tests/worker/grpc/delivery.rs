@@ -12,7 +12,7 @@ use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
 use simulation::proxy::{Call, Memory, Proxy, Request, grpc_frame};
 
-use crate::{SECOND, configuration};
+use crate::{LAST_PIECE, SECOND, configuration};
 
 const MIB: usize = 1 << 20;
 
@@ -226,12 +226,12 @@ fn a_replay_with_trailers_waits_for_the_end_of_an_upload() {
         Request::post("k", "").with("content-length", "100000"),
     );
     let first = proxy.begin(&upload);
-    proxy.request_body(first, &body, true);
+    proxy.request_body(first, &body, LAST_PIECE);
     proxy.respond_with_trailers(first, 201, &[], &body, &[("x-sum", "1")]);
 
     let retry = proxy.begin(&upload);
     assert_eq!(proxy.outcome(retry), "held");
-    proxy.request_body(retry, &body, true);
+    proxy.request_body(retry, &body, LAST_PIECE);
     proxy.pass(SECOND);
     let answer = &proxy.received[&retry];
     assert!(answer.is_whole && answer.body == body);

@@ -51,7 +51,7 @@ fn entry(number: u32, key: &str, value: impl AsRef<[u8]>) -> Vec<u8> {
 }
 
 /// A rule that reads its key from `sources`, and passes a request without one.
-fn from(sources: Value) -> Value {
+fn keyed_by(sources: Value) -> Value {
     json!({"key": {"from": sources}, "missing_key": "pass", "max_request_body_bytes": 8192})
 }
 
@@ -159,7 +159,7 @@ fn a_message_that_may_hide_a_key_never_passes() {
         (keyless(field(1, "no key")), NEW),
     ]);
 
-    assert_verdicts(from(json!([{"protobuf": 3}])), &calls);
+    assert_verdicts(keyed_by(json!([{"protobuf": 3}])), &calls);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn a_field_goes_together_with_other_sources() {
         .without("idempotency-key")
         .with("content-type", "application/json");
     assert_verdicts(
-        from(json!([{"header": "idempotency-key"}, {"body": "/id"}, {"protobuf": 3}])),
+        keyed_by(json!([{"header": "idempotency-key"}, {"body": "/id"}, {"protobuf": 3}])),
         &[
             (Request::grpc("k", field(3, "k")), NEW),
             (keyless(field(3, "k")), SAME),
@@ -211,11 +211,13 @@ fn a_field_goes_together_with_other_sources() {
             (keyless(field(3, "j")), OTHER),
         ],
     );
+}
 
-    // With `all`, the values are the key together.
+#[test]
+fn the_values_under_all_are_the_key_together() {
     let both = |one: &str, other: &str| keyless([field(2, other), field(1, one)].concat());
     assert_verdicts(
-        from(json!([{"all": [{"protobuf": 1}, {"header": "x-account-id"}, {"protobuf": 2}]}])),
+        keyed_by(json!([{"all": [{"protobuf": 1}, {"header": "x-account-id"}, {"protobuf": 2}]}])),
         &[
             (both("ab", "c"), NEW),
             (both("ab", "c"), SAME),
@@ -334,7 +336,7 @@ fn no_fallback_stands_in_for_a_field_that_cannot_be_read() {
     // The key is the header together with field 3, or else the header alone.
     let header = json!({"header": "idempotency-key"});
     assert_verdicts(
-        from(json!([{"all": [header, {"protobuf": 3}]}, header])),
+        keyed_by(json!([{"all": [header, {"protobuf": 3}]}, header])),
         &[
             (Request::grpc("k", field(3, "m")), NEW),
             (
@@ -357,7 +359,7 @@ fn no_fallback_stands_in_for_a_field_that_cannot_be_read() {
 fn a_number_in_one_field_hides_no_key_in_another_or_the_same() {
     let number = &b"\x18\x01"[..];
     assert_verdicts(
-        from(json!([{"header": "idempotency-key"}, {"protobuf": 3}, {"protobuf": 4}])),
+        keyed_by(json!([{"header": "idempotency-key"}, {"protobuf": 3}, {"protobuf": 4}])),
         &[
             (keyless([number, number, &field(4, "k")].concat()), NEW),
             (keyless([number, number, &field(4, "k")].concat()), SAME),

@@ -22,7 +22,7 @@ use prost::Message as _;
 use serde_json::json;
 use simulation::proxy::{Call, Message, Proxy, Request};
 
-use crate::{configuration, with_rule};
+use crate::{LAST_PIECE, configuration, with_rule};
 
 /// `google.rpc.Status`.
 #[derive(prost::Message)]
@@ -214,7 +214,7 @@ fn pass_on(outer: &mut Proxy, id: StreamId, head: &Message) {
             )
         })
         .collect();
-    outer.response_head(id, head.status, &lines, true);
+    outer.response_head(id, head.status, &lines, LAST_PIECE);
 }
 
 /// Sends a call through both hops, and returns its outcome at the outer one.

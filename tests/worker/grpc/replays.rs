@@ -17,7 +17,7 @@ use simulation::proxy::{Memory, Message, Proxy, Request, grpc_frame};
 use simulation::reference::ReferenceStore;
 
 use crate::both_stores::Scenario;
-use crate::{SECOND, configuration, proxy, with_remote_store, with_rule};
+use crate::{MORE_FOLLOWS, SECOND, configuration, proxy, with_remote_store, with_rule};
 
 const GRPC: (&str, &str) = ("content-type", "application/grpc");
 const OK: (&str, &str) = ("grpc-status", "0");
@@ -115,9 +115,13 @@ fn a_response_that_is_cut_off_before_its_announced_trailers_is_not_replayed() {
     ] {
         // The whole body has arrived when the client leaves.
         for mut post in Scenario::each(&json!({}), &Request::post("k", "b")) {
-            post.proxy
-                .response_head(post.first, 200, &[("content-length", "4"), line], false);
-            post.proxy.response_body(post.first, "paid", false);
+            post.proxy.response_head(
+                post.first,
+                200,
+                &[("content-length", "4"), line],
+                MORE_FOLLOWS,
+            );
+            post.proxy.response_body(post.first, "paid", MORE_FOLLOWS);
             post.proxy.disconnect(post.first);
             post.assert_retry(expected, line.0);
         }
@@ -153,19 +157,17 @@ fn drop_response_headers_leaves_what_a_client_needs_to_read_a_call() {
 
 #[test]
 fn a_grpc_response_without_a_message_is_replayed_as_one_head() {
-    let status = [
-        ("grpc-message", "no%20card"),
-        ("grpc-status-details-bin", "CAU"),
-    ];
+    let message = ("grpc-message", "no%20card");
+    let details = ("grpc-status-details-bin", "CAU");
 
     for has_trailers in [false, true] {
         let mut proxy = protecting();
         let id = proxy.send(&call());
         if has_trailers {
-            let trailers = [("grpc-status", "5"), status[0], status[1]];
+            let trailers = [("grpc-status", "5"), message, details];
             proxy.respond_with_trailers(id, 200, &[GRPC, ("x-shard", "7")], "", &trailers);
         } else {
-            proxy.respond_trailers_only(id, 5, &[("x-shard", "7"), status[0], status[1]]);
+            proxy.respond_trailers_only(id, 5, &[("x-shard", "7"), message, details]);
         }
 
         let replay = retry(&mut proxy, &call());
@@ -175,8 +177,8 @@ fn a_grpc_response_without_a_message_is_replayed_as_one_head() {
         );
         for (name, value) in [
             GRPC,
-            status[0],
-            status[1],
+            message,
+            details,
             ("x-shard", "7"),
             ("idempotent-replayed", "true"),
         ] {

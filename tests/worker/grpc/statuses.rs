@@ -14,15 +14,15 @@ use serde_json::{Value, json};
 use simulation::proxy::{Request, grpc_frame};
 
 use crate::both_stores::Scenario;
+use crate::{LAST_PIECE, MORE_FOLLOWS};
 
 type Lines<'a> = [(&'a str, &'a str)];
 
-/// The head of a response: its content type, and the *mark* that Envoy's router adds to what it has
-/// received. The mark spares the filter a look at the attempts of a success.
-const HEAD: [(&str, &str); 2] = [
-    ("content-type", "application/grpc"),
-    ("x-envoy-upstream-service-time", "3"),
-];
+const GRPC: (&str, &str) = ("content-type", "application/grpc");
+/// Envoy's router adds this to a response that it has received. It spares the filter a look at the
+/// attempts of a success.
+const ROUTERS_MARK: (&str, &str) = ("x-envoy-upstream-service-time", "3");
+const HEAD: [(&str, &str); 2] = [GRPC, ROUTERS_MARK];
 /// The length of `grpc_frame("paid")`.
 const FRAME_BYTES: usize = 9;
 const CONTROL: &str = "x-idempotency-control";
@@ -52,13 +52,14 @@ fn respond(call: &mut Scenario, form: Form, trailers: &Lines<'_>) {
         // The router appends its mark.
         return call
             .proxy
-            .response_head(call.first, 200, &[trailers, &HEAD].concat(), true);
+            .response_head(call.first, 200, &[trailers, &HEAD].concat(), LAST_PIECE);
     }
 
-    call.proxy.response_head(call.first, 200, &HEAD, false);
+    call.proxy
+        .response_head(call.first, 200, &HEAD, MORE_FOLLOWS);
     if form == WithMessage {
         call.proxy
-            .response_body(call.first, grpc_frame("paid"), false);
+            .response_body(call.first, grpc_frame("paid"), MORE_FOLLOWS);
     }
     call.proxy.response_trailers(call.first, trailers);
 }
@@ -159,7 +160,7 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
         call.proxy.respond_with(
             call.first,
             200,
-            &[HEAD[0], ("grpc-status", "0")],
+            &[GRPC, ("grpc-status", "0")],
             grpc_frame("paid"),
         );
         call.assert_retry("failed.truncated", "a body that ends the stream");
@@ -179,7 +180,7 @@ fn unavailable_and_exhausted_release_only_with_a_proof() {
         // A handler passes on the error of a call of its own.
         (TrailersOnly, "14", &[("grpc-message", "no healthy upstream")], "failed.status"),
         // `server` after the router's mark was only added on the way.
-        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), HEAD[1], ENVOY], "failed.status"),
+        (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), ROUTERS_MARK, ENVOY], "failed.status"),
         (TrailersOnly, "8", &[("grpc-message", &overflow), ("server", "nginx")], "failed.status"),
         (TrailersOnly, "14", &[(PUSHBACK, "0")], "runs"),
         (TrailersOnly, "8", &[(PUSHBACK, "250")], "runs"),
@@ -235,7 +236,7 @@ fn the_routers_mark_releases_nothing() {
     ] {
         for mut call in calls(rule.clone()) {
             call.proxy
-                .begin_response(call.first, made, 200, &HEAD, false);
+                .begin_response(call.first, made, 200, &HEAD, MORE_FOLLOWS);
             call.proxy.response_trailers(call.first, trailers);
             call.assert_retry(expected, &format!("{made:?} {trailers:?}"));
         }
@@ -258,14 +259,14 @@ fn envoys_report_and_the_http_status_come_first() {
         (("via_upstream", Some(1)), 502, "12", "failed.status"),
     ] {
         for mut call in calls(json!({})) {
-            let mark = (made.0 == "via_upstream").then_some(HEAD[1]);
-            let head: Vec<_> = [HEAD[0], ("grpc-status", code)]
+            let mark = (made.0 == "via_upstream").then_some(ROUTERS_MARK);
+            let head: Vec<_> = [GRPC, ("grpc-status", code)]
                 .into_iter()
                 .chain(mark)
                 .collect();
 
             call.proxy
-                .begin_response(call.first, made, status, &head, false);
+                .begin_response(call.first, made, status, &head, MORE_FOLLOWS);
             call.proxy
                 .response_trailers(call.first, &[("grpc-status", code)]);
             call.assert_retry(expected, &format!("{made:?} {status} {code}"));
@@ -330,7 +331,7 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
         for mut post in Scenario::each(&json!({}), &Request::post("k", "b")) {
             post.proxy.response_head(post.first, status, &copied, end);
             if !end {
-                post.proxy.response_body(post.first, "paid", true);
+                post.proxy.response_body(post.first, "paid", LAST_PIECE);
             }
             assert_replayed(post, &format!("{status} {end}"));
         }
@@ -359,11 +360,11 @@ fn a_client_that_cancels_before_the_status_leaves_the_outcome_unknown() {
                 call.proxy.response_head(
                     call.first,
                     200,
-                    &[HEAD[0], ("content-length", "9")],
-                    false,
+                    &[GRPC, ("content-length", "9")],
+                    MORE_FOLLOWS,
                 );
                 call.proxy
-                    .response_body(call.first, &message[..sent], false);
+                    .response_body(call.first, &message[..sent], MORE_FOLLOWS);
             }
 
             call.proxy.cut(call.first, "http2.remote_reset", 0);
@@ -396,10 +397,11 @@ fn a_server_stream_runs_once_and_is_replayed_if_it_fits() {
     // Three messages of 9 bytes fit into the limit of 100, and twelve don't.
     for (messages, expected) in [(3, "replayed"), (12, "response-not-kept")] {
         for mut call in calls(json!({"max_response_body_bytes": 100})) {
-            call.proxy.response_head(call.first, 200, &HEAD, false);
+            call.proxy
+                .response_head(call.first, 200, &HEAD, MORE_FOLLOWS);
             for _ in 0..messages {
                 call.proxy
-                    .response_body(call.first, grpc_frame("paid"), false);
+                    .response_body(call.first, grpc_frame("paid"), MORE_FOLLOWS);
             }
             call.proxy
                 .response_trailers(call.first, &[("grpc-status", "0"), ("x-sum", "1")]);
@@ -435,13 +437,15 @@ fn the_service_speaks_in_trailers_and_no_client_sees_its_control_header() {
                     call.proxy
                         .received
                         .values()
-                        .all(|it| it.line(CONTROL).or(it.trailer(CONTROL)).is_none())
+                        .all(|seen| seen.line(CONTROL).or(seen.trailer(CONTROL)).is_none())
                 );
             }
         }
     }
+}
 
-    // The header is removed from a call that passes without a key, too.
+#[test]
+fn the_control_header_is_removed_from_a_call_that_passes_without_a_key() {
     let keyless = Request::grpc("k", "pay").without("idempotency-key");
     for mut call in Scenario::each(
         &json!({"grpc": "protect", "control": {}, "missing_key": "pass"}),
@@ -467,7 +471,7 @@ fn a_control_header_in_the_head_waits_for_the_status() {
     ] {
         for mut call in calls(json!({"control": {}})) {
             call.proxy
-                .response_head(call.first, 200, &[HEAD[0], (CONTROL, control)], false);
+                .response_head(call.first, 200, &[GRPC, (CONTROL, control)], MORE_FOLLOWS);
             match code {
                 Some(code) => call
                     .proxy

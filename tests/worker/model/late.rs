@@ -27,6 +27,8 @@ const FATES: [(u64, bool); 6] = [
     (300, false),
     (10_000, false),
 ];
+const CARELESS: bool = true;
+const CAREFUL: bool = false;
 
 /// The scenario for the first request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +87,7 @@ struct Message {
 }
 
 /// Two workers with an unreliable link to Redis.
-struct Sea<'a> {
+struct Network<'a> {
     workers: [Proxy; 2],
     redis: Redis,
     messages: Vec<Message>,
@@ -94,7 +96,7 @@ struct Sea<'a> {
     choices: &'a mut Choices,
 }
 
-impl Sea<'_> {
+impl Network<'_> {
     /// Advances the clock, runs both workers' timers, and moves their messages.
     fn pass(&mut self, time: Duration) {
         for _ in 0..time.as_millis() / STEP.as_millis() {
@@ -140,17 +142,18 @@ impl Sea<'_> {
         };
         let fate = self.choices.pick(fates);
         self.mishaps -= u8::from(fate != FATES[0]);
+        let (delay, gets_replies) = fate;
         let due = self.workers[0]
             .memory
             .now()
-            .after(Duration::from_millis(fate.0));
+            .after(Duration::from_millis(delay));
         // A connection preserves message order.
         let before = self
             .messages
             .iter()
             .rfind(|message| (message.from, message.pipe) == (from, pipe));
-        let (due, is_answered) = before.map_or((due, fate.1), |before| {
-            (due.max(before.due), fate.1 && before.is_answered)
+        let (due, is_answered) = before.map_or((due, gets_replies), |before| {
+            (due.max(before.due), gets_replies && before.is_answered)
         });
         self.messages.push(Message {
             due,
@@ -177,7 +180,7 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
     redis.ignores_time = is_careless;
 
     let story = choices.pick(&[Story::Leaves, Story::Replaced, Story::NotSent, Story::Paid]);
-    let mut sea = Sea {
+    let mut network = Network {
         workers: [old, new],
         redis,
         messages: Vec::new(),
@@ -187,56 +190,56 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
 
     // The first request is claimed. Two stories go on without mishaps until its renewal, after 20
     // s.
-    let first = sea.workers[0].post("k", "b");
+    let first = network.workers[0].post("k", "b");
     let is_renewed = matches!(story, Story::NotSent | Story::Paid);
     if is_renewed {
-        sea.mishaps = 0;
-        sea.carry();
-        sea.workers[0].memory.pass(SECOND * 20);
-        sea.workers[0].pass(STEP);
-        sea.mishaps = mishaps;
+        network.mishaps = 0;
+        network.carry();
+        network.workers[0].memory.pass(SECOND * 20);
+        network.workers[0].pass(STEP);
+        network.mishaps = mishaps;
     }
-    sea.carry();
+    network.carry();
 
     // Its story happens, after one of these delays.
-    let later = sea.choices.pick(&[0, 100, 150, 250]);
-    sea.pass(Duration::from_millis(later));
-    let mut has_run = sea.workers[0].executions.contains(&first);
+    let later = network.choices.pick(&[0, 100, 150, 250]);
+    network.pass(Duration::from_millis(later));
+    let mut has_run = network.workers[0].executions.contains(&first);
     match story {
-        Story::Paid => sea.workers[0].respond(first, 201, "paid"),
+        Story::Paid => network.workers[0].respond(first, 201, "paid"),
         Story::NotSent => {
             has_run = false;
-            sea.workers[0].respond_as(first, ("no_healthy_upstream", None), 503);
+            network.workers[0].respond_as(first, ("no_healthy_upstream", None), 503);
         }
         Story::Leaves | Story::Replaced => {
-            if sea.workers[0].is_open(first) {
-                sea.workers[0].disconnect(first);
+            if network.workers[0].is_open(first) {
+                network.workers[0].disconnect(first);
             }
         }
     }
     if story == Story::Replaced {
-        sea.workers[0].end();
+        network.workers[0].end();
     }
 
     // The first retry goes to the other worker.
-    let retried = sea.choices.pick(&[0, 200]);
-    sea.pass(Duration::from_millis(retried));
-    let second = sea.workers[1].post("k", "b");
-    sea.pass(SECOND);
-    let ran_again = sea.workers[1].executions.contains(&second);
+    let retried = network.choices.pick(&[0, 200]);
+    network.pass(Duration::from_millis(retried));
+    let second = network.workers[1].post("k", "b");
+    network.pass(SECOND);
+    let ran_again = network.workers[1].executions.contains(&second);
     if ran_again {
-        sea.workers[1].respond(second, 201, "paid");
+        network.workers[1].respond(second, 201, "paid");
     }
 
-    sea.mishaps = 0;
+    network.mishaps = 0;
     // Wait until even the slowest message has arrived.
-    sea.workers[0].memory.pass(SECOND * 10);
-    sea.pass(SECOND * 2);
+    network.workers[0].memory.pass(SECOND * 10);
+    network.pass(SECOND * 2);
 
     // The last retry shows what the record says. It may run only if nothing has run before.
-    let third = sea.workers[1].post("k", "b");
-    sea.carry();
-    let outcome = sea.workers[1].outcome(third);
+    let third = network.workers[1].post("k", "b");
+    network.carry();
+    let outcome = network.workers[1].outcome(third);
     let is_right = match (has_run, ran_again) {
         (true, true) => false,
         (false, false) => outcome == "forwarded",
@@ -254,7 +257,7 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
 }
 
 /// Returns the number of runs, or the first failure.
-fn all(mishaps: u8, is_careless: bool) -> Result<u32, String> {
+fn run_all(mishaps: u8, is_careless: bool) -> Result<u32, String> {
     let (mut choices, mut runs) = (Choices::default(), 1);
     loop {
         run(&mut choices, mishaps, is_careless)
@@ -274,7 +277,7 @@ fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
     } else {
         1
     };
-    let runs = all(mishaps, false).unwrap_or_else(|why| panic!("{why}"));
+    let runs = run_all(mishaps, CAREFUL).unwrap_or_else(|why| panic!("{why}"));
     println!("{runs} runs");
     // Fewer runs would mean that the enumeration has lost its choices.
     assert!(runs > 500);
@@ -283,5 +286,5 @@ fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
 /// This shows that the test above can fail.
 #[test]
 fn a_redis_that_carries_out_what_is_too_late_is_found() {
-    println!("{}", all(1, true).expect_err("a ghost claim"));
+    println!("{}", run_all(1, CARELESS).expect_err("a ghost claim"));
 }

@@ -28,6 +28,7 @@ use stateright::{Checker, HasDiscoveries, Model, Property};
 
 use super::oracle::{Broken, Ending, Oracle, Rules, Verdict, broken};
 use super::store::{Mistake, carry_out_with, unavailable};
+use crate::{LAST_PIECE, MORE_FOLLOWS};
 
 const LOCK_TTL: u64 = 60_000;
 const DAY: u64 = 24 * 3_600_000;
@@ -237,8 +238,8 @@ impl Search {
                     proxy.answer(tickets[usize::from(*nth)], answer.clone())
                 }
                 Told::Status(status) => proxy.respond(STREAM, *status, ""),
-                Told::Head => proxy.response_head(STREAM, 200, &[], false),
-                Told::Body => proxy.response_body(STREAM, self::response(client), true),
+                Told::Head => proxy.response_head(STREAM, 200, &[], MORE_FOLLOWS),
+                Told::Body => proxy.response_body(STREAM, self::response(client), LAST_PIECE),
                 Told::Reset => {
                     let details = "upstream_reset_before_response_started{connection_termination}";
                     proxy.respond_as(STREAM, (details, Some(1)), 503);
@@ -755,6 +756,9 @@ fn visit(search: Search, least: usize, witnesses: &[&str]) {
     }
 }
 
+const TWO_DUPLICATES: [u8; 2] = [0; 2];
+const THREE_DUPLICATES: [u8; 3] = [0; 3];
+
 const NOTHING: Budget = Budget {
     crashes: 0,
     pushes: 0,
@@ -777,7 +781,7 @@ const ONE_OF_EACH: Budget = Budget {
 
 #[test]
 fn every_state_under_takeover() {
-    let search = search("takeover", "takeover", &[0; 3], ONE_OF_EACH);
+    let search = search("takeover", "takeover", &THREE_DUPLICATES, ONE_OF_EACH);
     visit(
         search,
         MIN_STATES,
@@ -792,7 +796,7 @@ fn every_state_under_takeover() {
 
 #[test]
 fn every_state_under_retain() {
-    let search = search("retain", "retain", &[0; 3], ONE_OF_EACH);
+    let search = search("retain", "retain", &THREE_DUPLICATES, ONE_OF_EACH);
     visit(search, MIN_STATES, &["a replay", "in-flight", "abandoned"]);
 }
 
@@ -821,7 +825,7 @@ fn every_state_with_a_push_and_an_outage() {
         lease_ends: 1,
         ..NOTHING
     };
-    let search = search("push", "takeover", &[0; 2], budget);
+    let search = search("push", "takeover", &TWO_DUPLICATES, budget);
     visit(
         search,
         MIN_STATES,
@@ -840,7 +844,7 @@ fn every_state_with_a_renewal_and_a_failing_upstream() {
     };
     let search = Search {
         statuses: vec![200, 500],
-        ..search("renewal", "takeover", &[0; 2], budget)
+        ..search("renewal", "takeover", &TWO_DUPLICATES, budget)
     };
     visit(search, MIN_STATES, &["a replay", "failed"]);
 }
@@ -856,7 +860,7 @@ fn every_state_with_a_client_that_leaves() {
     };
     let search = Search {
         statuses: vec![200, 503],
-        ..search("client gone", "retain", &[0; 2], budget)
+        ..search("client gone", "retain", &TWO_DUPLICATES, budget)
     };
     visit(search, MIN_STATES, &["a replay", "failed", "abandoned"]);
 }
@@ -870,7 +874,7 @@ fn every_state_where_an_unknown_outcome_is_released() {
         late_replies: 1,
         ..NOTHING
     };
-    let mut search = search("release", "takeover", &[0; 2], budget);
+    let mut search = search("release", "takeover", &TWO_DUPLICATES, budget);
     search.rules.release_unknown = true;
     visit(search, MIN_STATES, &["a replay", "the upstream runs again"]);
 }
@@ -903,7 +907,7 @@ fn is_found(search: Search, mistake: Mistake, expected: Option<Broken>) {
 
 #[test]
 fn a_store_that_does_not_fence_is_found() {
-    let search = search("no fencing", "takeover", &[0; 3], ONE_OF_EACH);
+    let search = search("no fencing", "takeover", &THREE_DUPLICATES, ONE_OF_EACH);
     is_found(search, Mistake::NoFencing, Some(Broken::RanAgain));
 }
 
@@ -912,7 +916,7 @@ fn a_release_when_the_client_leaves_is_found() {
     let search = search(
         "early release",
         "retain",
-        &[0; 2],
+        &TWO_DUPLICATES,
         Budget {
             clients_gone: 1,
             ..NOTHING
@@ -926,7 +930,7 @@ fn a_client_that_waits_for_ever_is_found() {
     let search = search(
         "silence",
         "takeover",
-        &[0; 2],
+        &TWO_DUPLICATES,
         Budget {
             lost_replies: 1,
             ..NOTHING

@@ -25,6 +25,7 @@ use super::oracle::{Broken, Ending, Oracle, Rules, Verdict, Violation, broken};
 use super::steps::{Action, Move, OpId, Step};
 use super::store::Mistake;
 use super::workers::Seat;
+use crate::MORE_FOLLOWS;
 
 pub const LOCK_TTL: u64 = 60_000;
 pub const RECORD_TTL: u64 = 400_000;
@@ -427,7 +428,7 @@ impl World {
                 let lines = [("x-run", "1"), ("content-length", &length)];
                 let lines = &lines[..1 + usize::from(announced)];
                 self.on_stream(id, |proxy, at| {
-                    proxy.response_head(at, status, lines, false)
+                    proxy.response_head(at, status, lines, MORE_FOLLOWS)
                 })
             }
             (Move::Chunk { end }, Some(status)) => {

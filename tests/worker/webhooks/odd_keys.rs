@@ -95,9 +95,10 @@ fn a_cloudevent_runs_once_whatever_characters_its_id_has() {
         assert_each_runs_once("cloudevents", &ids.map(|id| sender.delivery(id, 0)));
     }
 
-    // In structured mode, the second of the two, an escape in an ID is not decoded.
+    // In structured mode, an escape in an ID is not decoded.
+    let structured = modes[1];
     let similar = ["a b c", "a%20b%20c", "a%20b c", "a b%20c"];
-    assert_each_runs_once("cloudevents", &similar.map(|id| modes[1].delivery(id, 0)));
+    assert_each_runs_once("cloudevents", &similar.map(|id| structured.delivery(id, 0)));
 }
 
 #[test]
