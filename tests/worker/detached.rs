@@ -3,10 +3,11 @@
 //! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
 //! service. The worker's own request is a *callout*, which waits in `host().callouts` until the
 //! test answers it. Meanwhile the client's outcome is `held`, so a retry that is `held` runs again.
-//! `retry(body)` sends a payment with the key `k`. The rule has a lease of 3 s and an
-//! `execute_timeout` of 10 s. `host().refused` lists the calls into Envoy that fail. A remote store
-//! acts only in `answer_from` (one operation), `serve_from` (all) and `claim_from` (a payment with
-//! the key `k`, and its claim).
+//! `retry(body)` sends a payment with the key `k`.
+//!
+//! The rule has a lease of 3 s and an `execute_timeout` of 10 s. `host().refused` lists the calls
+//! into Envoy that fail. A remote store answers one operation in each `answer_from`. `claim_from`
+//! sends a payment with the key `k`, and has its claim answered.
 
 use idempotency::http::header_names::{COPIES, ROUTE_ID_HEADER};
 use idempotency::metrics::{Counter, Gauge};
@@ -391,6 +392,7 @@ fn a_refusal_by_a_second_instance_of_the_filter_frees_the_key() {
 #[test]
 #[rustfmt::skip]
 fn an_answer_without_details_proves_only_a_missing_connection() {
+    // The service time shows that an upstream has sent this text, so it proves nothing.
     let relayed = [(":status", "503"), (SERVICE_TIME, "3")];
     let (told, next, mut proxy) = outcomes_after(Kind::Listener, &relayed, "no healthy upstream");
     assert_eq!(
@@ -399,6 +401,7 @@ fn an_answer_without_details_proves_only_a_missing_connection() {
     );
 
     for kind in KINDS {
+        // Without a service time, Envoy's own text for a failed connection frees the key.
         let connect = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
         let reset = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
         for (status, body, outcome, retry) in [
@@ -532,7 +535,7 @@ fn without_room_nothing_runs_and_the_claim_is_given_back() {
     }
 }
 
-/// Even an empty execution reserves a minimum, and the limit is too small for two of those.
+/// Even an empty execution reserves 1,024 bytes, so two are one byte too many.
 #[test]
 fn an_execution_without_a_body_takes_room() {
     for kind in KINDS {

@@ -166,5 +166,6 @@ fn a_worker_that_ends_adopts_all_writes_and_inflates_only_some() {
         ),
         (None, 200)
     );
+    // The shift turns bytes into MiB.
     assert_eq!(full.take_inflated_bytes() >> 20, 16);
 }

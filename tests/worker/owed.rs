@@ -2,11 +2,10 @@
 //! is retried by the worker or its successor.
 //!
 //! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. The fake Redis answers only in its own `serve`, `retry` and `pass`, so `proxy.pass` is
-//! time in which it is silent. `retry` sends a payment with the key `k`. `die_at(0)` makes the
-//! embedded store fail until `reset`. `another` creates a second worker in the same Envoy, and
-//! `end` stops one, which *spills* its outbox into the shared memory. A lease lasts 60 s by
-//! default.
+//! service. The fake Redis answers only in its own `retry` and `pass`. `retry` sends a payment with
+//! the key `k`. `die_at(0)` makes the embedded store fail until `reset`. `another` creates a second
+//! worker in the same Envoy, and `end` stops one, which *spills* its outbox into the shared memory.
+//! A lease lasts 60 s by default.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;

@@ -3,8 +3,8 @@
 //!
 //! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
 //! service. Its *shared data* is the memory that Envoy's workers share, where the embedded store
-//! lives. A remote store acts only in `answer_from` (one operation), `serve_from` (all) and
-//! `claim_from` (a payment with the key `k`, and its claim). `store.0` is its map of records.
+//! lives. A remote store answers one operation in each `answer_from`. `claim_from` sends a payment
+//! with the key `k`, and has its claim answered. `store.0` is its map of records.
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;

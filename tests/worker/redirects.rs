@@ -4,8 +4,8 @@
 //! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
 //! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
 //! returns its outcome. `redirect` ends a pass, and returns the request of the next. A remote store
-//! acts only in `answer_from` (one operation), `serve_from` (all) and `claim_from` (a payment with
-//! the key `k`, and its claim).
+//! answers one operation in each `answer_from`. `claim_from` sends a payment with the key `k`, and
+//! has its claim answered.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::redis::Answer;

@@ -5,8 +5,10 @@
 //! returns its outcome. An outcome is `held` (in the filter), `forwarded` (to the service), or what
 //! the client got. `begin` sends only a request's head, and `pass` advances the clock.
 //! `execute(status, body)` runs the payment with the key `k` and the body `b`, and gives it that
-//! response. The rule `payments` covers every POST, and its caller is `x-account-id`. By default, a
-//! body may pause for 15 s (`body_timeout`) and take 60 s in all (`body_deadline`).
+//! response.
+//!
+//! The rule `payments` covers every POST, and its caller is `x-account-id`. By default, a body may
+//! pause for 15 s (`body_timeout`) and take 60 s in all (`body_deadline`).
 
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
@@ -31,6 +33,7 @@ fn two_callers_with_the_same_key_each_run() {
     }
     assert_eq!(proxy.executions.len(), 2);
 
+    // A request without a caller has no scope.
     let nobody = proxy.send(&Request::post("k", "b").without("x-account-id"));
     assert_eq!(proxy.outcome(nobody), "400 invalid-scope");
 }

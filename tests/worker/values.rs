@@ -248,6 +248,7 @@ fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
         let first = proxy.send(&to("api.test"));
         proxy.respond(first, 200, "x");
 
+        // The case and the default port never count, and another port counts as the rule says.
         for (host, expected) in [
             ("API.test:443", "replayed 200 x"),
             ("api.test.:8443", expected),

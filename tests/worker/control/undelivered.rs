@@ -1,8 +1,9 @@
 //! A detached response that can't be delivered is refused with what became of its record.
 //!
 //! A simulated worker executes one payment, and Envoy fails to give it the body of the service's
-//! 200. So the client gets the refusal `response-not-kept`, which this rule sends as 200 after a
-//! success and otherwise as 409. The service states the record's outcome in the header `CONTROL`.
+//! response, a 200. So the client gets the refusal `response-not-kept`, which this rule sends as
+//! 200 after a success and otherwise as 409. The service states the record's outcome in the header
+//! `CONTROL`.
 
 use serde_json::json;
 use simulation::proxy::Call;

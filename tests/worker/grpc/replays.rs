@@ -1,8 +1,7 @@
 //! Replays of gRPC responses and of trailers: their form, and their way through the stores.
 //!
 //! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. A remote store acts only in `answer_from` (one operation), `serve_from` (all) and
-//! `claim_from` (a payment with the key `k`, and its claim). The statuses of gRPC here are 0 OK, 2
+//! service. A remote store answers only in `serve_from`. The statuses of gRPC here are 0 OK, 2
 //! unknown, 3 invalid argument, 5 not found, 7 permission denied and 12 unimplemented. 6, already
 //! exists, is the refusal `response-not-kept`. The first byte of a stored response is the version
 //! of its format.

@@ -156,6 +156,7 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
         }
     }
 
+    // A status in the head doesn't count if a message follows it.
     for mut call in calls(rule) {
         call.proxy.respond_with(
             call.first,
@@ -327,6 +328,7 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
         );
     };
 
+    // The headers are in a plain success with or without a body, and below in that of a call.
     for (status, end) in [(201, false), (201, true), (200, true)] {
         for mut post in Scenario::each(&json!({}), &Request::post("k", "b")) {
             post.proxy.response_head(post.first, status, &copied, end);

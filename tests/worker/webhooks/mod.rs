@@ -178,6 +178,7 @@ fn an_event_that_meets_a_failed_store_or_stalls_is_retried() {
             ));
         }
 
+        // The next delivery meets a store that is down, and the one after it runs.
         endpoint.set_store_down(true);
         assert_eq!(
             (endpoint.send(&sender.delivery("e1", 1)), endpoint.runs),
