@@ -8,6 +8,7 @@ use crate::backend::Backend;
 use crate::engine::{Engine, Reopen};
 use crate::error::{Error, ErrorKind};
 use crate::postgres::{self, Postgres};
+use crate::server::ServerKind;
 use crate::{sqlite, typo};
 
 /// The environment variable that replaces `--store`.
@@ -48,9 +49,10 @@ impl Location {
         const EXPECTED: &str =
             "expected a file such as records.db, or a URL with postgres://, redis:// or rediss://";
 
-        if text.starts_with("postgres://") || text.starts_with("postgresql://") {
-            let server = Postgres::parse(text, folder)?;
-            return Ok(Self::Postgres(Box::new(server)));
+        if let Some(kind) = ServerKind::of_url(text) {
+            return Ok(match kind {
+                ServerKind::Postgres => Self::Postgres(Box::new(Postgres::parse(text, folder)?)),
+            });
         }
 
         if text.starts_with('~') {
@@ -80,10 +82,9 @@ impl Location {
     /// The limit that applies if the operator states none. Only a file's disk is known to have
     /// other uses.
     pub fn default_size_limit(&self) -> Option<u64> {
-        if let Self::File(path) = self {
-            Some(sqlite::default_size_limit(path))
-        } else {
-            None
+        match self {
+            Self::File(path) => Some(sqlite::default_size_limit(path)),
+            Self::Postgres(_) => None,
         }
     }
 

@@ -25,6 +25,7 @@ mod schema;
 mod sets;
 mod snippet;
 mod spellings;
+mod sql_servers;
 mod store_choice;
 mod store_options;
 mod try_limits;

@@ -7,7 +7,7 @@ use std::path::Path;
 use idempotency::config::{ConfigError, ConfigErrors, ConfigWarning};
 use idempotency_manifest::{InputError, Node};
 use idempotency_redis_client::RedisUrl;
-use idempotency_sql_store::Location;
+use idempotency_sql_store::{Location, ServerKind};
 use serde_json::{Map, Value, json};
 
 use crate::address::{is_redis, parse_for_envoy};
@@ -159,8 +159,9 @@ impl StoreSettings {
         } else if self.is_redis() {
             ("Redis, which has maxmemory", &["store_limit"])
         } else {
+            let server = self.urls.iter().find_map(|url| ServerKind::of_url(url));
             (
-                "PostgreSQL",
+                server.map_or("this store", ServerKind::name),
                 &["cluster", "sentinel", "redis_user", "redis_ca"],
             )
         };
@@ -240,7 +241,7 @@ fn parse_store(text: &str, folder: &Path) -> Result<String, String> {
     } else if is_redis(text) {
         let url = RedisUrl::parse(text).map_err(|why| format!("{EXPECTED}: {why}"))?;
         url.password().is_some()
-    } else if text.starts_with("postgres://") || text.starts_with("postgresql://") {
+    } else if ServerKind::of_url(text).is_some() {
         match Location::parse(text, folder).map_err(|error| error.message)? {
             Location::Postgres(server) => server.has_password(),
             Location::File(_) => return Err(EXPECTED.to_owned()),

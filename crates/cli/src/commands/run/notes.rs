@@ -31,10 +31,9 @@ pub fn store(started: &Started<'_>) -> (&'static str, String) {
         return ("embedded", line.to_owned());
     };
 
-    let (name, container) = if matches!(location, Location::File(_)) {
-        ("sqlite", "file")
-    } else {
-        ("postgres", "table")
+    let (name, container) = match location {
+        Location::File(_) => ("sqlite", "file"),
+        Location::Postgres(_) => ("postgres", "table"),
     };
     let age = if *is_new { "a new" } else { "an existing" };
     let limit = size_limit

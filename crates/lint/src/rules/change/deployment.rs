@@ -16,6 +16,13 @@ use idempotency_redis_client::RedisUrl;
 use super::{Change, Kind, Version};
 use crate::run_store::RunStoreChange;
 
+/// The SQL servers of the store service. The linter has no driver to ask, so `sql_servers.rs` in
+/// the tests of the command checks that none is missing.
+const SQL_SERVERS: [SqlServer; 1] = [SqlServer {
+    schemes: &["postgres", "postgresql"],
+    setting: "URL of PostgreSQL",
+}];
+
 /// How a filter is deployed. What the files don't show is empty.
 #[derive(Default)]
 pub struct Deployment {
@@ -25,8 +32,8 @@ pub struct Deployment {
     pub(super) redis: Option<Server>,
     /// The Redis that `protect` has noted for the commands on records.
     pub(super) noted_redis: Option<Server>,
-    /// The URL of the PostgreSQL behind the store service, without its scheme and options for TLS.
-    pub(super) postgres: Option<String>,
+    /// The SQL database behind the store service.
+    pub(super) database: Option<SqlDatabase>,
     /// How the store of `idempotency run` differs from that of the old version. Only the new
     /// version has it.
     pub(super) run_store: Option<RunStoreChange>,
@@ -59,6 +66,19 @@ pub(super) struct Server {
     pub addresses: BTreeSet<String>,
     pub database: i64,
     pub sentinel: Option<String>,
+}
+
+struct SqlServer {
+    schemes: &'static [&'static str],
+    setting: &'static str,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) struct SqlDatabase {
+    /// What a finding calls its URL.
+    pub setting: &'static str,
+    /// The URL without its scheme and its options for TLS.
+    location: String,
 }
 
 /// A route that chooses its rule, or switches the filter off.
@@ -94,7 +114,7 @@ impl Deployment {
         if let Some(redis) = config.redis() {
             deployment.endpoints = endpoints(manifest, &redis.cluster);
             if redis.service.is_some() {
-                (deployment.redis, deployment.postgres) =
+                (deployment.redis, deployment.database) =
                     store_behind_service(manifest, &redis.cluster);
             } else {
                 deployment.redis = redis_behind_link(manifest, &redis.cluster);
@@ -302,17 +322,20 @@ fn redis_behind_link(manifest: &Manifest, cluster: &str) -> Option<Server> {
     })
 }
 
-/// The Redis or the PostgreSQL that the store service has: as `protect` has noted it in `cluster`,
+/// The Redis or the SQL database that the store service has: as `protect` has noted it in `cluster`,
 /// or else as its containers are started.
-fn store_behind_service(manifest: &Manifest, cluster: &str) -> (Option<Server>, Option<String>) {
+fn store_behind_service(
+    manifest: &Manifest,
+    cluster: &str,
+) -> (Option<Server>, Option<SqlDatabase>) {
     let Some(settings) = Cluster::named(manifest, cluster).and_then(noted_settings) else {
         let words = words_of_service(manifest);
         let redis = redis_behind_service(&words);
-        return (redis, words.into_iter().find_map(postgres_location));
+        return (redis, words.into_iter().find_map(sql_database));
     };
 
     let mut urls = settings.list("store").iter().filter_map(Node::text);
-    (noted_redis(settings), urls.find_map(postgres_location))
+    (noted_redis(settings), urls.find_map(sql_database))
 }
 
 fn noted_settings(cluster: Cluster<'_>) -> Option<&Node> {
@@ -333,19 +356,22 @@ fn words_of_service(manifest: &Manifest) -> Vec<&str> {
         .collect()
 }
 
-/// The parts of a URL of PostgreSQL that may choose the table. `None` for any other word.
-fn postgres_location(word: &str) -> Option<String> {
+/// The parts of an SQL server's URL that may choose the table. `None` for any other word.
+fn sql_database(word: &str) -> Option<SqlDatabase> {
     let (scheme, rest) = word.trim_start_matches("--store=").split_once("://")?;
-    if !matches!(scheme, "postgres" | "postgresql") {
-        return None;
-    }
+    let server = SQL_SERVERS
+        .iter()
+        .find(|server| server.schemes.contains(&scheme))?;
 
     let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
     let options: Vec<&str> = query
         .split('&')
         .filter(|option| !option.starts_with("ssl"))
         .collect();
-    Some(format!("{address}?{}", options.join("&")))
+    Some(SqlDatabase {
+        setting: server.setting,
+        location: format!("{address}?{}", options.join("&")),
+    })
 }
 
 fn redis_behind_service(words: &[&str]) -> Option<Server> {

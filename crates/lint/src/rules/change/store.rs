@@ -258,9 +258,10 @@ fn redis_loss(
 
     let old_server = redis_server(old, before);
     let new_server = redis_server(new, after);
-    match (&old.deployment.postgres, &new.deployment.postgres) {
-        (Some(old_url), Some(new_url)) => {
-            return (old_url != new_url).then_some(Loss::unless_same_data("URL of PostgreSQL"));
+    match (&old.deployment.database, &new.deployment.database) {
+        (Some(old_database), Some(new_database)) => {
+            return (old_database != new_database)
+                .then_some(Loss::unless_same_data(new_database.setting));
         }
         (Some(_), None) if new_server.is_some() => return Some(Loss::certain("store")),
         (None, Some(_)) if old_server.is_some() => return Some(Loss::certain("store")),

@@ -8,6 +8,7 @@ use envoy_config::quotas::Quotas;
 use envoy_config::starter::{Memory, Preamble, RunSetting};
 use idempotency_insert::Survey;
 use idempotency_options::StoreOptions;
+use idempotency_sql_store::ServerKind;
 use serde_json::json;
 
 use super::section::{setting, unused_address};
@@ -31,7 +32,7 @@ pub struct Demand {
 enum Kind {
     Embedded,
     Redis,
-    Postgres,
+    Sql(ServerKind),
 }
 
 /// The top of the file, whose section `envoy` has only the settings of the store. Whether those fit
@@ -44,8 +45,8 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
     preamble.envoy.push(address);
     preamble.envoy.extend(access(args)?);
 
-    // Envoy can neither speak to PostgreSQL nor ask Sentinels.
-    if kind == Kind::Postgres || options.sentinel.is_some() {
+    // Envoy can neither speak to an SQL server nor ask Sentinels.
+    if matches!(kind, Kind::Sql(_)) || options.sentinel.is_some() {
         preamble.envoy.push(setting(
             "store_service",
             json!(unused_address(survey, SERVICE_PORT)),
@@ -69,7 +70,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
     match kind {
         Kind::Embedded => preamble.memory = Some(memory(demand)?),
         Kind::Redis => preamble.quotas = Some(quotas(demand)?),
-        Kind::Postgres => preamble.envoy.push(setting(
+        Kind::Sql(ServerKind::Postgres) => preamble.envoy.push(setting(
             "store_limit",
             json!(format!("{}MiB", quotas(demand)?.database_mebibytes())),
             "Beyond this size, new keys get 503. It is for one Envoy; `idempotency protect` says what it sustains.",
@@ -103,12 +104,8 @@ fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
         (None, lists) => redis_urls(lists),
     };
 
-    let is_postgres = |url: &String| url.to_ascii_lowercase().starts_with("postgres");
-    let kind = if urls.iter().any(is_postgres) {
-        Kind::Postgres
-    } else {
-        Kind::Redis
-    };
+    let server = urls.iter().find_map(|url| ServerKind::of_url(url));
+    let kind = server.map_or(Kind::Redis, Kind::Sql);
     let value = match urls.as_slice() {
         [url] => json!(url),
         several => json!(several),
