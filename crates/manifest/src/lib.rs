@@ -33,6 +33,7 @@ mod documents;
 mod dump;
 pub mod edit;
 mod error;
+mod field_types;
 mod file;
 mod filter;
 mod find;
@@ -59,6 +60,7 @@ mod written;
 mod yaml;
 
 pub use error::InputError;
+pub use field_types::{ENVOY_FIELDS, FieldRow, FieldType};
 pub use file::File;
 pub use filter::{Filter, Host};
 pub use find::{Chain, Manifest};

@@ -20,6 +20,8 @@ pub struct Node {
     /// Whether a value has the tag of another program, such as `!ENV`, which nothing here carries
     /// out.
     pub has_foreign_tag: bool,
+    /// What [`Self::to_json_for_ids`] returns for a value that was respelled for the checks only.
+    pub(crate) json_for_ids: Option<Box<serde_json::Value>>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -43,6 +45,7 @@ impl Node {
         value: Value::Null,
         unquoted: None,
         has_foreign_tag: false,
+        json_for_ids: None,
     };
 
     pub const fn span(&self) -> Span {
@@ -280,16 +283,28 @@ impl Node {
     }
 
     pub fn to_json(&self) -> serde_json::Value {
+        self.to_json_by(Self::to_json)
+    }
+
+    /// The spelling that the IDs of routes hash. It stays the same when the table of fields grows.
+    pub fn to_json_for_ids(&self) -> serde_json::Value {
+        match &self.json_for_ids {
+            Some(json) => json.as_ref().clone(),
+            None => self.to_json_by(Self::to_json_for_ids),
+        }
+    }
+
+    fn to_json_by(&self, child_to_json: fn(&Self) -> serde_json::Value) -> serde_json::Value {
         match &self.value {
             Value::Null => serde_json::Value::Null,
             Value::Bool(value) => json!(value),
             Value::Integer(number) => json!(number),
             Value::Float(number) => json!(number),
             Value::Text(text) => json!(text),
-            Value::List(items) => items.iter().map(Self::to_json).collect(),
+            Value::List(items) => items.iter().map(child_to_json).collect(),
             Value::Map(members) => members
                 .iter()
-                .map(|(name, node)| (name.clone(), node.to_json()))
+                .map(|(name, node)| (name.clone(), child_to_json(node)))
                 .collect(),
         }
     }

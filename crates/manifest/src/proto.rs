@@ -1,178 +1,20 @@
 //! Rewrites the other spellings that protobuf's JSON allows to the one of a `/config_dump`, which
 //! the checks know.
 //!
-//! The command has no descriptors of Envoy's messages. A check that reads another enum, boolean or
-//! list adds it here.
+//! It knows the type of a field from [`crate::field_types`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use idempotency::config::camel_case;
 
+use crate::field_types::mesh::{ENVOY_FILTER_ENUMS, ISTIO_PLUGIN_ENUMS};
+use crate::field_types::{ENVOY_FIELDS, FieldRow, FieldType, InIds, Member, USERS_KEY};
 use crate::keys::Keys;
 use crate::node::{Node, Value, spells_field};
 use crate::reading::{MERGE, Reader};
 use crate::syntax::Error;
-
-/// Fields with the names of their values, in the order of their numbers.
-type Enums = &'static [(&'static str, &'static [&'static str])];
-
-const ENVOY_ENUMS: Enums = &[
-    (
-        "append_action",
-        &[
-            "APPEND_IF_EXISTS_OR_ADD",
-            "ADD_IF_ABSENT",
-            "OVERWRITE_IF_EXISTS_OR_ADD",
-            "OVERWRITE_IF_EXISTS",
-        ],
-    ),
-    (
-        "enable_mode",
-        &["DISABLED", "REQUEST", "RESPONSE", "REQUEST_AND_RESPONSE"],
-    ),
-    (
-        "forward_client_cert_details",
-        &[
-            "SANITIZE",
-            "FORWARD_ONLY",
-            "APPEND_FORWARD",
-            "SANITIZE_SET",
-            "ALWAYS_FORWARD_ONLY",
-        ],
-    ),
-    (
-        "failure_policy",
-        &["UNSPECIFIED", "FAIL_RELOAD", "FAIL_CLOSED", "FAIL_OPEN"],
-    ),
-    (
-        "path_with_escaped_slashes_action",
-        &[
-            "IMPLEMENTATION_SPECIFIC_DEFAULT",
-            "KEEP_UNCHANGED",
-            "REJECT_REQUEST",
-            "UNESCAPE_AND_REDIRECT",
-            "UNESCAPE_AND_FORWARD",
-        ],
-    ),
-    (
-        "request_body_mode",
-        &[
-            "NONE",
-            "STREAMED",
-            "BUFFERED",
-            "BUFFERED_PARTIAL",
-            "FULL_DUPLEX_STREAMED",
-        ],
-    ),
-    ("require_tls", &["NONE", "EXTERNAL_ONLY", "ALL"]),
-    ("route_cache_action", &["DEFAULT", "CLEAR", "RETAIN"]),
-    ("traffic_direction", &["UNSPECIFIED", "INBOUND", "OUTBOUND"]),
-];
-
-const ISTIO_PLUGIN_ENUMS: Enums = &[
-    ("fail_strategy", &["FAIL_CLOSE", "FAIL_OPEN", "FAIL_RELOAD"]),
-    (
-        "mode",
-        &["UNDEFINED", "CLIENT", "SERVER", "CLIENT_AND_SERVER"],
-    ),
-    ("phase", &["UNSPECIFIED_PHASE", "AUTHN", "AUTHZ", "STATS"]),
-    ("type", &["UNSPECIFIED_PLUGIN_TYPE", "HTTP", "NETWORK"]),
-    ("value_from", &["INLINE", "HOST"]),
-];
-
-const ENVOY_FILTER_ENUMS: Enums = &[
-    (
-        "apply_to",
-        &[
-            "INVALID",
-            "LISTENER",
-            "FILTER_CHAIN",
-            "NETWORK_FILTER",
-            "HTTP_FILTER",
-            "ROUTE_CONFIGURATION",
-            "VIRTUAL_HOST",
-            "HTTP_ROUTE",
-            "CLUSTER",
-            "EXTENSION_CONFIG",
-            "BOOTSTRAP",
-            "LISTENER_FILTER",
-        ],
-    ),
-    (
-        "context",
-        &[
-            "ANY",
-            "SIDECAR_INBOUND",
-            "SIDECAR_OUTBOUND",
-            "GATEWAY",
-            "WAYPOINT",
-        ],
-    ),
-    (
-        "operation",
-        &[
-            "INVALID",
-            "MERGE",
-            "ADD",
-            "REMOVE",
-            "INSERT_BEFORE",
-            "INSERT_AFTER",
-            "INSERT_FIRST",
-            "REPLACE",
-        ],
-    ),
-];
-
-pub const BOOLEANS: &[&str] = &[
-    "allow_on_headers_stop_iteration",
-    "case_sensitive",
-    "clear_route_cache",
-    "default_value",
-    "disabled",
-    "fail_open",
-    "hedge_on_per_try_timeout",
-    "ignore_case",
-    "invert_match",
-    "is_optional",
-    "keep_matching",
-    "merge_slashes",
-    "nack_on_cache_miss",
-    "normalize_path",
-    "use_remote_address",
-];
-
-const LISTS: &[&str] = &[
-    "bootstrap_extensions",
-    "claim_to_headers",
-    "clusters",
-    "credentials",
-    "domains",
-    "early_header_mutation_extensions",
-    "endpoints",
-    "filter_chains",
-    "filters",
-    "headers",
-    "host_env_keys",
-    "http_filters",
-    "internal_only_headers",
-    "lb_endpoints",
-    "listener_filters",
-    "listeners",
-    "matchers",
-    "on_request_headers",
-    "query_parameters",
-    "request_headers_to_add",
-    "request_headers_to_remove",
-    "request_mirror_policies",
-    "request_mutations",
-    "resources",
-    "response_mutations",
-    "routes",
-    "upgrade_configs",
-    "upstream_http_filters",
-    "virtual_hosts",
-];
+use crate::template;
 
 /// Fields whose members have names of the user's choice, and are passed on as they are.
 const FREE_FORM: &[&str] = &[
@@ -203,7 +45,7 @@ pub fn normalize(document: &mut Node, reader: Reader) -> Result<(), Error> {
         is_policy: document.text_field("kind") == Some("EnvoyExtensionPolicy"),
         is_for_envoy: reader == Reader::Envoy,
     };
-    messages.normalize_message("", Keys::Fields, document)
+    messages.normalize_message("", "", Keys::Fields, document)
 }
 
 /// Normalizes each resource of a Kubernetes list.
@@ -223,7 +65,7 @@ fn normalize_items(list: &mut Node, reader: Reader) -> Result<(), Error> {
 /// The rules for normalizing the protobuf messages of one document.
 struct Messages {
     /// The enums of the resource's kind.
-    resource_enums: Enums,
+    resource_enums: &'static [FieldRow],
     /// The resource is an `EnvoyExtensionPolicy`, whose `config` is a plugin configuration.
     is_policy: bool,
     is_for_envoy: bool,
@@ -232,13 +74,22 @@ struct Messages {
 impl Messages {
     /// Normalizes `node`, the value of `field`, and everything below it. Drops null members, and
     /// leaves free-form values as they are. Other data of the user is respelled like a message,
-    /// since the IDs of routes are made of the result.
-    fn normalize_message(&self, field: &str, keys: Keys, node: &mut Node) -> Result<(), Error> {
+    /// since the IDs of routes are made of the result. `parent` is the node's name in the table of
+    /// fields, which an item has from its list.
+    fn normalize_message(
+        &self,
+        field: &str,
+        parent: &str,
+        keys: Keys,
+        node: &mut Node,
+    ) -> Result<(), Error> {
         if node.has_type("protobuf.Struct") || node.has_type("protobuf.Value") {
             return Ok(());
         }
 
         let patched_field = patched_field(field, node);
+        let extension_type = node.typed().map(|(name, _)| name.to_owned());
+        let is_typed_struct = node.has_type("TypedStruct");
 
         if let Value::Map(members) = &mut node.value {
             members.retain(|(_, member)| !member.is_null());
@@ -252,7 +103,7 @@ impl Messages {
         let Value::Map(members) = &mut node.value else {
             return node
                 .children_mut()
-                .try_for_each(|item| self.normalize_message("", keys, item));
+                .try_for_each(|item| self.normalize_message("", parent, keys, item));
         };
 
         // The keys of these maps are the user's own, and are not fields of a message.
@@ -280,14 +131,37 @@ impl Messages {
                 continue;
             }
 
-            if has_fields {
-                let field_name = match &patched_field {
-                    Some(patched) if name == "value" => patched.as_str(),
-                    Some(_) | None => name.as_str(),
-                };
-                self.respell(field_name, member);
+            let field_name = match &patched_field {
+                Some(patched) if name == "value" => patched.as_str(),
+                Some(_) | None => name.as_str(),
+            };
+            let as_parent = match &extension_type {
+                Some(wrapped_type) if is_typed_struct => wrapped_type.as_str(),
+                Some(_) | None if keys == Keys::Fields => name.as_str(),
+                Some(_) | None => USERS_KEY,
+            };
+            let in_table = Member {
+                parent: extension_type.as_deref().unwrap_or(parent),
+                name: field_name,
+                is_field: has_fields,
+            };
+
+            match self.respelling_row(in_table) {
+                Some(row) if row.in_ids == InIds::Respelled => {
+                    respell(row.field_type, member);
+                    self.normalize_message(name, as_parent, member_keys, member)?;
+                }
+                Some(row) if keys == Keys::Fields => {
+                    self.normalize_message(name, as_parent, member_keys, member)?;
+                    respell_for_checks(row.field_type, member);
+                }
+                Some(_) | None => {
+                    if has_fields && self.is_for_envoy {
+                        respell_duration(field_name, member);
+                    }
+                    self.normalize_message(name, as_parent, member_keys, member)?;
+                }
             }
-            self.normalize_message(name, member_keys, member)?;
         }
 
         Ok(())
@@ -300,25 +174,81 @@ impl Messages {
             || (self.is_policy && name == "config")
     }
 
-    /// Rewrites the value of a known enum, boolean, list or duration field to its usual spelling.
-    fn respell(&self, name: &str, node: &mut Node) {
-        let mut enums = ENVOY_ENUMS.iter().chain(self.resource_enums);
+    /// The first row that has the member, of those whose type has several spellings.
+    fn respelling_row(&self, member: Member<'_>) -> Option<&'static FieldRow> {
+        let mut rows = self.resource_enums.iter().chain(ENVOY_FIELDS);
 
-        if let Some((_, values)) = enums.find(|(field, _)| spells_field(name, field)) {
+        rows.find(|row| {
+            let is_respelled = match row.field_type {
+                FieldType::Boolean | FieldType::Enum(_) => true,
+                FieldType::List | FieldType::ListOfMaps | FieldType::ListOfTexts => {
+                    self.is_for_envoy
+                }
+                FieldType::Map
+                | FieldType::MapOrList
+                | FieldType::Text
+                | FieldType::Duration
+                | FieldType::Number => false,
+            };
+            is_respelled && member.is_among(row.names)
+        })
+    }
+}
+
+/// Rewrites an enum, a boolean or a list to its usual spelling.
+fn respell(field_type: FieldType, node: &mut Node) {
+    match field_type {
+        FieldType::Enum(values) => {
             if let Some(value) = enum_value(node, values) {
                 node.value = Value::Text(value.to_owned());
             }
-        } else if is_among(name, BOOLEANS) {
+        }
+        FieldType::Boolean => {
             if let Some(value) = boolean(node.unwrapped()) {
                 node.value = Value::Bool(value);
             }
-        } else if self.is_for_envoy && is_among(name, LISTS) {
-            *node = into_flat_list(std::mem::replace(node, Node::NULL));
-        } else if self.is_for_envoy
-            && let Some(seconds) = duration_seconds(name, node)
-        {
-            node.value = Value::Text(format!("{seconds}s"));
         }
+        FieldType::List | FieldType::ListOfMaps | FieldType::ListOfTexts => {
+            *node = into_flat_list(std::mem::replace(node, Node::NULL));
+        }
+        FieldType::Map
+        | FieldType::MapOrList
+        | FieldType::Text
+        | FieldType::Duration
+        | FieldType::Number => {}
+    }
+}
+
+/// Like [`respell`], but the IDs of routes keep the value as it is written. A template's variable
+/// stays in its place, since it also decides whether an ID has a checksum.
+fn respell_for_checks(field_type: FieldType, node: &mut Node) {
+    let is_variable = node.text().is_some_and(template::has_variable);
+    if is_flat_list(node) || is_variable || has_foreign_tag(node) {
+        return;
+    }
+
+    let written = node.to_json_for_ids();
+    respell(field_type, node);
+    node.json_for_ids = Some(Box::new(written));
+}
+
+fn is_flat_list(node: &Node) -> bool {
+    let Value::List(items) = &node.value else {
+        return false;
+    };
+
+    !items
+        .iter()
+        .any(|item| matches!(item.value, Value::List(_) | Value::Null))
+}
+
+fn has_foreign_tag(node: &Node) -> bool {
+    node.has_foreign_tag || node.children().any(has_foreign_tag)
+}
+
+fn respell_duration(name: &str, node: &mut Node) {
+    if let Some(seconds) = duration_seconds(name, node) {
+        node.value = Value::Text(format!("{seconds}s"));
     }
 }
 
@@ -403,8 +333,7 @@ fn into_flat_list(node: Node) -> Node {
         value_line,
         last_line,
         value: Value::List(items),
-        unquoted: None,
-        has_foreign_tag: false,
+        ..Node::NULL
     }
 }
 

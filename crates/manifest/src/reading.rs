@@ -107,6 +107,7 @@ impl Reading {
             value,
             unquoted,
             has_foreign_tag,
+            json_for_ids: None,
         })
     }
 

@@ -5,10 +5,9 @@
 //! variable counts wherever it stands, unless [`fields`] knows that the place is harmless.
 
 mod fields;
-mod mesh_fields;
-mod shapes;
 
 use self::fields::Shape;
+use crate::field_types::USERS_KEY;
 use crate::keys::Keys;
 use crate::node::{Node, Value, spells_field};
 use crate::placed::join;
@@ -24,9 +23,6 @@ const MESH_KINDS: [&str; 6] = [
     "HTTPRoute",
     "VirtualService",
 ];
-
-/// Stands for a parent whose name the user has chosen.
-const USERS_KEY: &str = "*";
 
 /// A value that may be anything. Its text may be a secret.
 #[derive(Debug, Clone)]

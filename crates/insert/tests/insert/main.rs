@@ -15,6 +15,7 @@ mod harness;
 mod metrics;
 mod pinning;
 mod retries;
+mod spellings;
 mod target_changes;
 mod unreadable;
 mod user_keys;

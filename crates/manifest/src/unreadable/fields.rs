@@ -1,13 +1,12 @@
 //! Which fields may have any value, and which shapes the checks expect of the others.
 //!
-//! A name in these tables stands for that field at any depth. `parent.name` stands for it in one
-//! parent, `.name` at the top of a document, and `parent.*` for each member of that parent.
+//! The names here are in the notation of [`crate::field_types`].
 
-use super::shapes::Shapes;
-use super::{Field, mesh_fields};
+use super::Field;
+use crate::field_types::mesh::MESH_FIELDS;
+use crate::field_types::{ENVOY_FIELDS, FieldRow, FieldType, Member};
 use crate::keys::Keys;
-use crate::node::{Node, Value, spells_field};
-use crate::proto;
+use crate::node::{Node, Value};
 
 /// Nothing in these fields sends a request again, or takes it past the filter.
 #[rustfmt::skip]
@@ -43,66 +42,6 @@ const HARMLESS: &[&str] = &[
     "response_headers_to_remove",
 ];
 
-#[rustfmt::skip]
-const MAPS: &[&str] = &[
-    "static_resources", "dynamic_resources", "default_filter_chain", "typed_config",
-    "route_config", "rds", "route", "match", "retry_policy", "hedge_policy", "weighted_clusters",
-    "internal_redirect_policy", "string_match", "safe_regex", "routes.metadata", "filter_metadata",
-    "typed_per_filter_config", "typed_per_filter_config.*", "typed_extension_protocol_options",
-    "typed_extension_protocol_options.*", "explicit_http_config", "http_protocol_options",
-    "http2_protocol_options", "common_http_protocol_options", "request_headers_to_add.header",
-    "request_mutations.append", "append.header", "default_source_code", "providers.*", "requires",
-    "http_service", "filter_metadata.*",
-];
-
-#[rustfmt::skip]
-const LISTS_OF_MAPS: &[&str] = &[
-    "static_resources.listeners", "static_resources.clusters", "weighted_clusters.clusters",
-    ".resources", "filter_chains", "filters", "listener_filters", "http_filters",
-    "upstream_http_filters", "upgrade_configs", "early_header_mutation_extensions",
-    "virtual_hosts", "routes", "match.headers", "request_mirror_policies",
-    "request_headers_to_add", "mutations", "request_mutations", "providers", "claim_to_headers",
-    "typed_config.rules",
-];
-
-#[rustfmt::skip]
-const TEXTS: &[&str] = &[
-    "@type", "type_url", ".header_prefix", "filters.name", "http_filters.name", "clusters.name",
-    "route.cluster", "request_mirror_policies.cluster", "cluster_header", "retry_on",
-    "match.prefix", "match.path", "path_separated_prefix", "safe_regex.regex", "headers.name",
-    "string_match.exact", "string_match.prefix", "prefix_rewrite", "header.key", "header.value",
-    "append_action", "request_mutations.remove", "inline_string", "inline_code", "header_name",
-    "claim_name", "provider_name", "path_with_escaped_slashes_action", "idempotency.rule",
-    "idempotency_execution.execution", "idempotency_execution.route_id",
-];
-
-const LISTS_OF_TEXTS: &[&str] = &[
-    "virtual_hosts.domains",
-    "internal_only_headers",
-    "request_headers_to_remove",
-];
-const DURATIONS: &[&str] = &[
-    "route.timeout",
-    "idle_timeout",
-    "per_try_timeout",
-    "stream_idle_timeout",
-];
-const NUMBERS: &[&str] = &[
-    "initial_stream_window_size",
-    "per_connection_buffer_limit_bytes",
-    "request_body_buffer_limit",
-];
-
-const ENVOY_SHAPES: Shapes = Shapes {
-    maps: MAPS,
-    lists_of_maps: LISTS_OF_MAPS,
-    texts: TEXTS,
-    lists_of_texts: LISTS_OF_TEXTS,
-    booleans: proto::BOOLEANS,
-    durations: DURATIONS,
-    numbers: NUMBERS,
-};
-
 /// The headers with these beginnings steer Envoy or the filter.
 const STEERING_HEADERS: [&str; 4] = [":", "host", "x-envoy-", "x-idempotency-"];
 
@@ -117,6 +56,18 @@ pub enum Shape {
 }
 
 impl Shape {
+    /// The shape of a field's value, or of each of its items.
+    const fn of(field_type: FieldType) -> Option<Self> {
+        match field_type {
+            FieldType::Boolean => Some(Self::Boolean),
+            FieldType::Map | FieldType::MapOrList | FieldType::ListOfMaps => Some(Self::Map),
+            FieldType::Text | FieldType::ListOfTexts => Some(Self::Text),
+            FieldType::Duration => Some(Self::Duration),
+            FieldType::Number => Some(Self::Number),
+            FieldType::Enum(_) | FieldType::List => None,
+        }
+    }
+
     pub fn fits(self, node: &Node) -> bool {
         let fits = match self {
             Self::Map => node.is_map() || node.is_empty_list(),
@@ -164,22 +115,20 @@ impl Field<'_> {
             return Some(Shape::TextOrNumber);
         }
 
-        let shapes = self.shapes();
-        [
-            (shapes.booleans, Shape::Boolean),
-            (shapes.maps, Shape::Map),
-            (shapes.lists_of_maps, Shape::Map),
-            (shapes.texts, Shape::Text),
-            (shapes.lists_of_texts, Shape::Text),
-            (shapes.durations, Shape::Duration),
-            (shapes.numbers, Shape::Number),
-        ]
-        .into_iter()
-        .find_map(|(names, shape)| self.is_among(names).then_some(shape))
+        self.table()
+            .iter()
+            .find_map(|row| Shape::of(row.field_type).filter(|_| self.is_among(row.names)))
     }
 
+    /// Whether its [shape](Self::shape) is that of its items.
     pub(super) fn is_list(self) -> bool {
-        self.is_among(self.shapes().lists_of_maps) || self.is_among(self.shapes().lists_of_texts)
+        self.table().iter().any(|row| {
+            let has_items = matches!(
+                row.field_type,
+                FieldType::ListOfMaps | FieldType::ListOfTexts | FieldType::MapOrList
+            );
+            has_items && self.is_among(row.names)
+        })
     }
 
     /// Whether a mesh puts its value into Envoy's configuration.
@@ -199,11 +148,11 @@ impl Field<'_> {
         self.is_among(&["cluster", "clusters.name"])
     }
 
-    const fn shapes(self) -> &'static Shapes {
+    const fn table(self) -> &'static [FieldRow] {
         if self.is_of_mesh {
-            &mesh_fields::SHAPES
+            MESH_FIELDS
         } else {
-            &ENVOY_SHAPES
+            ENVOY_FIELDS
         }
     }
 
@@ -227,25 +176,11 @@ impl Field<'_> {
     }
 
     fn is_among(self, entries: &[&str]) -> bool {
-        let of_name = self.name.bytes().next();
-        let of_parent = self.parent.bytes().next().or(Some(b'.'));
-
-        for entry in entries {
-            // Most entries end here, and each member of a file meets them all.
-            let first = entry.as_bytes().first().copied();
-            if (first == of_name || first == of_parent) && self.is(entry) {
-                return true;
-            }
-        }
-        false
-    }
-
-    fn is(self, entry: &str) -> bool {
-        let has_name = |name| self.among == Keys::Fields && spells_field(self.name, name);
-        let Some((parent, name)) = entry.split_once('.') else {
-            return has_name(entry);
+        let member = Member {
+            parent: self.parent,
+            name: self.name,
+            is_field: self.among == Keys::Fields,
         };
-
-        spells_field(self.parent, parent) && (name == "*" || has_name(name))
+        member.is_among(entries)
     }
 }

@@ -2,7 +2,7 @@
 
 use idempotency_manifest::Node;
 
-use super::{Cluster, Field, RouteAction, is_variant};
+use super::{Cluster, Field, RouteAction};
 
 const DEFAULT_LIMIT: u64 = 1024;
 
@@ -34,7 +34,5 @@ impl Cluster<'_> {
 }
 
 fn is_high(parent: &Node) -> bool {
-    parent
-        .get("priority")
-        .is_some_and(|priority| is_variant(priority, "HIGH", 1))
+    parent.text_field("priority") == Some("HIGH")
 }

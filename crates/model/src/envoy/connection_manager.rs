@@ -146,7 +146,13 @@ impl<'m> ConnectionManager<'m> {
         let extensions = self.0.manager.list(Self::EARLY_MUTATIONS);
         let lists = find_all(extensions, |node| node.get("mutations"));
 
-        lists.into_iter().flat_map(Node::items).collect()
+        // The filter of the same type has a map of this name, so a single mutation is no list yet.
+        let mut mutations = Vec::new();
+        for list in lists {
+            mutations.extend(list.items());
+            mutations.extend(list.is_map().then_some(list));
+        }
+        mutations
     }
 
     /// The line of an early mutation that sets or removes this header.

@@ -82,10 +82,11 @@ struct Place<'m> {
 impl<'m> RouteIds<'m> {
     /// `filters_behind` are those that will follow the idempotency filter, with the router.
     pub fn new(manager: ConnectionManager<'m>, filters_behind: &[HttpFilter<'_>]) -> Self {
-        let settings = MANAGER_SETTINGS.map(|name| manager.node().get(name).map(Node::to_json));
+        let settings =
+            MANAGER_SETTINGS.map(|name| manager.node().get(name).map(Node::to_json_for_ids));
         let filters: Vec<Value> = filters_behind
             .iter()
-            .map(|filter| filter.node().to_json())
+            .map(|filter| filter.node().to_json_for_ids())
             .collect();
 
         Self {
@@ -107,7 +108,7 @@ impl<'m> RouteIds<'m> {
 
     /// The ID of all the manager's routes, or of the source from which it gets them.
     pub fn of_table(&self) -> String {
-        let source = self.manager.route_source().map(Node::to_json);
+        let source = self.manager.route_source().map(Node::to_json_for_ids);
 
         format!("{TABLE_PREFIX}{}", hash(json!([self.common_hash, source])))
     }
@@ -197,14 +198,15 @@ impl<'m> ConnectionManager<'m> {
 impl Place<'_> {
     /// Its hash is in the names of execution listeners and of their statistics, so it must stay.
     fn to_json(&self) -> Value {
-        let spell = |node: Option<&Node>| canonical(&node.map(Node::to_json).unwrap_or_default());
+        let spell =
+            |node: Option<&Node>| canonical(&node.map(Node::to_json_for_ids).unwrap_or_default());
 
         let mut parts = vec![
             spell(self.listener),
             json!(self.is_default_chain),
             spell(self.chain_match),
         ];
-        parts.extend(self.chain_name.map(Node::to_json));
+        parts.extend(self.chain_name.map(Node::to_json_for_ids));
         Value::Array(parts)
     }
 }
@@ -215,7 +217,7 @@ fn own_settings(node: &Node) -> Value {
         return node.items().iter().map(own_settings).collect();
     }
     if node.members().is_empty() {
-        return node.to_json();
+        return node.to_json_for_ids();
     }
 
     let mut settings = Map::new();
@@ -223,7 +225,7 @@ fn own_settings(node: &Node) -> Value {
         if is_among(name, &HOLDERS_OF_LIMITS) {
             settings.insert(camel_case(name), own_settings(value));
         } else if !is_among(name, &LOWER_LEVELS) && !is_among(name, &WEIGHTS_AND_TIME_LIMITS) {
-            settings.insert(camel_case(name), value.to_json());
+            settings.insert(camel_case(name), value.to_json_for_ids());
         }
     }
 

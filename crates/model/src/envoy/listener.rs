@@ -5,7 +5,7 @@ use idempotency_manifest::{Manifest, Node, Placed, Span};
 use super::address::Address;
 use super::redis::{self, RedisProxy};
 use super::stats_name::canonical_stats_name;
-use super::{BUFFER, Field, find_all, is_variant, text_with_span, typed_config};
+use super::{BUFFER, Field, find_all, text_with_span, typed_config};
 
 /// How much of a request Envoy buffers by default.
 const DEFAULT_BUFFER_BYTES: u64 = 1024 * 1024;
@@ -135,14 +135,13 @@ impl<'m> Listener<'m> {
     }
 
     pub fn is_outbound(self) -> bool {
-        let direction = self.0.node.get("traffic_direction");
-        direction.is_some_and(|direction| is_variant(direction, "OUTBOUND", 2))
+        self.0.node.text_field("traffic_direction") == Some("OUTBOUND")
     }
 
     pub fn has_direction(self) -> bool {
         let direction = self.0.node.get("traffic_direction");
         direction.is_some_and(|direction| {
-            !direction.is_null() && !is_variant(direction, "UNSPECIFIED", 0)
+            !direction.is_null() && direction.text() != Some("UNSPECIFIED")
         })
     }
 

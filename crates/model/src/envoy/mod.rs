@@ -212,13 +212,6 @@ pub(crate) fn is_on(setting: &Node) -> bool {
     !(value.is_null() || value == false || value.as_array().is_some_and(Vec::is_empty))
 }
 
-/// Whether a value of an enum is this one, by its name or its number.
-fn is_variant(value: &Node, name: &str, number: u64) -> bool {
-    let text = value.text().unwrap_or_default();
-
-    text.eq_ignore_ascii_case(name) || value.integer() == Some(number)
-}
-
 /// The type and the fields of an extension's configuration.
 fn typed_config(extension: &Node) -> Option<(&str, &Node)> {
     extension.get("typed_config")?.typed()

@@ -43,8 +43,7 @@ impl<'m> OverloadManager<'m> {
         actions
             .filter_map(typed_config)
             .flat_map(|(_, action)| action.list("timer_scale_factors"))
-            .filter_map(|factor| factor.get("timer"))
-            .any(|timer| super::is_variant(timer, "HTTP_DOWNSTREAM_STREAM_IDLE", 2))
+            .any(|factor| factor.text_field("timer") == Some("HTTP_DOWNSTREAM_STREAM_IDLE"))
     }
 
     pub fn limits_connections(self) -> bool {
