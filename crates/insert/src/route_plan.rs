@@ -378,7 +378,7 @@ impl<'m> Planner<'m> {
             .detachment
             .is_some_and(|detachment| !detachment.is_repeated())
             && !self.execute_timeouts(visited).is_empty();
-        let has_safe_part = retries.policy.is_some_and(|policy| {
+        let has_safe_part = retries.policy().is_some_and(|policy| {
             policy.allows_retries() && !safe_part_of(policy.retry_on().value).is_empty()
         });
 

@@ -11,7 +11,7 @@ use envoy_config::{buffer_limit, route_timeout};
 use idempotency::config::{Config, Mode, SAFE_METHODS, shown};
 use idempotency_manifest::Span;
 use idempotency_manifest::edit::Part;
-use idempotency_model::envoy::{RouteLevel, SAFE_RETRIES};
+use idempotency_model::envoy::{RETRY_FIELDS, RouteLevel, SAFE_RETRIES};
 use idempotency_model::paths::route_table::RoutePosition;
 use serde_json::json;
 
@@ -224,8 +224,8 @@ impl Routes {
         for fault in faults {
             let (name, value) = match fault {
                 Fault::Retries(_) => (RETRY_POLICY, plan.no_retries()),
-                Fault::Hedging => ("hedge_policy", NO_HEDGING),
-                Fault::Mirrors => ("request_mirror_policies", NO_MIRRORS),
+                Fault::Hedging => (RETRY_FIELDS.hedging, NO_HEDGING),
+                Fault::Mirrors => (RETRY_FIELDS.mirrors, NO_MIRRORS),
                 Fault::SmallBuffer => {
                     copy.remove("per_request_buffer_limit_bytes");
                     copy.set(

@@ -4,17 +4,20 @@
 //! claimed requests to the new execution listener.
 
 use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::{TRY_LIMITS, safe_part_of};
+use idempotency_model::envoy::{RETRY_FIELDS, RetryFields, TRY_LIMITS, safe_part_of};
 
-pub const RETRY_POLICY: &str = "retry_policy";
+pub const RETRY_POLICY: &str = RETRY_FIELDS.policy;
 pub const NO_RETRIES: &str = "{ num_retries: 0 }";
-/// They ignore the conditions for retries.
-const COPYING: [&str; 2] = ["hedge_policy", "request_mirror_policies"];
 
 /// Removes all that a route could inherit from the copy of its virtual host or its table.
 pub fn remove_policies(level: &mut Part) {
-    level.remove(RETRY_POLICY);
-    for name in COPYING {
+    let RetryFields {
+        policy,
+        hedging,
+        mirrors,
+    } = RETRY_FIELDS;
+
+    for name in [policy, hedging, mirrors] {
         level.remove(name);
     }
 }

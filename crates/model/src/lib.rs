@@ -15,6 +15,7 @@ pub mod gateway;
 pub mod istio;
 pub mod kubernetes;
 pub mod meaning;
+pub mod mesh_retries;
 pub mod paths;
 pub mod reach;
 pub mod rewrite;

@@ -11,13 +11,9 @@ use super::cluster::Cluster;
 use super::connection_manager::ConnectionManager;
 use super::find_all;
 use super::listener::Listener;
+use super::route::may_choose_any_cluster;
 
-/// With these, a request or a connection chooses its cluster.
-const CHOOSING_FIELDS: [&str; 3] = [
-    "cluster_header",
-    "cluster_specifier_plugin",
-    "inline_cluster_specifier_plugin",
-];
+/// With this, a connection chooses its cluster.
 const CHOOSING_FILTER_STATE: &str = "envoy.tcp_proxy.cluster";
 
 /// A host of a cluster in a running Envoy, after DNS and EDS.
@@ -136,9 +132,7 @@ fn names_any(node: &Node, clusters: &BTreeSet<&str>) -> bool {
 }
 
 fn chooses_cluster(node: &Node) -> bool {
-    CHOOSING_FIELDS
-        .iter()
-        .any(|field| node.get(field).is_some())
+    may_choose_any_cluster(node)
         || node.has_type(".SniCluster")
         || node.text() == Some(CHOOSING_FILTER_STATE)
 }

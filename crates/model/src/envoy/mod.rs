@@ -66,6 +66,7 @@ mod overload;
 pub mod path_rewrite;
 mod pinning;
 mod redis;
+mod retry_fields;
 mod retry_guard;
 mod retry_verdict;
 mod route;
@@ -99,6 +100,7 @@ pub use self::matcher::{
 pub use self::module::{ModuleLocation, ModuleSettings};
 pub use self::overload::OverloadManager;
 pub use self::redis::{DataSource, RedisProxy};
+pub use self::retry_fields::{RETRY_FIELDS, RetryFields};
 pub use self::retry_guard::names_retry_header;
 pub use self::retry_guard::{Guard, RetryControl};
 pub(crate) use self::retry_guard::{RETRY_HEADER_WORDS, has_single_attempt_mark};

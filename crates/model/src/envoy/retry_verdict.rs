@@ -6,9 +6,10 @@
 use idempotency::config::{Config, Mode};
 use idempotency_manifest::Span;
 
+use super::retry_fields::RetryFields;
 use super::retry_guard::RetryControl;
 use super::route::{Levels, RetryPolicy, Route, RouteLevel, SAFE_RETRIES};
-use super::route_retries::{Copies, GuardGap, RetryHeader, RetryHeaderKind, RouteRetries};
+use super::route_retries::{GuardGap, RetryHeader, RetryHeaderKind, RetrySettings, RouteRetries};
 
 /// What is meant to stop the retries of a claimed request on one route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,7 +95,7 @@ impl<'m> RouteRetries<'m> {
         let is_stopped = mechanism != Mechanism::None && gap.is_none();
 
         // No mechanism stops a copy.
-        let mut risks = Risk::of_copies(self.copies);
+        let mut risks = Risk::of_copies(self.settings);
         if !is_stopped {
             risks.extend(self.risks_of_retries(config));
         }
@@ -108,7 +109,7 @@ impl<'m> RouteRetries<'m> {
 
     fn risks_of_retries(&self, config: &Config) -> Vec<Risk<'m>> {
         if self.conditions().is_empty() {
-            let is_unreadable = self.policy.is_some_and(RetryPolicy::is_unreadable);
+            let is_unreadable = self.policy().is_some_and(RetryPolicy::is_unreadable);
             return Vec::from_iter(is_unreadable.then_some(Risk::UnreadablePolicy));
         }
 
@@ -117,7 +118,7 @@ impl<'m> RouteRetries<'m> {
             risks.extend(Risk::of_conditions(policy, config));
         }
         // The policy's limits also apply if the conditions come from a header.
-        risks.extend(self.policy.into_iter().flat_map(Risk::of_try_limits));
+        risks.extend(self.policy().into_iter().flat_map(Risk::of_try_limits));
         for header in &self.headers {
             risks.extend(Risk::of_header(*header, config));
         }
@@ -130,10 +131,10 @@ impl<'m> Risk<'m> {
     /// Lists the risks of the settings that a patch merges into routes. The first of the `levels`
     /// that has a setting decides.
     pub fn of_patch(levels: &[RouteLevel<'m>], config: &Config) -> Vec<Self> {
-        let policy = levels.iter().find_map(|level| level.retry_policy());
+        let settings = RetrySettings::of(levels);
 
-        let mut risks = Self::of_policy(policy, config);
-        risks.extend(Self::of_copies(Copies::of(levels)));
+        let mut risks = Self::of_policy(settings.policy, config);
+        risks.extend(Self::of_copies(settings));
         risks
     }
 
@@ -194,9 +195,15 @@ impl<'m> Risk<'m> {
         })
     }
 
-    fn of_copies(copies: Copies) -> Vec<Self> {
-        let mut risks = Vec::from_iter(copies.hedging.map(Self::HedgePolicy));
-        risks.extend(copies.mirrors.map(Self::Mirrors));
+    fn of_copies(settings: RetrySettings<'m>) -> Vec<Self> {
+        let RetryFields {
+            policy: _,
+            hedging,
+            mirrors,
+        } = settings;
+
+        let mut risks = Vec::from_iter(hedging.map(Self::HedgePolicy));
+        risks.extend(mirrors.map(Self::Mirrors));
         risks
     }
 }

@@ -6,6 +6,7 @@ use idempotency::http::retry_guard;
 use idempotency_manifest::{Node, Span};
 
 use super::path_rewrite::PathRewrite;
+use super::retry_fields::RETRY_FIELDS;
 use super::route_condition::RouteCondition;
 use super::{Field, VERDICT, enabled_settings, find_all, text_with_span};
 
@@ -40,12 +41,18 @@ const HEADER_CHANGES: [&str; 4] = [
     "response_headers_to_remove",
 ];
 /// Settings by which a request chooses among clusters.
-const CLUSTER_CHOICES: [&str; 4] = [
-    "cluster_header",
-    "header_name",
-    "cluster_specifier_plugin",
-    "inline_cluster_specifier_plugin",
+const CLUSTER_CHOICES: [(&str, Among); 4] = [
+    ("cluster_header", Among::AllClusters),
+    ("header_name", Among::WeightedClusters),
+    ("cluster_specifier_plugin", Among::AllClusters),
+    ("inline_cluster_specifier_plugin", Among::AllClusters),
 ];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Among {
+    AllClusters,
+    WeightedClusters,
+}
 
 /// A route, its virtual host and its table: the first with a setting decides.
 pub type Levels<'m> = [&'m Node; 3];
@@ -254,6 +261,17 @@ impl<'m> VirtualHost<'m> {
     }
 }
 
+fn cluster_choices(node: &Node) -> Vec<(&'static str, Span)> {
+    enabled_settings(node, &CLUSTER_CHOICES.map(|(name, _)| name))
+}
+
+/// Whether the node has a setting by which a request may choose a cluster that no route names.
+pub(super) fn may_choose_any_cluster(node: &Node) -> bool {
+    CLUSTER_CHOICES
+        .iter()
+        .any(|(name, among)| *among == Among::AllClusters && node.get(name).is_some())
+}
+
 /// Whether a mirror policy is fixed at 0% of the requests, with no runtime key to raise that.
 fn mirrors_nothing(mirror: &Node) -> bool {
     let numerator = mirror.at(&["runtime_fraction", "default_value", "numerator"]);
@@ -428,9 +446,7 @@ impl<'m> RouteAction<'m> {
 
     /// The settings by which a request chooses among the weighted clusters.
     pub fn weighted_choices(self) -> Vec<(&'static str, Span)> {
-        self.weighted()
-            .map(|weighted| enabled_settings(weighted, &CLUSTER_CHOICES))
-            .unwrap_or_default()
+        self.weighted().map(cluster_choices).unwrap_or_default()
     }
 
     /// The header whose value chooses among the weighted clusters.
@@ -473,7 +489,7 @@ impl<'m> Destination<'m> {
 
     /// The settings by which a request chooses its cluster.
     pub fn cluster_choices(self) -> Vec<(&'static str, Span)> {
-        enabled_settings(self.node, &CLUSTER_CHOICES)
+        cluster_choices(self.node)
     }
 }
 
@@ -492,11 +508,11 @@ impl<'m> RouteLevel<'m> {
     }
 
     pub fn retry_policy(self) -> Option<RetryPolicy<'m>> {
-        self.0.get("retry_policy").map(RetryPolicy)
+        self.0.get(RETRY_FIELDS.policy).map(RetryPolicy)
     }
 
     pub fn hedge_policy(self) -> Option<HedgePolicy<'m>> {
-        self.0.get("hedge_policy").map(HedgePolicy)
+        self.0.get(RETRY_FIELDS.hedging).map(HedgePolicy)
     }
 
     /// Finds the line of the mirror policies in effect; `None` if nothing is mirrored. The first
@@ -505,7 +521,7 @@ impl<'m> RouteLevel<'m> {
     pub fn mirrors_span(levels: &[Self]) -> Option<Span> {
         let mirrors = levels
             .iter()
-            .filter_map(|level| level.0.get("request_mirror_policies"))
+            .filter_map(|level| level.0.get(RETRY_FIELDS.mirrors))
             .find(|mirrors| !mirrors.items().is_empty())?;
         if mirrors.items().iter().all(mirrors_nothing) {
             return None;
@@ -566,7 +582,7 @@ impl<'m> RetryPolicy<'m> {
             && matcher.text_field("name") == Some(":method")
             && matcher
                 .get("present_match")
-                .is_some_and(|is_present| is_present.to_json() == false)
+                .is_some_and(|is_present| is_present.to_json().as_bool() == Some(false))
             && !matcher.flag("invert_match")
     }
 

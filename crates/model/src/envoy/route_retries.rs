@@ -6,6 +6,7 @@ use idempotency_manifest::{Manifest, Node, Span};
 
 use super::cluster::Cluster;
 use super::http_filter::HttpFilter;
+use super::retry_fields::RetryFields;
 use super::retry_guard::is_guarded;
 use super::route::{Levels, RetryPolicy, Route, RouteLevel, SAFE_RETRIES};
 use super::{find_all, text_with_span};
@@ -23,11 +24,10 @@ pub const RATE_LIMITED: &str = "envoy-ratelimited";
 /// The retries of a forwarding route.
 #[derive(Debug)]
 pub struct RouteRetries<'m> {
-    /// The policy of the route, or else that of its virtual host.
-    pub policy: Option<RetryPolicy<'m>>,
+    /// Those of the route, or else of its virtual host.
+    pub(super) settings: RetrySettings<'m>,
     /// The headers that the route, or a filter, adds for the router.
     pub headers: Vec<RetryHeader<'m>>,
-    pub(super) copies: Copies,
     has_header_prefix: bool,
     /// `None` if the files don't show them all.
     clusters: Option<Vec<Cluster<'m>>>,
@@ -35,12 +35,8 @@ pub struct RouteRetries<'m> {
     connecting_clusters: Option<Vec<Cluster<'m>>>,
 }
 
-/// The settings that copy a request while its first try still runs.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Copies {
-    pub hedging: Option<Span>,
-    pub mirrors: Option<Span>,
-}
+/// The policy of a route, and the lines of the settings that copy its requests.
+pub(super) type RetrySettings<'m> = RetryFields<Option<RetryPolicy<'m>>, Option<Span>>;
 
 /// A header such as `x-envoy-retry-on`.
 #[derive(Debug, Clone, Copy)]
@@ -120,13 +116,17 @@ impl<'m> RouteRetries<'m> {
         });
 
         Some(Self {
-            policy: policy_levels.iter().find_map(|level| level.retry_policy()),
+            settings: RetrySettings::of(&policy_levels),
             headers: retry_headers(manifest, &header_levels, filters),
-            copies: Copies::of(&policy_levels),
             has_header_prefix: manifest.header_prefix.is_some(),
             clusters,
             connecting_clusters,
         })
+    }
+
+    /// The policy of the route, or else that of its virtual host.
+    pub const fn policy(&self) -> Option<RetryPolicy<'m>> {
+        self.settings.policy
     }
 
     /// Lists the retry conditions from the route's policy and from headers, but not from clusters.
@@ -146,14 +146,14 @@ impl<'m> RouteRetries<'m> {
     /// A policy with `num_retries: 0` counts only if a header can raise that number.
     pub(super) fn active_policy(&self) -> Option<RetryPolicy<'m>> {
         let has_count_header = self.header(RetryHeaderKind::MaxRetries).is_some();
-        self.policy
+        self.policy()
             .filter(|policy| policy.allows_retries() || has_count_header)
     }
 
     /// Whether the route's policy rules out every retry, even one that a header asks for. It
     /// doesn't if a cluster has a policy, which replaces the route's.
     fn is_switched_off(&self) -> bool {
-        self.policy.is_some_and(RetryPolicy::matches_no_request) && !self.has_cluster_policy()
+        self.policy().is_some_and(RetryPolicy::matches_no_request) && !self.has_cluster_policy()
     }
 
     pub fn has_cluster_policy(&self) -> bool {
@@ -169,7 +169,7 @@ impl<'m> RouteRetries<'m> {
 
     /// Whether the route's own policy, or a header, can end a try that is executing.
     pub fn limits_tries(&self) -> bool {
-        self.policy.is_some_and(RetryPolicy::limits_tries)
+        self.policy().is_some_and(RetryPolicy::limits_tries)
             || self.header(RetryHeaderKind::PerTryTimeout).is_some()
     }
 
@@ -222,14 +222,20 @@ impl<'m> RouteRetries<'m> {
 
     /// Finds a setting that ends or copies an attempt, whatever the conditions for retries are.
     pub(super) fn copying_gap(&self) -> Option<GuardGap> {
-        if self.copies.hedging.is_some() || self.header(RetryHeaderKind::Hedging).is_some() {
+        let RetryFields {
+            policy: _,
+            hedging,
+            mirrors,
+        } = self.settings;
+
+        if hedging.is_some() || self.header(RetryHeaderKind::Hedging).is_some() {
             return Some(GuardGap::Hedging);
         }
         if self.limits_tries() || self.cluster_policies().any(RetryPolicy::limits_tries) {
             return Some(GuardGap::PerTryTimeout);
         }
 
-        self.copies.mirrors.map(|_| GuardGap::Mirrors)
+        mirrors.map(|_| GuardGap::Mirrors)
     }
 
     /// Classifies how the route retries a refused HTTP/2 stream. Clusters that speak only HTTP/1
@@ -280,15 +286,16 @@ impl<'m> RouteRetries<'m> {
     }
 }
 
-impl Copies {
+impl<'m> RetrySettings<'m> {
     /// The first of the `levels` that has a setting decides.
-    pub(super) fn of(levels: &[RouteLevel<'_>]) -> Self {
+    pub(super) fn of(levels: &[RouteLevel<'m>]) -> Self {
         let hedging = match levels.iter().find_map(|level| level.hedge_policy()) {
             Some(policy) if policy.sends_copies() => Some(policy.span()),
             Some(_) | None => None,
         };
 
         Self {
+            policy: levels.iter().find_map(|level| level.retry_policy()),
             hedging,
             mirrors: RouteLevel::mirrors_span(levels),
         }

@@ -1,0 +1,21 @@
+//! The fields of a route that send a request again.
+//!
+//! Code that must know them all builds or destructures a [`RetryFields`], without `..`. So the
+//! compiler leads a new field to each such place.
+
+/// Something about each field.
+#[derive(Debug, Clone, Copy)]
+pub struct RetryFields<Policy, Copies> {
+    /// It sends a request again after a try has ended.
+    pub policy: Policy,
+    /// This and the next copy a request while its first try runs, whatever the policy says.
+    pub hedging: Copies,
+    pub mirrors: Copies,
+}
+
+/// Their names in a route's action, a virtual host or a table.
+pub const RETRY_FIELDS: RetryFields<&str, &str> = RetryFields {
+    policy: "retry_policy",
+    hedging: "hedge_policy",
+    mirrors: "request_mirror_policies",
+};
