@@ -20,6 +20,7 @@ mod detached_gateway;
 mod documents;
 mod execute_else;
 mod execution;
+mod field_types;
 mod files;
 mod gateway_guard;
 mod harness;
