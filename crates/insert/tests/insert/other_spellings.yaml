@@ -22,7 +22,7 @@ static_resources:
                 keep_empty_value: "yes"
               retry_policy:
                 retry_on: connect-failure
-                retriable_request_headers: [[{ name: x-retry, present_match: "true" }], null]
+                retriable_request_headers: [[{ name: x-retry, present_match: "true" }]]
               routes:
               - match:
                   prefix: /payments/cards

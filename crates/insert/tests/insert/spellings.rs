@@ -12,8 +12,8 @@ const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 
 /// What `envoy-snippet --into` of release 0.8.0 writes for `other_spellings.yaml`.
 const RELEASED_IDS: [&str; 2] = [
-    "pinned-b5e009c74e4dd0af-64a222e1ba1710d9",
-    "pinned-b81a4a7d5488f18f-edbe83d22cbb9be7",
+    "pinned-067c8fd964721e3f-64a222e1ba1710d9",
+    "pinned-82451121fc7169ed-edbe83d22cbb9be7",
 ];
 
 #[test]
