@@ -33,9 +33,13 @@ fn a_shown_line_must_be_printed_whole_and_in_its_order() {
     let printed = "HTTP/1.1 201 Created\r\ndate: today\r\n\r\nruns:   12\n";
     assert_eq!(first_missing("HTTP/1.1 201 …\n…\nruns: 12", printed), None);
 
-    // A part of a line doesn't count, nor does a line that comes too early, or one that is used up.
+    // The beginning of a line doesn't match the line.
     assert_eq!(first_missing("runs: 1", printed), Some("runs: 1"));
+
+    // `date` was printed before `runs`, not after it.
     assert_eq!(first_missing("runs: 12\ndate: …", printed), Some("date: …"));
+
+    // A line that was printed once matches only one shown line.
     assert_eq!(
         first_missing("runs: 12\nruns: 12", printed),
         Some("runs: 12")

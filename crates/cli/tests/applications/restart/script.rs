@@ -57,7 +57,7 @@ async fn a_failed_restart_ends_the_pause() {
 async fn a_signal_ends_the_pause() {
     let site = Site::behind_run().await;
 
-    // A terminal sends these to the script and to its command.
+    // These signals go to the script and to its command, as from a terminal.
     for number in [libc::SIGINT, libc::SIGQUIT, libc::SIGHUP] {
         let mut terminal = site.begin_restart().await;
         terminal.signal_all(number);
@@ -66,7 +66,7 @@ async fn a_signal_ends_the_pause() {
         site.assert_payments_pass().await;
     }
 
-    // These reach only the script, whose command goes on.
+    // These signals go only to the script, as from `kill`. Its command keeps running.
     for number in [libc::SIGTERM, libc::SIGHUP, libc::SIGUSR1] {
         let mut terminal = site.begin_restart().await;
         terminal.signal_shell(number);
@@ -99,17 +99,19 @@ async fn after_sigkill_the_pages_command_ends_the_pause() {
     killed.signal_all(libc::SIGKILL);
     killed.exit_code().await;
 
-    // The pause could be another restart's, so the next one leaves it alone.
+    // SIGKILL has left Envoy paused. A new call can't tell that from a restart that still runs, so
+    // it fails, keeps the pause, and suggests `--resume`.
     let mut next = site.call(RESTART);
     assert_eq!(next.exit_code().await, Some(1));
     assert!(next.screen().contains("--resume"), "{}", next.screen());
     assert!(site.front.is_paused().await);
 
-    // With another cluster's name, it must not look like a success.
+    // `--resume` for the wrong cluster fails, and says that `payments` is still paused.
     let mut mistaken = site.call("--cluster shop --resume");
     assert_eq!(mistaken.exit_code().await, Some(1));
     assert!(mistaken.screen().contains("still pauses payments"));
 
+    // The page's command names the right cluster.
     let resume = page::command_for("resume", &site.front);
     Terminal::run(&resume, &mut site.shop).await;
 
@@ -132,7 +134,8 @@ async fn nothing_is_restarted_unless_every_envoy_has_paused() {
     layers.unwrap().push(later_layer);
     let overridden = Front::own_envoy(&overridden).await;
 
-    // Each call also names the Envoy of `run`, which could be paused.
+    // Each call names the Envoy of `run`, for which a pause works. The first row misspells its
+    // cluster, and each other row adds a second Envoy that can't be paused.
     let also = |admin| format!("--admin 'http://{admin}'");
     for (options, message) in [
         ("--cluster paymnets".to_owned(), "no cluster paymnets"),
@@ -152,7 +155,8 @@ async fn it_pauses_each_envoy_and_waits_for_the_payments_of_each() {
     let both = format!("--admin 'http://{}'", second.admin());
     let running = begin_held(&second, &site.shop, payment).await;
 
-    // Five seconds outlast the four for which the script waits for a request without a claim.
+    // The payment on the second Envoy is held, so the script gives up at its timeout. That is 5 s,
+    // because the script waits up to 4 s for any request, and longer only for one with a claim.
     let impatient = format!("{both} --timeout 5 {RESTART}");
     site.assert_fails(&impatient, 1, "requests still run").await;
     assert!(!second.is_paused().await);
@@ -185,6 +189,7 @@ async fn a_pause_for_systemd_goes_on_past_an_envoy_that_is_down() {
     assert_eq!(pause.exit_code().await, Some(1));
     assert!(site.front.is_paused().await);
 
+    // `--resume` fails too for the Envoy that is down, but ends the pause of the other.
     let mut resume = Terminal::open(&format!("restart-service {admins} --resume"));
     assert_eq!(resume.exit_code().await, Some(1));
     site.assert_payments_pass().await;
@@ -229,6 +234,7 @@ async fn a_gauge_that_is_hidden_is_not_taken_for_zero() {
     let mut site = Site { front, shop };
     let running = begin_held(&site.front, &site.shop, payment).await;
 
+    // The payment is held, so the script must wait until its timeout, although `in_flight` is hidden.
     let mut impatient = site.call(&format!("--cluster shop --timeout 5 {RESTART}"));
     assert_eq!(impatient.exit_code().await, Some(1));
     assert!(impatient.screen().contains("requests still run"));
@@ -261,6 +267,7 @@ async fn a_wrong_command_line_gets_the_usage() {
     }
 }
 
+/// An Envoy with the filter, `front`, and the service behind it, `shop`.
 struct Site {
     front: Front,
     shop: Shop,
