@@ -2,7 +2,9 @@
 //!
 //! The rule covers the paths below `/api/`, and each application counts the payments that it runs.
 //! The caller is the subject of a token, or Django's session. The "keys" in the names of the tests
-//! are those that verify the tokens. `claims.rs` has the checks that the tests share.
+//! are those that verify the tokens. Two shared checks come from `claims.rs`:
+//! `a_payment_runs_once_across_a_refresh` retries a payment with a renewed token, and
+//! `serves_its_clients` sends other kinds of requests, such as uploads.
 
 use testkit::{PATIENCE, Redis, poll_until, unique_key};
 
@@ -51,26 +53,35 @@ async fn django_works_with_its_admin_login_and_sessions() {
 
     let alice = Session::log_in(&site, "alice").await;
     let bob = Session::log_in(&site, "bob").await;
+
+    assert_the_session_is_the_caller(&site, &django, &alice, &bob).await;
+    serves_its_clients(&site, ("cookie", &alice.cookies)).await;
+}
+
+async fn assert_the_session_is_the_caller(
+    site: &Site<'_>,
+    django: &Application,
+    alice: &Session,
+    bob: &Session,
+) {
     let key = unique_key();
 
-    let first = alice.check_out(&site, &key, "theme=light").await;
+    let first = alice.check_out(site, &key, "theme=light").await;
     assert_eq!(first.json()["user"], "alice");
 
     // Another cookie beside the session's doesn't make another caller.
     assert_eq!(
-        alice.check_out(&site, &key, "theme=dark").await.text,
+        alice.check_out(site, &key, "theme=dark").await.text,
         first.text
     );
     assert_eq!(django.runs("payments").await, 1);
 
     // Bob's session is another caller, for whom the same key is new.
     assert_eq!(
-        bob.check_out(&site, &key, "theme=light").await.json()["user"],
+        bob.check_out(site, &key, "theme=light").await.json()["user"],
         "bob"
     );
     assert_eq!(django.runs("payments").await, 2);
-
-    serves_its_clients(&site, ("cookie", &alice.cookies)).await;
 }
 
 /// `instance` is the member of a refusal that names its record.
@@ -96,7 +107,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
     a_payment_runs_once_across_a_refresh(&site, &issuer).await;
 
     // With `?held`, Django counts the payment and then doesn't answer.
-    let (key, before) = (unique_key(), django.runs("payments").await);
+    let (key, runs_before) = (unique_key(), django.runs("payments").await);
     let pay = || {
         Answer::to(
             payment(site.post("/api/payments?held"), &key)
@@ -105,12 +116,15 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
     };
 
     pay().await.expect(504);
+
+    // Retries get 409 while the record is in flight, and 424 once the execution has timed out.
     let refusal = poll_until(PATIENCE, "the claim ends", async || {
         Some(pay().await).filter(|answer| answer.status != 409)
     })
     .await;
     let problem = refusal.expect(424).json();
-    // nginx's ids have 32 digits, and Envoy's have hyphens.
+
+    // The refusal has nginx's request id, of 32 hex digits. One from Envoy would have 36 characters.
     assert_eq!(
         problem["request_id"].as_str().unwrap().len(),
         32,
@@ -126,7 +140,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
         "--yes",
     ]);
     pay().await.expect(201);
-    assert_eq!(django.runs("payments").await, before + 1);
+    assert_eq!(django.runs("payments").await, runs_before + 1);
 }
 
 /// `jwks` is the path or the URL of the issuer's key set.
@@ -174,7 +188,8 @@ impl Session {
             )
         };
 
-        // Django compares the origin with the scheme and the host that reach it.
+        // Django's CSRF check refuses the origin `http://…`. This shows that Django learns, through
+        // nginx and `run`, that the browser has used HTTPS.
         submit(&site.nginx.url.replace("https:", "http:"))
             .await
             .expect(403);

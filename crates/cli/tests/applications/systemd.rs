@@ -16,38 +16,58 @@ use crate::drain::{ENVOY_END, Held, begin_stop};
 
 #[test]
 fn the_unit_is_valid_and_hardened() {
-    let (unit, folder) = (unit(), tempfile::tempdir().unwrap());
+    let unit = unit();
 
-    // Returns whether `systemd-analyze` accepts this text of the unit, and its complaints.
-    let analyze = |arguments: &[&str], text: &str| {
-        let file = folder.path().join("idempotency.service");
-        std::fs::write(&file, text).unwrap();
-        let output = Command::new("systemd-analyze")
-            .args(arguments)
-            .arg(&file)
-            .output()
-            .expect("systemd-analyze");
-        (
-            output.status.success(),
-            String::from_utf8(output.stderr).unwrap(),
-        )
-    };
+    assert_is_valid(&unit);
+    assert_is_hardened(&unit);
+}
 
-    // The unit is valid, and a misspelt setting shows that the check reads it.
+/// Returns whether `systemd-analyze` accepts this text of the unit, and its complaints.
+fn analyze(arguments: &[&str], text: &str) -> (bool, String) {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("idempotency.service");
+    std::fs::write(&file, text).unwrap();
+
+    let output = Command::new("systemd-analyze")
+        .args(arguments)
+        .arg(&file)
+        .output()
+        .expect("systemd-analyze");
+    (
+        output.status.success(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
+}
+
+fn assert_is_valid(unit: &str) {
     let verify = ["verify", "--man=no"];
-    assert_eq!(analyze(&verify, &unit), (true, String::new()));
-    let (_, complaints) = analyze(&verify, &replaced(&unit, &[("KillMode", "KillMood")]));
-    assert!(complaints.contains("KillMood"));
+    assert_eq!(analyze(&verify, unit), (true, String::new()));
 
-    // The exposure is at most 2 on a scale up to 10. Without two of its settings, the unit fails.
+    // A misspelt setting shows that `systemd-analyze` does read the unit.
+    let (_, complaints) = analyze(&verify, &replaced(unit, &[("KillMode", "KillMood")]));
+    assert!(complaints.contains("KillMood"));
+}
+
+fn assert_is_hardened(unit: &str) {
+    // systemd rates a unit's exposure from 0 to 100, and fails if it is above the threshold.
     let security = ["security", "--offline=true", "--threshold=20"];
-    assert_eq!(analyze(&security, &unit), (true, String::new()));
-    let weakened = replaced(&unit, &[("DynamicUser=yes", ""), ("SystemCallFilter", "#")]);
+    assert_eq!(analyze(&security, unit), (true, String::new()));
+
+    // Without two of its settings, the unit is above the threshold.
+    let weakened = replaced(unit, &[("DynamicUser=yes", ""), ("SystemCallFilter", "#")]);
     let (is_accepted, _) = analyze(&security, &weakened);
     assert!(!is_accepted);
+}
 
+#[test]
+fn the_unit_allows_memory_that_is_written_and_then_executed() {
     // Envoy compiles the filter to machine code, in memory that it writes and then executes.
-    assert_eq!(values(&unit, "MemoryDenyWriteExecute"), ["no"]);
+    assert_eq!(values(&unit(), "MemoryDenyWriteExecute"), ["no"]);
+}
+
+#[test]
+fn the_unit_starts_after_the_stores_and_the_service() {
+    let unit = unit();
 
     // At a reboot, systemd stops units in reverse order, so the filter ends before these do.
     let after: Vec<_> = values(&unit, "After")
@@ -72,43 +92,33 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     );
     let root = folder.path();
     let unit = install(root);
-    let (upstream, listen) = (format!("http://{}", origin.addr()), port.addr().to_string());
-
-    let (_, after_flag) = unit.split_once("--store ").unwrap();
-    let store = after_flag.lines().next().unwrap();
-    // The service may write nowhere else.
-    assert!(
-        Path::new(store).starts_with(root.join("state").join(values(&unit, "StateDirectory")[0]))
-    );
-
-    run(command(
-        &root.join("etc"),
-        &["init", "--upstream", &upstream, "--listen", &listen],
-    )
-    .args(["--store", store]));
+    write_configuration(root, &unit, &origin, &port);
 
     let mut service = Running::spawn(exec_start(&unit)).await;
 
     // `run` has one entry in the unit's runtime folder, and removes it at its end.
-    let files = || {
+    let runtime_entries = || {
         std::fs::read_dir(root.join("run/idempotency"))
             .unwrap()
             .count()
     };
-    assert_eq!(files(), 1);
+    assert_eq!(runtime_entries(), 1);
 
-    // Stop it during a payment. With `mixed`, systemd too sends SIGTERM to `run` alone.
+    // The test sends SIGTERM during a payment, to `run` and not to its Envoy. systemd does the same
+    // under `KillMode=mixed`.
     let request = Request::payment(unique_key());
     let held = Held::begin(&origin, port.addr(), &request).await;
     assert_eq!(values(&unit, "KillMode"), ["mixed"]);
     let drain = begin_stop(&mut service).await;
+
+    // systemd must wait longer than the seconds that `run` takes for the drain and for Envoy to end.
     assert!(
         values(&unit, "TimeoutStopSec")[0].parse::<u64>().unwrap() > drain + ENVOY_END,
         "{drain}"
     );
 
     let first = held.finish().await;
-    assert_eq!((service.exit_code().await, files()), (Some(0), 0));
+    assert_eq!((service.exit_code().await, runtime_entries()), (Some(0), 0));
 
     // The payment that ended during the stop is replayed after a restart.
     let _restarted = Running::spawn(exec_start(&unit)).await;
@@ -119,6 +129,25 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
             .replays(&first)
     );
     assert_eq!(origin.requests().len(), 1);
+}
+
+/// Runs `init` for the unit's configuration folder, with the `--store` that the unit's text names.
+fn write_configuration(root: &Path, unit: &str, origin: &Origin, port: &Port) {
+    let (upstream, listen) = (format!("http://{}", origin.addr()), port.addr().to_string());
+
+    let (_, after_flag) = unit.split_once("--store ").unwrap();
+    let store = after_flag.lines().next().unwrap();
+
+    // The sandbox lets the service keep files only in its `StateDirectory`.
+    assert!(
+        Path::new(store).starts_with(root.join("state").join(values(unit, "StateDirectory")[0]))
+    );
+
+    run(command(
+        &root.join("etc"),
+        &["init", "--upstream", &upstream, "--listen", &listen],
+    )
+    .args(["--store", store]));
 }
 
 /// Returns the shipped unit, with the command that Cargo has built.
@@ -177,7 +206,7 @@ fn exec_start(unit: &str) -> Command {
             .iter()
             .map(|pair| pair.split_once('=').unwrap()),
     );
-    // If `run` overlooks that Envoy, it must fail and not download one.
+    // With this invalid index, `run` can't download an Envoy, and must find the one from `install`.
     command.env("PIP_INDEX_URL", "no URL");
     command
 }

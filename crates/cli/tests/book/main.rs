@@ -1,4 +1,7 @@
-//! Follows the examples of the book's pages as a reader does. docs/dev/book.md describes the marks that name the steps.
+//! Runs the commands on the book's pages, and compares their output with what each page shows.
+//!
+//! A *mark* is an annotation in a page that makes a code block a step of its test.
+//! docs/dev/book.md describes the marks.
 
 #![allow(
     clippy::disallowed_names,
@@ -56,20 +59,30 @@ pages! {
 
 #[test]
 fn each_guide_and_each_page_with_marks_is_followed() {
-    // The guides are the links in the part "Guides" of the table of contents.
+    for page in guides().into_iter().chain(pages_with_marks()) {
+        assert!(PAGES.contains(&page.as_str()), "{page} is not in the list");
+    }
+}
+
+/// Returns the pages to which the part "Guides" of the table of contents links.
+fn guides() -> Vec<String> {
     let contents = read("docs/SUMMARY.md");
     let part = contents
         .split("\n# ")
         .find(|part| part.starts_with("Guides"))
         .unwrap();
-    let guides = part
-        .split("](")
+
+    // A link is `[TITLE](PATH)`.
+    part.split("](")
         .skip(1)
-        .map(|link| format!("docs/{}", link.split_once(')').unwrap().0));
-    let pages = files("docs", "md")
+        .map(|link| format!("docs/{}", link.split_once(')').unwrap().0))
+        .collect()
+}
+
+fn pages_with_marks() -> Vec<String> {
+    files("docs", "md")
         .into_iter()
-        .map(|page| page.display().to_string());
-    for page in guides.chain(pages.filter(|page| !steps::steps(page, &[]).is_empty())) {
-        assert!(PAGES.contains(&page.as_str()), "{page} is not in the list");
-    }
+        .map(|page| page.display().to_string())
+        .filter(|page| !steps::steps(page, &[]).is_empty())
+        .collect()
 }

@@ -10,7 +10,7 @@ use testkit::*;
 
 use crate::browser::Browser;
 use crate::looks;
-use crate::shop::{Shop, charge, page, record_page, redis_key};
+use crate::shop::{Failure, Shop, charge, page, record_page, redis_key};
 
 /// Markup that breaks out of an attribute and a text area. It has no space, so it is a valid
 /// request id, and a line can't break in it.
@@ -18,29 +18,25 @@ const MARKUP: &str =
     r#""'></textarea><script>ran=1</script><img/src=x/onerror=ran=1><i/id=planted>&lt;"#;
 
 /// Returns one long word: the label and the markup, padded with the wide letter W to this length.
+/// The tests choose lengths that are far wider than a phone's screen.
 pub fn hostile(label: &str, length: usize) -> String {
     format!("{:W<length$}", [label, MARKUP].concat())
 }
 
+/// The scenarios share one browser and one console.
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_texts_are_shown_as_text_and_fit_a_phone() {
     let (mut shop, browser) = tokio::join!(Shop::start(), Browser::start());
     let console = shop.console(&[]);
-    signing_in(&console, &browser).await;
-    from_a_service(&shop, &console, &browser).await;
-    from_a_client_and_an_operator(&shop, &console, &browser).await;
-
-    shop.redis.kill();
-    browser.open(&page(&console, "/")).await;
-    browser
-        .assert_shows(".notice", "Redis is not available")
-        .await;
-    looks::check(&browser, "redis-down").await;
+    the_console_asks_for_its_token(&console, &browser).await;
+    a_hostile_response_is_inert(&shop, &console, &browser).await;
+    a_hostile_record_and_its_resolution_are_inert(&shop, &console, &browser).await;
+    the_overview_says_that_redis_is_down(&mut shop, &console, &browser).await;
     a_planted_script_is_blocked_and_logged(&browser).await;
 }
 
 /// Without the token in its address, the console asks for it.
-async fn signing_in(console: &Console, browser: &Browser) {
+async fn the_console_asks_for_its_token(console: &Console, browser: &Browser) {
     browser.open(&page(console, "/")).await;
     looks::check(browser, "sign-in").await;
     browser.wait_for("input:focus").await;
@@ -54,7 +50,7 @@ async fn signing_in(console: &Console, browser: &Browser) {
 }
 
 /// A stored response has a hostile header and body. The operator then forgets its record.
-async fn from_a_service(shop: &Shop, console: &Console, browser: &Browser) {
+async fn a_hostile_response_is_inert(shop: &Shop, console: &Console, browser: &Browser) {
     let (header, body) = (
         hostile("header", 300),
         format!("\n</pre>{}\n\u{202e}reversed", hostile("body", 600)),
@@ -87,19 +83,23 @@ async fn from_a_service(shop: &Shop, console: &Console, browser: &Browser) {
 
 /// A failed record has a hostile request id, trace id and rule. The operator resolves it with
 /// hostile input.
-async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: &Browser) {
+async fn a_hostile_record_and_its_resolution_are_inert(
+    shop: &Shop,
+    console: &Console,
+    browser: &Browser,
+) {
     let (id, trace, rule) = (
         hostile("id", 128),
         hostile("trace", 128),
         hostile("rule", 200),
     );
-    let request = new_payment("/payments/declined")
-        .1
-        .header("x-request-id", &id);
+    let (_, payment) = new_payment("/payments/declined");
+    let request = payment.header("x-request-id", &id);
     let failure = shop.fail(request.header("x-b3-traceid", &trace)).await;
     shop.fail(charge("/payments/reset")).await;
-    // Only another program can write such a rule name. The longest reason and the greatest age make
-    // the row as wide as it gets.
+
+    // The filter refuses such a rule name, so the test writes it into Redis. The longest reason and
+    // a creation in 1970 make the record's row as wide as it can be.
     let widest = [
         ("rule", rule.as_str()),
         ("reason", "intermediary"),
@@ -117,8 +117,18 @@ async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: 
     browser.wait_for_final("#matches a").await;
     assert_inert(browser, "hostile-search", &[&id, &rule]).await;
 
-    // A form with a wrong status comes back with all that was entered.
     browser.click("#matches a").await;
+    resolve_with_hostile_input(shop, browser, &failure, &[&id, &trace, &rule]).await;
+}
+
+/// Starts on the page of the failed record, which shows the hostile `record_texts`.
+async fn resolve_with_hostile_input(
+    shop: &Shop,
+    browser: &Browser,
+    failure: &Failure,
+    record_texts: &[&str],
+) {
+    // The first try has markup as its status, so the form comes back with all that was entered.
     let (by, note) = (hostile("by", 100), hostile("note", 300));
     let (header, body) = (
         format!("x-note: {}", hostile("header", 300)),
@@ -139,9 +149,9 @@ async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: 
     {
         assert_eq!(browser.text(field).await, entered);
     }
-    assert_inert(browser, "hostile-form", &[&id, &trace, &rule]).await;
+    assert_inert(browser, "hostile-form", record_texts).await;
 
-    // The tab key selects the text of a field, so this replaces it.
+    // The second try replaces the status with a valid one.
     browser.fill(&[("#status", "201")]).await;
     browser.click("#resolve").await;
     browser.wait_for("#confirm").await;
@@ -162,7 +172,21 @@ async fn from_a_client_and_an_operator(shop: &Shop, console: &Console, browser: 
     );
 }
 
-/// Without this, a log that reports nothing would pass all other checks.
+async fn the_overview_says_that_redis_is_down(
+    shop: &mut Shop,
+    console: &Console,
+    browser: &Browser,
+) {
+    shop.redis.kill();
+    browser.open(&page(console, "/")).await;
+    browser
+        .assert_shows(".notice", "Redis is not available")
+        .await;
+    looks::check(browser, "redis-down").await;
+}
+
+/// The other scenarios expect an empty log of the browser. This one adds a script to the page on
+/// purpose, to show that the Content Security Policy blocks it and that the log reports that.
 async fn a_planted_script_is_blocked_and_logged(browser: &Browser) {
     browser
         .run("document.body.insertAdjacentHTML('beforeend', '<img src=/icon.svg onload=ran=1>')")

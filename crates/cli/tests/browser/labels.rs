@@ -4,13 +4,15 @@
 //! and searches. The shop's service hangs up on `/reset`. `assert_inert` checks that a page shows
 //! the given texts as text, and takes a screenshot with the given name.
 
+use testkit::console::Console;
 use testkit::*;
 
 use crate::browser::Browser;
 use crate::hostile::{assert_inert, hostile};
 use crate::looks;
-use crate::shop::{Shop, charge, page};
+use crate::shop::{Failure, Shop, charge, page};
 
+/// The checks share one browser and one Envoy, and look at the same three failed records.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
     let (shop, browser) = tokio::join!(Shop::start(), Browser::start());
@@ -22,7 +24,7 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
 
     // Three payments fail: one with a 500, and two by a reset, with hostile order numbers.
     let long_order = hostile("order", 400);
-    let wanted = shop
+    let ledger_failure = shop
         .fail(charge("/payments/busy").header("x-order", "100482"))
         .await;
     let resets = [
@@ -32,23 +34,44 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
             .await,
     ];
 
-    // The overview escapes the mark that reverses text, and shows the start of the long number.
+    the_overview_shows_hostile_order_numbers_as_text(&console, &browser, &long_order).await;
+    a_search_finds_the_order_number(&browser, &ledger_failure).await;
+    a_records_page_has_the_whole_order_number(&console, &browser, &resets[1], &long_order).await;
+    select_the_two_resets(&console, &browser).await;
+    release_the_selected_records(&browser).await;
+
+    // The retries of the released payments run, and the third payment stays blocked.
+    for (failure, executions) in [(&resets[0], 2), (&resets[1], 2), (&ledger_failure, 1)] {
+        shop.send(&failure.request).await;
+        assert_eq!(shop.executions(&failure.request), executions);
+    }
+}
+
+/// U+202E would reverse the text behind it, so the page shows it as an escape. Of a long order
+/// number, the overview shows only the start.
+async fn the_overview_shows_hostile_order_numbers_as_text(
+    console: &Console,
+    browser: &Browser,
+    long_order: &str,
+) {
     browser.open(console.url()).await;
     browser.wait_for_final("#unknown a").await;
     assert_inert(
-        &browser,
+        browser,
         "labels-overview",
         &["A-17\\u{202e}81", &long_order[..120]],
     )
     .await;
+}
 
-    // A search for the order number finds its record, and both pages have its facts.
+/// Both the list of results and the record's page show the facts of the payment that failed with 500.
+async fn a_search_finds_the_order_number(browser: &Browser, ledger_failure: &Failure) {
     browser.fill(&[("#q", "100482")]).await;
     browser.enter().await;
     browser
-        .wait_for_final(&format!("#listed #record-{}", wanted.digits))
+        .wait_for_final(&format!("#listed #record-{}", ledger_failure.digits))
         .await;
-    let key = wanted.request.value("idempotency-key").unwrap();
+    let key = ledger_failure.request.value("idempotency-key").unwrap();
     let facts = [
         "500",
         "/payments/busy",
@@ -56,45 +79,51 @@ async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
         "100482",
         "the ledger is locked",
     ];
-    assert_inert(&browser, "labels-search", &facts).await;
+    assert_inert(browser, "labels-search", &facts).await;
     browser.click("#listed a").await;
     browser.wait_for("#request").await;
-    assert_inert(&browser, "labels-record", &facts).await;
+    assert_inert(browser, "labels-record", &facts).await;
+}
 
-    // A record's own page has the whole of a long label.
+async fn a_records_page_has_the_whole_order_number(
+    console: &Console,
+    browser: &Browser,
+    failure: &Failure,
+    long_order: &str,
+) {
     browser
-        .open(&page(&console, &format!("/records/{}", resets[1].digits)))
+        .open(&page(console, &format!("/records/{}", failure.digits)))
         .await;
-    assert_inert(&browser, "labels-hostile", &[&long_order]).await;
+    assert_inert(browser, "labels-hostile", &[long_order]).await;
+}
 
-    // Filter by the reason, where the key R chooses the reset, and tick all that is left.
-    browser.open(&page(&console, "/")).await;
+async fn select_the_two_resets(console: &Console, browser: &Browser) {
+    browser.open(&page(console, "/")).await;
     browser.tab_to("#reason").await;
+    // Typing R in the list of reasons selects the reset.
     browser.press(&['r']).await;
     browser.click("#apply-filter").await;
     browser.wait_for_final("#listed a").await;
     browser.click("#choose-all").await;
-    // The ticks survive when the list is replaced, as it is while the console reads the store.
+
+    // A refresh replaces a list that has changed, which the appended text brings about. The two
+    // records must stay selected.
     browser
         .run("document.getElementById('matches').append('outdated'); return refresh()")
         .await;
     assert_eq!(browser.count("input:checked").await, 2);
+}
 
+async fn release_the_selected_records(browser: &Browser) {
     browser.click("#release-chosen").await;
     browser
         .fill(&[("#by", "Ada"), ("#note", "neither has reached the service")])
         .await;
-    looks::check(&browser, "release-several").await;
+    looks::check(browser, "release-several").await;
     browser.click("#confirm").await;
     browser.wait_for("#released").await;
-    assert_inert(&browser, "released-several", &["Released 2 of 2 records"]).await;
+    assert_inert(browser, "released-several", &["Released 2 of 2 records"]).await;
     browser.click("#to-decisions").await;
     browser.wait_for("#decisions").await;
-    assert_inert(&browser, "decisions", &["released by Ada", "A-17"]).await;
-
-    // The retries of the released payments run, and the third payment stays blocked.
-    for (failure, executions) in [(&resets[0], 2), (&resets[1], 2), (&wanted, 1)] {
-        shop.send(&failure.request).await;
-        assert_eq!(shop.executions(&failure.request), executions);
-    }
+    assert_inert(browser, "decisions", &["released by Ada", "A-17"]).await;
 }

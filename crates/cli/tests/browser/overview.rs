@@ -8,6 +8,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use testkit::console::Console;
 use testkit::*;
 use tokio::io::{AsyncReadExt as _, copy};
 use tokio::net::TcpStream;
@@ -16,7 +17,8 @@ use crate::browser::Browser;
 use crate::looks;
 use crate::shop::{Shop, charge, redis_key};
 
-/// A script for Redis that copies the record `KEYS[1]` to `ARGV[1]` new keys.
+/// A script for Redis that copies the record `KEYS[1]` to `ARGV[1]` new keys. A store key has 64
+/// hex digits, so the script extends the 40 of a SHA-1 by 24.
 const COPY: &str = "
     local record = redis.call('DUMP', KEYS[1])
     for number = 1, tonumber(ARGV[1]) do
@@ -24,10 +26,11 @@ const COPY: &str = "
         redis.call('RESTORE', 'idem:' .. digits .. digits:sub(1, 24), 0, record)
     end";
 
+/// The two scenarios share one browser and one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_overview_fills_in_and_refreshes_and_keeps_the_focus() {
     let (shop, browser) = tokio::join!(Shop::start(), Browser::start());
-    let running = have_incidents(&shop).await;
+    let running = create_incidents(&shop).await;
     the_chart_follows_the_traffic(&shop, &browser).await;
     running.barrier.open();
     assert_eq!(running.pending.finish().await.unwrap().status, 200);
@@ -35,28 +38,24 @@ async fn the_overview_fills_in_and_refreshes_and_keeps_the_focus() {
 }
 
 /// Leaves five failed records and an abandoned one of the last hours, and a request that runs.
-async fn have_incidents(shop: &Shop) -> HeldRequest {
+async fn create_incidents(shop: &Shop) -> HeldRequest {
     let redis = shop.redis.blocking();
-    let paths = [
-        "payments/slow",
-        "payments/reset",
-        "orders/declined",
-        "payments/slow",
-        "refunds/declined",
-    ];
-    let ages_in_seconds = [95, 412, 1_310, 2_875, 8_040, 11_520];
 
-    for (path, age) in paths
-        .into_iter()
-        .chain(["orders/reset"])
-        .zip(ages_in_seconds)
-    {
-        let key = redis_key(&shop.fail(charge(&format!("/{path}"))).await.digits);
-        let created = redis.field(&key, "created").parse::<u64>().unwrap() - age * 1000;
+    // The ages only spread the records over the last hours.
+    for (path, age_in_seconds, is_abandoned) in [
+        ("/payments/slow", 95, false),
+        ("/payments/reset", 412, false),
+        ("/orders/declined", 1_310, false),
+        ("/payments/slow", 2_875, false),
+        ("/refunds/declined", 8_040, false),
+        ("/orders/reset", 11_520, true),
+    ] {
+        let key = redis_key(&shop.fail(charge(path)).await.digits);
+        let created = redis.field(&key, "created").parse::<u64>().unwrap() - age_in_seconds * 1000;
         redis.set_fields(&key, &[("created", &created.to_string())]);
 
-        // This one becomes abandoned: it is in flight, and its lease has ended.
-        if path == "orders/reset" {
+        // An abandoned record is in flight, with a lease that has ended: here after one minute.
+        if is_abandoned {
             redis.set_fields(
                 &key,
                 &[
@@ -80,19 +79,7 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     browser.fill(&[("#q", "half typed")]).await;
     browser.tab_to("#running a").await;
 
-    // A refresh replaces the chart. The traffic lasts until the new one counts each kind of
-    // request.
-    browser
-        .run("window.chart = document.querySelector('#traffic svg')")
-        .await;
-    let refreshed = "window.chart?.isConnected === false && !/: 0\\b/.test(document.querySelector('.legend').innerText)";
-    let is_refreshed = Cell::new(false);
-    let wait = async {
-        browser.wait_until(refreshed).await;
-        is_refreshed.set(true);
-    };
-    tokio::join!(wait, trade(shop, |_| is_refreshed.get()));
-
+    trade_until_the_chart_is_replaced(shop, browser).await;
     assert!(browser.has_focus("#running a").await);
     assert_eq!(browser.text("#q").await, "half typed");
 
@@ -106,7 +93,26 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
     );
     looks::check(browser, "overview").await;
 
-    // On request, this also makes the picture for the documents, after a minute of traffic.
+    publish_a_screenshot_on_request(shop, &console, browser).await;
+    the_page_notices_the_end_of_its_console(console, browser).await;
+}
+
+/// Sends traffic until a refresh has replaced the chart, and no count in its legend is 0.
+async fn trade_until_the_chart_is_replaced(shop: &Shop, browser: &Browser) {
+    browser
+        .run("window.chart = document.querySelector('#traffic svg')")
+        .await;
+    let refreshed = "window.chart?.isConnected === false && !/: 0\\b/.test(document.querySelector('.legend').innerText)";
+    let is_refreshed = Cell::new(false);
+    let wait = async {
+        browser.wait_until(refreshed).await;
+        is_refreshed.set(true);
+    };
+    tokio::join!(wait, trade(shop, |_| is_refreshed.get()));
+}
+
+/// With `SCREENSHOTS=1`, makes the picture for the documents, after a minute of traffic.
+async fn publish_a_screenshot_on_request(shop: &Shop, console: &Console, browser: &Browser) {
     if std::env::var_os("SCREENSHOTS").is_some_and(|value| value == "1") {
         trade(shop, |seconds| seconds > 60.0).await;
         browser.open(console.url()).await;
@@ -114,13 +120,16 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
         browser.run("document.activeElement.blur()").await;
         looks::publish(browser, "docs/images/console.png").await;
     }
+}
 
-    // The page stays open after its console has ended.
+async fn the_page_notices_the_end_of_its_console(console: Console, browser: &Browser) {
     drop(console);
     browser.run("return refresh()").await;
     browser
         .assert_shows("#survey [role=alert]", "The console no longer answers")
         .await;
+
+    // Leave the page, so that it stops refreshing. The log has only its failed connections.
     browser.open("about:blank").await;
     let complaints = browser.complaints().await;
     assert!(
@@ -133,6 +142,7 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
 async fn trade(shop: &Shop, is_over: impl Fn(f64) -> bool) {
     let start = Instant::now();
     for number in (0_u64..).take_while(|_| !is_over(start.elapsed().as_secs_f64())) {
+        // A tenth are refunds, three tenths orders, and the rest payments.
         let request = charge(match number % 10 {
             0 => "/refunds",
             1..4 => "/orders",
@@ -192,7 +202,9 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
 
     rest.wait_arrived(1, PATIENCE).await;
     rest.open();
-    // On a busy machine, a survey rests long between its steps.
+
+    // On a busy machine, the whole survey can outlast the limit of one wait. So the test waits for
+    // each tenth of it separately.
     for percent in (10..100).step_by(10) {
         browser
             .wait_until(&format!(
@@ -207,7 +219,7 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
     assert_eq!(
         browser.run("return window.link?.isConnected").await,
         false,
-        "the same page, with a new list"
+        "the list must have been replaced without a reload, which would remove `window.link`"
     );
     assert!(
         browser
@@ -217,7 +229,8 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
     assert_eq!(browser.complaints().await, [""; 0]);
 }
 
-/// A way to Redis that holds its replies after the first bytes, so that a survey stays unfinished on any machine.
+/// Starts a TCP proxy to Redis. It passes the first `bytes` of the replies, and holds the others
+/// until the barrier `rest` opens. A survey through it stays unfinished however fast the machine is.
 fn gate(redis: SocketAddr, bytes: u64, rest: &Barrier) -> Server {
     let rest = rest.clone();
     Server::start(Port::new().listen(), move |console| {

@@ -2,7 +2,8 @@
 //!
 //! The shop's service hangs up on `/payments/reset`, and answers `/payments/declined` with 500.
 //! Both leave a failed record, whose `digits` are its store key. To *resolve* it, an operator
-//! describes the response that retries shall get, sees a preview, and confirms.
+//! describes the response that retries shall get, sees a preview, and confirms. `looks::check`
+//! checks the open page's width on a phone, its contrast and the browser's log.
 
 use testkit::console::Console;
 use testkit::*;
@@ -13,6 +14,7 @@ use crate::shop::{Failure, Shop, TRACE_ID, charge, page, record_page};
 
 const RECEIPT: &str = "{\n  \"id\": \"pay_7\",\n  \"amount\": 4200\n}";
 
+/// The four scenarios share one browser and one console.
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_resolve_failed_charges_and_none_runs_twice() {
     let (shop, browser, traces) = tokio::join!(Shop::start(), Browser::start(), Origin::start());
@@ -26,7 +28,8 @@ async fn operators_resolve_failed_charges_and_none_runs_twice() {
     the_keyboard_is_enough(&shop, &console, &browser).await;
     the_second_operator_is_told_and_the_first_response_stays(&shop, &console, &browser).await;
 
-    // Three resolutions were made. Ben's came too late, and has no line.
+    // The audit log names Ada for the first scenario, Kim for the one with the keyboard, and Ada
+    // for the last. There, Ben's resolution was refused, so it has no line.
     let names: Vec<_> = console
         .audit_lines()
         .iter()
@@ -61,16 +64,7 @@ async fn a_pasted_424_becomes_a_201_within_five_clicks(
     browser.click("#resolve").await;
     browser.assert_shows("#body", RECEIPT).await;
 
-    // The second click of a double click is cancelled. It would send the change again, and the
-    // operator would read that it was not made.
-    let second_click = "new MouseEvent('click', {detail: 2, bubbles: true, cancelable: true})";
-    let click = format!("return document.querySelector('#confirm').dispatchEvent({second_click})");
-    assert_eq!(
-        browser.run(&click).await,
-        false,
-        "a double click counts once"
-    );
-
+    assert_a_second_click_on_confirm_is_ignored(browser).await;
     assert_eq!(
         shop.send(&failure.request).await.status,
         424,
@@ -84,12 +78,24 @@ async fn a_pasted_424_becomes_a_201_within_five_clicks(
     looks::check(browser, "resolved").await;
 }
 
+/// The second click of a double click would send the resolution again, and the operator would see
+/// an error for it. `dispatchEvent` returns false if the page cancels the click.
+async fn assert_a_second_click_on_confirm_is_ignored(browser: &Browser) {
+    let second_click = "new MouseEvent('click', {detail: 2, bubbles: true, cancelable: true})";
+    let click = format!("return document.querySelector('#confirm').dispatchEvent({second_click})");
+    assert_eq!(
+        browser.run(&click).await,
+        false,
+        "a double click counts once"
+    );
+}
+
 /// Follows the link to the trace, on the record's page that the previous step has left open.
 async fn the_trace_server_gets_no_referrer(traces: &Origin, console: &Console, browser: &Browser) {
     browser.click("#trace").await;
     let path = format!("/trace/{TRACE_ID}");
-    let visit = async || traces.requests().into_iter().find(|seen| seen.path == path);
-    let visit = poll_until(PATIENCE, "the trace is opened", visit).await;
+    let find_visit = async || traces.requests().into_iter().find(|seen| seen.path == path);
+    let visit = poll_until(PATIENCE, "the trace is opened", find_visit).await;
 
     assert_eq!(visit.header("referer"), None);
     let token = console.url().split_once("token=").unwrap().1;
@@ -114,7 +120,8 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
 
     browser.open(&page(console, "/")).await;
     browser.wait_for("#q:focus").await;
-    // Unlike a whole refusal, its `instance`, which has the short ID, leads to a list.
+    // The member `instance` of a refusal has only the first 8 digits of the store key. A search for
+    // it leads to a list of matching records, and not straight to a record's page.
     let instance = format!("urn:envoy-idempotency:records/{}", &failure.digits[..8]);
     browser.paste(&instance).await;
     browser.enter().await;
@@ -125,14 +132,16 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
     browser.enter().await;
     describe_response(browser, "Kim", RECEIPT).await;
 
-    // Back from the preview, the form still has what was entered.
-    for button in ["#resolve", "#back", "#resolve", "#confirm"] {
+    // Kim goes to the preview, back to the form, and to the preview again. She enters nothing
+    // anew, so the resolution is right only if the form has kept her input.
+    for button in ["#resolve", "#back", "#resolve"] {
         browser.tab_to(button).await;
-        if button == "#confirm" {
-            looks::check(browser, "preview").await;
-        }
         browser.enter().await;
     }
+
+    browser.tab_to("#confirm").await;
+    looks::check(browser, "preview").await;
+    browser.enter().await;
 
     browser.assert_shows(".notice", "Resolved").await;
     assert_resolved(shop, &failure, RECEIPT).await;
@@ -177,7 +186,7 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
     assert_eq!(
         browser.text("#note").await,
         "",
-        "the reason to resolve is no reason to forget"
+        "the form for forgetting the record must not inherit Ben's note for his resolution"
     );
     looks::check(browser, "second-operator").await;
 }

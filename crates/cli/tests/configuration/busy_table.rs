@@ -32,7 +32,7 @@ fn rules() -> String {
     )
 }
 
-/// Each row of the table meets a route that would retry it.
+/// Returns routes that would make Envoy retry the failures that the table provokes.
 fn retrying_routes() -> Value {
     let retry_headers = json!([
         {"header": {"key": "x-envoy-retry-on", "value": "5xx"}},
@@ -50,30 +50,31 @@ fn retrying_routes() -> Value {
 }
 
 async fn assert_table_holds_among_others(proxy: SocketAddr, origin: &Origin) {
-    let rows = async {
+    let table_then_unusual_requests = async {
         Table::new(&[proxy])
             .assert_rows_without_a_crash(origin)
             .await;
         unusual::send_requests(proxy).await;
     };
-    let unusual_requests = async {
+    let endless_unusual_requests = async {
         loop {
             unusual::send_requests(proxy).await;
         }
     };
     let payers = all_at_once((0..PAYERS).map(|payer| keep_paying(proxy, origin.clone(), payer)));
 
-    // Only `rows` ever ends. The others run beside it, and panic if a payment goes wrong.
+    // Only the first of these ever ends. The others run beside it, and panic if a check fails.
     tokio::select! {
-        () = rows => {}
-        () = unusual_requests => {}
+        () = table_then_unusual_requests => {}
+        () = endless_unusual_requests => {}
         _ = payers => {}
     }
 
-    // The payers did get their turn.
+    // More payments have run than there are payers, so the load went on beside the table.
     assert!(origin.executions(|seen| seen.path == "/load") > PAYERS);
 }
 
+/// Sends payments without end, and checks that each runs once and that its retry is replayed.
 async fn keep_paying(proxy: SocketAddr, origin: Origin, payer: usize) {
     loop {
         let key = unique_key();
@@ -105,6 +106,7 @@ async fn the_table_holds_in_a_users_file_whose_routes_retry() {
     let origin = Origin::start().await;
     let mut shop = value_of(SHOP);
     move_cluster(&mut shop, "shop", origin.addr());
+    // Envoy's defaults would refuse some of the unusual requests before the filter sees them.
     unusual::relax_listener(&mut shop);
     let manager = manager(&mut shop, 0);
     manager["route_config"]["virtual_hosts"][0]["routes"] = retrying_routes();

@@ -33,13 +33,16 @@ fn explain(more: &[&str]) -> Ended {
     .concat())
 }
 
+/// Returns the store key and the fingerprint of the request that these arguments describe.
 fn claim(more: &[&str]) -> Value {
     explain(more).expect(0, "fingerprint").json()["claim"].take()
 }
 
 #[test]
 fn a_command_is_read_as_bash_and_curl_read_it() {
-    // The rest of the command, and the path, the header and the body that curl sends for it.
+    // Each row has the text after `curl`, and then what curl sends for it: the path, one header if
+    // the command sets any, and the body. The first five rows are about bash's quoting, and the
+    // others about curl's URLs and options.
     #[rustfmt::skip]
     let rows = [
         (r#"a.test/p --data-raw $'{"n":"O\'Neil\u0021\r\n\\"}'"#, "/p", None, "{\"n\":\"O'Neil!\r\n\\\"}"),
@@ -79,8 +82,10 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
             "{rest}"
         );
     }
+}
 
-    // With `-G`, the data becomes the query, and curl ignores `--url-query`.
+#[test]
+fn with_the_option_g_the_data_is_the_query_and_url_query_is_ignored() {
     assert_eq!(
         claim(&["--curl", "curl a.test/p -X POST -G -d a=1 --url-query b=2"]),
         claim(&["--curl", "curl a.test/p?a=1 -X POST"])
@@ -89,7 +94,8 @@ fn a_command_is_read_as_bash_and_curl_read_it() {
 
 #[test]
 fn a_part_that_is_not_read_is_named_without_its_value() {
-    // "sesame" stands for a secret.
+    // Each row has the end of the command, and a part of the error message. "sesame" stands for a
+    // secret, which the output must not repeat.
     for (rest, says) in [
         (
             r#"-d 1 -H "authorization: Bearer $TOKEN""#,
@@ -128,7 +134,10 @@ fn a_part_that_is_not_read_is_named_without_its_value() {
             explain(&["--curl", &format!("curl http://a.test/p {rest}")]).expect(exit::USAGE, says);
         assert!(!format!("{ended:?}").contains("sesame"), "{ended:?}");
     }
+}
 
+#[test]
+fn a_url_that_curl_would_expand_or_that_is_not_ascii_is_refused() {
     // curl expands braces and brackets in a URL itself.
     for (url, says) in [
         ("{a,b}", "several URLs"),
@@ -141,18 +150,24 @@ fn a_part_that_is_not_read_is_named_without_its_value() {
 
 #[test]
 fn a_variable_in_a_header_that_no_rule_reads_gets_a_warning() {
-    let with = [
+    let with_variable = [
         "--curl",
         r#"curl a.test/p -d 1 -H "x-token: Bearer $TOKEN""#,
     ];
-    explain(&with).expect(
+    explain(&with_variable).expect(
         0,
         "the header x-token has something that only a shell can expand",
     );
 
-    assert_eq!(claim(&with), claim(&["--curl", "curl a.test/p -d 1"]));
+    // The header changes neither the store key nor the fingerprint.
+    assert_eq!(
+        claim(&with_variable),
+        claim(&["--curl", "curl a.test/p -d 1"])
+    );
+}
 
-    // The filter reads `content-type`, so a variable in it is an error.
+#[test]
+fn a_variable_in_a_header_that_the_filter_reads_is_an_error() {
     explain(&["--curl", r#"curl a.test/p -d 1 -H "content-type: $TYPE""#])
         .expect(exit::USAGE, "$TYPE");
 }
@@ -166,6 +181,8 @@ fn a_saved_request_without_the_text_of_its_body_needs_another() {
     let har = scratch.put("saved.har", &json!({"request": request}).to_string());
 
     explain(&["--har", &har]).expect(exit::USAGE, "--body FILE");
+
+    // With a body from the command line, the saved request can be explained.
     assert_eq!(
         claim(&["--har", &har, "--data=a"]),
         claim(&["--path=/", "--authority=a.test", "--data=a"])

@@ -14,6 +14,7 @@ use testkit::scratch::Scratch;
 /// The JSON pointer to the first listener's connection manager.
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 
+/// Returns a configuration whose one rule covers the paths below `/pay`, with direct execution.
 fn plugin() -> Value {
     let rule = json!({"name": "pay", "match": {"path": {"prefix": "/pay"}}, "scope": [{"header": "x-account-id"}],
         "execution": "detached_direct", "execute_timeout": "30s"});
@@ -84,7 +85,10 @@ fn the_snippet_has_no_execution_listener_and_only_the_native_module_leaves_a_war
     );
     assert_eq!(findings(&[&wasm]), [""; 0]);
     assert_eq!(findings(&[&native]), ["warning direct-caller"]);
+}
 
+#[test]
+fn a_configuration_without_a_bootstrap_gets_a_warning_that_it_is_unchecked() {
     // Without a bootstrap, `validate` can't see what the execution would skip.
     assert_eq!(findings(&[&plugin()]), ["warning direct-unchecked"]);
 }
@@ -102,12 +106,14 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
     );
     let added = json!([{"header": {"key": "x-tier", "value": "1"}}]);
     let proxied = http_filter("ProxyProtocolUpstreamTransport", &json!({}));
-    let weighted = |own: Value| {
-        let cluster = patched(json!({"name": "payments", "weight": 1}), "", &own);
+    let weighted = |settings: Value| {
+        let cluster = patched(json!({"name": "payments", "weight": 1}), "", &settings);
         json!({"weighted_clusters": {"clusters": [cluster]}})
     };
 
-    // The place, its patch, and the code of the only finding.
+    // Each row has a place in the bootstrap, its patch, and the code of the only finding.
+    // `direct-skips` is for a setting that the execution would skip, and `direct-target` for a
+    // destination that a client could choose.
     #[rustfmt::skip]
     let rows = [
         (&*action, json!({"prefix_rewrite": "/v2/"}), "direct-skips"),
@@ -140,8 +146,12 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
             "{patch}"
         );
     }
+}
 
-    // No harm comes from a route on which the filter is off, or from settings that change nothing.
+#[test]
+fn a_route_with_the_filter_off_or_with_settings_that_change_nothing_has_no_finding() {
+    let file = whole("wasm");
+    let route = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0");
     let rewrite = json!({"route": {"prefix_rewrite": "/v2/"}});
     let off = json!({"metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
     for harmless in [
@@ -154,10 +164,14 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
             "{harmless}"
         );
     }
+}
 
-    // A rewrite does no harm on a route that the rule doesn't cover.
+#[test]
+fn a_rewrite_on_a_route_that_the_rule_does_not_cover_has_no_finding() {
+    let mut file = whole("wasm");
+    let host = format!("{MANAGER}/route_config/virtual_hosts/0");
+    let rewrite = json!({"route": {"prefix_rewrite": "/v2/"}});
     let elsewhere = patched(json!({"match": {"prefix": "/other"}}), "", &rewrite);
-    let mut file = file;
     file.pointer_mut(&host).unwrap()["routes"]
         .as_array_mut()
         .unwrap()
@@ -169,13 +183,13 @@ fn what_a_direct_execution_skips_or_a_client_could_steer_is_an_error() {
 fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
     let mut file = whole("wasm");
     let pointer = format!("{MANAGER}/http_filters");
-    let [own, router] =
+    let [ours, router] =
         <[Value; 2]>::try_from(file.pointer(&pointer).unwrap().as_array().unwrap().clone())
             .unwrap();
 
-    // `own` is our filter inside its matcher, which makes Envoy choose the route again. `bare`
+    // `ours` is our filter inside its matcher, which makes Envoy choose the route again. `bare`
     // lacks the matcher.
-    let bare = json!({"name": "idempotency", "typed_config": own["typed_config"]["extension_config"]["typed_config"]});
+    let bare = json!({"name": "idempotency", "typed_config": ours["typed_config"]["extension_config"]["typed_config"]});
 
     let [lua, rbac, mutation] =
         ["Lua", "RBAC", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
@@ -186,13 +200,15 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
         ["golang.v3alpha.Config", "StatefulSession"].map(|kind| http_filter(kind, &json!({})));
     let disabled = patched(mutation.clone(), "", &json!({"disabled": true}));
 
-    // Lua and the others can change the route. A header mutation behind them renews Envoy's choice.
+    // Each row has a chain of filters and its findings. `direct-filters` is for a filter behind
+    // ours. `direct-route` is for one in front that can change the route, unless Envoy chooses the
+    // route again before our filter runs: an enabled header mutation causes that, as does `ours`.
     for (filters, expected) in [
         (
-            json!([own, rbac, router]),
+            json!([ours, rbac, router]),
             &["error filter-order", "error direct-filters"][..],
         ),
-        (json!([own, lua, router]), &["error direct-filters"]),
+        (json!([ours, lua, router]), &["error direct-filters"]),
         (json!([lua, bare, router]), &["error direct-route"]),
         (json!([rerouting, bare, router]), &["error direct-route"]),
         (json!([wrapped, bare, router]), &["error direct-route"]),
@@ -202,16 +218,17 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
             json!([lua, disabled, bare, router]),
             &["error direct-route"],
         ),
-        (json!([session, own, router]), &["error direct-skips"]),
+        (json!([session, ours, router]), &["error direct-skips"]),
         (json!([rbac, bare, router]), &[]),
         (json!([lua, mutation, bare, router]), &[]),
-        (json!([lua, own, router]), &[]),
+        (json!([lua, ours, router]), &[]),
     ] {
         *file.pointer_mut(&pointer).unwrap() = filters.clone();
 
-        // These filters have made-up types, so each in front may change the request.
+        // `validate` doesn't know the made-up types of these filters, so it also warns that any
+        // filter in front of `ours` or `bare` may change the request.
         let mut found = findings(&[&file]);
-        let has_filter_in_front = filters[0] != own;
+        let has_filter_in_front = filters[0] != ours;
         assert_eq!(
             found
                 .iter()
@@ -231,22 +248,24 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
     let pointer = format!("{MANAGER}/http_filters");
     let router = http_filter("Router", &json!({}));
     let filters = inline.pointer(&pointer).unwrap().as_array().unwrap();
-    let own = filters
+    let ours = filters
         .iter()
         .find(|filter| filter["name"].as_str().unwrap().contains("idempotency"))
         .unwrap();
-    let bare = own["typed_config"].get("extension_config").unwrap_or(own);
+
+    // `bare` is our filter without the matcher that makes Envoy choose the route again.
+    let bare = ours["typed_config"].get("extension_config").unwrap_or(ours);
     let [lua, tagging, mutation] =
         ["Lua", "IPTagging", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
 
     let with_metadata: Value = value_of(&read("envoy/recipes/apis.yaml"));
-    let mut shipped = with_metadata
+    let mut lua_then_shipped_chain = with_metadata
         .pointer(&pointer)
         .unwrap()
         .as_array()
         .unwrap()
         .clone();
-    shipped.insert(0, lua.clone());
+    lua_then_shipped_chain.insert(0, lua.clone());
 
     // The route's metadata, the chain, and the findings. Lua and IP tagging can leave the filter
     // with the metadata of a stale route, unless a header mutation follows.
@@ -256,7 +275,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
         (json!({"idempotency": {"rule": "payments"}}), json!([lua, bare, router]), &["error route-stale"]),
         (json!({"idempotency": {"off": true}}), json!([lua, mutation, bare, router]), &[]),
         (json!({"idempotency": {"off": true}}), json!([tagging, bare, router]), &["error route-stale"]),
-        (json!({"idempotency": {"off": true}}), json!(shipped), &[]),
+        (json!({"idempotency": {"off": true}}), json!(lua_then_shipped_chain), &[]),
         (json!({"idempotency": {"off": true}}), json!([bare, router]), &[]),
         (json!({"other": {"off": true}}), json!([lua, bare, router]), &[]),
     ];
@@ -279,7 +298,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
 fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_found() {
     let inline: Value = value_of(&read("envoy/embedded.yaml"));
     let pointer = format!("{MANAGER}/http_filters");
-    let own = inline.pointer(&pointer).unwrap()[0].clone();
+    let ours = inline.pointer(&pointer).unwrap()[0].clone();
     let [lua, mutation, router] =
         ["Lua", "HeaderMutation", "Router"].map(|kind| http_filter(kind, &json!({})));
     let off = json!({"metadata": {"filter_metadata": {"idempotency": {"off": true}}}});
@@ -290,35 +309,29 @@ fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_fo
         json!({"typed_per_filter_config": {filter["name"].as_str().unwrap(): setting}})
     };
 
-    // The route's settings, the chain, and whether a request can skip our filter on this route and
-    // then reach another.
+    // Each row has the route's settings, the chain, and whether a request can skip our filter on
+    // this route, and then be moved to another route by the Lua filter.
     #[rustfmt::skip]
     let rows = [
-        (off.clone(), json!([own, lua, router]), true),
-        (off.clone(), json!([lua, mutation, own, router]), false),
-        (patched(off.clone(), "", &without(&mutation)), json!([lua, mutation, own, router]), true),
-        (patched(off.clone(), "", &without(&lua)), json!([own, lua, router]), false),
-        (without(&own), json!([lua, mutation, own, router]), true),
-        (without(&own), json!([own, router]), false),
-        (json!({}), json!([own, lua, router]), false),
+        (off.clone(), json!([ours, lua, router]), true),
+        (off.clone(), json!([lua, mutation, ours, router]), false),
+        (patched(off.clone(), "", &without(&mutation)), json!([lua, mutation, ours, router]), true),
+        (patched(off.clone(), "", &without(&lua)), json!([ours, lua, router]), false),
+        (without(&ours), json!([lua, mutation, ours, router]), true),
+        (without(&ours), json!([ours, router]), false),
+        (json!({}), json!([ours, lua, router]), false),
     ];
-    for (settings, filters, is_found) in rows {
-        // It counts only if a client can select the route, here by a header.
-        for headers in [
-            json!([]),
-            json!([{"name": "x-internal", "present_match": true}]),
-        ] {
+    for (settings, filters, can_escape) in rows {
+        // The warning also needs a route that a client can select, here by a header.
+        let by_header = json!([{"name": "x-internal", "present_match": true}]);
+        for (headers, expects_warning) in [(json!([]), false), (by_header, can_escape)] {
             let route = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0");
             let file = patched(inline.clone(), &route, &settings);
             let mut file = patched(file, &route, &json!({"match": {"headers": headers}}));
             *file.pointer_mut(&pointer).unwrap() = filters.clone();
 
             let warns = findings(&[&file]).contains(&"warning route-stale".to_owned());
-            assert_eq!(
-                warns,
-                is_found && headers != json!([]),
-                "{settings} {filters} {headers}"
-            );
+            assert_eq!(warns, expects_warning, "{settings} {filters} {headers}");
         }
     }
 }
@@ -335,6 +348,7 @@ fn a_header_prefix_is_found_in_a_config_dump_and_in_a_patch() {
     assert!(findings(&[&file, &resource]).contains(&"error direct-prefix".to_owned()));
 }
 
+/// `validate` can't see such a cluster's `retry_policy`, so its output mentions that setting.
 #[test]
 fn the_retries_of_a_cluster_that_is_not_in_the_file_are_named() {
     let action = format!("{MANAGER}/route_config/virtual_hosts/0/routes/0/route");

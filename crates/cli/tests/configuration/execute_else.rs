@@ -9,8 +9,9 @@ use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 
-#[test]
-fn only_the_commands_that_make_the_listener_refuse_further_ones() {
+/// Returns a configuration that executes through the cluster `first` on the filter chain `a`, and
+/// through `second` on the chain `b`.
+fn plugin_with_execute_else() -> String {
     let conditions =
         |chain: &str| json!([{"property": ["xds", "filter_chain_name"], "equals": chain}]);
     let plugin = json!({
@@ -18,10 +19,16 @@ fn only_the_commands_that_make_the_listener_refuse_further_ones() {
         "execute_cluster": "first",
         "execute_if": conditions("a"),
         "execute_else": [{"execute_cluster": "second", "execute_if": conditions("b")}],
-        "rules": [{"name": "p", "scope": [{"header": "a"}], "execution": "detached", "execute_timeout": "30s"}],
+        "rules": [{"name": "p", "scope": [{"header": "x-account-id"}], "execution": "detached", "execute_timeout": "30s"}],
     });
+
+    plugin.to_string()
+}
+
+#[test]
+fn only_the_commands_that_make_the_listener_refuse_further_ones() {
     let scratch = Scratch::new();
-    let file = &scratch.put("plugin.json", &plugin.to_string());
+    let file = &scratch.put("plugin.json", &plugin_with_execute_else());
     let bootstrap = &scratch.put("envoy.yaml", &read("envoy/embedded.yaml"));
 
     let refusal = "execute_else: `envoy-snippet` makes the execution listeners itself";
@@ -38,7 +45,7 @@ fn only_the_commands_that_make_the_listener_refuse_further_ones() {
         "--path",
         "/",
         "-H",
-        "a: 1",
+        "x-account-id: 1",
         "-H",
         "Idempotency-Key: 0123456789abcdef",
     ])

@@ -1,4 +1,4 @@
-//! `explain` says what the filter would do with a request. `snippet.rs` compares that with Redis.
+//! `explain` says what the filter would do with a request.
 //!
 //! Its report has the `verdict`, the rule that has `covered` the request, the `claim` with the
 //! store key and the fingerprint, and the `answers` for each state of the record. The method is
@@ -22,6 +22,11 @@ const PLUGIN: &str = r#"{
         {"name": "rest", "scope": [{"header": "x-account-id"}], "max_request_body_bytes": 4, "missing_key": "pass"}
     ]}"#;
 
+// The positions of three rules, in `PLUGIN` and in the report's list `rules`.
+const ORDERS: usize = 0;
+const DARK: usize = 1;
+const REST: usize = 5;
+
 /// Explains a request under `PLUGIN`, and expects the exit code `code`.
 fn explain(code: i32, arguments: &[&str]) -> Value {
     let scratch = Scratch::new();
@@ -31,46 +36,49 @@ fn explain(code: i32, arguments: &[&str]) -> Value {
         .json()
 }
 
+/// The arguments that give a request an idempotency key.
 const KEY: [&str; 2] = ["-H", "Idempotency-Key: k1"];
+
+/// Explains a request that also has [`KEY`] under `PLUGIN`, and expects the exit code 0.
+fn explain_with_key(arguments: &[&str]) -> Value {
+    explain(0, &[arguments, &KEY].concat())
+}
 
 #[test]
 fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
-    let told = explain(
-        0,
-        &[&["--path", "/x?q=1", "-H", "x-account-id: a"][..], &KEY].concat(),
-    );
+    let told = explain_with_key(&["--path", "/x?q=1", "-H", "x-account-id: a"]);
 
     assert_eq!(told["covered"]["rule"], "rest");
 
-    // The report has the rules in the order of `PLUGIN`: 0 is `orders`, 1 is `dark`, and 5 is
-    // `rest`.
-    let why = |index: usize| told["rules"][index]["why_not"].as_str().unwrap().to_owned();
+    let why_not_orders = told["rules"][ORDERS]["why_not"].as_str().unwrap();
     assert!(
-        why(0).contains("host localhost is not one of *.example.com"),
-        "{}",
-        why(0)
+        why_not_orders.contains("host localhost is not one of *.example.com"),
+        "{why_not_orders}"
     );
-    assert!(why(0).contains("does not match prefix /orders"));
-    assert!(why(1).contains("exact /dark"));
-    assert_eq!(told["rules"][5]["why_not"], Value::Null);
+    assert!(why_not_orders.contains("does not match prefix /orders"));
 
-    let orders = explain(
-        0,
-        &[
-            &["--path", "/orders/1", "--authority", "API.example.com:8443"][..],
-            &KEY,
-        ]
-        .concat(),
-    );
-    assert_eq!(orders["covered"]["rule"], "orders");
+    let why_not_dark = told["rules"][DARK]["why_not"].as_str().unwrap();
+    assert!(why_not_dark.contains("exact /dark"));
+    assert_eq!(told["rules"][REST]["why_not"], Value::Null);
+}
+
+#[test]
+fn a_rule_that_matches_too_is_told_which_rule_comes_first() {
+    let told = explain_with_key(&["--path", "/orders/1", "--authority", "API.example.com:8443"]);
+
+    assert_eq!(told["covered"]["rule"], "orders");
     assert_eq!(
-        orders["rules"][5]["why_not"],
+        told["rules"][REST]["why_not"],
         "it matches, but orders comes first"
     );
+}
 
-    let off = explain(0, &["--path", "/off"]);
+#[test]
+fn a_rule_that_is_off_covers_nothing() {
+    let told = explain(0, &["--path", "/off"]);
+
     assert_eq!(
-        (&off["covered"], &off["verdict"]["why"]),
+        (&told["covered"], &told["verdict"]["why"]),
         (&Value::Null, &json!("rule_off"))
     );
 }
@@ -79,24 +87,24 @@ fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
 fn what_passes_and_what_is_refused_is_told_with_its_reason() {
     let account = ["-H", "x-account-id: a"];
 
-    // These pass: the arguments, the exit code, the verdict and its reason.
+    // The filter lets these pass without protection. Each row has the arguments and the reason.
     #[rustfmt::skip]
     let rows = [
-        (&["--path", "/x", "-X", "GET"][..], 0, "bypassed", "safe_method"),
-        (&["--path", "/x"], 0, "bypassed", "no_key"),
-        (&["--path", "/passes", "-H", "content-type: application/grpc"], 0, "bypassed", "grpc"),
-        (&["--path", "/x", "--route-off"], 0, "bypassed", "route_off"),
+        (&["--path", "/x", "-X", "GET"][..], "safe_method"),
+        (&["--path", "/x"], "no_key"),
+        (&["--path", "/passes", "-H", "content-type: application/grpc"], "grpc"),
+        (&["--path", "/x", "--route-off"], "route_off"),
     ];
-    for (arguments, code, kind, why) in rows {
-        let told = explain(code, &[arguments, &account].concat());
+    for (arguments, why) in rows {
+        let told = explain(0, &[arguments, &account].concat());
         assert_eq!(
             (&told["verdict"]["kind"], &told["verdict"]["why"]),
-            (&json!(kind), &json!(why)),
+            (&json!("bypassed"), &json!(why)),
             "{arguments:?}"
         );
     }
 
-    // These are refused, with this status and type.
+    // The filter refuses these. Each row has the arguments, and the refusal's status and type.
     #[rustfmt::skip]
     let rows = [
         (&["--path", "/orders", "--authority", "a.example.com"][..], 400, "missing-key"),
@@ -130,14 +138,7 @@ fn answer<'a>(told: &'a Value, record: &str) -> &'a str {
 
 #[test]
 fn every_state_of_the_record_has_its_answer() {
-    let told = explain(
-        0,
-        &[
-            &["--path", "/x", "-H", "x-account-id: a", "--data", "1234"][..],
-            &KEY,
-        ]
-        .concat(),
-    );
+    let told = explain_with_key(&["--path", "/x", "-H", "x-account-id: a", "--data", "1234"]);
 
     assert!(answer(&told, "no record").starts_with("forwarded"));
     assert_eq!(
@@ -155,8 +156,12 @@ fn every_state_of_the_record_has_its_answer() {
     assert_eq!(answer(&told, "failed"), "424 failed");
     assert_eq!(answer(&told, "that of a different request"), "422 mismatch");
     assert!(answer(&told, "the store gives no answer").starts_with("503 store-unavailable"));
+}
 
-    // The report also groups the service's statuses by what becomes of the record.
+#[test]
+fn the_services_statuses_are_grouped_by_what_becomes_of_the_record() {
+    let told = explain_with_key(&["--path", "/x", "-H", "x-account-id: a", "--data", "1234"]);
+
     let statuses = |what: &str| {
         let all = told["upstream_answers"].as_array().unwrap();
         all.iter()
@@ -169,8 +174,11 @@ fn every_state_of_the_record_has_its_answer() {
         "307-308, 401, 407-408, 421, 425, 429, 501, 503"
     );
     assert_eq!(statuses("kept as failed"), "500, 502, 504-599");
+}
 
-    // The rule `waits` gives other answers in two states. Its scope is a claim and a certificate.
+#[test]
+fn the_answers_follow_the_rules_in_flight_and_on_abandoned() {
+    // The scope of the rule `waits` is a JWT claim and a certificate.
     let who = [
         "--claim",
         "sub=alice",
@@ -183,8 +191,10 @@ fn every_state_of_the_record_has_its_answer() {
         answer(&waits, "abandoned: its lease has expired"),
         "424 abandoned"
     );
+}
 
-    // Without the JWT claim and the certificate, the request has no scope.
+#[test]
+fn a_request_without_the_jwt_claim_and_the_certificate_of_its_scope_is_refused() {
     explain(exit::FINDINGS, &[&["--path", "/waits"][..], &KEY].concat());
 }
 
@@ -237,23 +247,23 @@ fn the_same_key_in_two_spellings_is_one_record_and_another_body_is_another_reque
 
 #[test]
 fn a_shadow_keeps_its_own_records_and_credentials_are_not_shown() {
-    let dark = explain(0, &[&["--path", "/dark"][..], &KEY].concat());
+    assert_a_shadow_rule_has_no_answers_and_its_own_store_key();
+    assert_a_credential_in_the_scope_is_not_shown();
+}
+
+/// `dark` is in shadow mode, and `orders` is enforced. Both have the scope `shared`.
+fn assert_a_shadow_rule_has_no_answers_and_its_own_store_key() {
+    let dark = explain_with_key(&["--path", "/dark"]);
     assert_eq!(
         (&dark["covered"]["mode"], &dark["answers"]),
         (&json!("shadow"), &json!([]))
     );
 
-    let orders = explain(
-        0,
-        &[
-            &["--path", "/orders", "--authority", "a.example.com"][..],
-            &KEY,
-        ]
-        .concat(),
-    );
+    let orders = explain_with_key(&["--path", "/orders", "--authority", "a.example.com"]);
     assert_ne!(dark["claim"]["store_key"], orders["claim"]["store_key"]);
+}
 
-    // A scope may be a credential, which the output must not have.
+fn assert_a_credential_in_the_scope_is_not_shown() {
     let scratch = Scratch::new();
     let file = scratch.put(
         "p.json",
@@ -274,7 +284,10 @@ fn a_shadow_keeps_its_own_records_and_credentials_are_not_shown() {
     assert!(!told.expect(0, "hashed").out.contains("sesame"));
 }
 
-/// Three forms of one request yield the same claim, and the output fits on a screen.
+/// A payment as a curl command, with options that don't change the request.
+const CURL: &str = "curl -sS -XPOST 'https://api.example.com/x?a=1' \\\n  -H 'Idempotency-Key: k1' -H 'x-account-id: alice' -d abc -o out";
+
+/// The options of `explain`, a curl command and a HAR file give one request the same claim.
 #[test]
 fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
     let scratch = Scratch::new();
@@ -301,10 +314,9 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
         "abc",
     ]);
 
-    let curl = "curl -sS -XPOST 'https://api.example.com/x?a=1' \\\n  -H 'Idempotency-Key: k1' -H 'x-account-id: alice' -d abc -o out";
-    assert_eq!(claim(&["--curl", curl]), plain);
+    assert_eq!(claim(&["--curl", CURL]), plain);
     assert_eq!(
-        claim(&["--curl", &curl.replace("-XPOST", "--max-time 5")]),
+        claim(&["--curl", &CURL.replace("-XPOST", "--max-time 5")]),
         plain
     );
 
@@ -318,16 +330,33 @@ fn a_curl_command_and_a_browsers_entry_are_read_as_the_request_they_send() {
         ]}}"#,
     );
     assert_eq!(claim(&["--har", &har]), plain);
+}
 
-    let text = run(&["explain", &file, "--curl", curl])
+#[test]
+fn the_text_for_a_curl_command_names_the_request_and_fits_a_screen_of_40_lines() {
+    let scratch = Scratch::new();
+    let file = scratch.put("plugin.json", PLUGIN);
+
+    let text = run(&["explain", &file, "--curl", CURL])
         .expect(0, "a body of 3 bytes")
         .expect(0, "api.example.com")
         .out;
     assert!(text.lines().count() <= 40, "{text}");
+}
 
-    // What it can't read is a usage error, and a password is never shown.
+#[test]
+fn a_curl_command_with_a_form_or_an_open_quote_is_a_usage_error() {
+    let scratch = Scratch::new();
+    let file = scratch.put("plugin.json", PLUGIN);
+
     run(&["explain", &file, "--curl", "curl -F a=b http://a/"]).expect(exit::USAGE, "--body");
     run(&["explain", &file, "--curl", "curl 'http://a/"]).expect(exit::USAGE, "quote");
+}
+
+#[test]
+fn the_password_in_a_curl_command_is_not_shown() {
+    let scratch = Scratch::new();
+    let file = scratch.put("plugin.json", PLUGIN);
 
     let secret = "curl http://api.example.com/x -u alice:sesame -H 'idempotency-key: k' -H 'x-account-id: a' -d 1";
     assert!(
@@ -453,6 +482,14 @@ fn a_part_of_the_scope_that_envoy_provides_is_named_with_its_flag() {
 /// `/chosen`, all of `old.test`, and `/either` if the request has that header.
 #[test]
 fn the_execution_is_that_of_the_route() {
+    /// A request, and how two texts of its report begin.
+    struct Case {
+        host: &'static str,
+        path: &'static str,
+        execution: &'static str,
+        answer_without_a_record: &'static str,
+    }
+
     let scratch = Scratch::new();
     let rules =
         "store: { shared_data: {} }\nrules: [{ name: all, scope: shared, execution: detached }]";
@@ -469,28 +506,33 @@ fn the_execution_is_that_of_the_route() {
     .expect(0, "runs inline");
     let file = scratch.put("protected.yaml", &protected.out);
 
-    // The host and the path, and how the execution and the answer without a record begin.
-    for (host, path, execution, first_answer) in [
-        (
-            "shop.test",
-            "/pay?a=1",
-            "detached, for at most",
-            "executed detached",
-        ),
-        (
-            "shop.test",
-            "/chosen/1",
-            "inline, because its route",
-            "forwarded",
-        ),
-        ("old.test", "/pay", "inline, because its route", "forwarded"),
-        (
-            "shop.test",
-            "/either",
-            "inline, unless the request meets execute_if",
-            "forwarded",
-        ),
+    for case in [
+        Case {
+            host: "shop.test",
+            path: "/pay?a=1",
+            execution: "detached, for at most",
+            answer_without_a_record: "executed detached",
+        },
+        Case {
+            host: "shop.test",
+            path: "/chosen/1",
+            execution: "inline, because its route",
+            answer_without_a_record: "forwarded",
+        },
+        Case {
+            host: "old.test",
+            path: "/pay",
+            execution: "inline, because its route",
+            answer_without_a_record: "forwarded",
+        },
+        Case {
+            host: "shop.test",
+            path: "/either",
+            execution: "inline, unless the request meets execute_if",
+            answer_without_a_record: "forwarded",
+        },
     ] {
+        let (host, path) = (case.host, case.path);
         let request = [
             "--json",
             "explain",
@@ -503,8 +545,8 @@ fn the_execution_is_that_of_the_route() {
         let told = run(&[&request[..], &KEY].concat()).expect(0, "").json();
 
         for (text, beginning) in [
-            (&told["covered"]["terms"]["execution"], execution),
-            (&told["answers"][0]["answer"], first_answer),
+            (&told["covered"]["terms"]["execution"], case.execution),
+            (&told["answers"][0]["answer"], case.answer_without_a_record),
         ] {
             assert!(
                 text.as_str().unwrap().starts_with(beginning),

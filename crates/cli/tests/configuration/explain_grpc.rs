@@ -8,6 +8,7 @@ use testkit::cli::{Config, Ended, run};
 use testkit::exit;
 use testkit::grpc::{field, frame};
 
+/// Explains a gRPC call with this body, which has no `idempotency-key` header.
 fn explain(flags: &[&str], body: &[u8]) -> Ended {
     let from = json!([{"header": "idempotency-key"}, {"protobuf": 2}]);
     let config = Config::payments(
@@ -26,49 +27,63 @@ fn call(names: [&str; 2]) -> Vec<u8> {
     frame([field(2, "order-1"), entries.concat()].concat())
 }
 
+/// Returns the JSON report for a [`call`] with these names.
+fn report(names: [&str; 2]) -> Value {
+    explain(&["--json"], &call(names)).expect(0, "").json()
+}
+
 #[test]
 fn a_call_is_shown_with_its_key_its_fingerprint_and_the_statuses_of_grpc() {
-    let told = |names| explain(&["--json"], &call(names)).expect(0, "").json();
-    let (one, reordered, other) = (told(["a", "b"]), told(["b", "a"]), told(["a", "c"]));
+    let told = report(["a", "b"]);
+
     assert_eq!(
-        (&one["verdict"]["kind"], &one["covered"]["key"]["value"]),
+        (&told["verdict"]["kind"], &told["covered"]["key"]["value"]),
         (&json!("claims"), &json!("order-1"))
     );
+    assert_only_the_content_of_the_map_changes_the_fingerprint(&told);
+    assert_the_answers_have_grpc_statuses(&told);
+}
+
+/// `one` is the report for the names `a` and `b`.
+fn assert_only_the_content_of_the_map_changes_the_fingerprint(one: &Value) {
+    let (reordered, other) = (report(["b", "a"]), report(["a", "c"]));
+
     assert_eq!(one["claim"], reordered["claim"]);
     assert_eq!(one["claim"]["store_key"], other["claim"]["store_key"]);
     assert_ne!(one["claim"]["fingerprint"], other["claim"]["fingerprint"]);
+}
 
-    // The answers are for these records: none, in flight, abandoned, completed, failed, another
-    // request's.
-    let answers: Vec<&Value> = one["answers"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|entry| &entry["answer"])
-        .collect();
+fn assert_the_answers_have_grpc_statuses(told: &Value) {
+    // The report has one answer for each state of the record, in this order.
+    let [
+        _no_record,
+        in_flight,
+        _abandoned,
+        completed,
+        failed,
+        of_another_request,
+    ] = [0, 1, 2, 3, 4, 5].map(|position| &told["answers"][position]["answer"]);
     assert_eq!(
-        answers[1],
+        in_flight,
         "UNAVAILABLE in-flight, grpc-retry-pushback-ms: 1000"
     );
-    assert_eq!(
-        answers[3..6],
-        [
-            "OK, replayed from the record",
-            "FAILED_PRECONDITION failed",
-            "INVALID_ARGUMENT mismatch"
-        ]
-    );
+    assert_eq!(completed, "OK, replayed from the record");
+    assert_eq!(failed, "FAILED_PRECONDITION failed");
+    assert_eq!(of_another_request, "INVALID_ARGUMENT mismatch");
 
     let released = json!({"what": "the claim is released: a retry runs", "statuses": "UNIMPLEMENTED, UNAUTHENTICATED"});
     assert!(
-        one["upstream_answers"]
+        told["upstream_answers"]
             .as_array()
             .unwrap()
             .contains(&released),
-        "{one:#}"
+        "{told:#}"
     );
+}
 
-    // The key's field has 9 bytes, and each entry of the map has 8.
+#[test]
+fn the_text_for_a_call_has_the_size_of_its_message_and_how_it_is_compared() {
+    // The key's field has 9 bytes, and each of the map's two entries has 8.
     explain(&[], &call(["a", "b"]))
         .expect(0, "gRPC message: 25 bytes")
         .expect(0, "compared as: protobuf");

@@ -9,7 +9,7 @@ use testkit::cli::{Cli, Ended, run};
 use testkit::files::read;
 use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};
 use testkit::scratch::Scratch;
-use testkit::{Envoy, Protocol, Request, ask, exit, unique_key};
+use testkit::{Envoy, Origin, Protocol, Request, ask, exit, unique_key};
 
 /// Runs the command with a file of this name and content as its last argument.
 fn on_file(command: &[&str], name: &str, content: impl AsRef<[u8]>) -> Ended {
@@ -32,23 +32,24 @@ fn config_map(entry: &str, text: &str) -> String {
     )
 }
 
+/// Checks that the file is valid, and returns the settings that `envoy-snippet` prints for it.
+fn given_to_the_filter(name: &str, text: &str) -> Value {
+    validate(name, text).expect(0, "ok, rule no");
+    let snippet = on_file(&["envoy-snippet"], name, text).expect(0, "").out;
+
+    // The snippet has the settings as JSON after `value: |`, and more YAML after that.
+    let json = &snippet[snippet.find("value: |").unwrap() + "value: |".len()..];
+    let mut plugin = serde_json::Deserializer::from_str(json)
+        .into_iter::<Value>()
+        .next()
+        .unwrap()
+        .unwrap();
+    plugin.as_object_mut().unwrap().remove("$schema");
+    plugin
+}
+
 #[test]
 fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
-    let given_to_the_filter = |name: &str, text: &str| {
-        validate(name, text).expect(0, "ok, rule no");
-        let snippet = on_file(&["envoy-snippet"], name, text).expect(0, "").out;
-
-        // The snippet has the settings as JSON after `value: |`, and more YAML after that.
-        let json = &snippet[snippet.find("value: |").unwrap() + "value: |".len()..];
-        let mut plugin = serde_json::Deserializer::from_str(json)
-            .into_iter::<Value>()
-            .next()
-            .unwrap()
-            .unwrap();
-        plugin.as_object_mut().unwrap().remove("$schema");
-        plugin
-    };
-
     let expected: Value = serde_json::from_str(JSON).unwrap();
     #[rustfmt::skip]
     let rows = [
@@ -70,8 +71,8 @@ fn every_form_of_a_configuration_gives_the_filter_the_same_settings() {
 
 #[test]
 fn a_mistake_has_its_line_in_every_form() {
-    // `1M` could be minutes or months. It replaces the namespace, and a `ConfigMap` adds four
-    // lines.
+    // The mistake is `1M`, which could mean minutes or months. It takes the place of the namespace:
+    // line 8 of `YAML`, and line 4 of `JSON`. A `ConfigMap` puts four lines before those.
     let yaml = YAML.replace("namespace: 010", "lock_ttl: 1M");
     let json = JSON.replace("\"namespace\": \"010\"", "\"lock_ttl\": \"1M\"");
     let on_one_line = format!("kind: ConfigMap\ndata:\n  plugin.json: {}\n", json!(json));
@@ -87,9 +88,11 @@ fn a_mistake_has_its_line_in_every_form() {
         on_file(&["envoy-snippet"], "file.yaml", text)
             .expect(exit::USAGE, &format!("line {line}: rules[0].lock_ttl"));
     }
+}
 
-    // `1.000` could be one or a thousand. YAML refuses it, and JSON, which defines it, gets a
-    // warning.
+#[test]
+fn an_ambiguous_number_is_an_error_in_yaml_and_a_warning_in_json() {
+    // A person could mean one or a thousand by `1.000`. JSON defines it as one.
     let grouped = YAML.replace("namespace: 010", "max_request_body_bytes: 1.000");
     validate("file.yaml", grouped).expect(exit::FINDINGS, "a fraction or thousands");
     let grouped = JSON.replace(
@@ -99,21 +102,19 @@ fn a_mistake_has_its_line_in_every_form() {
     validate("file.json", grouped).expect(0, "warning[ambiguous-number] line 4");
 }
 
+fn utf16(text: &str) -> Vec<u8> {
+    text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
+/// Turns each x into an ä in Latin-1, which is invalid UTF-8. The first x is in `x-account-id`.
+fn latin1(text: &str) -> Vec<u8> {
+    text.bytes()
+        .map(|byte| if byte == b'x' { 0xe4 } else { byte })
+        .collect()
+}
+
 #[test]
 fn a_syntax_error_names_its_cause_and_its_line() {
-    let utf16 = |text: String| {
-        text.encode_utf16()
-            .flat_map(u16::to_le_bytes)
-            .collect::<Vec<_>>()
-    };
-
-    // Each x becomes an ä in Latin-1. The first is in `x-account-id`.
-    let latin1 = |text: &str| {
-        text.bytes()
-            .map(|byte| if byte == b'x' { 0xe4 } else { byte })
-            .collect::<Vec<_>>()
-    };
-
     // The file's name and content, the line of the mistake, and a part of the message.
     #[rustfmt::skip]
     let rows = [
@@ -127,8 +128,8 @@ fn a_syntax_error_names_its_cause_and_its_line() {
         ("a.json", JSON.replace("true", "NaN").into(), 4, "finite numbers"),
         ("a.json", JSON.replace("\"no\"", r#""\\\ud83d\ude00""#).into(), 4, "rules[0].name"),
         ("a.json", latin1(JSON), 4, "as UTF-8"),
-        ("a.json", utf16(JSON.to_owned()), 1, "UTF-16"),
-        ("a.yaml", utf16(format!("\u{feff}{YAML}")), 1, "UTF-16"),
+        ("a.json", utf16(JSON), 1, "UTF-16"),
+        ("a.yaml", utf16(&format!("\u{feff}{YAML}")), 1, "UTF-16"),
         ("a.yaml", latin1(YAML), 7, "as UTF-8"),
         ("a.yaml", YAML.replace('#', "//").into(), 1, "begins with #"),
         ("a.yaml", YAML.replace("  shared", "\tshared").into(), 3, "a tab"),
@@ -154,15 +155,17 @@ fn a_syntax_error_names_its_cause_and_its_line() {
     }
 }
 
+/// Validates a shipped bootstrap in this folder, with `source` as the source of Redis's password.
+fn validate_with_password(scratch: &Scratch, source: &str) -> Ended {
+    let text = read("envoy/redis-tls.yaml").replace("environment_variable: REDIS_PASSWORD", source);
+    run(&["validate", &scratch.put("envoy.yaml", &text)])
+}
+
 #[test]
 fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     let scratch = Scratch::new();
-    let check = |source: &str| {
-        let text =
-            read("envoy/redis-tls.yaml").replace("environment_variable: REDIS_PASSWORD", source);
-        run(&["validate", &scratch.put("envoy.yaml", &text)])
-    };
 
+    // The content of the password file, the exit code, and a part of the output.
     for (content, code, says) in [
         ("hunter2", 0, ""),
         (
@@ -175,7 +178,7 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     ] {
         scratch.put("password.txt", content);
         assert!(
-            !check("filename: password.txt")
+            !validate_with_password(&scratch, "filename: password.txt")
                 .expect(code, says)
                 .out
                 .contains("hunter2")
@@ -183,12 +186,20 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
     }
 
     // This is `hunter2` with a newline, in base64.
-    check("inline_bytes: aHVudGVyMgo=").expect(exit::FINDINGS, "the value ends with a newline");
+    validate_with_password(&scratch, "inline_bytes: aHVudGVyMgo=")
+        .expect(exit::FINDINGS, "the value ends with a newline");
+}
 
-    // A file that isn't here can't be checked.
-    check("filename: in-the-container.txt").expect(0, "");
+#[test]
+fn a_password_file_that_is_not_on_this_machine_is_no_error() {
+    let scratch = Scratch::new();
 
-    // This machine's variable may not be Envoy's, so it is no error.
+    validate_with_password(&scratch, "filename: in-the-container.txt").expect(0, "");
+}
+
+#[test]
+fn a_newline_in_the_password_variable_is_reported_but_is_no_error() {
+    // Envoy may run with another value than this machine has.
     let validated = Cli::new(&["validate", "-"])
         .input(read("envoy/redis-tls.yaml").as_bytes())
         .env("REDIS_PASSWORD", "hunter2\n")
@@ -202,7 +213,7 @@ fn a_password_that_envoy_would_send_with_a_newline_is_an_error() {
 }
 
 /// The spellings are sizes with units, durations in several parts, a status as a text, a method in
-/// lower case, and the `false` that YAML makes of `off`.
+/// lower case, and the `false` that YAML makes of `off`. The checks share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_read() {
     let plugin = json!({
@@ -217,7 +228,7 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
     });
     let route = |prefix: &str, metadata: Value| json!({"match": {"prefix": prefix}, "route": {"cluster": "origin"}, "metadata": {"filter_metadata": metadata}});
 
-    // What kubectl makes of `{ off: true }`.
+    // kubectl reads `off` as a boolean, so it turns `{ off: true }` into `{"false": true}`.
     let routes = vec![
         route("/open", json!({"idempotency": {"false": true}})),
         route("/", json!({})),
@@ -228,42 +239,51 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
         .with_origin()
         .await;
 
-    let send = async |path: &str, key: &str, body: &str| {
-        ask(
-            &envoy,
-            Protocol::Http1,
-            &Request::post(path).key(key).body(body),
-        )
-        .await
-        .status
-    };
+    assert_only_payments_are_protected(&envoy, &origin).await;
+    assert_the_body_limit_and_the_mismatch_status_apply(&envoy, &origin).await;
+    assert_the_command_reads_the_config_dump(&envoy).await;
+}
 
+/// Sends a POST, and returns its status.
+async fn post(envoy: &Envoy, path: &str, key: &str, body: &str) -> u16 {
+    let request = Request::post(path).key(key).body(body);
+    ask(envoy, Protocol::Http1, &request).await.status
+}
+
+async fn assert_only_payments_are_protected(envoy: &Envoy, origin: &Origin) {
     // Each payment is sent twice. The filter is off for `/health` by its rule, and for `/open` by
     // its route.
     for (path, runs) in [("/payments", 1), ("/health", 2), ("/open", 2)] {
         let key = unique_key();
         assert_eq!(
-            [send(path, &key, "a").await, send(path, &key, "a").await],
+            [
+                post(envoy, path, &key, "a").await,
+                post(envoy, path, &key, "a").await
+            ],
             [200; 2],
             "{path}"
         );
         assert_eq!(origin.executions_of(&key), runs, "{path}");
     }
+}
 
+async fn assert_the_body_limit_and_the_mismatch_status_apply(envoy: &Envoy, origin: &Origin) {
     // The limit of 1KB is 1,000 bytes.
     let key = unique_key();
-    assert_eq!(send("/payments", &key, &"a".repeat(1001)).await, 413);
-    assert_eq!(send("/payments", &key, &"a".repeat(1000)).await, 200);
+    assert_eq!(post(envoy, "/payments", &key, &"a".repeat(1001)).await, 413);
+    assert_eq!(post(envoy, "/payments", &key, &"a".repeat(1000)).await, 200);
 
     // Another body gets the configured status for a mismatch.
     assert_eq!(
         (
-            send("/payments", &key, "b").await,
+            post(envoy, "/payments", &key, "b").await,
             origin.executions_of(&key)
         ),
         (412, 1)
     );
+}
 
+async fn assert_the_command_reads_the_config_dump(envoy: &Envoy) {
     let dump = envoy.admin_get("/config_dump").await;
     validate("dump.json", &dump)
         .expect(0, "found 1 filter")

@@ -1,8 +1,8 @@
 //! What `validate` finds around a rule with `grpc: protect`, and what `envoy-snippet` prints for one.
 //!
-//! The Wasm module needs a Lua filter right behind it for gRPC: "Lua" is that filter. The generated
-//! bootstrap has the routes 0 for calls and 1 for the rest, and the clusters 1 for calls and 2 for
-//! the execution listener. Each case is a file with all its findings, as `SEVERITY/CODE TEXT`.
+//! The Wasm module needs a Lua filter right behind it for gRPC: "Lua" is that filter. A *call*
+//! is a gRPC request. `cases.add` takes a file and all the findings that it must have, each as
+//! `SEVERITY/CODE TEXT`, and `cases.check` runs `validate` on each file.
 
 use envoy_config::lua_source;
 use serde_json::{Value, json};
@@ -15,6 +15,12 @@ use testkit::scratch::Scratch;
 use super::Cases;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
+
+// Positions among the routes and the clusters of the generated bootstrap.
+const ROUTE_FOR_CALLS: usize = 0;
+const ROUTE_FOR_THE_REST: usize = 1;
+const CLUSTER_FOR_CALLS: usize = 1;
+const EXECUTION_CLUSTER: usize = 2;
 
 /// Returns the bootstrap for the file of `init --grpc`, with further flags of `init` and of
 /// `envoy-snippet`.
@@ -46,12 +52,13 @@ fn with_chain(bootstrap: &Value, change: impl FnOnce(&mut Vec<Value>)) -> String
     })
 }
 
+/// Returns an HTTP filter of this package and type, without settings.
 fn entry(package: &str, kind: &str) -> Value {
     let url = format!("type.googleapis.com/envoy.extensions.filters.http.{package}.v3.{kind}");
     json!({"name": package, "typed_config": {"@type": url}})
 }
 
-/// Gives the Lua filter the filter's matcher, which skips these values of a header.
+/// Wraps the Lua filter in a matcher that skips it for requests whose `header` has this `value`.
 fn skipping(filters: &mut [Value], header: &str, value: &str) {
     let mut wrapped = filters[0].clone();
     wrapped["name"] = json!("lua");
@@ -77,8 +84,6 @@ fn code() -> String {
 fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detached() {
     let (inline, detached) = (bootstrap(&["--inline"], &[]), bootstrap(&[], &[]));
     let mut cases = Cases::default();
-    let off = json!({"idempotency-grpc": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true}});
-    let route = |number: usize| format!("{MANAGER}/route_config/virtual_hosts/0/routes/{number}");
 
     for (base, lack) in [
         (&inline, "warning/grpc-lua ALREADY_EXISTS"),
@@ -87,14 +92,31 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
         add_chains_that_may_lack_lua(&mut cases, base, lack);
     }
 
+    cases.check();
+}
+
+#[test]
+fn lua_may_be_disabled_only_on_a_route_without_calls() {
+    let inline = bootstrap(&["--inline"], &[]);
+    let mut cases = Cases::default();
+    let off = json!({"idempotency-grpc": {"@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true}});
+    let route = |number: usize| format!("{MANAGER}/route_config/virtual_hosts/0/routes/{number}");
+
     let disabled_on = |number| {
         changed(&inline, &route(number), |route| {
             route["typed_per_filter_config"] = off.clone()
         })
     };
-    cases.add(disabled_on(0), &["warning/grpc-lua disabled"]);
-    // The first route takes all calls.
-    cases.add(disabled_on(1), &[]);
+    cases.add(disabled_on(ROUTE_FOR_CALLS), &["warning/grpc-lua disabled"]);
+    cases.add(disabled_on(ROUTE_FOR_THE_REST), &[]);
+
+    cases.check();
+}
+
+#[test]
+fn a_listener_that_gets_only_grpc_web_needs_no_lua() {
+    let detached = bootstrap(&[], &[]);
+    let mut cases = Cases::default();
 
     // A listener with only HTTP/1.1 gets no calls but those of gRPC-Web, which need no Lua.
     let only_web = changed(&detached, MANAGER, |manager| {
@@ -106,12 +128,11 @@ fn a_chain_without_lua_is_an_error_only_if_it_is_certain_and_the_rule_is_detache
     cases.add(edit(&only_web, "HTTP1", "AUTO"), &["error/grpc-lua"]);
     cases.add(only_web, &[]);
 
-    assert_native_module_needs_no_lua();
-
     cases.check();
 }
 
-/// `lack` is the finding if Lua is certainly missing, and `doubt` the one if that can't be told.
+/// Adds variants of the chain of `base`. `lack` is the expected finding where Lua is certainly
+/// missing. Where `validate` can't tell, it must only warn.
 fn add_chains_that_may_lack_lua(cases: &mut Cases, base: &Value, lack: &'static str) {
     let doubt = "warning/grpc-lua can't tell";
     cases.add(with_chain(base, |_| {}), &[]);
@@ -166,7 +187,8 @@ fn add_chains_that_may_lack_lua(cases: &mut Cases, base: &Value, lack: &'static 
     );
 }
 
-fn assert_native_module_needs_no_lua() {
+#[test]
+fn the_native_module_needs_no_lua() {
     let native = bootstrap(&[], &["--host", "native"]).to_string();
     assert!(
         !native.contains("idempotency-grpc") && native.contains("payments-grpc"),
@@ -188,17 +210,14 @@ fn assert_native_module_needs_no_lua() {
 fn a_filter_between_the_module_and_lua_is_an_error_for_any_rule() {
     let mut cases = Cases::default();
 
-    // Only the detached rule gets the first of these.
-    let findings = [
-        "error/execute-filters HTTPFault",
-        "error/grpc-lua can crash Envoy",
-    ];
+    let crash = "error/grpc-lua can crash Envoy";
+    let (inline, detached) = (bootstrap(&["--inline"], &[]), bootstrap(&[], &[]));
 
     for (base, findings) in [
-        (bootstrap(&["--inline"], &[]), &findings[1..]),
-        (bootstrap(&[], &[]), &findings),
+        (inline, &[crash][..]),
+        (detached, &["error/execute-filters HTTPFault", crash]),
     ] {
-        // A doubt about Lua's matcher must not hide the error.
+        // The error remains if Lua has a matcher whose effect `validate` can't tell.
         for has_matcher in [false, true] {
             let apart = with_chain(&base, |filters| {
                 if has_matcher {
@@ -218,7 +237,18 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
     let (inline, detached) = (bootstrap(&["--inline"], &[]), bootstrap(&[], &[]));
     let mut cases = Cases::default();
 
-    // Neither the service's cluster nor that of the execution listener may speak HTTP/1.1.
+    add_clusters_without_http2(&mut cases, &inline, &detached);
+    // A cluster may also follow the client's protocol.
+    cases.add(following_the_client(&inline), &[]);
+    add_routes_without_the_one_for_calls(&mut cases, &inline);
+    add_retries_on_a_grpc_status(&mut cases, &inline);
+    add_translators(&mut cases, &inline);
+
+    cases.check();
+}
+
+/// Neither the service's cluster nor that of the execution listener may speak HTTP/1.1.
+fn add_clusters_without_http2(cases: &mut Cases, inline: &Value, detached: &Value) {
     let http1 = |base: &Value, number: usize| {
         changed(
             base,
@@ -230,40 +260,40 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
             },
         )
     };
-    cases.add(http1(&inline, 1), &["error/grpc-http2 payments-grpc"]);
     cases.add(
-        http1(&detached, 2),
+        http1(inline, CLUSTER_FOR_CALLS),
+        &["error/grpc-http2 payments-grpc"],
+    );
+    cases.add(
+        http1(detached, EXECUTION_CLUSTER),
         &["error/grpc-http2 idempotency-execute speaks HTTP/1.1 without trailers"],
     );
+}
 
-    // A cluster may follow the client's protocol, unless the filter sends the call itself.
-    let following = |base: &Value| {
-        edit(
-            &base.to_string(),
-            r#""explicit_http_config":{"http2_protocol_options":{}}"#,
-            r#""use_downstream_protocol_config":{}"#,
-        )
-    };
-    cases.add(following(&inline), &[]);
-    let direct = edit(
-        &following(&inline),
-        r#"\"inline\""#,
-        r#"\"detached_direct\", \"execute_timeout\": \"5s\""#,
-    );
-    run(&["validate", &Scratch::new().put("direct.json", &direct)])
-        .expect(exit::FINDINGS, "payments-grpc speaks HTTP/1.1");
+/// Returns the bootstrap's text with a cluster that uses the client's protocol in place of HTTP/2.
+fn following_the_client(base: &Value) -> String {
+    edit(
+        &base.to_string(),
+        r#""explicit_http_config":{"http2_protocol_options":{}}"#,
+        r#""use_downstream_protocol_config":{}"#,
+    )
+}
 
-    // Without the route for calls, they take the one to the cluster with HTTP/1.1.
+/// Without the route for calls, they take the one to the cluster with HTTP/1.1.
+fn add_routes_without_the_one_for_calls(cases: &mut Cases, inline: &Value) {
     let routes = format!("{MANAGER}/route_config/virtual_hosts/0/routes");
-    let one_route = changed(&inline, &routes, |routes| {
-        drop(routes.as_array_mut().unwrap().remove(0))
+    let one_route = changed(inline, &routes, |routes| {
+        drop(routes.as_array_mut().unwrap().remove(ROUTE_FOR_CALLS))
     });
     cases.add(
         one_route,
         &["warning/grpc-http2 no route of the rule has HTTP/2"],
     );
+}
 
-    // A retry on any gRPC status could run a call again.
+/// A retry on any gRPC status could run a call again.
+fn add_retries_on_a_grpc_status(cases: &mut Cases, inline: &Value) {
+    let routes = format!("{MANAGER}/route_config/virtual_hosts/0/routes");
     for status in [
         "cancelled",
         "deadline-exceeded",
@@ -271,15 +301,11 @@ fn calls_need_http2_no_retry_on_their_status_and_their_translators_on_the_right_
         "resource-exhausted",
         "unavailable",
     ] {
-        let retrying = changed(&inline, &routes, |routes| {
-            routes[0]["route"]["retry_policy"] = json!({"retry_on": status})
+        let retrying = changed(inline, &routes, |routes| {
+            routes[ROUTE_FOR_CALLS]["route"]["retry_policy"] = json!({"retry_on": status})
         });
         cases.add(retrying, &["error/route-retries"]);
     }
-
-    add_translators(&mut cases, &inline);
-
-    cases.check();
 }
 
 fn add_translators(cases: &mut Cases, inline: &Value) {
@@ -306,38 +332,50 @@ fn add_translators(cases: &mut Cases, inline: &Value) {
     );
 }
 
+/// The filter sends such a call itself, so the cluster has no client whose protocol it could follow.
+#[test]
+fn direct_execution_needs_a_cluster_with_explicit_http2() {
+    let inline = bootstrap(&["--inline"], &[]);
+    let direct = edit(
+        &following_the_client(&inline),
+        r#"\"inline\""#,
+        r#"\"detached_direct\", \"execute_timeout\": \"5s\""#,
+    );
+
+    run(&["validate", &Scratch::new().put("direct.json", &direct)])
+        .expect(exit::FINDINGS, "payments-grpc speaks HTTP/1.1");
+}
+
 #[test]
 fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
     let (protecting, mut cases) = (bootstrap(&["--inline"], &[]), Cases::default());
 
-    // Inserts a filter at this place of the chain, and gives the rule another `grpc` setting.
-    let with = |place, package, kind, setting| {
+    // Inserts a filter at this place of the chain, and changes the rule to `grpc: reject`.
+    let rejecting_with = |place, package, kind| {
         edit(
             &with_chain(&protecting, |filters| {
                 filters.insert(place, entry(package, kind))
             }),
             r#"\"protect\""#,
-            setting,
+            r#"\"reject\""#,
         )
     };
-    let (reject, only_rest) = (
-        r#"\"reject\""#,
-        r#"\"path\": { \"prefix\": \"/v1/\" }, \"methods\""#,
-    );
+    let (in_front, behind_lua) = (0, 2);
 
     cases.add(
-        with(0, "grpc_web", "GrpcWeb", reject),
+        rejecting_with(in_front, "grpc_web", "GrpcWeb"),
         &["warning/grpc-web rule default refuses"],
     );
     cases.add(
-        with(2, "grpc_web", "GrpcWeb", reject),
+        rejecting_with(behind_lua, "grpc_web", "GrpcWeb"),
         &["warning/grpc-web rule default refuses"],
     );
 
     // A rule for `/v1/` covers no call, but `/Payments/` could be a gRPC service.
+    let only_rest = r#"\"path\": { \"prefix\": \"/v1/\" }, \"methods\""#;
     cases.add(
         edit(
-            &with(0, "grpc_web", "GrpcWeb", reject),
+            &rejecting_with(in_front, "grpc_web", "GrpcWeb"),
             r#"\"methods\""#,
             only_rest,
         ),
@@ -345,7 +383,7 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
     );
     cases.add(
         edit(
-            &with(0, "grpc_web", "GrpcWeb", reject),
+            &rejecting_with(in_front, "grpc_web", "GrpcWeb"),
             r#"\"methods\""#,
             &only_rest.replace("v1", "Payments"),
         ),
@@ -353,17 +391,17 @@ fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
     );
 
     cases.add(
-        with(0, "connect_grpc_bridge", "FilterConfig", reject),
+        rejecting_with(in_front, "connect_grpc_bridge", "FilterConfig"),
         &["warning/grpc-refused"],
     );
     cases.add(
-        with(0, "grpc_json_transcoder", "GrpcJsonTranscoder", reject),
+        rejecting_with(in_front, "grpc_json_transcoder", "GrpcJsonTranscoder"),
         &["warning/grpc-transcoder refuses"],
     );
 
     // Behind our filter, the transcoder makes its calls from requests that have passed the rule.
     cases.add(
-        with(2, "grpc_json_transcoder", "GrpcJsonTranscoder", reject),
+        rejecting_with(behind_lua, "grpc_json_transcoder", "GrpcJsonTranscoder"),
         &[],
     );
 
@@ -401,6 +439,7 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
         resource("EnvoyFilter", "lua", &format!("configPatches: [{patch}]"))
     };
 
+    // Istio has two names for our filter: this one, and `wasmplugin/shop.own`.
     let current = "trafficextension/shop.own~istio-translated-wasmplugin";
     for (lua, findings) in [
         (String::new(), &[doubt][..]),
@@ -415,7 +454,15 @@ fn the_resources_of_a_mesh_show_where_lua_is() {
         cases.add(format!("{own}{lua}"), findings);
     }
 
-    // Envoy Gateway puts Lua in front of Wasm, unless its `EnvoyProxy` changes the order.
+    cases.check();
+}
+
+#[test]
+fn envoy_gateway_puts_lua_in_front_of_wasm_unless_its_envoy_proxy_changes_the_order() {
+    let filter = edit(FILTER, "name: p,", "name: p, grpc: protect,");
+    let mut cases = Cases::default();
+    let (doubt, in_front) = ("warning/grpc-lua can't tell", "warning/grpc-lua in front");
+
     let bare = policy("own", &[READER, &filter]);
     let with_lua = format!("{bare}  lua: [{{ type: Inline, inline: {} }}]\n", code());
     let order = "filterOrder: [{ name: envoy.filters.http.lua, after: envoy.filters.http.wasm }]";

@@ -23,11 +23,13 @@ use tokio::time::timeout;
 
 use super::Cases;
 
-/// gunicorn's default.
+/// How long gunicorn keeps an idle connection by default.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
-/// Runs one request, and reports when the connection is of no further use. If Envoy keeps it for
-/// too long, the service closes it at the worst moment: as the next request arrives.
+/// Answers one request on a connection, as a service that closes at the worst moment.
+///
+/// It reports the run on `runs` once Envoy has closed the connection, or after `KEEP_ALIVE`. If a
+/// further request then arrives on the connection, it closes without an answer.
 async fn serve(mut stream: TcpStream, runs: UnboundedSender<()>) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -51,7 +53,8 @@ async fn a_payment_after_the_services_keep_alive_time_runs_once() {
         let bootstrap = shipped(file, &[("payments", &[service.addr])]);
         let envoy = Envoy::shipped(bootstrap).workers(1).start().await;
 
-        // The second payment is sent once the first one's connection is closed, or about to be.
+        // `runs.recv()` delays the second payment until the first one's connection has been idle for
+        // long. If Envoy still used that connection, the second payment would fail.
         for _ in 0..2 {
             let payment = Request::post("/payments").key(unique_key());
             let first = ask(&envoy, Protocol::Http1, &payment).await;
@@ -64,6 +67,7 @@ async fn a_payment_after_the_services_keep_alive_time_runs_once() {
     }
 }
 
+/// Earlier releases shipped `idle_timeout: 4s`. `&[]` is the list of the expected findings.
 #[test]
 fn the_four_seconds_of_earlier_files_get_no_warning() {
     let file = read("envoy/embedded.yaml");
@@ -75,7 +79,8 @@ fn the_four_seconds_of_earlier_files_get_no_warning() {
 
 /// Clusters without an idle timeout, each with the protocol in which it forwards a request of
 /// HTTP/2.
-/// `$TYPED` stands for [`TYPED`], which opens two braces.
+/// `$TYPED` stands for [`TYPED`], the start of the typed HTTP options. It opens two braces, which
+/// each row closes.
 const CLUSTERS: [(&str, &str); 8] = [
     ("{}", "http1"),
     ("typed_extension_protocol_options: {}", "http1"),
@@ -189,15 +194,22 @@ async fn the_lines_of_the_warning_close_idle_connections_and_keep_each_protocol(
     }
     assert_eq!(advice_on_idle_connections(&bootstrap), [""; 0]);
 
-    // In Envoy, each cluster still speaks its protocol, and closes its idle connection.
     let envoy = Envoy::shipped(bootstrap).start().await;
+    assert_each_cluster_keeps_its_protocol(&envoy).await;
+    assert_each_cluster_closes_its_idle_connection(&envoy).await;
+}
+
+async fn assert_each_cluster_keeps_its_protocol(envoy: &Envoy) {
     for (number, (settings, protocol)) in CLUSTERS.into_iter().enumerate() {
         let request = Request::get(&format!("/payments/{number}/"));
-        ask(&envoy, Protocol::Http2, &request).await;
+        ask(envoy, Protocol::Http2, &request).await;
 
         let connections = format!("cluster.c{number}.upstream_cx_{protocol}_total");
         assert_eq!(envoy.stat(&connections).await, 1, "{settings}");
     }
+}
+
+async fn assert_each_cluster_closes_its_idle_connection(envoy: &Envoy) {
     for number in 0..CLUSTERS.len() {
         let closed = format!("cluster.c{number}.upstream_cx_idle_timeout");
         eventually(&closed, async || envoy.stat(&closed).await == 1).await;

@@ -17,7 +17,8 @@ use crate::restart::remedies::restart_under_load;
 use crate::restart::shop::{Server, Shop};
 use crate::restart::terminal::Terminal;
 
-/// What stands in the page's function `pay`, and forms of it that a proxy is more ready to send again.
+// The *forms* of a payment, as options of curl. The page's shell function `pay` has the first. The
+// other two are tested because a proxy is more likely to send them again by itself.
 const WITH_BODY: &str = "-d amount=1";
 const WITHOUT_BODY: &str = "-X POST";
 const AS_PUT: &str = "-X PUT -d amount=1";
@@ -93,10 +94,12 @@ async fn the_rehearsal_exposes_an_nginx_whose_error_page_answers_503() {
 
     let outcome = site.pay_during(Fault::KilledWorkers, WITH_BODY).await;
 
+    // The error page turns the 502 into a 503, which releases the key. So the retry runs again.
     assert_eq!((outcome.retry, outcome.runs), (201, 2));
 }
 
-/// Without nginx's lines, a pause that ended too early would block payments.
+/// nginx has its defaults here, so it answers 502 while the service is down. If the script ended
+/// the pause before the service is back, payments would be blocked.
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_nginx_the_script_keeps_the_pause_until_the_service_answers() {
     let mut shop = Shop::new(Server::Gunicorn).await;
@@ -138,12 +141,7 @@ async fn with_its_lines_apache_charges_once_and_an_outage_blocks_payments() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rule_that_treats_503_as_a_failure_replaces_the_lines_for_apache() {
-    // The rule's settings are the first block of YAML in that section.
-    let guarantees = read("docs/reference/guarantees.md");
-    let (_, section) = guarantees.split_once("## Treat 503 and 408").unwrap();
-    let statuses = section.split("```").nth(1).unwrap();
-    let rule_patch = value_of(statuses.strip_prefix("yaml").unwrap());
-
+    let rule_patch = settings_that_treat_503_as_a_failure();
     let shop = Shop::new(Server::PhpFpm).await;
     let apache = Proxy::apache(&shop, "").await;
     let mut site = Site {
@@ -157,7 +155,20 @@ async fn a_rule_that_treats_503_as_a_failure_replaces_the_lines_for_apache() {
         assert_eq!((outcome.retry, outcome.runs), (424, 1), "{fault:?}");
     }
 
-    // The 503 of a pause is Envoy's own, and still releases the key.
+    assert_a_pause_releases_the_key(&mut site).await;
+}
+
+/// Returns the first block of YAML in the section "Treat 503 and 408" of the guarantees.
+fn settings_that_treat_503_as_a_failure() -> serde_json::Value {
+    let guarantees = read("docs/reference/guarantees.md");
+    let (_, section) = guarantees.split_once("## Treat 503 and 408").unwrap();
+    let statuses = section.split("```").nth(1).unwrap();
+    value_of(statuses.strip_prefix("yaml").unwrap())
+}
+
+/// The 503 of a pause comes from Envoy and not from the proxy, so the rule doesn't take it for a
+/// failure.
+async fn assert_a_pause_releases_the_key(site: &mut Site) {
     let key = unique_key();
     let script = format!("restart-service --admin 'http://{}'", site.front.admin());
     Terminal::run(&format!("{script} --pause"), &mut site.shop).await;
@@ -237,7 +248,8 @@ impl Site {
         for form in [WITH_BODY, WITHOUT_BODY, AS_PUT] {
             for fault in [Fault::KilledWorkers, Fault::KilledServer] {
                 let outcome = self.pay_during(fault, form).await;
-                // The first status varies: HAProxy passes the end of a reused connection on.
+                // The first status isn't checked. If a reused connection to the service breaks,
+                // HAProxy closes its client's connection too, and sends no status.
                 assert_eq!((outcome.retry, outcome.runs), (424, 1), "{fault:?}, {form}");
             }
         }

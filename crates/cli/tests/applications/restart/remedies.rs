@@ -45,7 +45,7 @@ async fn the_script_blocks_no_payment_behind_run() {
 
     tally.assert_all_paid_once();
 
-    // Each pause has refused at least one payment.
+    // The pauses did take effect: on average, each has refused at least one payment.
     assert!(tally.retried >= RESTARTS, "{tally:?}");
 }
 
@@ -59,7 +59,7 @@ async fn the_script_blocks_no_payment_behind_ones_own_envoy() {
 
     tally.assert_all_paid_once();
 
-    // Each pause has refused at least one payment.
+    // The pauses did take effect: on average, each has refused at least one payment.
     assert!(tally.retried >= RESTARTS, "{tally:?}");
 }
 
@@ -69,6 +69,19 @@ async fn the_drop_in_blocks_no_payment() {
     let mut shop = Shop::new(Server::Gunicorn).await;
     let front = Front::run(shop.addr()).await;
 
+    let command = restart_with_the_drop_in(&front);
+
+    let tally = restart_under_load(&front, &mut shop, &command).await;
+
+    tally.assert_all_paid_once();
+
+    // The pauses did take effect: on average, each has refused at least one payment.
+    assert!(tally.retried >= RESTARTS, "{tally:?}");
+}
+
+/// Returns a shell script that does what systemd does for a restart with the drop-in. The `-` before
+/// each of the drop-in's commands tells systemd to ignore its failure.
+fn restart_with_the_drop_in(front: &Front) -> String {
     let drop_in = replaced(
         &read(DROP_IN),
         &[
@@ -91,10 +104,7 @@ async fn the_drop_in_blocks_no_payment() {
         value("ExecStartPost=-"),
     ];
 
-    let tally = restart_under_load(&front, &mut shop, &restart.join("\n")).await;
-
-    tally.assert_all_paid_once();
-    assert!(tally.retried >= RESTARTS, "{tally:?}");
+    restart.join("\n")
 }
 
 #[test]
@@ -122,7 +132,7 @@ fn systemd_accepts_the_drop_in() {
 
     assert_eq!(complaints_about(&drop_in), "");
 
-    // The check does read the drop-in.
+    // A misspelt setting shows that `systemd-analyze` does read the drop-in.
     let misspelt = replaced(&drop_in, &[("TimeoutStopSec", "TimeoutStop")]);
     assert!(complaints_about(&misspelt).contains("TimeoutStop"));
 }
@@ -154,6 +164,8 @@ async fn a_failed_health_check_takes_an_instance_out_without_any_refusal() {
 
         load.go_on().await;
         let terminal = Terminal::run(&steps, instance).await;
+
+        // The steps have called `systemctl` once, for a restart.
         assert_eq!(terminal.orders, ["restart"]);
     }
     let tally = load.finish(&instances.each_ref()).await;
@@ -163,6 +175,7 @@ async fn a_failed_health_check_takes_an_instance_out_without_any_refusal() {
 }
 
 /// Runs `command` ten times while clients pay. It must replace the service's workers each time.
+/// `load.go_on()` waits for further payments, so that some fall between any two restarts.
 pub async fn restart_under_load(front: &Front, shop: &mut Shop, command: &str) -> Tally {
     let load = Load::start(front.addr());
     load.go_on().await;

@@ -21,6 +21,7 @@ fn assert_refused(bootstrap: &str, line: &str, code: i32, remedy: &str) {
 
 #[test]
 fn wrong_options() {
+    // The options after `init --envoy envoy.yaml`, and a part of the error message.
     #[rustfmt::skip]
     let rows = [
         (PAYMENTS.to_owned(), "--envoy needs --store: redis://"),
@@ -50,8 +51,10 @@ fn wrong_options() {
             remedy,
         );
     }
+}
 
-    // These options make sense only with `--envoy`.
+#[test]
+fn listener_and_rate_are_refused_without_the_option_envoy() {
     assert_refused(SHOP, "init --listener ingress", USAGE, "--envoy <FILE>");
     assert_refused(
         SHOP,
@@ -87,14 +90,15 @@ fn a_wrong_file_or_listener() {
     }
 }
 
+/// The top-level `store` is the filter's own setting, which has no `postgres`.
 #[test]
 fn postgres_among_the_filters_settings_is_told_where_it_belongs() {
     let folder = Folder::with(SHOP);
     folder.settings(&format!("{POSTGRES} {PAYMENTS}"));
-    let right = folder.text("idempotency.yaml");
+    let valid_settings = folder.text("idempotency.yaml");
     folder.0.put(
         "idempotency.yaml",
-        &format!("{right}store: {{ postgres: {{ url: x }} }}\n"),
+        &format!("{valid_settings}store: {{ postgres: {{ url: x }} }}\n"),
     );
 
     for line in ["protect --offline", "validate idempotency.yaml"] {

@@ -98,14 +98,18 @@ fn each_recipe_begins_in_shadow_mode_and_one_word_enforces_them_all() {
 #[test]
 fn the_quotas_hold_the_rate_for_one_caller_with_responses_of_a_kibibyte() {
     const DAY: f64 = 86_400.0;
-    /// A caller's share, of records that count for a tenth longer than they live.
-    const USABLE: f64 = 0.75 / 1.1;
+    /// One caller may fill this part of a quota.
+    const CALLERS_SHARE: f64 = 0.75;
+    /// A record counts against the quota for a tenth longer than it lives.
+    const COUNTED_LIFETIMES: f64 = 1.1;
+    const USABLE: f64 = CALLERS_SHARE / COUNTED_LIFETIMES;
+    /// The bytes of a record with a body of 1 KiB.
     const RESPONSE_WITH_HEADERS: u64 = 1250;
 
     for store in [REDIS, POSTGRES] {
-        // The keys that are alive at once: by default 10 a second for a day, or else 3 a second for
-        // two.
-        for (options, keys) in [("", 10.0 * DAY), ("--rate 3 --record-ttl 2d", 6.0 * DAY)] {
+        // The options, the keys per second, and the days for which a record lives.
+        for (options, rate, days) in [("", 10.0, 1.0), ("--rate 3 --record-ttl 2d", 3.0, 2.0)] {
+            let live_keys = rate * days * DAY;
             let folder = Folder::with(SHOP);
             folder.settings(&format!("{store} {PAYMENTS} {options}"));
 
@@ -115,8 +119,9 @@ fn the_quotas_hold_the_rate_for_one_caller_with_responses_of_a_kibibyte() {
             let responses = redis.max_bytes.unwrap() / RESPONSE_WITH_HEADERS;
             let records = responses.min(redis.max_records.unwrap().into());
 
-            // The tighter of the two quotas holds that many records, and less than a tenth more.
-            let ratio = records as f64 * USABLE / keys;
+            // The tighter of the two quotas holds the live keys, and less than a tenth more. The
+            // lower bound is just below 1 to allow for rounding.
+            let ratio = records as f64 * USABLE / live_keys;
             assert!((0.9999..1.1).contains(&ratio), "{store} {options}: {ratio}");
         }
     }
@@ -125,21 +130,25 @@ fn the_quotas_hold_the_rate_for_one_caller_with_responses_of_a_kibibyte() {
 #[test]
 fn the_admin_settings_fill_only_what_is_missing_and_safe() {
     const LAYER: &str = "layered_runtime: { layers: [{ name: own, admin_layer: {} }] }";
-    let on = |host: &str| {
+    let admin_on = |host: &str| {
         format!(
             "admin: {{ address: {{ socket_address: {{ address: '{host}', port_value: 9000 }} }} }}"
         )
     };
-    let usual = json!("127.0.0.1:9901");
+    let default_address = json!("127.0.0.1:9901");
 
     // What the bootstrap has, the admin address that `init` adds, and whether it adds an admin
     // layer.
     for (top, admin, has_layer) in [
-        (String::new(), &usual, true),
-        ("admin: { profile_path: profile }".to_owned(), &usual, true),
-        (LAYER.to_owned(), &usual, false),
-        (on("127.0.0.1"), &Value::Null, true),
-        (on("::1"), &Value::Null, true),
+        (String::new(), &default_address, true),
+        (
+            "admin: { profile_path: profile }".to_owned(),
+            &default_address,
+            true,
+        ),
+        (LAYER.to_owned(), &default_address, false),
+        (admin_on("127.0.0.1"), &Value::Null, true),
+        (admin_on("::1"), &Value::Null, true),
         (
             "admin: { address: { pipe: { path: admin.sock } } }".to_owned(),
             &Value::Null,
@@ -147,7 +156,7 @@ fn the_admin_settings_fill_only_what_is_missing_and_safe() {
         ),
         // Anyone could reach this interface, so it must not get a layer that changes Envoy's
         // runtime.
-        (on("0.0.0.0"), &Value::Null, false),
+        (admin_on("0.0.0.0"), &Value::Null, false),
     ] {
         let settings =
             Folder::with(&format!("{top}\n{SHOP}")).settings(&format!("{REDIS} {PAYMENTS}"));
@@ -159,7 +168,8 @@ fn the_admin_settings_fill_only_what_is_missing_and_safe() {
 
 #[test]
 fn no_new_port_is_one_of_a_listener_or_a_service() {
-    // The default ports are taken: 9901 by the second listener, and 9000 by the service.
+    // The admin interface defaults to port 9901, which the second listener has. The store service
+    // defaults to 9000, to which this edit moves the shop's service.
     let folder = Folder::with(&edit(&with_second_listener(), "3000", "9000"));
 
     let settings = folder.settings(&format!(

@@ -15,6 +15,7 @@ use super::{Folder, PAYMENTS, REDIS, SHOP};
 const SECRET: &[u8] = b"0123456789abcdef0123456789abcdef";
 const ISSUER: &str = "issuer: issuer";
 
+/// Returns an `authorization` value with a JWT that is signed with [`SECRET`].
 fn bearer(issuer: &str, subject: &str) -> String {
     let claims = json!({ "iss": issuer, "sub": subject }).to_string();
     let signed = format!(
@@ -70,9 +71,12 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
 
     let (key, payment) = new_payment("/payments");
 
-    // The same subject from another issuer is another caller. Each one adds one execution.
-    let callers = [("issuer", "alice"), ("issuer", "bob"), ("partner", "alice")];
-    for (earlier_callers, (issuer, subject)) in callers.into_iter().enumerate() {
+    // All three callers send the same key. The same subject from another issuer is another caller.
+    for (issuer, subject, executions_so_far) in [
+        ("issuer", "alice", 1),
+        ("issuer", "bob", 2),
+        ("partner", "alice", 3),
+    ] {
         let request = payment
             .clone()
             .header("authorization", bearer(issuer, subject));
@@ -81,19 +85,16 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
         let retry = ask(&envoy, Protocol::Http1, &request).await;
 
         assert!(retry.replays(&first), "{first:?} {retry:?}");
-        assert_eq!(origin.executions_of(&key), earlier_callers + 1);
+        assert_eq!(origin.executions_of(&key), executions_so_far);
     }
 
-    // One request has no token, and the other a false signature.
+    // One request has no token, and the other a false signature. Neither adds an execution.
     let alice = bearer("issuer", "alice");
     let unsigned = format!("{}.AAAA", alice.rsplit_once('.').unwrap().0);
     for request in [payment.clone(), payment.header("authorization", unsigned)] {
         let refusal = ask(&envoy, Protocol::Http1, &request).await;
 
-        assert_eq!(
-            (refusal.status, origin.executions_of(&key)),
-            (400, callers.len())
-        );
+        assert_eq!((refusal.status, origin.executions_of(&key)), (400, 3));
     }
 }
 
@@ -125,21 +126,25 @@ fn the_scope_follows_the_providers() {
     }
 }
 
-#[test]
-fn providers_that_no_scope_fits_are_named_with_a_remedy() {
-    let own_key = with_metadata_key("claims");
+fn without_jwt_authn() -> String {
     let start = SHOP
         .find("          - name: envoy.filters.http.jwt_authn")
         .unwrap();
-    let end = SHOP
+    let next_filter = SHOP
         .find("          - name: envoy.filters.http.router")
         .unwrap();
 
-    // The bootstrap, the exit code, and the remedy. The first has no `jwt_authn`, and the last only
-    // gets a warning.
+    edit(SHOP, &SHOP[start..next_filter], "")
+}
+
+#[test]
+fn providers_that_no_scope_fits_are_named_with_a_remedy() {
+    let own_key = with_metadata_key("claims");
+
+    // The bootstrap, the exit code, and the remedy. The last row only gets a warning.
     #[rustfmt::skip]
     let rows = [
-        (edit(SHOP, &SHOP[start..end], ""), exit::USAGE, "add envoy.filters.http.jwt_authn"),
+        (without_jwt_authn(), exit::USAGE, "add envoy.filters.http.jwt_authn"),
         (with_partner(SHOP, "forward: true"), exit::USAGE, "set its issuer"),
         (with_partner(&own_key, "issuer: partner, payload_in_metadata: other"), exit::USAGE, "give them the same payload_in_metadata"),
         (with_partner(&own_key, "issuer: partner"), 0, "set payload_in_metadata: claims"),

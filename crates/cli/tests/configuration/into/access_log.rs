@@ -24,7 +24,7 @@ fn protect(source: &str) -> Protected {
     Protected::new(DETACHED_RULE, source, &[])
 }
 
-/// A new key, and a payment whose lines begin with it.
+/// Returns a new key, and a payment that has this key as its label too.
 fn labelled_payment(path: &str) -> (String, Request) {
     let (key, payment) = new_payment(path);
     let payment = payment.header("x-label", &key);
@@ -32,7 +32,7 @@ fn labelled_payment(path: &str) -> (String, Request) {
     (key, payment)
 }
 
-/// Sends a request under a new label, and returns its lines.
+/// Sends a request over HTTP/2 under a new label, and returns its lines in alphabetical order.
 async fn lines_of(envoy: &Envoy, request: &Request) -> Vec<String> {
     let label = unique_key();
     let request = request.clone().without("x-label").header("x-label", &label);
@@ -66,6 +66,8 @@ async fn a_payment_has_one_line_with_its_host_and_flags() {
         assert_eq!(lines, [format!("{outcome} {host}")], "{path}");
         assert_eq!(service.executions_of(&key), runs, "{path}");
     }
+
+    // All four payments were detached, and so passed two listeners.
     assert_eq!(detached_requests(&envoy).await, 4);
 }
 
@@ -73,31 +75,40 @@ async fn a_payment_has_one_line_with_its_host_and_flags() {
 async fn a_request_that_is_not_detached_keeps_its_line() {
     let service = Origin::start().await;
     let envoy = protect(&shop("logging.yaml")).start(&service).await;
-    let forwarded = [format!("200 - {}", service.addr())];
 
+    assert_a_replay_and_a_refusal_have_no_host(&envoy, &service).await;
+    assert_forwarded_requests_have_the_services_host(&envoy, &service).await;
+
+    // The only detached request was the payment whose replay was checked.
+    assert_eq!(detached_requests(&envoy).await, 1);
+}
+
+async fn assert_a_replay_and_a_refusal_have_no_host(envoy: &Envoy, service: &Origin) {
     let (key, payment) = new_payment("/payments");
-    assert!(send(&envoy, &payment).await.ran());
+    assert!(send(envoy, &payment).await.ran());
 
     // The filter answers a replay and a refusal itself, so they have no host.
-    assert_eq!(lines_of(&envoy, &payment).await, ["200 - -"]);
-    assert_eq!(lines_of(&envoy, &payment.body("other")).await, ["422 - -"]);
+    assert_eq!(lines_of(envoy, &payment).await, ["200 - -"]);
+    assert_eq!(lines_of(envoy, &payment.body("other")).await, ["422 - -"]);
     assert_eq!(service.executions_of(&key), 1);
+}
+
+/// Sends a GET, which no rule covers, and two payments that run inline.
+async fn assert_forwarded_requests_have_the_services_host(envoy: &Envoy, service: &Origin) {
+    let forwarded = [format!("200 - {}", service.addr())];
 
     let read = Request::get("/payments");
-    assert_eq!(lines_of(&envoy, &read).await, forwarded);
+    assert_eq!(lines_of(envoy, &read).await, forwarded);
 
     let (key, on_inline_route) = new_payment("/payments/inline");
-    assert_eq!(lines_of(&envoy, &on_inline_route).await, forwarded);
+    assert_eq!(lines_of(envoy, &on_inline_route).await, forwarded);
     assert_eq!(service.executions_of(&key), 1);
 
     // The filter can't send trailers itself, so such a request runs inline.
     let (key, payment) = new_payment("/payments");
     let with_trailer = payment.trailer("x-sum", "1");
-    assert_eq!(lines_of(&envoy, &with_trailer).await, forwarded);
+    assert_eq!(lines_of(envoy, &with_trailer).await, forwarded);
     assert_eq!(service.executions_of(&key), 1);
-
-    // Only the very first payment was detached.
-    assert_eq!(detached_requests(&envoy).await, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,7 +190,8 @@ async fn a_format_that_needs_the_clients_connection_keeps_both_lines() {
 async fn the_native_module_keeps_both_lines() {
     let scratch = Scratch::new();
 
-    // With the native module, one route that needs `%PROTOCOL%` would make the whole rule inline.
+    // The route `/payments/inline` adds a header with `%PROTOCOL%`. With the native module, that
+    // would make the whole rule inline, so the header gets a fixed value.
     let source = edit(&shop("logging.yaml"), "%PROTOCOL%", "any");
     let protected = Protected::native(&scratch, DETACHED_RULE, &source);
     protected.assert_says(TWO_LINES);
@@ -196,7 +208,8 @@ async fn the_native_module_keeps_both_lines() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_users_filter_applies_on_both_listeners() {
     const LOGGER: &str = "- name: envoy.access_loggers.stdout";
-    // `logged_lines` needs the line of its own request, which gets 404.
+    // This filter logs only statuses from 400 on. `logged_lines` waits for the line of a request
+    // that it sends to `/`, so the service answers that with 404.
     const ONLY_ERRORS: &str = "
             filter:
               status_code_filter:

@@ -24,8 +24,8 @@ rules:
 - { name: inline, match: { path: { prefix: /inline/ } }, execution: inline }
 - { name: detached, match: { path: { prefix: /detached/ } }, execution: detached }
 ";
-/// Both have `retry_on: 5xx`. The second also asks for retries by a header: only then does the
-/// retry of a detached request get as far as the guard.
+/// The names of the two routes. Both have a retry policy with `retry_on: 5xx`, and `header` also
+/// adds `x-envoy-retry-on`. Only on that route does the retry of a detached request reach the guard.
 const ROUTES: [&str; 2] = ["policy", "header"];
 
 // Without these flags, the detached rule would fall back to inline.
@@ -49,7 +49,8 @@ struct Http3Service {
 
 impl Http3Service {
     async fn start() -> Self {
-        // The service's Envoy would turn a hang-up into a response, so the cluster must reset.
+        // If this service hung up, its own Envoy would answer 503, and the shop would see no reset.
+        // So it sends one header too many, for which the shop's cluster resets the stream.
         let mut oversized = Reply::status(200);
         for index in 0..=MAX_RESPONSE_HEADERS {
             oversized = oversized.header(&format!("x-padding-{index}"), "1");
@@ -198,22 +199,33 @@ async fn start_shop(clusters: &[Value], flags: &[&str]) -> Envoy {
 async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &Origin) {
     for route in ROUTES {
         for fault in ["busy", "reset"] {
-            assert_status_after_runs(
+            assert_payment(
                 envoy,
                 service,
                 &format!("/uncovered/{route}/{fault}"),
-                503,
-                3,
+                Outcome {
+                    status: 503,
+                    runs: 3,
+                },
             )
             .await;
         }
 
-        // Each rule gets two payments. The retry after the reset is refused before any execution.
+        // Each rule gets two payments, and the detached rule detaches both. The client's retry after
+        // the reset gets 424, and so doesn't count.
         for (rule, expected_detached) in [("inline", 0), ("detached", 2)] {
             let detached_before = detached_requests(envoy).await;
 
-            assert_status_after_runs(envoy, service, &format!("/{rule}/{route}/busy"), 503, 1)
-                .await;
+            assert_payment(
+                envoy,
+                service,
+                &format!("/{rule}/{route}/busy"),
+                Outcome {
+                    status: 503,
+                    runs: 1,
+                },
+            )
+            .await;
             assert_reset_blocks_the_key(envoy, service, &format!("/{rule}/{route}/reset")).await;
 
             let detached = detached_requests(envoy).await - detached_before;
@@ -222,20 +234,21 @@ async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &Origi
     }
 }
 
-/// Sends one payment, and asserts its status and how often the service has run it.
-async fn assert_status_after_runs(
-    envoy: &Envoy,
-    service: &Origin,
-    path: &str,
+/// The status that the client gets, and how often the service runs the payment.
+#[derive(Clone, Copy)]
+struct Outcome {
     status: u16,
     runs: usize,
-) {
+}
+
+/// Sends one payment, and asserts its status and how often the service has run it.
+async fn assert_payment(envoy: &Envoy, service: &Origin, path: &str, expected: Outcome) {
     let (key, request) = new_payment(path);
     let response = send(envoy, &request).await;
 
     assert_eq!(
         (response.status, service.executions_of(&key)),
-        (status, runs),
+        (expected.status, expected.runs),
         "{path}"
     );
 }
@@ -257,7 +270,16 @@ async fn assert_reset_blocks_the_key(envoy: &Envoy, service: &Origin, path: &str
 /// Checks that the guard itself stops the router's retry of a reset, on both listeners.
 async fn assert_guard_stops_the_retry(envoy: &Envoy, service: &Origin) {
     for path in ["/inline/policy/reset", "/detached/header/reset"] {
-        assert_status_after_runs(envoy, service, path, 502, 1).await;
+        assert_payment(
+            envoy,
+            service,
+            path,
+            Outcome {
+                status: 502,
+                runs: 1,
+            },
+        )
+        .await;
     }
 }
 
@@ -271,7 +293,8 @@ async fn an_aggregate_cluster_runs_a_payment_once() {
     assert_guard_stops_the_retry(&envoy, &service).await;
 }
 
-/// On the route's own cluster, either setting would defeat the guard. Envoy ignores a member's.
+/// A retry policy or upstream filters on the route's own cluster would bypass the guard. On a
+/// member, Envoy ignores both settings.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_its_own_retry_policy_and_filters_runs_a_payment_once() {
     let options = json!({
@@ -307,7 +330,8 @@ async fn a_composite_cluster_runs_a_payment_once() {
     assert_guard_stops_the_retry(&envoy, &service).await;
 }
 
-/// Here `--into` takes the unsafe retries from covered requests, as it does for HTTP/2.
+/// For an HTTP/3 cluster, `--into` gives covered requests routes without the retries that could
+/// run a payment twice. So this test doesn't expect the guard to stop a retry.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_http3_cluster_runs_a_payment_once() {
     let service = Http3Service::start().await;
@@ -316,8 +340,7 @@ async fn an_http3_cluster_runs_a_payment_once() {
     assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
 }
 
-/// Another spelling of an inline rule's path stays on the route with all retries. There the guard
-/// depends on Envoy counting the bytes of HTTP/3.
+/// The cluster is an aggregate whose member speaks HTTP/3.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_http3_member_runs_a_payment_once() {
     let service = Http3Service::start().await;
@@ -325,11 +348,32 @@ async fn an_http3_member_runs_a_payment_once() {
     let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
 
     assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
-    assert_status_after_runs(&envoy, &service.origin, "/Inline/policy/reset", 502, 1).await;
 
-    // These take routes without unsafe retries, so the client gets the reset's own 503.
+    // The rule covers `/Inline/` too, but the routes that `--into` adds don't match that spelling.
+    // So the router tries again, and the guard must stop it with 502.
+    assert_payment(
+        &envoy,
+        &service.origin,
+        "/Inline/policy/reset",
+        Outcome {
+            status: 502,
+            runs: 1,
+        },
+    )
+    .await;
+
+    // These paths match the added routes, which don't retry a reset. So the router answers 503.
     for path in ["/inline/policy/reset", "/detached/header/reset"] {
-        assert_status_after_runs(&envoy, &service.origin, path, 503, 1).await;
+        assert_payment(
+            &envoy,
+            &service.origin,
+            path,
+            Outcome {
+                status: 503,
+                runs: 1,
+            },
+        )
+        .await;
     }
 }
 

@@ -14,11 +14,12 @@ use super::{SHOP, insert};
 
 const RULES: &str =
     "rules: [{ name: payments, match: { path: { prefix: /payments } }, scope: shared }]";
+/// The origin of the web page that sends the payments.
 const PAGE: &str = "https://shop.test";
 /// The filter's response headers that a page must be able to read.
 const EXPOSED: &str = "Idempotent-Replayed,idempotent-outcome,retry-after,x-idempotency-refusal";
-/// A part of the warning.
-const UNEDITED: &str = "a browser may be unable";
+/// A part of the warning that `--into` prints if it leaves CORS unchanged.
+const CORS_WARNING: &str = "a browser may be unable";
 
 /// Returns the shop with the fields of `routes` in its manager, and no filters but `filter` and the
 /// router.
@@ -35,6 +36,7 @@ fn shop(filter: Option<Value>, routes: &Value) -> String {
     format!("{bootstrap:#}")
 }
 
+/// Returns an HTTP filter named `cors`, of this type and with these settings.
 fn filter(kind: &str, mut settings: Value) -> Option<Value> {
     settings["@type"] = json!(format!(
         "type.googleapis.com/envoy.extensions.filters.http.{kind}"
@@ -85,42 +87,43 @@ async fn a_browser_reads_a_replay_and_a_route_keeps_the_lists_of_its_host() {
             json!({"route": {"cors": of_route}}),
         ),
     ] {
-        let protected = Protected::new(
-            RULES,
-            &shop(filter("cors.v3.Cors", json!({})), &routes),
-            &[],
-        );
-        assert!(
-            !protected.messages.contains(UNEDITED),
-            "{}",
-            protected.messages
-        );
-
-        let service = Origin::start().await;
-        let envoy = protected.start(&service).await;
-
-        let preflight = Request::new("OPTIONS", "/payments")
-            .header("origin", PAGE)
-            .header("access-control-request-method", "POST");
-        assert_eq!(
-            send(&envoy, &preflight)
-                .await
-                .header("access-control-allow-headers"),
-            Some("authorization,idempotency-key")
-        );
-
-        let key = unique_key();
-        let payment = Request::post("/payments").key(&key).header("origin", PAGE);
-        send(&envoy, &payment).await;
-        let replay = send(&envoy, &payment).await;
-
-        assert!(replay.is_replay(), "{replay:?}");
-        assert_eq!(service.executions_of(&key), 1);
-        assert_eq!(
-            replay.header("access-control-expose-headers"),
-            Some(format!("x-total,{EXPOSED}").as_str())
-        );
+        assert_the_filters_headers_are_appended(&routes).await;
     }
+}
+
+/// The virtual host of `routes` allows `authorization` and exposes `x-total`.
+async fn assert_the_filters_headers_are_appended(routes: &Value) {
+    let protected = Protected::new(RULES, &shop(filter("cors.v3.Cors", json!({})), routes), &[]);
+    assert!(
+        !protected.messages.contains(CORS_WARNING),
+        "{}",
+        protected.messages
+    );
+
+    let service = Origin::start().await;
+    let envoy = protected.start(&service).await;
+
+    let preflight = Request::new("OPTIONS", "/payments")
+        .header("origin", PAGE)
+        .header("access-control-request-method", "POST");
+    assert_eq!(
+        send(&envoy, &preflight)
+            .await
+            .header("access-control-allow-headers"),
+        Some("authorization,idempotency-key")
+    );
+
+    let key = unique_key();
+    let payment = Request::post("/payments").key(&key).header("origin", PAGE);
+    send(&envoy, &payment).await;
+    let replay = send(&envoy, &payment).await;
+
+    assert!(replay.is_replay(), "{replay:?}");
+    assert_eq!(service.executions_of(&key), 1);
+    assert_eq!(
+        replay.header("access-control-expose-headers"),
+        Some(format!("x-total,{EXPOSED}").as_str())
+    );
 }
 
 #[tokio::test]
@@ -138,7 +141,7 @@ async fn the_service_keeps_exposing_its_own_headers() {
 
     let key = unique_key();
 
-    // The first request runs, the second is its replay, and the third is not covered.
+    // The second request is a replay of the first, and no rule covers the third. So two of them run.
     for path in ["/payments", "/payments", "/other"] {
         let request = Request::post(path).key(&key).header("origin", PAGE);
         let response = send(&envoy, &request).await;
@@ -176,13 +179,19 @@ fn fixed_headers_get_a_warning_until_they_are_complete() {
     ] {
         let complete =
             messages_for_fixed(&[("Allow-Headers", allowed), ("Expose-Headers", EXPOSED)]);
-        assert!(!complete.contains(UNEDITED), "{complete}");
+        assert!(!complete.contains(CORS_WARNING), "{complete}");
     }
+}
 
+#[test]
+fn a_wildcard_with_credentials_gets_a_warning() {
     // With credentials, a browser doesn't take `*` for a wildcard.
     let with_credentials =
         messages_for_fixed(&[("Allow-Headers", "*"), ("Allow-Credentials", "true")]);
-    assert!(with_credentials.contains(UNEDITED), "{with_credentials}");
+    assert!(
+        with_credentials.contains(CORS_WARNING),
+        "{with_credentials}"
+    );
 }
 
 #[test]

@@ -61,6 +61,14 @@ fn with_script() -> String {
     edit(PLAIN, router, &format!("{CUTTING_SCRIPT}{router}"))
 }
 
+/// Returns a rule for `/payments`, and a second one for `/api/payments`.
+fn rules_for_both_paths() -> String {
+    let second_rule = rule_for("/api/payments").replace("rules:\n- name: payments", "- name: api");
+
+    format!("{DETACHED_RULE}{second_rule}")
+}
+
+/// Returns `DETACHED_RULE` with this prefix in place of `/payments`.
 fn rule_for(prefix: &str) -> String {
     edit(DETACHED_RULE, "/payments", prefix)
 }
@@ -106,8 +114,7 @@ async fn a_route_rewrites_a_path_into_the_rules() {
     Protected::new(&rule_for("/api/payments"), &source, &[])
         .assert_says("cover /payments with a rule too");
 
-    let second_rule = rule_for("/api/payments").replace("rules:\n- name: payments", "- name: api");
-    let advised = Protected::new(&format!("{DETACHED_RULE}{second_rule}"), &source, &[]);
+    let advised = Protected::new(&rules_for_both_paths(), &source, &[]);
     assert!(!advised.messages.contains("[bypassed]"));
     assert_eq!(executions(advised).await, 1);
 }
@@ -137,15 +144,15 @@ async fn any_kind_of_rewrite_counts() {
             .assert_says(&format!("cover {path} with a rule too"));
     }
 
-    // For one of them, a real Envoy shows the harm, and that the advice ends it.
+    // On a real Envoy, a payment through the first of these routes runs twice.
     let source = with_first_route(by_regex);
     assert_eq!(
         executions(Protected::new(DETACHED_RULE, &source, &[])).await,
         2
     );
 
-    let second_rule = rule_for("/api/payments").replace("rules:\n- name: payments", "- name: api");
-    let advised = Protected::new(&format!("{DETACHED_RULE}{second_rule}"), &source, &[]);
+    // With the rule that the warning asks for, it runs once.
+    let advised = Protected::new(&rules_for_both_paths(), &source, &[]);
     assert!(!advised.messages.contains("[bypassed]"));
     assert_eq!(executions(advised).await, 1);
 }
@@ -174,6 +181,7 @@ fn validate_and_explain_name_the_script_too() {
     }
 }
 
+/// Whether `--into` warns that a rule has the path of a gRPC method, or a path without a route.
 fn has_rule_warning(rules: &str, source: &str) -> bool {
     let messages = Protected::new(rules, source, &[]).messages;
 
@@ -232,6 +240,8 @@ fn route_of(listener: &mut Value) -> &mut Value {
     &mut manager_of(listener)["route_config"]["virtual_hosts"][0]["routes"][0]
 }
 
+fn leave_unchanged(_listener: &mut Value) {}
+
 fn use_default_chain(listener: &mut Value) {
     listener["default_filter_chain"] = listener["filter_chains"][0].take();
     listener["filter_chains"] = json!([]);
@@ -277,7 +287,7 @@ fn only_check_health(listener: &mut Value) {
 #[test]
 fn each_listener_that_leads_around_the_filter_is_named() {
     for change in [
-        |_: &mut Value| {},
+        leave_unchanged as fn(&mut Value),
         use_default_chain,
         make_internal,
         use_rds,
@@ -290,7 +300,10 @@ fn each_listener_that_leads_around_the_filter_is_named() {
         protected.assert_says("the listener other ");
         assert_eq!(protected.messages.matches("[bypassed]").count(), 1);
     }
+}
 
+#[test]
+fn listeners_from_lds_are_said_to_get_no_filter() {
     let discovering = format!("{PLAIN}dynamic_resources:\n  lds_config: {{ ads: {{}} }}\n");
     Protected::new(DETACHED_RULE, &discovering, &[])
         .assert_says("the listeners from LDS get no filter");
@@ -311,7 +324,7 @@ fn a_listener_that_is_left_out_is_named_unless_it_forwards_nothing() {
     }
 }
 
-/// Such a listener is not named as one that leads around the filter.
+/// No `[bypassed]` warning names a listener that forwards no covered request, or has the filter.
 #[test]
 fn a_listener_without_covered_requests_or_with_the_filter_is_not() {
     let only_ingress = ["--listener=ingress"];
@@ -344,6 +357,11 @@ fn a_list_or_a_pattern_is_not_taken_for_one_path_in_silence() {
         &["init", "-", "--scope=shared", "--path=/payments/:id"],
     )
     .expect(0, ":id is not a wildcard");
+}
+
+#[test]
+fn a_list_or_a_pattern_in_the_path_of_a_rule_gets_a_warning() {
+    let scratch = Scratch::new();
 
     for (condition, says) in [
         ("path: { prefix: '/payments,/refunds' }", "no list"),
