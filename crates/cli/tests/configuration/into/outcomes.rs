@@ -23,6 +23,7 @@ const BY_USER: &str = "rules:
 /// A path that begins like the route for searches, and that a service may read as `/payments`.
 const DETOUR: &str = "/search/../payments";
 
+/// Routes that turn the filter off below `/search`.
 const EXEMPT_SEARCH: &str = "route_config:
   virtual_hosts:
   - name: shop
@@ -33,8 +34,8 @@ const EXEMPT_SEARCH: &str = "route_config:
       metadata: { filter_metadata: { idempotency: { 'off': true } } }
     - { match: { prefix: / }, route: { cluster: shop } }
 ";
-/// The test's connections stand for those of a balancer. The script stands for an authentication
-/// that knows only Alice, and lets others pass.
+/// Envoy takes the test's connections for those of an internal load balancer, so it keeps their
+/// `x-user`. The script sets `x-user: alice` for her password, and changes no other request.
 const BEHIND_BALANCER: &str = r#"use_remote_address: true
 internal_address_config: { cidr_ranges: [{ address_prefix: 127.0.0.1, prefix_len: 32 }] }
 route_config: { internal_only_headers: [x-user] }
@@ -50,6 +51,7 @@ http_filters:
 - name: envoy.filters.http.router
   typed_config: { '@type': type.googleapis.com/envoy.extensions.filters.http.router.v3.Router }
 "#;
+/// Removes a client's own `x-user` before any filter runs.
 const EARLY_REMOVAL: &str = "early_header_mutation_extensions:
 - name: remove
   typed_config:
@@ -93,6 +95,7 @@ async fn with_a_note_on_normalization_each_spelling_runs_once_and_a_word_class_m
         .expect(0, "note[rule-path]");
     let envoy = protected.start(&service).await;
 
+    // Each path is sent twice with one key: one run means that it is protected.
     for (path, runs) in [
         (DETOUR, 1),
         ("//payments", 1),

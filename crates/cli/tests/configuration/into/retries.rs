@@ -27,6 +27,8 @@ const INLINE_RULE: &str =
 const NATIVE: bool = true;
 const WASM: bool = false;
 
+/// Runs `--into` on a `RetryingShop`, checks which listeners got the guard, and runs all the shop's
+/// assertions on a real Envoy.
 async fn assert_shop_is_protected(guards: Guards, is_native: bool) {
     let shop = RetryingShop::start(guards).await;
     let scratch = Scratch::new();
@@ -38,7 +40,7 @@ async fn assert_shop_is_protected(guards: Guards, is_native: bool) {
     protected.assert_no_fallback();
     shop.assert_guards(&protected.bootstrap);
 
-    // With one worker, an ejection applies to the very next attempt.
+    // With one worker, a host that Envoy ejects as unhealthy is avoided from the next attempt on.
     let envoy = Envoy::shipped(protected.bootstrap)
         .native(false)
         .workers(1)
@@ -191,6 +193,8 @@ async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
         "default_source_code": {"inline_string": script},
     }});
+
+    // The script is added after `--into`, as the second HTTP filter.
     let mut protected = value_of(&inserted.out);
     let manager = manager(&mut protected, 0);
     manager["http_filters"]

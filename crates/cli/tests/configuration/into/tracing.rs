@@ -159,7 +159,7 @@ impl TracedShop {
         assert_eq!(runs.len(), 1);
         assert_no_private_header(&runs[0]);
 
-        // The execution listener has no span.
+        // The execution listener has no span, so its line in the log is `-`.
         let mut listener_traces = logged_lines(&self.envoy, key).await;
         listener_traces.retain(|trace_id| trace_id != "-");
 
@@ -206,6 +206,7 @@ fn assert_no_private_header(seen: &Seen) {
 }
 
 async fn assert_payments_are_traced(shop: &TracedShop) {
+    // Each row has the path, the client's trace headers, and whether the trace is exported.
     // The sampled ones come last, so that an export of the others would have arrived by the end.
     let mut unsampled_traces = Vec::new();
     for (path, client, is_sampled) in [
@@ -231,7 +232,7 @@ async fn assert_payments_are_traced(shop: &TracedShop) {
         assert!(!shop.has_exported(&trace_id), "{trace_id}");
     }
 
-    // All but the last were detached.
+    // Four of the five payments were detached: all but `/payments/inline`.
     assert_eq!(detached_requests(&shop.envoy).await, 4);
 }
 

@@ -23,6 +23,9 @@ const METHOD_PATH: &str = "/shop.Payments/Create";
 ///   rpc Create(Payment) returns (Payment) { option (google.api.http) = { post: "/payments" body: "*" }; }
 /// }
 /// ```
+///
+/// `field(N, value)` encodes the field number N. The numbers are those of `descriptor.proto` and
+/// `google/api/http.proto`.
 fn descriptor() -> Vec<u8> {
     const HTTP_OPTION: u32 = 72_295_728;
     // number: 1, label: LABEL_OPTIONAL, type: TYPE_STRING

@@ -46,6 +46,7 @@ async fn each_payment_runs_once_while_one_of_two_hosts_is_down() {
         outcomes.push((response.status, service.executions_of(&key)));
     }
 
+    // Each payment has succeeded and run once, although Envoy has tried the host that is down.
     assert_eq!(outcomes, [(200, 1); 20]);
     assert!(envoy.stat("cluster.shop.upstream_cx_connect_fail").await > 0);
 }
@@ -57,7 +58,8 @@ async fn a_payment_outlasts_both_limits_and_runs_once() {
     let envoy = protect(&limited_shop("0.2s")).start(&service).await;
     let (key, payment) = new_payment("/payments");
 
-    // A later request that has the limits shows that their time has passed.
+    // While the service holds the payment, a GET is sent. No rule covers it, so it keeps the limits
+    // and gets 504. By then the payment has waited longer than the limits, and may finish.
     let outlast = async {
         barrier.wait_arrived(1, PATIENCE).await;
         assert_eq!(send(&envoy, &Request::get("/")).await.status, 504);

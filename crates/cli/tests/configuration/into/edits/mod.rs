@@ -18,9 +18,10 @@ use self::edit::{Authentication, Edit};
 use self::fleet::{Fleet, Payment};
 use self::servers::Servers;
 
-/// So many edits must be tried on the first kind of authentication, or the list was not read.
+/// The least number of edits behind the first kind of authentication. Fewer would mean that
+/// `edits.yaml` was not read in full.
 const MIN_EDITS: usize = 30;
-/// Of so many harmless edits, one may get a warning.
+/// At most one in this many harmless edits may get a warning.
 const HARMLESS_PER_WARNING: usize = 10;
 
 /// What the comparison says of an edit.
@@ -193,8 +194,8 @@ fn judge(results: &[(&Case<'_>, Outcome)]) -> Vec<String> {
             ..
         } = *case;
 
-        // A harmful edit needs at least a warning, and an error if the files show the harm. A
-        // harmless one must get no error.
+        // `is_shown` marks an edit whose files alone show that a retry runs again, so it needs an
+        // error. Another harmful edit needs at least a warning. A harmless one must get no error.
         let is_right = match outcome {
             Outcome::RanAgain if edit.is_shown => verdict == Verdict::Error,
             Outcome::RanAgain | Outcome::Refused => verdict > Verdict::Quiet && !edit.is_shown,

@@ -10,7 +10,7 @@ use serde_json::Value;
 use testkit::differential::case::{Execution, catalogue};
 use testkit::differential::scenario::Scenario;
 
-/// `--into` puts the idempotency filter in front of the first of these.
+/// `--into` puts the idempotency filter in front of whichever of these filters comes first.
 const FIRST_BEHIND: [&str; 2] = ["grpc_json_transcoder", "router"];
 
 /// The entries of the table that the cases use.
@@ -40,7 +40,7 @@ fn each_kept_setting_occurs_in_a_detached_case() {
 }
 
 fn is_kept(row: &Row) -> bool {
-    // These places list what makes a setting lost, wherever it stands.
+    // The rows of these places are no settings themselves. They list what makes any setting lost.
     let counts_anywhere = matches!(
         row.place,
         Place::AnyField | Place::AnyType | Place::AnyText | Place::StateWriter | Place::Attribute
@@ -144,7 +144,7 @@ impl Used {
         }
     }
 
-    /// Notes the fields of a message, and follows the table into their values.
+    /// Records the fields of a message, and follows the table into their values.
     fn fields(&mut self, place: Place, message: &Value) {
         for (name, value) in message.as_object().into_iter().flatten() {
             match self.name(place, name) {
@@ -173,7 +173,7 @@ impl Used {
         self.configured(place, kind, extension);
     }
 
-    /// Notes an extension under this name, and follows the table into its settings.
+    /// Records an extension under this name, and follows the table into its settings.
     fn configured(&mut self, place: Place, name: &str, extension: &Value) {
         if let Some(Class::ConfigIn(inner)) = self.name(place, name) {
             self.fields(inner, &extension["typed_config"]);
