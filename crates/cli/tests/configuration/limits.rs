@@ -39,7 +39,7 @@ fn run(arguments: &[&str], input: &str) -> Ended {
 
 /// Returns YAML whose aliases expand to 10^`levels` copies of `first`: each level repeats the one
 /// before it ten times.
-fn laughs(first: &str, levels: usize) -> String {
+fn alias_bomb(first: &str, levels: usize) -> String {
     let level = |n: usize| format!("a{n}: &a{n} [{}]\n", format!("*a{}, ", n - 1).repeat(10));
     format!(
         "a0: &a0 {first}\n{}",
@@ -89,6 +89,8 @@ fn an_endless_input_is_refused_wherever_a_file_is_read() {
         "",
     )
     .expect(exit::USAGE, SIZE);
+
+    // The standard input has one byte more than 64 MiB.
     run(&["validate", "-"], &" ".repeat((64 << 20) + 1)).expect(exit::USAGE, SIZE);
 }
 
@@ -103,7 +105,12 @@ fn an_input_of_many_small_parts_is_refused_before_they_fill_the_memory() {
     run(&forget, &"a ".repeat(1_000_001)).expect(exit::USAGE, "the limit of 1000000 names");
     run(&forget, &values).expect(exit::USAGE, VALUES);
     run(&["explain", &plugin, "--har", "-"], &values).expect(exit::USAGE, VALUES);
+}
 
+#[test]
+fn a_curl_command_of_many_small_parts_is_refused() {
+    let scratch = Scratch::new();
+    let values = format!("[{}0]", "0,".repeat(1_000_000));
     let large = scratch.put("large", &"a".repeat(1 << 20));
 
     // The options of curl, the standard input, and the limit. 65 files of 1 MiB exceed 64 MiB.
@@ -129,6 +136,8 @@ fn an_input_of_many_small_parts_is_refused_before_they_fill_the_memory() {
 #[test]
 fn a_password_and_a_key_set_have_limits_of_their_own() {
     let scratch = Scratch::new();
+
+    // This file has 40 MiB, which is within the general limit of 64 MiB.
     let keys = scratch.put(
         "keys.json",
         &format!(r#"{{"keys": [{}0]}}"#, "0,".repeat(20 << 20)),
@@ -152,7 +161,6 @@ fn a_password_and_a_key_set_have_limits_of_their_own() {
 
 #[test]
 fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
-    let scratch = Scratch::new();
     let aliases_in_aliases = (1..200)
         .map(|n| format!("a{n}: &a{n} [*a{}]\n", n - 1))
         .collect::<String>();
@@ -167,32 +175,43 @@ fn a_limit_holds_in_a_file_in_its_strings_and_in_the_files_that_it_names() {
             DEPTH,
         ),
         (format!("a0: &a0 1\n{aliases_in_aliases}"), DEPTH),
-        (laughs("a", 9), VALUES),
-        (laughs(&"a".repeat(10_000), 4), SIZE),
+        // These expand to a billion values, and to 10,000 strings of 10 kB.
+        (alias_bomb("a", 9), VALUES),
+        (alias_bomb(&"a".repeat(10_000), 4), SIZE),
     ] {
-        // Each text is tried as a file, as standard input, and as a string in a string.
-        let file = scratch.put("deep.yaml", &text);
-        run(&["validate", &file], "").expect(exit::USAGE, limit);
-        run(&["envoy-snippet", "-"], &text).expect(exit::USAGE, limit);
-        run(&["validate", "-"], &config_map(&[&config_map(&[&text])])).expect(exit::USAGE, limit);
-
-        // It is also tried as the file from which a bootstrap takes its listeners.
-        let bootstrap =
-            json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
-        run(&["validate", "-"], &bootstrap.to_string())
-            .expect(exit::USAGE, limit)
-            .expect(exit::USAGE, "deep.yaml: line ");
+        assert_refused_in_every_place(&text, limit);
     }
+}
 
+/// Asserts that `text` is refused with a message that names `limit`, wherever it is read from.
+fn assert_refused_in_every_place(text: &str, limit: &str) {
+    let scratch = Scratch::new();
+
+    // The text is a file, the standard input, and an entry of a `ConfigMap` inside another.
+    let file = scratch.put("deep.yaml", text);
+    run(&["validate", &file], "").expect(exit::USAGE, limit);
+    run(&["envoy-snippet", "-"], text).expect(exit::USAGE, limit);
+    run(&["validate", "-"], &config_map(&[&config_map(&[text])])).expect(exit::USAGE, limit);
+
+    // The text is the file from which a bootstrap takes its listeners.
+    let bootstrap =
+        json!({"dynamic_resources": {"lds_config": {"path_config_source": {"path": file}}}});
+    run(&["validate", "-"], &bootstrap.to_string())
+        .expect(exit::USAGE, limit)
+        .expect(exit::USAGE, "deep.yaml: line ");
+}
+
+#[test]
+fn a_string_that_never_ends_is_refused_by_the_number_of_its_lines() {
     let unclosed = format!("[\"{}", "\n".repeat(1_001_000));
     run(&["validate", "-"], &unclosed).expect(exit::USAGE, "the limit of 1000000 separators");
 }
 
 #[test]
 fn the_documents_in_strings_share_the_limits_of_their_file() {
-    // This has more than half of the million values. The syntax error at its end spares the test
-    // the expansion.
-    let half = laughs("[a, a, a, a]", 5) + "end: *unknown";
+    // This expands to more than half of the million values that are allowed. The unknown alias at
+    // its end makes it invalid, so the command counts its values but need not build them.
+    let half = alias_bomb("[a, a, a, a]", 5) + "end: *unknown";
     run(&["validate", "-"], &config_map(&[&half])).expect(exit::FINDINGS, "no-filter");
     run(&["validate", "-"], &config_map(&[&half, &half])).expect(exit::USAGE, VALUES);
 }
@@ -227,7 +246,8 @@ fn too_many_routes_are_refused_before_they_are_checked() {
     run(&["validate", "-"], &bootstrap(200_000)).expect(exit::USAGE, VALUES);
 }
 
-/// A bootstrap whose routes all take requests, since each one takes only some.
+/// Returns a bootstrap with this many equal routes. Each has a `runtime_fraction`, so it may pass a
+/// request on to the next one, and none is unreachable.
 fn bootstrap(route_count: usize) -> String {
     let aliases = ", *route".repeat(route_count - 1);
     format!(

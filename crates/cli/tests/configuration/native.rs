@@ -41,8 +41,13 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
         .expect(exit::USAGE, "is for the native module");
     run(&["envoy-snippet", &by_cluster, "--host", "native"])
         .expect(exit::USAGE, "is for the Wasm module");
+}
 
-    // Without `--host`, the `url` chooses the native module.
+#[test]
+fn a_url_chooses_the_native_module_which_needs_an_execution_socket() {
+    let scratch = Scratch::new();
+    let by_url = scratch.put("url.json", &detached_on(json!({"url": "redis://10.0.0.1"})));
+
     let whole = run(&["envoy-snippet", &by_url, "--whole"])
         .expect(0, "")
         .out;
@@ -51,8 +56,8 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
         "{whole}"
     );
 
-    // It reaches the execution listener by a Unix socket. An internal address in the last place
-    // that names the socket, the cluster, is an error.
+    // The last `pipe:` is the Unix socket in the cluster that leads to the execution listener. The
+    // native module can't use an internal address in its place.
     let socket = whole
         .lines()
         .rfind(|line| line.contains("pipe:"))
@@ -70,8 +75,8 @@ fn each_module_gets_a_snippet_for_its_own_way_to_redis_only() {
 
 #[test]
 fn what_the_native_module_cannot_do_is_found() {
-    let right = read("envoy/native.yaml");
-    let store = right
+    let shipped = read("envoy/native.yaml");
+    let embedded_store = shipped
         .lines()
         .find(|line| line.contains("\"shared_data\""))
         .unwrap()
@@ -80,13 +85,13 @@ fn what_the_native_module_cannot_do_is_found() {
     // A text of the shipped file, its replacement, and the error.
     #[rustfmt::skip]
     let rows = [
-        (store, r#""redis": { "cluster": "link" }"#, "redis-url"),
+        (embedded_store, r#""redis": { "cluster": "link" }"#, "redis-url"),
         (r#""header": "x-account-id""#, r#""property": ["destination", "port"]"#, "native-attribute"),
         (r#""lock_ttl": "60s""#, r#""key": { "from": [{ "property": ["metadata", "id"] }] }"#, "native-attribute"),
         ("  name: idempotency\n", "  module: { remote: { sha256: a } }\n", "remote-module"),
     ];
     for (from, to, code) in rows {
-        assert_eq!(errors(&right.replacen(from, to, 1)), [code], "{to}");
+        assert_eq!(errors(&shipped.replacen(from, to, 1)), [code], "{to}");
     }
 }
 
@@ -115,7 +120,7 @@ fn claims_have_to_be_copied_after_they_are_verified() {
 
     assert_eq!(behind(&[&verify]), ["native-claims"]);
     assert_eq!(behind(&[&copy, &verify]), ["native-claims"]);
-    assert_eq!(behind(&[&verify, &copy]), [""; 0]);
+    assert_eq!(behind(&[&verify, &copy]), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]

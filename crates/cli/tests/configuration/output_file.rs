@@ -35,6 +35,7 @@ fn the_file_gets_what_would_be_printed_and_keeps_its_mode() {
     let path = scratch.path().join("protected.yaml");
     fs::set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
 
+    // Without a flag, the command prints only the parts to paste into a bootstrap.
     for form in ["--into envoy.yaml", "--whole", ""] {
         let printed = snippet(&scratch, form).expect(0, "").out;
         let ended = snippet(&scratch, &format!("{form} --output protected.yaml")).expect(0, "");
@@ -43,6 +44,11 @@ fn the_file_gets_what_would_be_printed_and_keeps_its_mode() {
         assert_eq!(content(&scratch, "protected.yaml"), printed);
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o640);
     }
+}
+
+#[test]
+fn the_json_report_has_the_text_of_the_file() {
+    let scratch = folder();
 
     let report = snippet(&scratch, "--whole --json --output new.yaml")
         .expect(0, "")
@@ -81,6 +87,7 @@ fn an_error_leaves_the_old_file_and_no_other() {
     snippet(&scratch, "--whole --output nowhere/protected.yaml")
         .expect(exit::USAGE, "in its folder");
     snippet(&scratch, "--whole --output .").expect(exit::USAGE, "not a regular file");
+
     scratch.put("rules.yaml", &RULES.replace("scope", "scoep"));
     snippet(&scratch, "--into envoy.yaml --output protected.yaml").expect(exit::USAGE, "scoep");
 

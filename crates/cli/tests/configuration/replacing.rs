@@ -62,7 +62,7 @@ impl Folder {
         for finding in report["findings"].as_array().unwrap() {
             let message = finding["message"].as_str().unwrap();
 
-            // Each finding says what it means for a retry.
+            // Each finding says what it means for a retry: "retr" matches "retry" and "retries".
             assert!(message.contains("retr"), "{message}");
             assert_eq!(finding["severity"], "warning");
             codes.push(finding["code"].as_str().unwrap());
@@ -196,7 +196,10 @@ fn a_forgotten_flag_is_a_finding() {
             .expect(exit::FINDINGS, "lacks the listeners");
     }
     assert_eq!(folder.findings("--into envoy.yaml"), "changed-store");
+}
 
+#[test]
+fn a_forgotten_flag_of_the_connection_to_redis_is_a_changed_store() {
     for flags in [
         "--tls",
         "--password-file password",
@@ -231,6 +234,11 @@ fn a_listener_that_loses_the_filter_is_an_error() {
 
 #[test]
 fn a_route_or_a_rule_that_turns_inline_is_a_finding() {
+    assert_an_inline_route_is_a_changed_route();
+    assert_an_inline_rule_is_a_changed_policy();
+}
+
+fn assert_an_inline_route_is_a_changed_route() {
     let folder = Folder::generated(INTO);
     folder.0.put("running.yaml", &folder.read("protected.yaml"));
 
@@ -246,8 +254,9 @@ fn a_route_or_a_rule_that_turns_inline_is_a_finding() {
 
     // The file is replaced by now, so a second run finds no change.
     assert_eq!(folder.findings(INTO), "");
+}
 
-    // Here the rule itself becomes inline.
+fn assert_an_inline_rule_is_a_changed_policy() {
     let folder = Folder::generated(INTO);
     let detached = "execution: detached\n  execute_timeout: 1m";
     folder.edit("rules.yaml", detached, "on_abandoned: retain");
@@ -292,20 +301,27 @@ fn what_a_listener_does_in_front_of_the_filter_is_compared() {
 
 #[test]
 fn browsers_may_send_the_key_after_a_rollback_or_a_finding_says_so() {
-    let allows_key = |folder: &Folder| {
-        let text = folder.read("protected.yaml").to_ascii_lowercase();
-        let mut lists = text.lines().filter(|line| line.contains("allow_headers"));
-        lists.next().unwrap().contains("idempotency-key")
-    };
+    assert_cors_allows_the_key_beside_a_second_header();
+    assert_cors_allows_the_key_until_a_rollback_that_is_reported();
+}
 
-    // CORS keeps allowing the header beside a second one.
+/// Whether the CORS policy in `protected.yaml` allows the header `Idempotency-Key`.
+fn allows_key(folder: &Folder) -> bool {
+    let text = folder.read("protected.yaml").to_ascii_lowercase();
+    let mut lists = text.lines().filter(|line| line.contains("allow_headers"));
+    lists.next().unwrap().contains("idempotency-key")
+}
+
+fn assert_cors_allows_the_key_beside_a_second_header() {
     let folder = Folder::generated(INTO);
     let both = "  key: { from: [{ header: Idempotency-Key }, { header: X-Key }] }\n";
     folder.0.put("rules.yaml", &format!("{RULES}{both}"));
     folder.findings(INTO);
     assert!(allows_key(&folder));
+}
 
-    // It also does so after the rule is turned off.
+fn assert_cors_allows_the_key_until_a_rollback_that_is_reported() {
+    // The header stays allowed after the rule is turned off.
     let folder = Folder::generated(INTO);
     folder
         .0
@@ -313,7 +329,7 @@ fn browsers_may_send_the_key_after_a_rollback_or_a_finding_says_so() {
     assert_eq!(folder.findings(INTO), "changed-coverage");
     assert!(allows_key(&folder));
 
-    // Going back to the user's own file loses it, until that file allows it.
+    // A rollback to the user's own file is reported, unless that file allows the header too.
     let removal = "validate --strict envoy.yaml --against protected.yaml --allow no-filter";
     folder
         .run(removal)
@@ -343,8 +359,10 @@ fn the_first_lines_have_a_command_that_gives_the_same_bytes() {
         assert!(!command.unwrap().contains("--allow"));
         assert_eq!(folder.run(command.unwrap()).expect(0, "").out, text);
     }
+}
 
-    // A password in an unused flag stays out of that command.
+#[test]
+fn a_password_in_an_unused_flag_stays_out_of_the_output() {
     let folder = Folder::new();
     let unused = "--whole --topology embedded --redis redis://user:secret@127.0.0.1:1";
     assert!(!folder.snippet(unused).expect(0, "").out.contains("secret"));

@@ -17,7 +17,7 @@ fn schema() -> Value {
 }
 
 /// Returns a predicate that validates against the schema.
-fn judge() -> impl Fn(&Value) -> bool {
+fn schema_validator() -> impl Fn(&Value) -> bool {
     let mut compiler = boon::Compiler::new();
     compiler.set_default_draft(boon::Draft::V2020_12);
     compiler.add_resource("plugin.json", schema()).unwrap();
@@ -28,7 +28,7 @@ fn judge() -> impl Fn(&Value) -> bool {
 
 #[test]
 fn the_schema_accepts_every_good_configuration() {
-    let accepts = judge();
+    let accepts = schema_validator();
     assert!(config_cases::accepted().count() > 20);
     for case in config_cases::accepted() {
         assert!(
@@ -37,7 +37,11 @@ fn the_schema_accepts_every_good_configuration() {
             case.name
         );
     }
+}
 
+#[test]
+fn the_loader_and_the_schema_accept_camel_case() {
+    let accepts = schema_validator();
     let camel = r#"{"store": {"sharedData": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
     assert!(load(camel.as_bytes()).is_ok());
     assert!(accepts(&serde_json::from_str(camel).unwrap()));
@@ -121,7 +125,7 @@ const BEYOND_A_SCHEMA: &[&str] = &[
 
 #[test]
 fn the_schema_refuses_every_bad_configuration_that_a_schema_can_refuse() {
-    let accepts = judge();
+    let accepts = schema_validator();
     let mut accepted = Vec::new();
     for case in config_cases::refused() {
         // A schema does not apply to invalid JSON.
@@ -305,66 +309,27 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
     let (mut integers, mut durations, mut choices) = (0, 0, 0);
 
     for (place, setting) in settings(&schema()) {
-        // An integer is accepted at its bounds, and refused just beyond them.
         if let (Some(least), Some(most)) =
             (setting["minimum"].as_u64(), setting["maximum"].as_u64())
         {
             integers += 1;
-            for (value, refused) in [
-                (json!(least), false),
-                (json!(most), false),
-                (json!(most + 1), true),
-                (json!(i128::from(least) as i64 - 1), true),
-            ] {
-                assert_eq!(
-                    is_refused(&place, value.clone()),
-                    refused,
-                    "{place:?} {value}"
-                );
-            }
+            assert_integer_bounds(&place, least, most);
         }
 
-        // So is a duration, whose bounds the schema has in members of its own.
+        // JSON Schema has no bounds for durations, so the schema has members of its own for them.
         if let (Some(least), Some(most)) =
             (setting["x-minimum"].as_str(), setting["x-maximum"].as_str())
         {
             durations += 1;
-            let millis = |text| parse_duration(text).unwrap().as_millis();
-            let (below, above) = (millis(least) - 1, millis(most) + 1);
-            for (value, refused) in [
-                (least.to_owned(), false),
-                (most.to_owned(), false),
-                (format!("{below}ms"), true),
-                (format!("{above}ms"), true),
-            ] {
-                assert_eq!(
-                    is_refused(&place, json!(value)),
-                    refused,
-                    "{place:?} {value}"
-                );
-            }
+            assert_duration_bounds(&place, least, most);
         }
 
-        // A choice has exactly the loader's words.
         if let Some(words) = setting["enum"]
             .as_array()
             .filter(|_| setting["type"] != "boolean")
         {
             choices += 1;
-            for word in words {
-                assert!(!is_refused(&place, word.clone()), "{place:?} {word}");
-            }
-
-            // The loader's refusal of another word lists those that it knows, each in quotes.
-            let listed = refusals(&with(&place, json!("quite another word")));
-            let words: BTreeSet<&str> = words.iter().filter_map(Value::as_str).collect();
-            let (_, message) = listed
-                .iter()
-                .find(|(_, message)| message.contains("quite another word"))
-                .unwrap();
-            let expected = message.split("expected ").nth(1).unwrap();
-            let known: BTreeSet<&str> = expected.split('"').skip(1).step_by(2).collect();
-            assert_eq!(words, known, "{place:?}");
+            assert_exactly_these_words(&place, words);
         }
     }
 
@@ -372,6 +337,58 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
         integers > 25 && durations > 10 && choices > 15,
         "{integers} {durations} {choices}"
     );
+}
+
+/// The loader accepts an integer at its bounds, and refuses one just beyond them.
+fn assert_integer_bounds(place: &[&str], least: u64, most: u64) {
+    for (value, refused) in [
+        (json!(least), false),
+        (json!(most), false),
+        (json!(most + 1), true),
+        (json!(i128::from(least) as i64 - 1), true),
+    ] {
+        assert_eq!(
+            is_refused(place, value.clone()),
+            refused,
+            "{place:?} {value}"
+        );
+    }
+}
+
+/// The loader accepts a duration at its bounds, and refuses one that is 1 ms beyond them.
+fn assert_duration_bounds(place: &[&str], least: &str, most: &str) {
+    let millis = |text| parse_duration(text).unwrap().as_millis();
+    let (below, above) = (millis(least) - 1, millis(most) + 1);
+    for (value, refused) in [
+        (least.to_owned(), false),
+        (most.to_owned(), false),
+        (format!("{below}ms"), true),
+        (format!("{above}ms"), true),
+    ] {
+        assert_eq!(
+            is_refused(place, json!(value)),
+            refused,
+            "{place:?} {value}"
+        );
+    }
+}
+
+/// The loader accepts each of these words, and knows no other.
+fn assert_exactly_these_words(place: &[&str], words: &[Value]) {
+    for word in words {
+        assert!(!is_refused(place, word.clone()), "{place:?} {word}");
+    }
+
+    // The loader's refusal of another word lists those that it knows, each in quotes.
+    let listed = refusals(&with(place, json!("quite another word")));
+    let words: BTreeSet<&str> = words.iter().filter_map(Value::as_str).collect();
+    let (_, message) = listed
+        .iter()
+        .find(|(_, message)| message.contains("quite another word"))
+        .unwrap();
+    let expected = message.split("expected ").nth(1).unwrap();
+    let known: BTreeSet<&str> = expected.split('"').skip(1).step_by(2).collect();
+    assert_eq!(words, known, "{place:?}");
 }
 
 #[test]
@@ -388,7 +405,8 @@ fn a_default_that_is_written_out_changes_nothing() {
         let Some(default) = setting.get("default") else {
             continue;
         };
-        // A rule's settings are the same in `defaults`, but for those of a path that matches nothing by itself.
+
+        // Load the object that holds the setting once without it, and once with its default.
         let (holder, name) = place.split_at(place.len() - 1);
         let without = loaded(&with(holder, json!({})));
         let written = loaded(&with(holder, json!({ name[0]: default })));

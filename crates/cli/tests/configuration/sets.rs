@@ -19,17 +19,23 @@ fn validate(scratch: &Scratch, arguments: &str) -> Ended {
     )
 }
 
-/// Returns the `findings` or `notes` of all files, each as `FILE:LINE SEVERITY/CODE`.
+/// Returns the `findings` or `notes` of all files, each as `FILE:LINE SEVERITY/CODE`. The line is
+/// `null` for a finding about a whole file.
 fn all(ended: &Ended, member: &str) -> Vec<String> {
     findings::all(&ended.json(), member)
 }
 
-#[test]
-fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
-    let scratch = Scratch::with_files(&[
+/// Returns a folder `m` with the filter in one file, and the retrying routes in another.
+fn filter_and_routes() -> Scratch {
+    Scratch::with_files(&[
         ("m/filter.yaml", &filter()),
         ("m/sub/routes.yml", &routes("pay")),
-    ]);
+    ])
+}
+
+#[test]
+fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
+    let scratch = filter_and_routes();
 
     for paths in [
         "m",
@@ -50,6 +56,11 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
             "{paths}"
         );
     }
+}
+
+#[test]
+fn standard_input_belongs_to_the_set() {
+    let scratch = filter_and_routes();
 
     let piped = Cli::new(&["validate", "--json", "m/filter.yaml", "-"])
         .input(routes("pay").as_bytes())
@@ -57,16 +68,24 @@ fn retries_are_reported_in_their_own_file_however_the_files_are_given() {
         .run();
     assert_eq!(all(&piped, "findings"), ["-:7 error/route-retries"]);
     assert_eq!(piped.json()["files"][0]["filters"][0]["path"], "spec");
+}
 
-    // The filter's own file is not called ok while its set has an error.
+#[test]
+fn the_filters_file_is_not_called_ok_while_its_set_has_an_error() {
+    let scratch = filter_and_routes();
+
     assert!(
         !validate(&scratch, "m")
             .expect(exit::FINDINGS, "m/filter.yaml: no findings here")
             .out
             .contains(": ok")
     );
+}
 
-    // Checked by themselves, the routes belong to no filter.
+#[test]
+fn routes_that_are_checked_separately_belong_to_no_filter() {
+    let scratch = filter_and_routes();
+
     assert_eq!(
         all(&validate(&scratch, "--json --separately m"), "findings"),
         ["m/sub/routes.yml:null error/no-filter"]
@@ -109,13 +128,18 @@ fn a_bootstrap_has_no_neighbours_but_its_xds_files() {
     );
 }
 
-#[test]
-fn allow_names_one_place_and_says_what_it_did_not_find() {
-    let scratch = Scratch::with_files(&[
+/// Returns a folder in which `a.yaml` and `b.yaml` each have the error `route-retries`.
+fn two_files_with_retries() -> Scratch {
+    Scratch::with_files(&[
         ("f.yaml", &filter()),
         ("a.yaml", &routes("a")),
         ("b.yaml", &routes("b")),
-    ]);
+    ])
+}
+
+#[test]
+fn allow_names_one_place_and_says_what_it_did_not_find() {
+    let scratch = two_files_with_retries();
 
     // Each of these names the finding of a.yaml, so only that of b.yaml is left.
     for place in [
@@ -147,9 +171,15 @@ fn allow_names_one_place_and_says_what_it_did_not_find() {
             .expect(exit::FINDINGS, "matches no finding")
             .expect(exit::FINDINGS, "2 errors");
     }
+}
 
-    // An unknown code is a mistake. A known one without a place is none, even if nothing has it.
+#[test]
+fn allow_refuses_an_unknown_code_but_not_a_known_one_that_is_unused() {
+    let scratch = two_files_with_retries();
+
     validate(&scratch, ". --allow route-retry").expect(exit::FINDINGS, "no such code or setting");
+
+    // No file has a finding for `hedging` or `on_failure`.
     let ended = validate(
         &scratch,
         "--json . --allow route-retries --allow hedging --allow on_failure",
@@ -163,7 +193,7 @@ fn a_missing_module_is_a_note_unless_it_is_required() {
         ("a.yaml", &read("envoy/embedded.yaml")),
         ("b.yaml", &read("envoy/native.yaml")),
     ]);
-    let validate = |flag: &str| {
+    let validate_with = |flag: &str| {
         Cli::new(&[
             "validate",
             "--json",
@@ -178,18 +208,19 @@ fn a_missing_module_is_a_note_unless_it_is_required() {
     };
 
     // Each file has one note, which even `--strict` lets pass.
-    let ended = validate("--strict").expect(0, "dist/idempotency.wasm does not exist");
+    let ended = validate_with("--strict").expect(0, "dist/idempotency.wasm does not exist");
     assert_eq!(
         (all(&ended, "findings").len(), all(&ended, "notes").len()),
         (0, 2)
     );
 
-    validate("--require-module").expect(exit::FINDINGS, "lib/libidempotency.so does not exist");
+    validate_with("--require-module")
+        .expect(exit::FINDINGS, "lib/libidempotency.so does not exist");
 
     scratch.put("dist/idempotency.wasm", "");
     scratch.put("lib/libidempotency.so", "");
     assert_eq!(
-        all(&validate("--require-module").expect(0, ""), "notes"),
-        [""; 0]
+        all(&validate_with("--require-module").expect(0, ""), "notes"),
+        Vec::<String>::new()
     );
 }

@@ -46,8 +46,9 @@ fn plugin(store: &str, detached: bool) -> String {
     format!("{plugin:#}")
 }
 
-/// Generates and validates a bootstrap for this plugin, and returns the path of its file.
-fn whole(scratch: &Scratch, plugin: &str, more: &[&str]) -> String {
+/// Prints a bootstrap for this plugin, asserts that `validate --strict` passes it, and returns the
+/// path of its file.
+fn validated_bootstrap(scratch: &Scratch, plugin: &str, more: &[&str]) -> String {
     let plugin = scratch.put("plugin.json", plugin);
     let module = Wasm::Dist.path();
     let command = [
@@ -82,7 +83,12 @@ fn a_rule_of_any_size_needs_no_larger_buffer() {
     any_size["rules"][0]["fingerprint"] = json!({"body": false, "headers": ["content-digest"]});
     any_size["rules"][0]["max_request_body_bytes"] = json!("unlimited");
 
-    let file = std::fs::read_to_string(whole(&Scratch::new(), &any_size.to_string(), &[])).unwrap();
+    let file = std::fs::read_to_string(validated_bootstrap(
+        &Scratch::new(),
+        &any_size.to_string(),
+        &[],
+    ))
+    .unwrap();
 
     // This is the usual limit of 2 MiB.
     assert!(
@@ -91,12 +97,13 @@ fn a_rule_of_any_size_needs_no_larger_buffer() {
     );
 }
 
-/// The smallest configuration trusts no retries, so Envoy makes none.
+/// `validated_bootstrap` asserts that the file passes `validate --strict`. Without
+/// `trust_route_retries`, the route gets no retry policy.
 #[test]
 fn the_snippet_of_the_quick_start_has_nothing_to_find() {
     let smallest = r#"{"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
     let scratch = Scratch::new();
-    let file = whole(&scratch, smallest, &[]);
+    let file = validated_bootstrap(&scratch, smallest, &[]);
     assert!(
         !std::fs::read_to_string(file)
             .unwrap()
@@ -112,8 +119,8 @@ fn the_vm_gets_the_variables_that_the_plugin_names() {
         "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}],
     });
 
-    // `whole` validates the file, which fails if the VM lacks one of the variables.
-    whole(&Scratch::new(), &plugin.to_string(), &[]);
+    // `validated_bootstrap` validates the file, which fails if the VM lacks one of the variables.
+    validated_bootstrap(&Scratch::new(), &plugin.to_string(), &[]);
 }
 
 #[test]
@@ -134,19 +141,20 @@ fn an_envoy_takes_every_topology() {
     ];
     for (store, detached, more) in rows {
         let scratch = Scratch::new();
-        let file = whole(&scratch, &plugin(store, detached), more);
+        let file = validated_bootstrap(&scratch, &plugin(store, detached), more);
 
         assert_envoy_accepts(&file, &format!("{store} {more:?}"));
     }
 }
 
-/// The link's `op_timeout` is a share of the store's timeout.
+/// Envoy's Redis proxy gets an `op_timeout` that is a fraction of the store's timeout. Envoy must
+/// accept the way that fraction is written.
 #[test]
 fn an_envoy_takes_a_timeout_whose_share_is_no_round_number() {
     let scratch = Scratch::new();
     let plugin = plugin("redis", INLINE).replace("2s", "1500ms");
 
-    let file = whole(&scratch, &plugin, &["--redis", "127.0.0.1:1"]);
+    let file = validated_bootstrap(&scratch, &plugin, &["--redis", "127.0.0.1:1"]);
 
     assert_envoy_accepts(&file, "op_timeout");
 }
@@ -189,7 +197,12 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
     }
 
     // Each line of the parts is in the whole, except comments, headings and the module's path.
-    let whole = std::fs::read_to_string(whole(&scratch, &plugin("redis", DETACHED), &[])).unwrap();
+    let whole = std::fs::read_to_string(validated_bootstrap(
+        &scratch,
+        &plugin("redis", DETACHED),
+        &[],
+    ))
+    .unwrap();
     for line in parts
         .lines()
         .filter(|line| !line.trim_start().starts_with('#') && !line.contains("filename:"))
@@ -201,6 +214,12 @@ fn the_parts_are_one_document_and_the_whole_is_made_of_them() {
             "{line}"
         );
     }
+}
+
+#[test]
+fn a_topology_that_contradicts_the_store_is_refused() {
+    let scratch = Scratch::new();
+    let file = scratch.put("plugin.json", &plugin("redis", DETACHED));
 
     run(&["envoy-snippet", &file, "--topology", "embedded"]).expect(exit::USAGE, "store is redis");
 }
@@ -222,7 +241,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         "--admin-port",
         &admin_text,
     ];
-    let file = whole(&scratch, &plugin("redis", DETACHED), &places);
+    let file = validated_bootstrap(&scratch, &plugin("redis", DETACHED), &places);
 
     let (envoy, log) = (port.addr(), scratch.0.path().join("log"));
     let _envoy = Process::serving(super::envoy_on(&file), &log, envoy)
@@ -248,11 +267,9 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         .or(seen.header(":authority"))
         .map(str::to_owned)
         .unwrap_or_else(|| envoy.to_string());
-    let (key_line, plugin) = (
-        format!("Idempotency-Key: {key}"),
-        scratch.put("explained.json", &plugin("redis", DETACHED)),
-    );
-    let request = [
+    let key_line = format!("Idempotency-Key: {key}");
+    let plugin_file = scratch.put("explained.json", &plugin("redis", DETACHED));
+    let request_flags = [
         "--path",
         "/pay?b=2&a=1",
         "--authority",
@@ -267,8 +284,8 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
 
     // From the configuration and from the bootstrap, it computes the key and fingerprint that Redis
     // has.
-    for source in [&plugin, &file] {
-        let told = run(&[&["--json", "explain", source], &request[..]].concat())
+    for source in [&plugin_file, &file] {
+        let told = run(&[&["--json", "explain", source], &request_flags[..]].concat())
             .expect(0, "")
             .json();
         let record = told["claim"]["redis_key"].as_str().unwrap();
@@ -282,7 +299,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         );
     }
 
-    // Redis has no other record.
+    // Redis has no other record. `:1` is the number 1 in its protocol.
     assert!(redis.command("DBSIZE").await.starts_with(":1"));
 }
 
@@ -303,7 +320,7 @@ async fn localhost_leads_to_servers_that_listen_on_ipv4_alone() {
         "--admin-port",
         &admin.number().to_string(),
     ];
-    let file = whole(&scratch, &plugin("redis", INLINE), &places);
+    let file = validated_bootstrap(&scratch, &plugin("redis", INLINE), &places);
 
     let mut command = Command::new(binary());
     command.args(["--disable-hot-restart", "--concurrency", "1", "-c", &file]);
@@ -334,7 +351,7 @@ fn each_store_on_localhost_is_tried_in_both_address_families() {
         ("service", "--store-service"),
     ] {
         for (address, tries_both) in [("localhost:9000", true), ("store.test:9000", false)] {
-            let file = whole(&scratch, &plugin(store, INLINE), &[option, address]);
+            let file = validated_bootstrap(&scratch, &plugin(store, INLINE), &[option, address]);
             let text = std::fs::read_to_string(file).unwrap();
 
             assert_eq!(text.contains("type: LOGICAL_DNS"), tries_both, "{text}");
@@ -345,6 +362,14 @@ fn each_store_on_localhost_is_tried_in_both_address_families() {
             );
         }
     }
+}
+
+struct PathCase {
+    path: &'static str,
+    /// How often the service runs two requests with one key.
+    executions: usize,
+    /// Whether the request skips the filter.
+    skips: bool,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -370,24 +395,30 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
         "--admin-port",
         &admin_text,
     ];
-    let file = whole(&scratch, plugin, &places);
+    let file = validated_bootstrap(&scratch, plugin, &places);
 
     let (envoy, log) = (port.addr(), scratch.0.path().join("log"));
     let _envoy = Process::serving(super::envoy_on(&file), &log, envoy)
         .await
         .unwrap();
 
-    // The path, how often two requests with one key run, and whether it skips the filter.
-    for (path, executions, skips) in [
-        ("/other", 2, true),
-        ("/other/a.b?c=%2F", 2, true),
+    #[rustfmt::skip]
+    let cases = [
+        PathCase { path: "/other", executions: 2, skips: true },
+        PathCase { path: "/other/a.b?c=%2F", executions: 2, skips: true },
         // The matcher can't rule this one out, so it reaches the filter, where no rule covers it.
-        ("/other;a", 2, false),
-        ("/PAY", 1, false),
-        ("/pay/1?a", 1, false),
-        ("/x;/..;/pay", 1, false),
-        ("/%70ay", 1, false),
-    ] {
+        PathCase { path: "/other;a", executions: 2, skips: false },
+        PathCase { path: "/PAY", executions: 1, skips: false },
+        PathCase { path: "/pay/1?a", executions: 1, skips: false },
+        PathCase { path: "/x;/..;/pay", executions: 1, skips: false },
+        PathCase { path: "/%70ay", executions: 1, skips: false },
+    ];
+    for PathCase {
+        path,
+        executions,
+        skips,
+    } in cases
+    {
         let key = unique_key();
         for _ in 0..2 {
             let request = Request::post(path).key(&key);
@@ -401,7 +432,8 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
             );
         }
 
-        // The filter strips this header from every request it sees.
+        // The filter removes `MARK` from each request that it sees, so a request that reaches the
+        // service with it has skipped the filter.
         let keyless = Request::post(path).header(MARK, path);
         send_once(envoy, Protocol::Http1, &keyless).await.unwrap();
         let has_skipped = origin.executions(|seen| seen.header(MARK) == Some(path)) == 1;

@@ -47,11 +47,22 @@ fn listener(mark: &str, text: &str) -> String {
     })
 }
 
-/// Returns each case: a listener, a part of a finding, and whether the listener has that finding.
-fn cases() -> Vec<(String, &'static str, bool)> {
+struct Case {
+    listener: String,
+    /// A part of a finding's code or message.
+    finding: &'static str,
+    /// Whether the listener has that finding.
+    is_expected: bool,
+}
+
+fn cases() -> Vec<Case> {
     let mut cases = Vec::new();
     let mut add = |mark, text: String, finding, is_expected| {
-        cases.push((listener(mark, &text), finding, is_expected))
+        cases.push(Case {
+            listener: listener(mark, &text),
+            finding,
+            is_expected,
+        });
     };
 
     // In this enum, 3 is `FAIL_OPEN`. Of two equal keys the later counts, unless it has `!ignore`.
@@ -83,6 +94,7 @@ fn cases() -> Vec<(String, &'static str, bool)> {
     );
     add("POLICY", "fail_open: 'true'".into(), "fail-open", true);
 
+    // The finding appears if this flag is not set.
     for (flag, is_set) in [
         ("yes", true),
         ("'Yes'", true),
@@ -135,7 +147,8 @@ fn cases() -> Vec<(String, &'static str, bool)> {
         );
     }
 
-    // The loader's message shows the value that it got.
+    // Each value is wrong for these settings, so the error quotes it after "got". The quotation
+    // shows whether `validate` has read the same value as Envoy.
     for value in [
         "0X1f",
         "-0x1F",
@@ -167,7 +180,8 @@ fn cases() -> Vec<(String, &'static str, bool)> {
     cases
 }
 
-/// What Envoy prints for these messages. It parses the typed metadata of a cluster, and makes no use of it.
+/// Returns each listener as Envoy's `/config_dump` shows it. They are given to Envoy as a cluster's
+/// typed metadata, which it parses and prints, but doesn't run.
 async fn as_envoy_reads(messages: &[String]) -> Vec<Value> {
     let scratch = Scratch::new();
     let metadata: String = messages
@@ -255,24 +269,25 @@ fn findings(listener: &str) -> Vec<String> {
 #[tokio::test]
 async fn every_spelling_gets_the_findings_of_what_envoy_reads() {
     let cases = cases();
-    let read = as_envoy_reads(
+    let normalized_listeners = as_envoy_reads(
         &cases
             .iter()
-            .map(|(text, ..)| text.clone())
+            .map(|case| case.listener.clone())
             .collect::<Vec<_>>(),
     )
     .await;
 
-    for ((text, finding, is_expected), read) in cases.iter().zip(read) {
+    for (case, normalized) in cases.iter().zip(normalized_listeners) {
+        let text = &case.listener;
         let found = findings(&format!("resources:\n- {text}"));
         assert_eq!(
             found,
-            findings(&json!({"resources": [read]}).to_string()),
+            findings(&json!({"resources": [normalized]}).to_string()),
             "{text}"
         );
         assert_eq!(
-            found.iter().any(|text| text.contains(finding)),
-            *is_expected,
+            found.iter().any(|line| line.contains(case.finding)),
+            case.is_expected,
             "{text}: {found:?}"
         );
     }

@@ -18,7 +18,8 @@ const PLACES: [&str; 3] = ["flag", "variable", "file"];
 const FLAG: usize = 0;
 const VARIABLE: usize = 1;
 const FILE: usize = 2;
-/// Each ends by itself, since no store exists. The console needs a store, so `run` also ends without one.
+/// Each of these exits at once, since no store exists. `run` has `--console`, which needs a store,
+/// so that it also exits where none is named.
 const SUBCOMMANDS: [&str; 6] = [
     "run --console",
     "list",
@@ -45,6 +46,57 @@ impl Stores {
         pairs
             .map(|(name, kind)| (name, self.address(place, kind)))
             .collect()
+    }
+
+    /// Returns the text of an `idempotency.yaml` whose section `run` has these options.
+    fn configuration(&self, options: &'static str) -> String {
+        let members: String = self
+            .options(FILE, options)
+            .iter()
+            .map(|(name, url)| format!(", {name}: \"{url}\""))
+            .collect();
+        let rules = "rules: [{ name: pay, scope: shared }]";
+
+        format!("run: {{ upstream: \"127.0.0.1:1\", listen: 0{members} }}\n{rules}\n")
+    }
+
+    /// Runs each subcommand in `scratch` with these flags and variables, and returns its cell.
+    fn cells(
+        &self,
+        scratch: &Scratch,
+        flags: &'static str,
+        variables: &'static str,
+    ) -> Vec<String> {
+        let flag_arguments: Vec<_> = self
+            .options(FLAG, flags)
+            .iter()
+            .map(|(name, url)| format!("--{name}={url}"))
+            .collect();
+
+        let mut cells = Vec::new();
+        for subcommand in SUBCOMMANDS {
+            // The flags of `envoy-snippet` are tested in `store_options.rs`.
+            if subcommand.starts_with("envoy-snippet") && flags != "-" {
+                continue;
+            }
+
+            let arguments: Vec<&str> = subcommand
+                .split(' ')
+                .chain(flag_arguments.iter().map(String::as_str))
+                .collect();
+            let ended = Cli::new(&arguments)
+                .with(|command| {
+                    command
+                        .current_dir(scratch.path())
+                        .env("ENVOY_PATH", testkit::envoy::binary());
+                    for (name, url) in self.options(VARIABLE, variables) {
+                        command.env(format!("IDEMPOTENCY_{}_URL", name.to_uppercase()), url);
+                    }
+                })
+                .run();
+            cells.push(self.meant(&ended));
+        }
+        cells
     }
 
     /// The exit code, and the store or the kind of store that the output shows.
@@ -98,51 +150,13 @@ fn each_flag_variable_and_file_mean_the_store_that_they_meant_in_0_4_0() {
 
     let mut table = format!("flags | variables | file | {}\n", SUBCOMMANDS.join(" | "));
     for in_file in one {
-        let members: String = stores
-            .options(FILE, in_file)
-            .iter()
-            .map(|(name, url)| format!(", {name}: \"{url}\""))
-            .collect();
-        let rules = "rules: [{ name: pay, scope: shared }]";
-        scratch.put(
-            "idempotency.yaml",
-            &format!("run: {{ upstream: \"127.0.0.1:1\", listen: 0{members} }}\n{rules}\n"),
-        );
+        scratch.put("idempotency.yaml", &stores.configuration(in_file));
 
-        for (flags, variables) in up_to_two
-            .iter()
-            .flat_map(|flags| up_to_two.iter().map(move |variables| (flags, variables)))
-        {
-            write!(table, "{flags} | {variables} | {in_file}").unwrap();
-            for subcommand in SUBCOMMANDS {
-                // `store_options.rs` has what the snippet makes of its `--redis`.
-                if subcommand.starts_with("envoy-snippet") && *flags != "-" {
-                    continue;
-                }
-
-                let flags: Vec<_> = stores
-                    .options(FLAG, flags)
-                    .iter()
-                    .map(|(name, url)| format!("--{name}={url}"))
-                    .collect();
-                let arguments: Vec<&str> = subcommand
-                    .split(' ')
-                    .chain(flags.iter().map(String::as_str))
-                    .collect();
-
-                let ended = Cli::new(&arguments)
-                    .with(|command| {
-                        command
-                            .current_dir(scratch.path())
-                            .env("ENVOY_PATH", testkit::envoy::binary());
-                        for (name, url) in stores.options(VARIABLE, variables) {
-                            command.env(format!("IDEMPOTENCY_{}_URL", name.to_uppercase()), url);
-                        }
-                    })
-                    .run();
-                write!(table, " | {}", stores.meant(&ended)).unwrap();
+        for &flags in &up_to_two {
+            for &variables in &up_to_two {
+                let cells = stores.cells(&scratch, flags, variables).join(" | ");
+                writeln!(table, "{flags} | {variables} | {in_file} | {cells}").unwrap();
             }
-            table.push('\n');
         }
     }
 

@@ -16,11 +16,13 @@ use testkit::{
 };
 
 const RULES: &str = "rules: [{ name: pay, scope: shared }]\n";
-/// Only a store in memory has this figure.
-const NO_TABLE: &str = "\"sustained_keys_per_second\": null";
+/// `validate --json` gives this figure only for a store in Envoy's memory, so `null` shows that
+/// another store was chosen.
+const NOT_IN_MEMORY: &str = "\"sustained_keys_per_second\": null";
 const RECORD: &str = "idem:0000000000000000000000000000000000000000000000000000000000000000";
 
-/// The arguments, and what shows that the last option had an effect or got a warning. REDIS runs, and nothing listens at NOWHERE.
+/// The arguments, and the sign for the last option. `REDIS` is the address of a running Redis, and
+/// nothing listens at `NOWHERE`. `write_named_files` writes the files that exist.
 type Case = (&'static str, &'static str);
 
 /// For each subcommand that connects to a store.
@@ -72,8 +74,8 @@ const OF_FILES: &[Case] = &[
     ("init - --upstream NOWHERE --redis REDIS --redis-client-cert one --redis-client-key own", "redis_client_key: \"own\""),
     ("init - --upstream NOWHERE --redis REDIS --sentinel primary", "can't ask Sentinels"),
     ("IDEMPOTENCY_STORE_URL=own.db init - --upstream NOWHERE", "IDEMPOTENCY_STORE_URL: has no effect"),
-    ("validate --json memory.yaml --redis REDIS", NO_TABLE),
-    ("validate --json memory.yaml --store own.db", NO_TABLE),
+    ("validate --json memory.yaml --redis REDIS", NOT_IN_MEMORY),
+    ("validate --json memory.yaml --store own.db", NOT_IN_MEMORY),
     ("validate envoy.yaml --redis REDIS", "--redis has no effect"),
     ("validate --strict login.yaml --store own.db", "run.redis_user: has no effect"),
     ("validate both.yaml", "has no effect, because run.store names the store"),
@@ -113,51 +115,58 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
     assert_covers_the_help(&cases);
 
     for (line, sign) in cases {
-        let line = line
-            .replace("=REDIS", "=redis://REDIS")
-            .replace(" REDIS", " redis://REDIS");
-        let line = line
-            .replace("//REDIS", &format!("//{}", redis.addr()))
-            .replace("NOWHERE", &nowhere.addr().to_string());
-
-        // A line may begin with a variable, as in a shell.
-        let mut words: Vec<&str> = line.split(' ').collect();
-        let variable = words[0].split_once('=');
-        if variable.is_some() {
-            words.remove(0);
-        }
-        let mut command = command(&words);
-        command
-            .current_dir(scratch.path())
-            .envs(variable)
-            .env("ENVOY_PATH", testkit::envoy::binary());
-        command.env("TMPDIR", scratch.path()).env(
-            "IDEMPOTENCY_SETTLE_SECRET",
-            format!("whsec_{}", "a".repeat(44)),
-        );
-
-        // Some subcommands keep running, so wait for the sign and not for their end.
-        let mut process = Process::start(command, scratch.path().join(unique_key()));
-        poll_until(PATIENCE, &format!("{line}: {sign}"), async || {
-            let (has_ended, mut said) = (process.exited().is_some(), process.output());
-            // The console connects to its store only for a page, so fetch one.
-            if let Some((_, url)) = said
-                .trim_end()
-                .split_once("The console is at ")
-                .filter(|_| !said.contains(sign))
-            {
-                said = Operator::sign_in(url).await.get("/").await.html;
-            }
-            assert!(
-                said.contains(sign) || !has_ended,
-                "{line}: expected {sign:?}:\n{said}"
-            );
-            said.contains(sign).then_some(())
-        })
-        .await;
-
-        process.kill();
+        let line = with_addresses(&line, &redis, &nowhere);
+        assert_shows_sign(&scratch, &line, sign).await;
     }
+}
+
+/// Replaces the placeholders `REDIS` and `NOWHERE` in a command line.
+fn with_addresses(line: &str, redis: &Redis, nowhere: &Port) -> String {
+    line.replace("=REDIS", "=redis://REDIS")
+        .replace(" REDIS", " redis://REDIS")
+        .replace("//REDIS", &format!("//{}", redis.addr()))
+        .replace("NOWHERE", &nowhere.addr().to_string())
+}
+
+/// Runs a command line in `scratch`, and waits until its output has `sign`.
+async fn assert_shows_sign(scratch: &Scratch, line: &str, sign: &str) {
+    // A line may begin with a variable, as in a shell.
+    let mut words: Vec<&str> = line.split(' ').collect();
+    let variable = words[0].split_once('=');
+    if variable.is_some() {
+        words.remove(0);
+    }
+    let mut command = command(&words);
+    command
+        .current_dir(scratch.path())
+        .envs(variable)
+        .env("ENVOY_PATH", testkit::envoy::binary());
+    command.env("TMPDIR", scratch.path()).env(
+        "IDEMPOTENCY_SETTLE_SECRET",
+        format!("whsec_{}", "a".repeat(44)),
+    );
+
+    // Some subcommands keep running, so wait for the sign and not for their end.
+    let mut process = Process::start(command, scratch.path().join(unique_key()));
+    poll_until(PATIENCE, &format!("{line}: {sign}"), async || {
+        let (has_ended, mut said) = (process.exited().is_some(), process.output());
+        // The console connects to its store only for a page, so fetch one.
+        if let Some((_, url)) = said
+            .trim_end()
+            .split_once("The console is at ")
+            .filter(|_| !said.contains(sign))
+        {
+            said = Operator::sign_in(url).await.get("/").await.html;
+        }
+        assert!(
+            said.contains(sign) || !has_ended,
+            "{line}: expected {sign:?}:\n{said}"
+        );
+        said.contains(sign).then_some(())
+    })
+    .await;
+
+    process.kill();
 }
 
 /// Writes the files that the cases name.
@@ -371,6 +380,7 @@ fn against_compares_where_the_store_is_and_not_how_it_is_written() {
         let says = moved.map_or("0 warnings".to_owned(), |setting| {
             format!("another {setting} would lose the records")
         });
+        // With `--strict`, the warning makes the exit code 1.
         assert!(
             ended.code == i32::from(moved.is_some()) && ended.out.contains(&says),
             "{old}, then {new}: {ended:#?}"

@@ -11,7 +11,15 @@ fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
     run(&["frobnicate"]).expect(exit::USAGE, "frobnicate");
     run(&["validate", "/nowhere/at/all.json"]).expect(exit::USAGE, "/nowhere/at/all.json");
 
+    assert_each_subcommand_has_help();
+}
+
+#[test]
+fn the_version_is_printed() {
     run(&["--version"]).expect(0, env!("CARGO_PKG_VERSION"));
+}
+
+fn assert_each_subcommand_has_help() {
     let help = run(&["--help"]).expect(0, "Exit codes:").out;
     for name in [
         "run",
@@ -56,7 +64,10 @@ fn the_short_help_fits_on_a_screen_and_the_long_one_has_the_rest() {
         assert!(help.lines().count() <= MAX_LINES, "{help}");
     }
 
-    // A rare option is only in the long help, and so are the examples.
+    assert_rare_options_and_examples_are_in_the_long_help();
+}
+
+fn assert_rare_options_and_examples_are_in_the_long_help() {
     let short = run(&["run", "-h"]).expect(0, "--upstream <URL>").out;
     assert!(!short.contains("--jwt-clock-skew"), "{short}");
     run(&["run", "--help"])
@@ -95,6 +106,7 @@ fn a_pipe_has_no_colour_unless_it_is_asked_for() {
             .contains('\u{1b}')
     );
 
+    // Both variables ask for no colour.
     let output = command(&["validate", file])
         .env("NO_COLOR", "1")
         .env("CLICOLOR_FORCE", "0")
@@ -116,6 +128,10 @@ fn each_subcommand_has_a_manual_page() {
     run(&["man", folder.path().to_str().unwrap()]).expect(0, "");
     let page = std::fs::read_to_string(folder.path().join("idempotency-validate.1")).unwrap();
     assert!(page.contains("Treat warnings as errors"), "{page}");
+}
+
+#[test]
+fn a_folder_for_manual_pages_that_cannot_be_made_is_a_usage_error() {
     run(&["man", "/dev/null/man"]).expect(exit::USAGE, "/dev/null/man");
 }
 

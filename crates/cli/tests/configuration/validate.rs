@@ -10,6 +10,11 @@ use testkit::scratch::Scratch;
 
 #[test]
 fn a_file_without_the_filter_and_standard_input() {
+    assert_a_file_without_the_filter_fails();
+    assert_standard_input_is_read();
+}
+
+fn assert_a_file_without_the_filter_fails() {
     let scratch = Scratch::new();
     run(&[
         "--json",
@@ -17,8 +22,10 @@ fn a_file_without_the_filter_and_standard_input() {
         &scratch.put("file.yaml", "static_resources: {}\n"),
     ])
     .expect(exit::FINDINGS, "no-filter");
+}
 
-    // The smallest valid configuration comes from standard input.
+fn assert_standard_input_is_read() {
+    // The shared case `minimal` is the smallest valid configuration.
     let text = &config_cases::named("minimal").input;
     Cli::new(&["validate", "-"])
         .input(text.as_bytes())
@@ -30,7 +37,7 @@ fn a_file_without_the_filter_and_standard_input() {
 fn strict_makes_a_warning_fail() {
     let scratch = Scratch::new();
 
-    // `FAIL_CLOSED` gets a warning, and no error.
+    // The shipped file is valid. With the failure policy `FAIL_CLOSED`, it gets a warning.
     let file = scratch.put(
         "file.yaml",
         &read("envoy/embedded.yaml").replace("FAIL_RELOAD", "FAIL_CLOSED"),
@@ -44,6 +51,7 @@ fn explain_prints_the_meaning_and_the_remedy_of_a_code() {
     let (meaning, remedy) = (Code::Hedging.meaning(), Code::Hedging.remedy());
     let text = run(&["validate", "--explain", "hedging"]).expect(0, "").out;
     assert_eq!(text, format!("hedging: {meaning}\n  -> {remedy}\n"));
+
     let told = run(&["validate", "--json", "--explain", "hedging"])
         .expect(0, "")
         .json();
@@ -62,9 +70,14 @@ fn explain_needs_a_known_code_and_nothing_to_check() {
         failed.json()["error"],
         "--explain nonsense: there is no such code"
     );
+
     run(&["validate", "--explain", "hedging", "envoy.yaml"])
         .expect(exit::USAGE, "cannot be used with");
     run(&["validate", "--explain", "hedging", "--strict"])
         .expect(exit::USAGE, "cannot be used with");
+}
+
+#[test]
+fn without_explain_a_file_is_needed() {
     run(&["validate", "--strict"]).expect(exit::USAGE, "FILE is missing");
 }

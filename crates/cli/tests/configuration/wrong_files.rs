@@ -76,7 +76,8 @@ fn the_rules_and_the_bootstrap_in_each_others_place_are_told_apart() {
 
 #[test]
 fn a_template_is_named_with_its_line() {
-    // Each has its placeholder on line 2. With it comes the exit code of `validate`.
+    // Each text has its placeholder on line 2. The second column is the exit code of `validate`,
+    // which reports the template either as a usage error or as a finding.
     for (text, validate_code) in [
         ("# Helm\nstatic_resources: {{ .Values.a }}", exit::USAGE),
         (
@@ -121,7 +122,10 @@ fn a_syntax_error_has_its_cause() {
         INTO,
     )
     .expect(exit::USAGE, "line 1: a no-break space");
+}
 
+#[test]
+fn a_json_file_with_a_common_mistake_gets_its_cause() {
     for (text, cause) in [
         ("{\"static_resources\": {},}", "remove the comma"),
         ("// Envoy\n{}", "JSON has no comments"),
@@ -150,7 +154,10 @@ fn an_obsolete_filter_is_named() {
     ] {
         with_file(&with_first_filter(entry), INTO).expect(exit::REFUSED, says);
     }
+}
 
+#[test]
+fn a_connection_manager_of_the_v2_api_is_named() {
     let of_v2 = SHOP.replace(
         "extensions.filters.network.http_connection_manager.v3",
         "config.filter.network.http_connection_manager.v2",
@@ -179,8 +186,11 @@ fn rules_without_a_store_are_sent_to_a_flag_that_works() {
         with_file(rules, line).expect(code, "add --redis HOST:PORT");
         with_file(rules, &format!("{line} --redis 127.0.0.1:6390")).expect(0, "");
     }
+}
 
-    // `verify` has no such flag, and needs none.
+#[test]
+fn verify_accepts_rules_without_a_store() {
+    let rules = "rules: [{ name: all, scope: shared }]";
     let scratch = Scratch::with_files(&[("rules.yaml", rules)]);
     let request = "curl http://127.0.0.1:1/payments -d amount=1";
     let arguments = [

@@ -7,7 +7,7 @@
 
 use testkit::cli::Config;
 use testkit::cli::on_call::{OnCall, RELEASE, console};
-use testkit::operator::{Page, encoded, path_of};
+use testkit::operator::{Form, Page, encoded, path_of};
 use testkit::{Console, Operator, RedisServer, Request};
 
 const ASSETS: [&str; 3] = ["/console.css", "/console.js", "/icon.svg"];
@@ -54,7 +54,6 @@ async fn every_page_asset_and_form_needs_the_token() {
     let record = path_of(&key);
     let (_, token) = operator.console.url().split_once('=').unwrap();
     let cookie = operator.request("/").value("cookie").unwrap().to_owned();
-    let (name, _) = cookie.split_once('=').unwrap();
 
     let paths = ["/", "/search?q=0000", &record, "/nothing"]
         .into_iter()
@@ -62,33 +61,10 @@ async fn every_page_asset_and_form_needs_the_token() {
     let pages: Vec<Request> = paths.map(|path| operator.request(path)).collect();
     let forms = STEPS.map(|step| operator.submission(&form.clone().to(step)));
     for request in pages.iter().chain(&forms) {
-        let stranger = request.clone().without("cookie");
-        let with_token = |token: &str| {
-            let separator = if request.path.contains('?') { '&' } else { '?' };
-            Request {
-                path: format!("{}{separator}token={token}", request.path),
-                ..stranger.clone()
-            }
-        };
-
-        // The cookie is missing, empty, the token itself, or cut short. Or the token is empty or
-        // cut short.
-        #[rustfmt::skip]
-        let rows = [
-            (stranger.clone(), "needs its token"),
-            (with(request, "cookie", &format!("{name}=")), "needs its token"),
-            (with(request, "cookie", &format!("{name}={token}")), "needs its token"),
-            (with(request, "cookie", &cookie[..cookie.len() - 1]), "needs its token"),
-            (with_token(""), "token is wrong"),
-            (with_token(&token[1..]), "token is wrong"),
-        ];
-        for (refused, says) in rows {
-            let page = operator.send(&refused).await.expect(401, says);
-            assert_restricted(&page, "no-referrer");
-            assert_eq!(page.response.header("set-cookie"), None);
-        }
+        assert_refused_without_the_secret(&operator, request, &cookie, token).await;
     }
 
+    // None of the refused requests has changed the record.
     assert_eq!(
         (redis.record(&key), operator.audited("done")),
         (before, vec![])
@@ -112,9 +88,44 @@ async fn every_page_asset_and_form_needs_the_token() {
     }
 }
 
+/// Sends `request` with each wrong form of the session's `cookie` and of the console's `token`.
+async fn assert_refused_without_the_secret(
+    operator: &OnCall,
+    request: &Request,
+    cookie: &str,
+    token: &str,
+) {
+    let (name, _) = cookie.split_once('=').unwrap();
+    let stranger = request.clone().without("cookie");
+    let with_token = |token: &str| {
+        let separator = if request.path.contains('?') { '&' } else { '?' };
+        Request {
+            path: format!("{}{separator}token={token}", request.path),
+            ..stranger.clone()
+        }
+    };
+
+    // The cookie is missing, empty, the token itself, or cut short. Or the token is empty or
+    // cut short.
+    #[rustfmt::skip]
+    let rows = [
+        (stranger.clone(), "needs its token"),
+        (with(request, "cookie", &format!("{name}=")), "needs its token"),
+        (with(request, "cookie", &format!("{name}={token}")), "needs its token"),
+        (with(request, "cookie", &cookie[..cookie.len() - 1]), "needs its token"),
+        (with_token(""), "token is wrong"),
+        (with_token(&token[1..]), "token is wrong"),
+    ];
+    for (refused, says) in rows {
+        let page = operator.send(&refused).await.expect(401, says);
+        assert_restricted(&page, "no-referrer");
+        assert_eq!(page.response.header("set-cookie"), None);
+    }
+}
+
 #[tokio::test]
 async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
-    // As `openssl rand -base64` prints one.
+    // Like a token from `openssl rand -base64`, this has `+`, `/` and `=`, which a URL must encode.
     const TOKEN: &str = "+Zq8/kL3+vN1xY7bT0cD5w==";
     let (redis, files) = (RedisServer::start(), Config::of(serde_json::json!([])));
     let file = files.put("token", format!("{TOKEN}\r\n").as_bytes());
@@ -167,8 +178,30 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
     assert_only_own_names_are_served(&operator, &key, &change).await;
     assert_other_origins_are_refused(&operator, &change).await;
 
+    assert_wrong_csrf_tokens_are_refused(&operator, &redis, &key, &form).await;
+
+    // None of the refused requests has changed the record.
+    assert_eq!(
+        (redis.record(&key), operator.audited("done")),
+        (before, vec![])
+    );
+
+    // The same form does work under the allowed name, as behind a proxy with TLS.
+    operator
+        .send(&under(&change, "console.internal"))
+        .await
+        .expect(200, "Released");
+    assert_eq!(redis.record(&key), "");
+}
+
+async fn assert_wrong_csrf_tokens_are_refused(
+    operator: &OnCall,
+    redis: &RedisServer,
+    key: &str,
+    form: &Form,
+) {
     // The CSRF token is empty, wrong, that of another console, or missing.
-    let another = OnCall::start(&redis.url(), &[]).await.form(&key, &[]).await;
+    let another = OnCall::start(&redis.url(), &[]).await.form(key, &[]).await;
     let mut without = form.clone();
     without.fields.remove("csrf");
     let wrong =
@@ -182,18 +215,6 @@ async fn only_its_own_names_and_pages_can_change_a_record() {
             assert!(!page.html.contains("name=\"csrf\""));
         }
     }
-
-    assert_eq!(
-        (redis.record(&key), operator.audited("done")),
-        (before, vec![])
-    );
-
-    // The same form does work under the allowed name, as behind a proxy with TLS.
-    operator
-        .send(&under(&change, "console.internal"))
-        .await
-        .expect(200, "Released");
-    assert_eq!(redis.record(&key), "");
 }
 
 async fn assert_only_own_names_are_served(operator: &OnCall, key: &str, change: &Request) {

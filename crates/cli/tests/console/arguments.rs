@@ -7,10 +7,17 @@ use testkit::RedisServer;
 use testkit::cli::{Cli, Config, run};
 use testkit::exit;
 
+/// The checks share one Redis.
 #[test]
 fn a_wrong_argument_is_named() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
 
+    assert_each_wrong_flag_is_named(&redis, &config);
+    run(&["console"]).expect(exit::USAGE, "--redis");
+    assert_a_piped_configuration_is_refused(&redis, &config);
+}
+
+fn assert_each_wrong_flag_is_named(redis: &RedisServer, config: &Config) {
     // Redis listens on `taken`, so the console can't.
     let (url, taken, file) = (redis.url(), redis.addr().to_string(), config.file());
     let embedded = testkit::files::project("envoy/embedded.yaml")
@@ -50,9 +57,13 @@ fn a_wrong_argument_is_named() {
             run(&[&["console", "--redis", &url], arguments].concat()).expect(exit::USAGE, says);
         assert!(!ended.err.contains("s3cret"), "{ended:?}");
     }
-    run(&["console"]).expect(exit::USAGE, "--redis");
+}
 
-    // Each page reads the configuration again, which a pipe can't serve. The port is taken, so the console ends in any case.
+/// The console reads its configuration again for each page, and a pipe can be read only once.
+fn assert_a_piped_configuration_is_refused(redis: &RedisServer, config: &Config) {
+    // Redis listens on `taken`, so the console exits even if it wrongly accepts the pipe.
+    let (url, taken, file) = (redis.url(), redis.addr().to_string(), config.file());
+
     for pipe in ["-", "/dev/stdin"] {
         let arguments = [
             "console", "--redis", &url, "--listen", &taken, "--config", pipe,

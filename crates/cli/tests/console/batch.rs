@@ -39,11 +39,13 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
     for redis in RedisServer::of_each_format() {
         let operator = OnCall::start(&redis.url(), &[]).await;
 
-        // These two stay as they are. The others are named after what happens to them below.
+        // Nothing changes these two before the confirmation, so they will be released.
         let released = [
             labelled(&redis, 1, &json!({"order": "A-17"})),
             redis.abandoned(2),
         ];
+
+        // These will change: `early` before the preview, and `late`, `gone` and `renewed` after it.
         let [early, late, gone] = [3, 4, 5].map(|number| redis.failed(number));
         let (renewed, running) = (redis.abandoned(6), redis.in_flight(7));
 
@@ -67,21 +69,8 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
             .expect(200, "A-17");
         assert_eq!(preview.records("others"), [&*early]);
 
-        // The confirmation needs who and why, the CSRF token, and an origin.
-        operator
-            .submit(&preview.form())
-            .await
-            .expect(422, "Who and Why");
+        assert_incomplete_confirmations_are_refused(&operator, &preview).await;
         let form = preview.form().with(&SIGNED);
-        operator
-            .submit(&form.clone().with(&[("csrf", "0")]))
-            .await
-            .expect(403, "Nothing was changed");
-        operator
-            .send(&operator.submission(&form).without("origin"))
-            .await
-            .expect(403, "");
-        assert!(operator.audited("done").is_empty());
 
         // Three more change between the preview and its confirmation.
         redis.set_fields(&late, &[("owner", &other_owner)]);
@@ -136,11 +125,35 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
     }
 }
 
+/// A confirmation needs who and why, the CSRF token, and an origin.
+async fn assert_incomplete_confirmations_are_refused(operator: &OnCall, preview: &Page) {
+    operator
+        .submit(&preview.form())
+        .await
+        .expect(422, "Who and Why");
+    let form = preview.form().with(&SIGNED);
+    operator
+        .submit(&form.clone().with(&[("csrf", "0")]))
+        .await
+        .expect(403, "Nothing was changed");
+    operator
+        .send(&operator.submission(&form).without("origin"))
+        .await
+        .expect(403, "");
+    assert!(operator.audited("done").is_empty());
+}
+
+/// Both checks use the same three failed records in one Redis.
 #[tokio::test]
 async fn a_denial_or_a_lost_audit_line_ends_the_batch() {
     let redis = RedisServer::start();
     let keys = [1, 2, 3].map(|number| redis.failed(number));
 
+    assert_a_denial_releases_none(&redis).await;
+    assert_a_lost_audit_line_releases_only_the_first(&redis, keys).await;
+}
+
+async fn assert_a_denial_releases_none(redis: &RedisServer) {
     // This user of Redis may read, but not run the script that releases.
     let rights =
         "ACL SETUSER reader on >s3cret ~idem:* +hmget +hexists +pttl +time +scan +dbsize +getrange";
@@ -159,7 +172,9 @@ async fn a_denial_or_a_lost_audit_line_ends_the_batch() {
     );
     assert!(reader.audited("done").is_empty());
     reader.get("/decisions").await.expect(200, "None.");
+}
 
+async fn assert_a_lost_audit_line_releases_only_the_first(redis: &RedisServer, keys: [String; 3]) {
     // Each write to /dev/full fails, so the first audit line is lost.
     let operator = OnCall::start(&redis.url(), &["--audit-log", "/dev/full"]).await;
     let result = operator
@@ -180,7 +195,8 @@ async fn a_batch_and_the_decisions_are_bounded() {
     const COPY: &str =
         "for n = 1, 1001 do redis.call('COPY', KEYS[1], string.format('idem:%064x', n)) end";
     let redis = RedisServer::start();
-    // With its copies, there are two more failed records than a batch takes.
+
+    // One failed record and its 1,001 copies are two more than the 1,000 that a batch takes.
     redis.command(&["EVAL", &format!("{COPY} return 1"), "1", &redis.failed(1)]);
     let operator = OnCall::start(&redis.url(), &[]).await;
 

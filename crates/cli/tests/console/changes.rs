@@ -101,7 +101,8 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
             [body, "ann"]
         );
         assert_eq!(redis.command(&["TYPE", &failed]), redis_type);
-        // A reload sends the form again.
+
+        // The same form is refused a second time, as after a reload in the browser.
         operator.submit(&preview.form()).await.expect(409, CHANGED);
 
         // The other record is released, and the resolved one is forgotten.
@@ -114,34 +115,45 @@ async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
         operator.submit(&forget).await.expect(200, "Removed");
         assert_eq!(redis.command(&["DBSIZE"]), "0");
 
-        // Each of the three changes has its line, which is also appended to the file, and has no
-        // response.
-        let lines = operator.console.audit_lines();
-        let first = json!({"event": "audit", "time": lines[0]["time"], "done": "resolved", "confirmed": true, "by": "ann",
-            "note": "ticket 7", "status": 201, "expires": lines[0]["expires"].as_str().unwrap(),
-            "redis": redis.addr().to_string(), "redis_key": failed, "rule": "payments", "was": "failed status",
-            "owner": "01".repeat(16), "attempt": 1});
-        assert_eq!(lines[0], first);
-        assert!(humantime::parse_rfc3339(lines[0]["time"].as_str().unwrap()).is_ok());
-        assert_eq!(
-            operator.audited("done"),
-            ["resolved", "released", "forgotten"]
-        );
-        assert_eq!(
-            operator.audited("was"),
-            ["failed status", "abandoned", "completed"]
-        );
-        assert_eq!(
-            operator.audited("redis_key"),
-            [&*failed, &abandoned, &failed]
-        );
-        let logged: String = lines.iter().map(|line| format!("{line}\n")).collect();
-        assert_eq!(
-            std::fs::read_to_string(&log).unwrap(),
-            format!("earlier\n{logged}")
-        );
-        assert!(!operator.console.output().contains("card"));
+        assert_three_audit_lines(&redis, &operator, &log, &failed, &abandoned);
     }
+}
+
+/// Asserts the lines for resolving `failed`, releasing `abandoned`, and forgetting `failed`. `log`
+/// is the path of `--audit-log`.
+fn assert_three_audit_lines(
+    redis: &RedisServer,
+    operator: &OnCall,
+    log: &str,
+    failed: &str,
+    abandoned: &str,
+) {
+    let lines = operator.console.audit_lines();
+    let first = json!({"event": "audit", "time": lines[0]["time"], "done": "resolved", "confirmed": true, "by": "ann",
+        "note": "ticket 7", "status": 201, "expires": lines[0]["expires"].as_str().unwrap(),
+        "redis": redis.addr().to_string(), "redis_key": failed, "rule": "payments", "was": "failed status",
+        "owner": "01".repeat(16), "attempt": 1});
+    assert_eq!(lines[0], first);
+    assert!(humantime::parse_rfc3339(lines[0]["time"].as_str().unwrap()).is_ok());
+    assert_eq!(
+        operator.audited("done"),
+        ["resolved", "released", "forgotten"]
+    );
+    assert_eq!(
+        operator.audited("was"),
+        ["failed status", "abandoned", "completed"]
+    );
+    assert_eq!(operator.audited("redis_key"), [failed, abandoned, failed]);
+
+    // The lines are appended to what the file had.
+    let logged: String = lines.iter().map(|line| format!("{line}\n")).collect();
+    assert_eq!(
+        std::fs::read_to_string(log).unwrap(),
+        format!("earlier\n{logged}")
+    );
+
+    // The stored response, which has the word "card", is not logged.
+    assert!(!operator.console.output().contains("card"));
 }
 
 #[tokio::test]
@@ -223,7 +235,7 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
         (&call, &[], "gRPC status: choose one, or plain HTTP"),
         (&call, &grpc("OK", "{}"), "not binary protobuf"),
         (&call, &grpc("OK", "CgVwYXktNw=="), "Body: this looks like base64"),
-        // This is also protobuf, twice the field 13.
+        // These four bytes are valid both as base64 and as protobuf.
         (&call, &grpc("OK", "hAhA"), "Body: this looks like base64"),
         (&call, &grpc("UNAVAILABLE", ""), "grpc_replay_statuses"),
         (&call, &grpc("NOT_FOUND", "gone"), "give its text in gRPC message"),
@@ -316,90 +328,122 @@ async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one(
     }
 }
 
+/// Something happens to a record while an operator has its forms open.
+struct Race {
+    /// Writes the record with this number, and returns its key.
+    make: fn(&RedisServer, u64) -> String,
+    /// Changes the record with this number and key.
+    meanwhile: fn(&RedisServer, u64, &str),
+    /// What the console then says to each of the forms.
+    refusal: &'static str,
+}
+
+#[rustfmt::skip]
+const RACES: [Race; 5] = [
+    Race { make: RedisServer::abandoned, meanwhile: take_over, refusal: CHANGED },
+    Race { make: RedisServer::abandoned, meanwhile: complete, refusal: CHANGED },
+    Race { make: RedisServer::abandoned, meanwhile: renew, refusal: "its lease holds" },
+    Race { make: RedisServer::failed, meanwhile: run_again, refusal: CHANGED },
+    Race { make: RedisServer::failed, meanwhile: delete, refusal: CHANGED },
+];
+
+/// Owner 2 claims the record.
+fn take_over(redis: &RedisServer, number: u64, _key: &str) {
+    assert_eq!(
+        redis.claim(&claim(&claim_ref(number, 2))),
+        Ok(ClaimReply::Claimed { attempt: 2 })
+    );
+}
+
+/// Owner 1 stores a response after all.
+fn complete(redis: &RedisServer, number: u64, _key: &str) {
+    redis
+        .write(&claim_ref(number, 1), completion(b"late"))
+        .unwrap();
+}
+
+/// Owner 1 renews its lease.
+fn renew(redis: &RedisServer, number: u64, _key: &str) {
+    let renewal = Write::Renew {
+        lock_ttl: LEASE,
+        record_ttl: LIFE,
+    };
+    redis.write(&claim_ref(number, 1), renewal).unwrap();
+}
+
+/// The record is removed. Owner 2 then claims the key, and fails.
+fn run_again(redis: &RedisServer, number: u64, key: &str) {
+    redis.command(&["DEL", key]);
+    redis.claim(&claim(&claim_ref(number, 2))).unwrap();
+    redis.write(&claim_ref(number, 2), failure()).unwrap();
+}
+
+fn delete(redis: &RedisServer, _number: u64, key: &str) {
+    redis.command(&["DEL", key]);
+}
+
+/// The checks share one Redis and one console for each format of records.
 #[tokio::test]
 async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
-    // What can happen to a record, given its number and its key, while an operator has its form
-    // open.
-    type Meanwhile = fn(&RedisServer, u64, &str);
-    fn renew(redis: &RedisServer, number: u64, _: &str) {
-        redis
-            .write(
-                &claim_ref(number, 1),
-                Write::Renew {
-                    lock_ttl: LEASE,
-                    record_ttl: LIFE,
-                },
-            )
-            .unwrap();
-    }
-    fn run_again(redis: &RedisServer, number: u64, key: &str) {
-        redis.command(&["DEL", key]);
-        redis.claim(&claim(&claim_ref(number, 2))).unwrap();
-        redis.write(&claim_ref(number, 2), failure()).unwrap();
-    }
-    let taken_over: Meanwhile = |redis, number, _| {
-        assert_eq!(
-            redis.claim(&claim(&claim_ref(number, 2))),
-            Ok(ClaimReply::Claimed { attempt: 2 })
-        );
-    };
-    let completed: Meanwhile = |redis, number, _| {
-        redis
-            .write(&claim_ref(number, 1), completion(b"late"))
-            .unwrap();
-    };
-    let gone: Meanwhile = |redis, _, key| drop(redis.command(&["DEL", key]));
-    let (abandoned, failed): (fn(&RedisServer, u64) -> String, _) =
-        (RedisServer::abandoned, RedisServer::failed);
-
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
 
-        // The record's state, what happens to it, and the refusal that each of its forms then gets.
-        let cases = [
-            (abandoned, taken_over, CHANGED),
-            (abandoned, completed, CHANGED),
-            (abandoned, renew, "its lease holds"),
-            (failed, run_again, CHANGED),
-            (failed, gone, CHANGED),
-        ];
-        for (number, (make, meanwhile, says)) in (0..).zip(cases) {
-            let key = make(&redis, number);
-            let mut forms = Vec::new();
-            for fields in [&RESOLVE[..], &RELEASE, &FORGET] {
-                forms.extend([
-                    operator.form(&key, fields).await,
-                    operator.preview(&key, fields).await,
-                ]);
-            }
-            meanwhile(&redis, number, &key);
-            let left = redis.record(&key);
-            for form in &forms {
-                operator.submit(form).await.expect(409, says);
-            }
-            assert_eq!(redis.record(&key), left);
+        for (number, race) in (0..).zip(RACES) {
+            assert_outdated_forms_are_refused(&redis, &operator, number, race).await;
         }
-
-        // The form that forgets a completed record can't resolve or release it.
-        let key = redis.completed(9, b"paid");
-        redis.set_fields(&key, &[("rule", "payments")]);
-        let (forget, before) = (operator.preview(&key, &FORGET).await, redis.record(&key));
-        for fields in [&RESOLVE[..], &RELEASE] {
-            operator
-                .submit(&forget.clone().with(fields))
-                .await
-                .expect(409, "it is completed");
-        }
-        assert_eq!(redis.record(&key), before);
-
-        // Nor can it forget the failed record that has taken its place.
-        run_again(&redis, 9, &key);
-        operator.submit(&forget).await.expect(409, CHANGED);
+        let failed = assert_a_form_to_forget_does_nothing_else(&redis, &operator).await;
         assert!(operator.audited("done").is_empty());
 
-        assert_one_confirmation_wins(&redis, &operator, &key).await;
+        assert_one_confirmation_wins(&redis, &operator, &failed).await;
     }
+}
+
+async fn assert_outdated_forms_are_refused(
+    redis: &RedisServer,
+    operator: &OnCall,
+    number: u64,
+    race: Race,
+) {
+    let key = (race.make)(redis, number);
+    let mut forms = Vec::new();
+    for fields in [&RESOLVE[..], &RELEASE, &FORGET] {
+        forms.extend([
+            operator.form(&key, fields).await,
+            operator.preview(&key, fields).await,
+        ]);
+    }
+
+    (race.meanwhile)(redis, number, &key);
+    let left = redis.record(&key);
+
+    for form in &forms {
+        operator.submit(form).await.expect(409, race.refusal);
+    }
+    assert_eq!(redis.record(&key), left);
+}
+
+/// Returns the key of the failed record that this leaves behind.
+async fn assert_a_form_to_forget_does_nothing_else(
+    redis: &RedisServer,
+    operator: &OnCall,
+) -> String {
+    // The form that forgets a completed record can't resolve or release it.
+    let key = redis.completed(9, b"paid");
+    redis.set_fields(&key, &[("rule", "payments")]);
+    let (forget, before) = (operator.preview(&key, &FORGET).await, redis.record(&key));
+    for fields in [&RESOLVE[..], &RELEASE] {
+        operator
+            .submit(&forget.clone().with(fields))
+            .await
+            .expect(409, "it is completed");
+    }
+    assert_eq!(redis.record(&key), before);
+
+    // Nor can it forget the failed record that has taken its place.
+    run_again(redis, 9, &key);
+    operator.submit(&forget).await.expect(409, CHANGED);
+    key
 }
 
 /// `key` is that of a failed record, and the console has made no change yet.

@@ -26,18 +26,29 @@ mod postgres {
     }
 }
 
+/// The checks share one database and one console.
 async fn search_and_release(address: &str) {
-    // The driver of PostgreSQL has a runtime of its own.
+    // PostgreSQL's driver starts its own async runtime, which it can't do on this thread.
     let keys = std::thread::scope(|scope| scope.spawn(|| fill(address)).join().unwrap());
     let operator = OnCall::of(command(&["console", "--store", address])).await;
+
+    assert_a_label_finds_its_record(&operator, &keys[1]).await;
+    assert_a_miss_says_what_was_not_searched(&operator).await;
+    assert_a_long_list_is_cut(&operator).await;
+    assert_failed_records_are_released_once(&operator, keys).await;
+}
+
+async fn assert_a_label_finds_its_record(operator: &OnCall, key_of_a2: &str) {
     let page = operator
         .search("A-2")
         .await
         .expect(200, "caller acme order A-2")
         .expect(200, "status 500");
-    assert_eq!(page.records("matches"), [&*keys[1]]);
+    assert_eq!(page.records("matches"), [key_of_a2]);
+}
 
-    // No record has A-3, and the page says where it has not looked.
+async fn assert_a_miss_says_what_was_not_searched(operator: &OnCall) {
+    // No record has the order A-3.
     let gaps = operator
         .search("A-3")
         .await
@@ -47,6 +58,8 @@ async fn search_and_release(address: &str) {
         gaps.contains("completed records, which have no labels") && gaps.contains("Search all"),
         "{gaps}"
     );
+
+    // This is the search behind "Search all".
     let gaps = operator
         .filled_in("/search?q=A-3&all&poll")
         .await
@@ -55,15 +68,18 @@ async fn search_and_release(address: &str) {
         gaps.contains("except for their request ids") && !gaps.contains("Search all"),
         "{gaps}"
     );
+}
 
+async fn assert_a_long_list_is_cut(operator: &OnCall) {
     // A list shows 1,000 of the 2,100.
     operator
         .filled_in("/search?state=completed&poll")
         .await
         .expect(200, "And 1,100 more");
+}
 
-    // Both failed records are released, and the same form does nothing a second time.
-    let form = preview_all(&operator, &operator.search("acme").await).await;
+async fn assert_failed_records_are_released_once(operator: &OnCall, keys: [String; 2]) {
+    let form = preview_all(operator, &operator.search("acme").await).await;
     operator.submit(&form).await.expect(200, "Released 2 of 2");
     operator.submit(&form).await.expect(409, "Released 0 of 2");
     assert_eq!(operator.audited("redis_key"), keys);
@@ -73,8 +89,8 @@ async fn search_and_release(address: &str) {
         .expect(200, "0 failed 0 abandoned 0 running 2,100 completed");
 }
 
-/// Writes the records, and returns the keys of the failed ones. There are more than a page has, or
-/// all would be read at once.
+/// Writes the records, and returns the keys of the failed ones. With fewer completed records, a
+/// search would read them all at once, and leave no gaps.
 fn fill(address: &str) -> [String; 2] {
     let database = Database::create(address);
     database.complete_all(10..2_110);

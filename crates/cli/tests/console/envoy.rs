@@ -49,6 +49,14 @@ struct Payment {
     record: String,
 }
 
+/// The status of a retry under one rule, for each state of its record.
+struct Statuses {
+    running: u16,
+    failed: u16,
+    /// The request has completed, but its response was not stored.
+    not_kept: u16,
+}
+
 impl Site<'_> {
     async fn send(&self, request: &Request) -> Response {
         send_once(self.addr, Protocol::Http2, request)
@@ -138,11 +146,14 @@ impl Site<'_> {
         response
     }
 
-    /// `running`, `failed` and `not_kept` are the statuses of a retry in those states.
     async fn assert_each_state_is_foretold(
         &self,
         rule: &str,
-        [running, failed, not_kept]: [u16; 3],
+        Statuses {
+            running,
+            failed,
+            not_kept,
+        }: Statuses,
     ) {
         let barrier = Barrier::new();
         let (held, pending) = self
@@ -217,7 +228,9 @@ impl Site<'_> {
             .await
             .expect(200, "Removed");
         self.retry(&paid, 200, 2).await;
+    }
 
+    async fn assert_a_refused_resolution_changes_nothing(&self) {
         // The command `resolve` refuses trailers without a body, so the record stays failed.
         let bare = self.pay("usual", Reply::status(500)).await;
         let (url, config) = (self.redis.url(), Config::whole(plugin("hash")));
@@ -233,8 +246,9 @@ impl Site<'_> {
         run(&[&resolve[..], &["--status", "201", "--trailer", "x-sum: 7"]].concat())
             .expect(exit::USAGE, "without a body");
         self.retry(&bare, 424, 1).await;
+    }
 
-        // A released payment runs once more, and is then replayed.
+    async fn assert_a_released_payment_runs_once_more(&self) {
         let unpaid = self.pay("usual", Reply::status(500)).await;
         self.operator
             .change(&unpaid.record, &RELEASE)
@@ -283,6 +297,7 @@ impl Site<'_> {
     }
 }
 
+/// All steps share one Envoy, one Redis and one console, whose chart counts them at the end.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
@@ -333,12 +348,29 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
             operator,
         };
         site.assert_changes_decide_whether_a_retry_runs().await;
+        site.assert_a_refused_resolution_changes_nothing().await;
+        site.assert_a_released_payment_runs_once_more().await;
         site.assert_calls_are_resolved().await;
-        // The statuses of a retry while it runs, after a failure, and without a kept response.
-        site.assert_each_state_is_foretold("custom", [425, 412, 202])
-            .await;
-        site.assert_each_state_is_foretold("usual", [409, 424, 409])
-            .await;
+        site.assert_each_state_is_foretold(
+            "custom",
+            Statuses {
+                running: 425,
+                failed: 412,
+                not_kept: 202,
+            },
+        )
+        .await;
+        site.assert_each_state_is_foretold(
+            "usual",
+            Statuses {
+                running: 409,
+                failed: 424,
+                not_kept: 409,
+            },
+        )
+        .await;
+
+        // A request without a key is one more refusal for the chart.
         assert_eq!(site.send(&Request::post("/usual")).await.status, 400);
     }))
     .await;

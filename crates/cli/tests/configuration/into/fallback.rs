@@ -24,7 +24,7 @@ async fn assert_outlives_client(envoy: &Envoy, service: &Origin, path: &str) {
     assert_eq!(service.executions_of(&key), 1);
 }
 
-/// Asserts the price of a fallback: if the client leaves, the outcome is unknown, and the retry
+/// Asserts that a payment runs inline: if its client leaves, the outcome is unknown, and the retry
 /// gets 424.
 async fn assert_ends_with_client(envoy: &Envoy, service: &Origin, path: &str) {
     let (key, payment) = new_payment(path);
@@ -44,8 +44,8 @@ async fn an_inline_route_keeps_its_timeout_and_the_retry_guard() {
     let protected = Protected::new(DETACHED_RULE, &shop("mixed.yaml"), &[]);
     let envoy = protected.start(&service).await;
 
-    // The 504 is the route's own: under `execute_timeout`, the test's client would give up before
-    // it.
+    // The 504 comes from the route's timeout of 1 s. If the rule's `execute_timeout` of 2 minutes
+    // applied instead, the test's client would give up first.
     for (path, status) in [
         ("/payments/inline/failing", 500),
         ("/payments/inline/reset", 502),
@@ -70,6 +70,8 @@ async fn the_sibling_of_an_inline_route_stays_detached() {
     let protected = Protected::new(DETACHED_RULE, &shop("mixed.yaml"), &[]);
     protected.assert_says("this route runs inline because of `%PROTOCOL%`");
     protected.assert_says("as do the routes at line 23.");
+
+    // The inline routes share one warning.
     assert_eq!(protected.messages.matches(RUNS_INLINE).count(), 1);
 
     let service = Origin::start().await;
@@ -77,10 +79,15 @@ async fn the_sibling_of_an_inline_route_stays_detached() {
 
     assert_ends_with_client(&envoy, &service, "/payments/inline").await;
     assert_outlives_client(&envoy, &service, "/payments/cards").await;
-    assert_eq!(detached_requests(&envoy).await, 1);
+    assert_eq!(
+        detached_requests(&envoy).await,
+        1,
+        "only /payments/cards is detached"
+    );
 }
 
-/// Protects the shop with RDS. As with a control plane, `--into` can't see the table.
+/// Protects a shop that loads its routes at run time (RDS). The file with `routes` is written only
+/// after `--into` has run, so `--into` can't check them.
 fn protect_discovering(scratch: &Scratch, routes: &str, flags: &[&str]) -> Protected {
     let routes_file = scratch.path().join("routes.yaml");
     let source = shop("discovering.yaml");
@@ -135,7 +142,11 @@ async fn a_table_from_rds_is_detached_if_the_user_vouches_for_it() {
 
     assert_eq!(user_of_payment(&envoy, &service).await, "guest");
     assert_outlives_client(&envoy, &service, "/payments/left").await;
-    assert_eq!(detached_requests(&envoy).await, 2);
+    assert_eq!(
+        detached_requests(&envoy).await,
+        2,
+        "both payments are detached"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

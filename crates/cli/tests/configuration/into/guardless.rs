@@ -69,22 +69,51 @@ async fn a_timeout_blocks_the_key_only_if_the_request_was_sent() {
     protected.redirect("unreachable", closed.addr());
     let envoy = protected.start(&service).await;
 
-    // The payment that was never sent is released, so its retry times out in the same way.
-    for (path, retry_status, runs) in [("/payments/unreachable", 504, 0), ("/payments", 424, 1)] {
-        let (key, request) = new_payment(path);
-        let first = send(&envoy, &request).await;
-        let retry = send(&envoy, &request).await;
-
-        assert_eq!(
-            (first.status, retry.status, service.executions_of(&key)),
-            (504, retry_status, runs)
-        );
-        assert_eq!(first.header("x-idempotency-execution-attempts"), None);
-    }
+    // A payment that was never sent is released, so its retry times out in the same way.
+    assert_first_times_out(
+        &envoy,
+        &service,
+        Timeout {
+            path: "/payments/unreachable",
+            retry_status: 504,
+            runs: 0,
+        },
+    )
+    .await;
+    assert_first_times_out(
+        &envoy,
+        &service,
+        Timeout {
+            path: "/payments",
+            retry_status: 424,
+            runs: 1,
+        },
+    )
+    .await;
     barrier.open();
 }
 
-/// Lets a listener's routes ask for retries, in an unusual spelling.
+/// A payment that times out, and what is expected after its retry.
+struct Timeout {
+    path: &'static str,
+    retry_status: u16,
+    runs: usize,
+}
+
+async fn assert_first_times_out(envoy: &Envoy, service: &Origin, case: Timeout) {
+    let (key, request) = new_payment(case.path);
+    let first = send(envoy, &request).await;
+    let retry = send(envoy, &request).await;
+
+    assert_eq!(
+        (first.status, retry.status, service.executions_of(&key)),
+        (504, case.retry_status, case.runs)
+    );
+    assert_eq!(first.header("x-idempotency-execution-attempts"), None);
+}
+
+/// Makes a listener's routes add the header that asks for retries, and remove the one that limits
+/// them. The names have capitals, which Envoy ignores.
 fn ask_for_retries(bootstrap: &mut Value, listener: usize) {
     let host = first_host(bootstrap, listener);
 
@@ -93,19 +122,35 @@ fn ask_for_retries(bootstrap: &mut Value, listener: usize) {
     host["request_headers_to_remove"] = json!(["X-Envoy-Max-Retries"]);
 }
 
-/// How often a payment that fails runs: if it is detached, and if it falls back to inline.
-async fn runs_of_failures(protected: Protected) -> Vec<usize> {
+/// How often the service has run a payment that it answers with 500.
+#[derive(Debug, PartialEq)]
+struct Runs {
+    detached: usize,
+    inline: usize,
+}
+
+const ONCE_EACH: Runs = Runs {
+    detached: 1,
+    inline: 1,
+};
+
+/// Starts Envoy, and sends one failing payment that runs detached, and one that runs inline.
+async fn runs_of_failures(protected: Protected) -> Runs {
     let service = Origin::start().await;
     service.respond("/", Reply::status(500));
     let envoy = protected.start(&service).await;
 
-    let mut runs = Vec::new();
-    for path in ["/payments", "/static/../payments"] {
-        let (key, request) = new_payment(path);
-        send(&envoy, &request).await;
-        runs.push(service.executions_of(&key));
+    let (detached_key, detached) = new_payment("/payments");
+    send(&envoy, &detached).await;
+
+    // With this spelling of its path, a payment falls back to inline.
+    let (inline_key, inline) = new_payment("/static/../payments");
+    send(&envoy, &inline).await;
+
+    Runs {
+        detached: service.executions_of(&detached_key),
+        inline: service.executions_of(&inline_key),
     }
-    runs
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,19 +159,25 @@ async fn a_guard_that_is_wrongly_left_out_charges_again_and_is_reported() {
 
     // Retry headers that are added after `--into` find no guard, so the first try and both retries
     // run.
-    let mut planted = protect(&source);
-    planted.validate().expect(0, "");
+    let mut edited_later = protect(&source);
+    edited_later.validate().expect(0, "");
     for listener in [0, 1] {
-        ask_for_retries(&mut planted.bootstrap, listener);
+        ask_for_retries(&mut edited_later.bootstrap, listener);
     }
-    planted
+    edited_later
         .validate()
         .expect(exit::FINDINGS, "the router has no retry guard");
-    assert_eq!(runs_of_failures(planted).await, [3, 3]);
+    assert_eq!(
+        runs_of_failures(edited_later).await,
+        Runs {
+            detached: 3,
+            inline: 3
+        }
+    );
 
     // If the source has them, `--into` adds the guard.
     ask_for_retries(&mut source, 0);
-    assert_eq!(runs_of_failures(protect(&source)).await, [1, 1]);
+    assert_eq!(runs_of_failures(protect(&source)).await, ONCE_EACH);
 }
 
 /// `--into` can't know what a variable will be, so it must assume the worst.
@@ -153,7 +204,7 @@ async fn a_template_whose_variable_asks_for_retries_runs_a_payment_once() {
         };
 
         let messages = protected.messages.clone();
-        assert_eq!(runs_of_failures(protected).await, [1, 1], "{field}");
+        assert_eq!(runs_of_failures(protected).await, ONCE_EACH, "{field}");
         assert!(messages.contains("[unread-value]"), "{messages}");
     }
 }

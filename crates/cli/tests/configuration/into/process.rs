@@ -28,7 +28,8 @@ const ROUTES: &str = "filter_chains/0/filters/0/typed_config/route_config/virtua
 const NATIVE: bool = true;
 const WASM: bool = false;
 
-/// Sheds in every way once the file `$PRESSURE` says so.
+/// An overload manager that refuses connections and requests, and shortens timeouts, once the
+/// number in the file `$PRESSURE` reaches 0.9.
 const OVERLOAD: &str = "overload_manager:
   refresh_interval: 0.01s
   resource_monitors:
@@ -73,7 +74,9 @@ async fn the_overload_manager_blocks_no_key_with_the_native_module() {
 async fn abandoned_payments_take_no_connection_from_other_callers() {
     let service = Origin::start().await;
     let mut protected = Protected::new(RULE, &format!("{FEW_CONNECTIONS}{PLAIN_SHOP}"), &[]);
-    // This stands for Envoy's default of 1,024.
+
+    // The cluster's circuit breaker allows 10 requests, so that the test need not reach Envoy's
+    // default of 1,024.
     let runtime = &mut protected.bootstrap["layered_runtime"]["layers"][0]["static_layer"];
     runtime["circuit_breakers.shop.default.max_requests"] = json!(10);
     let envoy = protected.start(&service).await;
@@ -82,12 +85,14 @@ async fn abandoned_payments_take_no_connection_from_other_callers() {
     let mut abandoned = Vec::new();
     for _ in 0..10 {
         let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/payments").await;
-        abandoned.push((running.barrier.clone(), running.leave()));
+        let barrier = running.barrier.clone();
+        let (key, request) = running.leave();
+        abandoned.push((barrier, key, request));
         wait_until_idle(&envoy, "ingress").await;
     }
 
     assert_eq!(send(&envoy, &Request::get("/")).await.status, 200);
-    for (barrier, (key, request)) in abandoned {
+    for (barrier, key, request) in abandoned {
         barrier.open();
         assert!(retry(&envoy, &request).await.is_replay());
         assert_eq!(service.executions_of(&key), 1);
@@ -131,7 +136,8 @@ fn only_a_cluster_without_limits_or_priorities_of_the_user_gets_a_breaker() {
         let is_changed = cluster["circuit_breakers"] != clusters[index]["circuit_breakers"];
         let is_high = routes(&mut protected.bootstrap, 1)[index]["route"]["priority"] == "HIGH";
 
-        assert_eq!([is_changed, is_high], [name == "plain"; 2], "{name}");
+        assert_eq!(is_changed, name == "plain", "{name}");
+        assert_eq!(is_high, name == "plain", "{name}");
     }
 }
 
@@ -140,7 +146,9 @@ async fn assert_overload_blocks_no_key(is_native: bool) {
     let scratch = Scratch::new();
     let pressure = scratch.put("pressure", "0");
     let mut shop = shop_with(&OVERLOAD.replace("$PRESSURE", &pressure));
-    // So each request is like one that was admitted just before the pressure rose.
+
+    // The user's listener ignores the overload manager, so only the execution listener could refuse
+    // a payment. The same holds for a payment that was admitted just before the pressure rose.
     let ingress = &mut shop["static_resources"]["listeners"][0];
     ingress["bypass_overload_manager"] = json!(true);
     ingress["filter_chains"][0]["filters"][0]["typed_config"]["stream_idle_timeout"] = json!("0s");

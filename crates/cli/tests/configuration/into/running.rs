@@ -20,6 +20,7 @@ use super::{RULES, SHOP, insert, with_public_listener};
 /// Alice's token for the key in `shop.yaml`.
 pub const ALICE: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJpc3N1ZXIiLCJzdWIiOiJhbGljZSIsImp0aSI6IjEifQ.GNNND2t8bsN6-dLlO5ojtUhcpzIK3XTFG1QmK1HQq1w";
 
+/// Runs `--into` with the flags `more`, and points the cluster `shop` of the result at `service`.
 fn protected(rules: &str, bootstrap: &str, more: &[&str], service: SocketAddr) -> Value {
     let mut result = value_of(&insert(rules, bootstrap, more).expect(0, "").out);
     move_cluster(&mut result, "shop", service);
@@ -79,6 +80,7 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
     assert_table(one, other, service.addr()).await;
 }
 
+/// The five checks at the end share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_before() {
     let (origin, mirror, public) = (Origin::start().await, Origin::start().await, Port::new());
@@ -90,8 +92,8 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
         "domains: [\"*\"]",
         "domains: [\"*\"]\n              request_mirror_policies: [{ cluster: mirror }]",
     );
-    let cluster = &SHOP[SHOP.find("  - name: shop\n    load").unwrap()..];
-    let shop = shop + &cluster.replace("shop", "mirror");
+    let shop_cluster = &SHOP[SHOP.find("  - name: shop\n    load").unwrap()..];
+    let shop = shop + &shop_cluster.replace("shop", "mirror");
     let mut bootstrap = protected(
         RULES,
         &shop,
@@ -144,7 +146,7 @@ async fn assert_each_spelling_runs_once(envoy: &Envoy, origin: &Origin) {
     }
 }
 
-/// The service must still answer 500.
+/// Sends requests that no rule covers. The service still answers 500, as the previous check set it.
 async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, origin: &Origin, mirror: &Origin) {
     // The GET and the search keep their two retries. Another POST shares its route with the
     // payments, and loses them.
@@ -167,15 +169,19 @@ async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, origin: &Origin, 
         mirror.executions(|_| true) >= 2
     })
     .await;
+
+    // Neither a payment nor the POST that shares their route has been mirrored.
     assert_eq!(mirror.executions(|_| true), 2);
 }
 
 /// `public` is the port of the listener that denies payments.
 async fn assert_replays_have_the_shops_headers(envoy: &Envoy, origin: &Origin, public: &Port) {
     // A binary and an empty response are replayed with the headers that the shop adds.
-    for (path, reply) in [
-        ("/payments/made", Reply::ok([0xff, b'%', 0].to_vec())),
-        ("/payments/empty", Reply::status(204)),
+    let binary: &[u8] = &[0xff, b'%', 0];
+    let empty: &[u8] = &[];
+    for (path, reply, body) in [
+        ("/payments/made", Reply::ok(binary.to_vec()), binary),
+        ("/payments/empty", Reply::status(204), empty),
     ] {
         origin.respond(path, reply);
         let (key, request) = new_payment(path);
@@ -201,14 +207,7 @@ async fn assert_replays_have_the_shops_headers(envoy: &Envoy, origin: &Origin, p
             [b"alice"]
         );
         for response in [first, retry] {
-            assert_eq!(
-                response.body,
-                if response.status == 204 {
-                    &[][..]
-                } else {
-                    &[0xff, b'%', 0]
-                }
-            );
+            assert_eq!(response.body, body);
             assert_eq!(response.header_lines("x-shop"), [b"one"]);
             assert_eq!(
                 response.header_lines("access-control-allow-origin"),

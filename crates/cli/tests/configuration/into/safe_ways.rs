@@ -1,4 +1,4 @@
-//! Changes what surrounds the rules, and follows the comparison's advice, on a real Envoy.
+//! Changes to the bootstrap or the store, and what they do to a retry on a real Envoy.
 //!
 //! The changes of the rules themselves are in crates/lint/tests/lint/against/advice.rs.
 //!
@@ -62,7 +62,8 @@ impl Shop {
         }
     }
 
-    /// Replaces `protected.yaml` as the guide's script does.
+    /// Runs `--into` on the current rules and bootstrap. It replaces `protected.yaml`, unless the
+    /// comparison with that file finds an error.
     fn generate(&self, flags: &str) -> Ended {
         self.folder.put("rules.yaml", &self.rules);
         self.folder
@@ -79,7 +80,8 @@ impl Shop {
         run_in(self.folder.path(), &arguments)
     }
 
-    /// Generates the file, expects this message, and starts an Envoy on the file.
+    /// Generates the file with `flags`, expects `says` in the output, and starts an Envoy on the
+    /// file. Either may be empty.
     async fn deploy(&self, flags: &str, says: &str) -> Envoy {
         self.generate(flags).expect(0, says);
 
@@ -238,6 +240,7 @@ async fn the_filter_stays_on_its_routes_and_in_its_listener() {
     let payment = post("/payments", "first");
     let kept = shop.deploy("", "").await;
 
+    // This file disables the filter on each route, so it runs the payment a second time.
     let mut disabled = shop.protected();
     let setting = json!({ "@type": "type.googleapis.com/envoy.config.route.v3.FilterConfig", "disabled": true });
     for route in first_host(&mut disabled, 0)["routes"]
@@ -247,26 +250,29 @@ async fn the_filter_stays_on_its_routes_and_in_its_listener() {
         route["typed_per_filter_config"]["idempotency"] = setting.clone();
     }
 
-    // One file disables the filter on its routes, and the other lacks it. Each runs the payment
-    // once more, after this many executions.
-    for (file, advice, executions) in [
-        (disabled, "remove the filter from the route's", 1),
-        (shop.source.clone(), "keep the filter there", 2),
-    ] {
-        assert_eq!(shop.executions_after(&kept, &payment).await, executions);
+    assert_eq!(shop.executions_after(&kept, &payment).await, 1);
+    assert_validate_advises(&shop, &disabled, "remove the filter from the route's");
+    send(&start(disabled).await, &payment).await;
+    assert_eq!(shop.service.executions_of("first"), 2);
 
-        shop.folder.put("new.json", &file.to_string());
-        let line = [
-            "validate",
-            "--strict",
-            "new.json",
-            "--against=protected.yaml",
-        ];
-        run_in(shop.folder.path(), &line).expect(exit::FINDINGS, advice);
+    // The user's own file has no filter at all, and runs the payment a third time.
+    assert_eq!(shop.executions_after(&kept, &payment).await, 2);
+    assert_validate_advises(&shop, &shop.source, "keep the filter there");
+    send(&start(shop.source.clone()).await, &payment).await;
+    assert_eq!(shop.service.executions_of("first"), 3);
+}
 
-        send(&start(file).await, &payment).await;
-        assert_eq!(shop.service.executions_of("first"), executions + 1);
-    }
+/// Compares `file` with the running `protected.yaml`, and expects a finding with this advice.
+fn assert_validate_advises(shop: &Shop, file: &Value, advice: &str) {
+    shop.folder.put("new.json", &file.to_string());
+    let line = [
+        "validate",
+        "--strict",
+        "new.json",
+        "--against=protected.yaml",
+    ];
+
+    run_in(shop.folder.path(), &line).expect(exit::FINDINGS, advice);
 }
 
 async fn browsers_may_send_the_key(envoy: &Envoy) -> bool {

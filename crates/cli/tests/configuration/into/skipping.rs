@@ -83,47 +83,69 @@ async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
         let protected = Protected::new(rules, &source.to_string(), &[]);
         let envoy = protected.start(&service).await;
 
-        // `gated` counts the runs of our other filters, and `skipped` the requests that missed the
-        // module.
-        let gated = async || {
-            envoy
-                .stat("http.shop.composite.filter_delegation_success")
-                .await
-        };
-        let skipped = || service.executions(|seen| seen.header("idempotency-protection").is_some());
-
-        // No rule covers the method of the first request, or the path of the second.
-        for request in [
-            Request::get("/payments").key("a"),
-            Request::post("/search?q=%20"),
-        ] {
-            let forged = request.header("x-idempotency-attempt", "2");
-            assert!(send(&envoy, &forged).await.ran());
-        }
-        assert_eq!((gated().await, skipped()), (0, 2));
-        assert_eq!(
-            service.executions(|seen| seen.header("x-idempotency-attempt").is_none()),
-            2
-        );
-
-        // A POST with a key reaches the module on any path, which counts the key as ignored.
-        send(&envoy, &new_payment("/search").1).await;
-        let ignored = envoy
-            .stat("wasmcustom.idempotency.bypassed.key_ignored")
-            .await;
-        assert_eq!((ignored, skipped()), (1, 2));
-
-        // Each spelling of a covered path reaches it too, and is refused for lack of a key.
-        for path in ["/PAYMENTS", "//payments", "/x/../payments", "/%70ayments"] {
-            let keyless = Request::post(path).account("alice");
-            assert_eq!(
-                send_twice(&envoy, &keyless, &service, path).await,
-                ([400, 400], 0)
-            );
-        }
+        // These share one Envoy, and its counters.
+        assert_uncovered_requests_skip(&envoy, &service).await;
+        assert_a_post_with_a_key_reaches_the_module(&envoy, &service).await;
+        assert_each_spelling_reaches_the_module(&envoy, &service).await;
 
         send(&envoy, &new_payment("/payments").1).await;
-        assert!(gated().await > 0);
+        assert!(runs_of_our_other_filters(&envoy).await > 0);
+    }
+}
+
+/// How often the filters have run that `--into` adds beside the module.
+async fn runs_of_our_other_filters(envoy: &Envoy) -> u64 {
+    envoy
+        .stat("http.shop.composite.filter_delegation_success")
+        .await
+}
+
+/// How many requests still had the header that `marking` adds and the module removes.
+fn requests_that_skipped(service: &Origin) -> usize {
+    service.executions(|seen| seen.header("idempotency-protection").is_some())
+}
+
+async fn assert_uncovered_requests_skip(envoy: &Envoy, service: &Origin) {
+    // No rule covers the method of the first request, or the path of the second.
+    for request in [
+        Request::get("/payments").key("a"),
+        Request::post("/search?q=%20"),
+    ] {
+        let forged = request.header("x-idempotency-attempt", "2");
+        assert!(send(envoy, &forged).await.ran());
+    }
+    assert_eq!(
+        (
+            runs_of_our_other_filters(envoy).await,
+            requests_that_skipped(service)
+        ),
+        (0, 2)
+    );
+    assert_eq!(
+        service.executions(|seen| seen.header("x-idempotency-attempt").is_none()),
+        2
+    );
+}
+
+async fn assert_a_post_with_a_key_reaches_the_module(envoy: &Envoy, service: &Origin) {
+    // A POST with a key reaches the module on any path, which counts the key as ignored.
+    send(envoy, &new_payment("/search").1).await;
+    let ignored = envoy
+        .stat("wasmcustom.idempotency.bypassed.key_ignored")
+        .await;
+
+    // Only the two earlier requests have skipped the module.
+    assert_eq!((ignored, requests_that_skipped(service)), (1, 2));
+}
+
+async fn assert_each_spelling_reaches_the_module(envoy: &Envoy, service: &Origin) {
+    // The 400 comes from the module, because the request has no key.
+    for path in ["/PAYMENTS", "//payments", "/x/../payments", "/%70ayments"] {
+        let keyless = Request::post(path).account("alice");
+        assert_eq!(
+            send_twice(envoy, &keyless, service, path).await,
+            ([400, 400], 0)
+        );
     }
 }
 
@@ -229,7 +251,8 @@ fn validate_finds_an_edit_by_which_a_covered_request_skips_the_module() {
         .expect(0, "this route's own matcher");
 }
 
-/// Each case defeats a cheaper way to skip the module.
+/// There are simpler ways to skip the module than our matcher. Each request here would be
+/// unprotected with one of them.
 #[tokio::test(flavor = "multi_thread")]
 async fn neither_a_filter_in_front_nor_a_routes_matcher_loses_the_module() {
     // A filter in front turns any request with `x-legacy` into a payment.

@@ -123,7 +123,8 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_keeps_its_caller_its_address_its_trace_and_its_line() {
-    // All of them take the same cluster once in 2^29 runs.
+    // Each payment picks one of two clusters at random. With 30, the chance that one cluster gets
+    // none, which would fail the test, is 1 in 2^29.
     const PAYMENTS: u64 = 30;
 
     let storefront = Storefront::new(RULES).await;
@@ -163,26 +164,32 @@ async fn a_payment_keeps_its_caller_its_address_its_trace_and_its_line() {
         };
         used_clusters.insert(cluster);
 
-        // The service sees what the proxy has found out, and not the address that the client has
-        // claimed.
-        let seen = service.runs_of(&key).remove(0);
-        assert_eq!(seen.header_lines("x-user"), [b"alice"]);
-        assert_eq!(seen.header_lines("x-channel"), [b"web"]);
-        assert_eq!(seen.header_lines("x-forwarded-proto"), [b"https"]);
-        assert_eq!(seen.header_lines("x-real-ip"), [CLIENT_ADDRESS.as_bytes()]);
-        assert_eq!(seen.header("x-forwarded-for"), Some(CLIENT_ADDRESS));
+        assert_caller_is_the_verified_one(service, &key);
 
         // The payment stays in the client's trace, under a span of Envoy.
+        let seen = service.runs_of(&key).remove(0);
         let traceparent = seen.header("traceparent").unwrap();
         assert!(traceparent.contains(&trace_id), "{traceparent}");
         assert_ne!(Some(traceparent), payment.value("traceparent"));
 
+        // The access log has one line: the status, the client, the cluster and the host.
         let line = format!("200 {CLIENT_ADDRESS} {cluster} {}", service.addr());
         assert_eq!(logged_lines(&envoy, &key).await, [line]);
     }
 
     assert_eq!(used_clusters, BTreeSet::from(["canary", "shop"]));
     assert_eq!(detached_requests(&envoy).await, PAYMENTS);
+}
+
+/// Asserts that the service got the user and the address that the proxy has found out, and not the
+/// `x-real-ip` that the client has sent.
+fn assert_caller_is_the_verified_one(service: &Origin, key: &str) {
+    let seen = service.runs_of(key).remove(0);
+    assert_eq!(seen.header_lines("x-user"), [b"alice"]);
+    assert_eq!(seen.header_lines("x-channel"), [b"web"]);
+    assert_eq!(seen.header_lines("x-forwarded-proto"), [b"https"]);
+    assert_eq!(seen.header_lines("x-real-ip"), [CLIENT_ADDRESS.as_bytes()]);
+    assert_eq!(seen.header("x-forwarded-for"), Some(CLIENT_ADDRESS));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -207,7 +214,7 @@ async fn other_requests_keep_their_retries_and_their_websockets() {
         .key(&key)
         .header("authorization", ALICE);
     assert_eq!(send(&envoy, &read).await.status, 500);
-    assert_eq!(service.executions_of(&key), 3);
+    assert_eq!(service.executions_of(&key), 3, "one try and two retries");
 
     let handshake = Request::get("/updates")
         .header("authorization", ALICE)

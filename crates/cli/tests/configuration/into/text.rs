@@ -36,7 +36,8 @@ fn line_of(text: &str, words: &str) -> usize {
     text.lines().position(|line| line.contains(words)).unwrap() + 1
 }
 
-/// The names of a listener's filters, without those of the retry guard.
+/// The names of a listener's filters, each after its last dot. The helper filters whose names
+/// begin with `idempotency_` are left out.
 fn filter_names(bootstrap: &str, listener: usize) -> Vec<String> {
     let filters = manager(&mut value_of(bootstrap), listener)["http_filters"].clone();
     let name = |filter: &Value| {
@@ -115,7 +116,10 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
             "{parts:?}: {ended:#?}"
         );
     }
+}
 
+#[test]
+fn a_split_route_names_the_paths_that_keep_their_time_limits() {
     insert(RULES, &with_try_limit(SHOP), &[])
         .expect(0, "with their time limits if their path has a dot segment");
 }
@@ -184,12 +188,17 @@ fn every_line_stays_but_those_that_it_lists() {
         ]
     );
 
-    // A changed line keeps its comment.
+    // The buffer limit is raised to 2 MiB, and its line keeps the shop's comment.
     assert!(
         ended.out.contains("2097152  # As Envoy advises"),
         "{}",
         ended.out
     );
+}
+
+#[test]
+fn each_change_is_listed_with_its_line_in_the_source() {
+    let ended = insert(RULES, SHOP, &[]).expect(0, "");
 
     // A text on the shop's line that a change concerns, and what the list of changes says.
     #[rustfmt::skip]
@@ -209,9 +218,20 @@ fn every_line_stays_but_those_that_it_lists() {
         let is_said = |line: &str| line.starts_with(&start) && line.ends_with(&end);
         assert!(ended.err.lines().any(is_said), "{start}\n{}", ended.err);
     }
+}
+
+#[test]
+fn the_shop_needs_no_split_route_and_no_path_normalization() {
+    let ended = insert(RULES, SHOP, &[]).expect(0, "");
 
     assert!(!ended.err.contains("split"), "{}", ended.err);
     assert!(!ended.out.contains("normalize_path"));
+}
+
+#[test]
+fn the_embedded_store_gets_a_warning() {
+    let ended = insert(RULES, SHOP, &[]).expect(0, "");
+
     assert!(
         ended
             .err
@@ -219,12 +239,22 @@ fn every_line_stays_but_those_that_it_lists() {
         "{}",
         ended.err
     );
+}
+
+#[test]
+fn the_filter_comes_behind_authentication_and_the_result_is_valid() {
+    let ended = insert(RULES, SHOP, &[]).expect(0, "");
 
     assert_eq!(
         filter_names(&ended.out, 0),
         ["cors", "jwt_authn", "idempotency", "router"]
     );
     assert_eq!(codes(&ended.out), ["idle-connections"]);
+}
+
+#[test]
+fn a_file_that_has_the_filter_is_refused() {
+    let ended = insert(RULES, SHOP, &[]).expect(0, "");
 
     insert(RULES, &ended.out, &[]).expect(exit::REFUSED, "has the idempotency filter already");
 }
@@ -270,8 +300,11 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         let out = insert(RULES, &yaml, &redis).expect(0, "").out;
         assert_eq!(value_of(&out), expected);
     }
+}
 
-    // Envoy also takes the names of fields in camel case.
+#[test]
+fn fields_in_camel_case_are_understood() {
+    let redis = ["--redis", "127.0.0.1:6379"];
     let camel = [
         "static_resources",
         "filter_chains",
@@ -288,8 +321,11 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         codes(&insert(RULES, &camel, &redis).expect(0, "").out),
         ["idle-connections"]
     );
+}
 
-    // A number keeps its spelling.
+#[test]
+fn a_number_keeps_its_spelling() {
+    let shop = value_of(SHOP);
     let with_fraction = edit(
         &shop.to_string(),
         "\"num_retries\":2",
@@ -301,13 +337,13 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
             .out
             .contains("\"num_retries\": 2.0")
     );
-
-    assert_json_flag_gives_a_report();
 }
 
-/// With `--json`, the changes and the file are members of a report.
-fn assert_json_flag_gives_a_report() {
+#[test]
+fn with_the_json_flag_the_changes_and_the_file_are_members_of_a_report() {
     let told = insert(RULES, SHOP, &["--json"]).expect(0, "").json();
+
+    // The second change raises the shop's buffer limit of 32768 bytes.
     assert_eq!(told["changes"][1]["line"], line_of(SHOP, "32768"));
     assert!(
         told["yaml"]
@@ -368,36 +404,58 @@ fn assert_listeners_share_an_execution_listener(both: &str) {
 
 #[test]
 fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution() {
-    // Behind the filter, a rate limit would get a second counter in the execution listener, so it
-    // stays in front. `[2..]` skips `cors` and `jwt_authn`.
+    assert_a_rate_limit_stays_in_front_of_a_detached_rule();
+    assert_the_transcoder_moves_to_the_execution_listener();
+}
+
+/// Behind the filter, a rate limit would get a second counter in the execution listener.
+fn assert_a_rate_limit_stays_in_front_of_a_detached_rule() {
     let limited = with_filter("limit", "local_ratelimit.v3.LocalRateLimit");
+
+    // `[2..]` skips `cors` and `jwt_authn`.
     assert_eq!(
         filter_names(&insert(RULES, &limited, &[]).expect(0, "").out, 0)[2..],
         ["limit", "idempotency", "router"]
     );
+}
 
-    // Under an inline rule, it comes behind the filter. That rule also gets its warnings, but none
-    // about `x-user`, which `jwt_authn` sets.
-    let inline = "store: { shared_data: {} }\nrules: [{ name: all, scope: [{ header: x-user }] }]";
-    let ended = insert(inline, &limited, &[])
+const INLINE_BY_USER: &str =
+    "store: { shared_data: {} }\nrules: [{ name: all, scope: [{ header: x-user }] }]";
+
+#[test]
+fn an_inline_rule_is_warned_of_unknown_outcomes_and_of_a_scope_that_no_filter_sets() {
+    let limited = with_filter("limit", "local_ratelimit.v3.LocalRateLimit");
+    let ended = insert(INLINE_BY_USER, &limited, &[])
         .expect(0, "set on_abandoned: retain")
         .expect(0, "its retry gets 424");
-    insert(&inline.replace("x-user", "x-own"), SHOP, &[]).expect(0, "no filter sets x-own");
+
+    // `jwt_authn` sets `x-user`, but nothing sets `x-own`.
+    insert(&INLINE_BY_USER.replace("x-user", "x-own"), SHOP, &[]).expect(0, "no filter sets x-own");
     assert!(!ended.err.contains("no filter sets"), "{}", ended.err);
+}
+
+#[test]
+fn under_an_inline_rule_a_rate_limit_comes_behind_the_filter() {
+    let limited = with_filter("limit", "local_ratelimit.v3.LocalRateLimit");
+    let ended = insert(INLINE_BY_USER, &limited, &[]).expect(0, "");
+
+    // `[2..]` skips `cors` and `jwt_authn`.
     assert_eq!(
         filter_names(&ended.out, 0)[2..],
         ["idempotency", "limit", "router"]
     );
     assert!(!ended.out.contains("internal_listener"));
+}
 
-    // The transcoder goes into the execution listener.
+fn assert_the_transcoder_moves_to_the_execution_listener() {
     let transcoding = with_filter("json", "grpc_json_transcoder.v3.GrpcJsonTranscoder");
     let ended = insert(RULES, &with_try_limit(&transcoding), &[]).expect(0, "");
     assert_eq!(
         filter_names(&ended.out, 1),
         ["execution_report", "json", "router"]
     );
-    // It changes the path, so any of the three routes can get the call.
+
+    // The transcoder changes the path, so each of the three routes can get the call, and a warning.
     assert_eq!(
         ended.err.matches("also those that no rule covers").count(),
         3,
@@ -452,12 +510,18 @@ fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_rem
             )
             .expect(exit::REFUSED, remedy);
     }
+}
 
-    // So are files that are no bootstrap with a listener, and rules whose store only `run` knows.
+#[test]
+fn a_file_without_a_listener_is_refused() {
     insert(RULES, "dynamic_resources: { lds_config: { ads: {} } }", &[])
         .expect(exit::REFUSED, "no listener for HTTP");
     insert(RULES, "", &[]).expect(exit::USAGE, "the file is empty");
     insert(RULES, "static_resources: [", &[]).expect(exit::USAGE, "neither JSON nor YAML");
+}
+
+#[test]
+fn rules_whose_store_only_run_knows_are_refused() {
     let of_run = "run: { upstream: '127.0.0.1:1', redis: '127.0.0.1:2' }\nrules: [{ name: all, scope: shared }]";
     insert(of_run, SHOP, &[]).expect(exit::USAGE, "give Envoy --redis");
 }

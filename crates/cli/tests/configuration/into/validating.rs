@@ -67,7 +67,8 @@ fn with_header(bootstrap: Value, name: &str, value: &str) -> Value {
     })
 }
 
-/// The cluster stays on HTTP/1.1, unless the options name a protocol.
+/// Gives the service's cluster these protocol options. It stays on HTTP/1.1 unless they name a
+/// protocol.
 fn with_cluster_options(mut bootstrap: Value, options: &Value) -> Value {
     let mut options = options.clone();
     if options["explicit_http_config"].is_null() {
@@ -144,26 +145,28 @@ fn a_file_of_0_5_0_has_a_shared_connection_and_no_guard_against_retry_headers() 
 fn a_guard_that_is_incomplete_or_edited_in_either_listener_counts_as_none() {
     let unguarded = ["error route-retries: retry_on: 5xx may send a request again"];
 
-    for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
-        let mut without_bytes = protected();
-        router(&mut without_bytes, listener)["upstream_http_filters"]
+    // Beside the two upstream filters, the guard needs one HTTP filter in each listener.
+    for (listener, needed_filter) in [
+        (FOR_CLIENTS, "idempotency_retry_report"),
+        (FOR_EXECUTIONS, "idempotency_claimed"),
+    ] {
+        let mut without_byte_counter = protected();
+        router(&mut without_byte_counter, listener)["upstream_http_filters"]
             .as_array_mut()
             .unwrap()
             .remove(0);
-        assert_findings(&without_bytes, &unguarded);
+        assert_findings(&without_byte_counter, &unguarded);
 
         let mut edited = protected();
         let script = &mut router(&mut edited, listener)["upstream_http_filters"][1];
         *script = value_of(&edit(&script.to_string(), "sent == ", "sent ~= "));
         assert_findings(&edited, &unguarded);
 
-        // The first listener loses the guard's report, and the second its mark of a claim.
         let mut incomplete = protected();
-        let lost = ["idempotency_retry_report", "idempotency_claimed"][listener];
         manager(&mut incomplete, listener)["http_filters"]
             .as_array_mut()
             .unwrap()
-            .retain(|filter| filter["name"] != lost);
+            .retain(|filter| filter["name"] != needed_filter);
         assert_findings(&incomplete, &unguarded);
     }
 }
@@ -180,7 +183,10 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
             limit_warning,
         ],
     );
+}
 
+#[test]
+fn the_guard_does_not_cover_a_route_that_hedges() {
     let hedged = with_header(protected(), "x-envoy-hedge-on-per-try-timeout", "true");
     assert_findings(
         &hedged,
@@ -189,7 +195,10 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
             "error hedging: a second request",
         ],
     );
+}
 
+#[test]
+fn the_guard_does_not_cover_a_route_that_disables_it() {
     let disabled = with_routes(protected(), |route| {
         route["typed_per_filter_config"] = json!({"idempotency_retry_guard": {"disabled": true}});
     });
@@ -197,7 +206,10 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
         &disabled,
         &["error route-retries: because the route has settings for the guard's filters"],
     );
+}
 
+#[test]
+fn the_guard_does_not_cover_a_cluster_with_other_upstream_filters() {
     let own_filters = json!({"http_filters": [{"name": "envoy.filters.http.upstream_codec"}]});
     let replaced = with_cluster_options(protected(), &own_filters);
     assert_findings(
@@ -209,7 +221,10 @@ fn retries_that_the_guard_does_not_cover_are_reported_with_the_reason() {
     let guard_in_cluster =
         json!({"http_filters": router(&mut protected(), FOR_CLIENTS)["upstream_http_filters"]});
     assert_findings(&with_cluster_options(protected(), &guard_in_cluster), &[]);
+}
 
+#[test]
+fn the_guard_does_not_cover_a_chain_with_two_idempotency_filters() {
     let mut two_filters = protected();
     let filters = manager(&mut two_filters, FOR_CLIENTS)["http_filters"]
         .as_array_mut()

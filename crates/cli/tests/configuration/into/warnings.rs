@@ -1,7 +1,8 @@
 //! Which warnings `--into` prints and in which order, and what the remedy for a rate limit does on a real Envoy.
 //!
-//! The guide is docs/deploy/envoy.md. Its bootstrap has no authentication, and the tests use the
-//! embedded store, so each file gets the two warnings [`SCOPE`] and [`STORE`].
+//! The guide is docs/deploy/envoy.md, and the rule is from docs/guides/payments.md. The guide's
+//! bootstrap has no authentication, and the tests use the embedded store, so each file gets the two
+//! warnings [`SCOPE`] and [`STORE`].
 
 use testkit::files::{payment_rules, sample_bootstrap};
 use testkit::manifests::edit;
@@ -16,11 +17,13 @@ const ROUTER: &str = "          - name: envoy.filters.http.router";
 /// The line of `PREPARED` in which its route names the cluster.
 const ACTION: &str = "                  cluster: shop";
 
-/// The warnings under the guide's rule, on the embedded store. The text must have them in the order
-/// of the JSON.
+/// Runs `--into` with the payments rule and the embedded store, and returns the warnings. Asserts
+/// that the text output has the same ones as `--json`, in the same order.
 fn warnings(bootstrap: &str) -> Vec<String> {
     let store = "store: { shared_data: { max_records: 1152000, max_bytes: 1751121920 } }";
     let guide = payment_rules();
+
+    // The rule is taken up to its setting `failed_ttl`.
     let (rule, _) = guide.split_once("  failed_ttl").unwrap();
     let rules = format!("{store}\nexecute_cluster: idempotency-execute\n{rule}");
 
@@ -40,6 +43,7 @@ fn warnings(bootstrap: &str) -> Vec<String> {
     messages
 }
 
+/// Asserts that there is one warning for each of `parts`, in this order, and that it contains it.
 #[track_caller]
 fn assert_warnings(bootstrap: &str, parts: &[&str]) {
     let messages = warnings(bootstrap);
@@ -92,18 +96,22 @@ fn each_cause_comes_once_and_the_most_harmful_one_last() {
     );
 }
 
+/// Returns `PREPARED` with these lines of YAML added to its route's action.
+fn with_route_settings(lines: &str) -> String {
+    let next_line = "\n                  ";
+    let action = format!("{ACTION}{next_line}{}", lines.replace('\n', next_line));
+
+    edit(PREPARED, ACTION, &action)
+}
+
 #[test]
 fn a_route_without_a_time_limit_is_warned_of_unless_another_limit_is_short() {
-    let with = |limits: &str| {
-        let action = format!(
-            "{ACTION}\n                  {}",
-            limits.replace('\n', "\n                  ")
-        );
-        edit(PREPARED, ACTION, &action)
-    };
-    let limited = with("timeout: 0s\nmax_stream_duration: { max_stream_duration: 30s }");
+    let unlimited = with_route_settings("timeout: 0s");
+    let limited =
+        with_route_settings("timeout: 0s\nmax_stream_duration: { max_stream_duration: 30s }");
 
-    assert_warnings(&with("timeout: 0s"), &["now fails after 2m", SCOPE, STORE]);
+    // The 2 minutes are the rule's `execute_timeout`.
+    assert_warnings(&unlimited, &["now fails after 2m", SCOPE, STORE]);
     assert_warnings(&limited, &[SCOPE, STORE]);
     insert(DETACHED_RULE, &limited, &[])
         .expect(0, "the route's timeout (none) and its max_stream_duration");
@@ -151,7 +159,8 @@ async fn a_rate_limit_that_the_user_vouches_for_counts_new_keys_and_no_replays()
         assert_eq!(service.executions_of(&key), 1);
     }
 
-    // The key stays free, so its retry meets the limit again.
+    // A third payment is refused by the limit. That refusal is not stored, so its retry reaches the
+    // limit too.
     let (key, payment) = new_payment("/payments");
     for _ in 0..2 {
         let refused = send(&envoy, &payment).await;

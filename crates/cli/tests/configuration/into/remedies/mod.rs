@@ -42,7 +42,12 @@ fn each_remedy_ends_its_warning_and_causes_no_other() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 
-    // Each code that one bootstrap can get, and each remedy for a fallback, needs a row.
+    assert_each_code_and_remedy_has_a_row(&followed);
+}
+
+/// `followed` has the messages whose remedies have worked. They must include each code that a
+/// single bootstrap can get, and each remedy for a route that falls back to inline.
+fn assert_each_code_and_remedy_has_a_row(followed: &[String]) {
     let of_bootstraps = Code::ALL
         .iter()
         .filter(|code| !OF_MESHES.contains(code) && !needs_against(**code));
