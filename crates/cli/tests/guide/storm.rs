@@ -1,4 +1,5 @@
-//! Many payments that time out or crash at random points, and nobody who helps. `PAYMENTS_SEED` repeats the choice of points.
+//! Payments that time out or crash at random points all get a true answer, without an operator.
+//! `PAYMENTS_SEED` repeats the choice of points.
 //!
 //! A *gate* holds each payment's first request, the *original*, at a `Point` until the client has
 //! got an error. The record is then completed by the service's late answer, or by the *question*
@@ -60,6 +61,7 @@ async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_an
     println!("PAYMENTS_SEED={seed}");
     let mut rng = Rng::new(seed);
     let plans: Vec<Plan> = (0..PAYMENTS).map(|number| plan(number, &mut rng)).collect();
+    // The two instances are `STEADY` and `CRASHING`.
     let shop = Shop::open(2).await;
 
     let start = Instant::now();
@@ -72,7 +74,7 @@ async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_an
     for (plan, told) in plans.iter().zip(&told) {
         assert!(!is_final(&told.first), "{plan:?}: {:?}", told.first);
         assert!(told.after < FINAL_WITHIN, "{plan:?}: {:?}", told.after);
-        // One charge, and it is that of the receipt: so a key that was called cancelled has none.
+        // The order has exactly one charge, the one in its receipt. So no cancelled key was charged.
         assert_eq!(told.receipt.status, 201, "{plan:?}");
         shop.assert_true(&plan.order, &told.receipt);
         let way = if shop.questions(&plan.order) > 0 {
@@ -83,7 +85,7 @@ async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_an
         *endings.entry((way, told.settled.status)).or_default() += 1;
         assert_eq!(shop.balancer.executions_of(&plan.order), 1, "{plan:?}");
     }
-    // One more is that of the person on call.
+    // The additional charge is the payment that `on_call` makes.
     assert_eq!(shop.provider.total_charges(), PAYMENTS + 1);
 
     let (crashes, refused) = (shop.crashes(CRASHING), shop.provider.refused().len());
@@ -155,7 +157,7 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
 
     let (told, ()) = tokio::join!(retries, stall);
     if !plan.crashes {
-        // A charge after the last check would go unnoticed.
+        // Each key's request must have ended before the test counts charges, or it could miss one.
         eventually("the original has ended", async || {
             shop.gates.passed(order, AfterCommit) == told.keys
         })

@@ -47,7 +47,8 @@ impl Fault {
         Self::Kill,
     ];
 
-    /// Redis recovers first, because a proxy needs it to stop and to start.
+    /// The order in which they end. Redis recovers first, because a proxy needs it to stop and to
+    /// start.
     const ENDS: [Self; 8] = [
         Self::Crash,
         Self::Stall,
@@ -154,7 +155,8 @@ async fn strike(pair: [Fault; 2], servers: &mut Servers, proxies: &mut Proxies, 
                 servers.password_file();
             }
             Fault::Failover => {
-                // A replica that has just copied the data has it on disk only after this.
+                // The replica must have copied the data and written it to disk, or a crash after the
+                // failover would lose records.
                 servers
                     .replica
                     .wait_reply("INFO replication", "master_link_status:up")
