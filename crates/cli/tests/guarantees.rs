@@ -49,7 +49,14 @@ async fn the_table_holds_on_redis() {
         .assert_crash_runs_nothing_again(&origin, async || shop.crash().await)
         .await;
 
-    // While Redis hangs, a payment is refused and doesn't run. Afterwards its retry runs once.
+    assert_a_payment_runs_only_after_redis_resumes(&redis, &table, &origin).await;
+}
+
+async fn assert_a_payment_runs_only_after_redis_resumes(
+    redis: &Redis,
+    table: &Table,
+    origin: &Origin,
+) {
     let (key, request) = new_payment("/pay");
     redis.pause();
     assert_eq!(
@@ -58,6 +65,7 @@ async fn the_table_holds_on_redis() {
     );
 
     redis.resume();
+    // The retry may be refused at first, while the filter recovers from the pause.
     assert!(table.ask_while(&request, &[409, 503]).await.ran());
     assert_eq!(origin.executions_of(&key), 1);
 }
@@ -79,7 +87,8 @@ async fn the_table_holds_in_a_users_own_envoy() {
         "defaults: {defaults}\nrules:\n- {}\n- {{ name: all }}\n",
         SHORT_TIMES.join("\n- ")
     );
-    // The rules of one route share the shortest `execute_timeout`, so this one needs its own.
+    // The rules of one route share the shortest `execute_timeout`. The rule for `/hangs` has a very
+    // short one, so it gets a route of its own.
     let shop = RETRYING_SHOP.replace("prefix: /search", "prefix: /hangs");
     let scratch = Scratch::with_files(&[("idempotency.yaml", &rules), ("envoy.yaml", &shop)]);
 
@@ -101,7 +110,7 @@ async fn the_table_holds_in_a_users_own_envoy() {
     table.assert_rows_without_a_crash(&origin).await;
 }
 
-/// The command, in a folder with its file.
+/// `idempotency run`, in a folder with the `idempotency.yaml` that `init` has written.
 struct Shop {
     running: Running,
     port: Port,
@@ -109,7 +118,7 @@ struct Shop {
 }
 
 impl Shop {
-    /// `store` replaces that line of the file.
+    /// Starts the command and the service. `store` replaces the line `store:` of the file.
     async fn open(store: &str) -> (Self, Table, Origin) {
         let (folder, port, service) = (tempfile::tempdir().unwrap(), Port::new(), Port::new());
         let mut init = command(&[

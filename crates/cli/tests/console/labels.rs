@@ -19,6 +19,21 @@ use testkit::record::{LIFE, PREFIX, claim_ref};
 /// What a search says if it finds nothing, but could not look everywhere.
 const MAY_EXIST: &str = "so the record may exist";
 
+/// The idempotency key of the first test's main record.
+const UUID: &str = "550e8400-e29b-41d4-a716-446655440000";
+
+/// How a page shows the labels, the error and the request ID of that record.
+fn facts() -> String {
+    format!(
+        "method POST path /pay key {UUID} caller ACME Corp order 1234 error card declined request id req-7"
+    )
+}
+
+/// Has markup and a character that reverses the direction of text, and is too long for a list.
+fn hostile_label() -> String {
+    format!("<b>\u{202e}{}", "x".repeat(400))
+}
+
 /// Stores a failed record with these labels, and returns its key.
 pub fn labelled(redis: &RedisServer, number: u64, labels: &Value) -> String {
     let key = redis.failed(number);
@@ -31,17 +46,16 @@ fn sorted(mut keys: Vec<String>) -> Vec<String> {
     keys
 }
 
+/// The steps share one Redis and one console, and each sees what the earlier ones have left.
 #[tokio::test]
 async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text() {
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
 
-        let uuid = "550e8400-e29b-41d4-a716-446655440000";
-        // It has markup and a character that turns the text around, and is too long for a list.
-        let hostile = format!("<b>\u{202e}{}", "x".repeat(400));
+        let hostile = hostile_label();
         let keys = [
-            json!({"method": "POST", "path": "/pay", "key": uuid, "caller": "ACME Corp", "order": "1234"}),
+            json!({"method": "POST", "path": "/pay", "key": UUID, "caller": "ACME Corp", "order": "1234"}),
             json!({"key": "a2V5Lw==", "caller": ["eu", "acme"], "order": "A-17"}),
             json!({"key": "{7}", "caller": "acme", "order": hostile}),
             json!({"key": "12345", "caller": "bob"}),
@@ -55,104 +69,114 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
             &[("request", "req-7"), ("error", "\"card declined\"")],
         );
 
-        // This record has no labels, but its store key begins with 1234.
+        // This record has no labels. The shift puts 1234 first among the 16 digits of its key.
         let alike = redis.completed(0x1234 << 48, b"paid");
 
-        // Each text, and the indices in `keys` of the records that it finds.
-        for (text, matches) in [
-            ("1234", &[0][..]),
-            ("order=1234", &[0]),
-            (uuid, &[0]),
-            (&format!("key=\"{uuid}\""), &[0]),
-            (&format!("order=1234 key={uuid}"), &[0]),
-            ("ACME Corp", &[0]),
-            ("caller=ACME Corp", &[0]),
-            ("request_id=req-7", &[0]),
-            (r#"{"status":504,"request_id":"req-7"}"#, &[0]),
-            ("a2V5Lw==", &[1]),
-            (" \"A-17\", ", &[1]),
-            ("acme", &[1, 2]),
-            ("acme A-17", &[1]),
-            ("order=A-17 acme", &[1]),
-            ("acme key=a2V5Lw==", &[1]),
-            ("key=12345", &[3]),
-            ("bob key=12345", &[3]),
-            ("{7}", &[2]),
-            (&hostile, &[2]),
-        ] {
-            let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
-            let page = operator.search(text).await.expect(200, "Not searched");
-            assert!(
-                page.html.contains("id=\"listed\""),
-                "{text}: {}",
-                page.text()
-            );
-            assert_eq!(sorted(page.records("listed")), expected, "{text}");
-            assert!(
-                !page.html.contains("<b>") && !page.text().contains('\u{202e}'),
-                "{text}"
-            );
-        }
-
+        assert_each_label_finds_its_records(&operator, &keys).await;
         assert_eq!(operator.search("1234").await.records("alike"), [alike]);
 
-        // The lists show the labels as text, and cut a long one.
-        let facts = format!(
-            "method POST path /pay key {uuid} caller ACME Corp order 1234 error card declined request id req-7"
-        );
-        let overview = operator
-            .overview()
-            .await
-            .expect(200, &facts)
-            .expect(200, "failed status 500");
+        assert_the_overview_escapes_and_cuts_labels(&operator).await;
+        assert_pages_and_previews_show_whole_labels(&operator, &keys).await;
+        assert_a_resolved_record_stays_in_search_and_decisions(&operator, &keys[0]).await;
+        assert_no_label_is_logged(&operator);
+    }
+}
+
+async fn assert_each_label_finds_its_records(operator: &OnCall, keys: &[String]) {
+    let hostile = hostile_label();
+    // Each search text, and the indices in `keys` of the records that it finds.
+    for (text, matches) in [
+        ("1234", &[0][..]),
+        ("order=1234", &[0]),
+        (UUID, &[0]),
+        (&format!("key=\"{UUID}\""), &[0]),
+        (&format!("order=1234 key={UUID}"), &[0]),
+        ("ACME Corp", &[0]),
+        ("caller=ACME Corp", &[0]),
+        ("request_id=req-7", &[0]),
+        (r#"{"status":504,"request_id":"req-7"}"#, &[0]),
+        ("a2V5Lw==", &[1]),
+        (" \"A-17\", ", &[1]),
+        ("acme", &[1, 2]),
+        ("acme A-17", &[1]),
+        ("order=A-17 acme", &[1]),
+        ("acme key=a2V5Lw==", &[1]),
+        ("key=12345", &[3]),
+        ("bob key=12345", &[3]),
+        ("{7}", &[2]),
+        (&hostile, &[2]),
+    ] {
+        let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
+        let page = operator.search(text).await.expect(200, "Not searched");
         assert!(
-            overview
-                .expect(200, "order <b>\\u{202e}xxx")
-                .text()
-                .contains("x…")
+            page.html.contains("id=\"listed\""),
+            "{text}: {}",
+            page.text()
         );
-
-        // The record's page and the preview of a change have them in full.
-        operator
-            .record(&keys[0])
-            .await
-            .expect(200, &format!("status 500 {facts}"));
-        operator
-            .record(&keys[2])
-            .await
-            .expect(200, &hostile.replace('\u{202e}', "\\u{202e}"));
-        operator
-            .submit(&operator.form(&keys[0], &RELEASE).await)
-            .await
-            .expect(200, &facts);
-
-        // A completed record has no labels, but the earlier search and the list of decisions still
-        // show this one.
-        let resolved = operator
-            .change(&keys[0], &RESOLVE)
-            .await
-            .expect(200, "Resolved");
-        assert!(!resolved.html.contains(uuid));
-
-        operator
-            .filled_in("/search?q=1234&poll")
-            .await
-            .expect(200, "completed");
-        operator
-            .get("/decisions")
-            .await
-            .expect(200, "resolved with status 201 by ann")
-            .expect(200, &facts);
-
-        // No label gets into the console's log.
-        let output = operator.console.output();
+        assert_eq!(sorted(page.records("listed")), expected, "{text}");
         assert!(
-            [uuid, "ACME", "declined", "/pay"]
-                .iter()
-                .all(|label| !output.contains(label)),
-            "{output}"
+            !page.html.contains("<b>") && !page.text().contains('\u{202e}'),
+            "{text}"
         );
     }
+}
+
+async fn assert_the_overview_escapes_and_cuts_labels(operator: &OnCall) {
+    let facts = facts();
+    let overview = operator
+        .overview()
+        .await
+        .expect(200, &facts)
+        .expect(200, "failed status 500");
+    assert!(
+        overview
+            .expect(200, "order <b>\\u{202e}xxx")
+            .text()
+            .contains("x…")
+    );
+}
+
+async fn assert_pages_and_previews_show_whole_labels(operator: &OnCall, keys: &[String]) {
+    let (facts, hostile) = (facts(), hostile_label());
+    operator
+        .record(&keys[0])
+        .await
+        .expect(200, &format!("status 500 {facts}"));
+    operator
+        .record(&keys[2])
+        .await
+        .expect(200, &hostile.replace('\u{202e}', "\\u{202e}"));
+    operator
+        .submit(&operator.form(&keys[0], &RELEASE).await)
+        .await
+        .expect(200, &facts);
+}
+
+/// Resolving removes the labels from the record. The earlier search for its order, 1234, and the
+/// list of decisions still show it.
+async fn assert_a_resolved_record_stays_in_search_and_decisions(operator: &OnCall, key: &str) {
+    let resolved = operator.change(key, &RESOLVE).await.expect(200, "Resolved");
+    assert!(!resolved.html.contains(UUID));
+
+    operator
+        .filled_in("/search?q=1234&poll")
+        .await
+        .expect(200, "completed");
+    operator
+        .get("/decisions")
+        .await
+        .expect(200, "resolved with status 201 by ann")
+        .expect(200, &facts());
+}
+
+fn assert_no_label_is_logged(operator: &OnCall) {
+    let output = operator.console.output();
+    assert!(
+        [UUID, "ACME", "declined", "/pay"]
+            .iter()
+            .all(|label| !output.contains(label)),
+        "{output}"
+    );
 }
 
 #[tokio::test]
@@ -172,6 +196,7 @@ async fn a_search_says_where_it_could_not_look() {
         labelled(&redis, 2, &json!({"key": "k-2"}));
         let bare = redis.failed(3);
 
+        // Starts a console that has only these variables with encryption keys.
         let with_keys = async |names: &[&str]| {
             let mut command = console(&redis.url(), &["--config", &config.file()]);
             command
@@ -180,30 +205,8 @@ async fn a_search_says_where_it_could_not_look() {
             OnCall::of(command).await
         };
 
-        // Without the key, the search names its gaps: two records have no order, one is encrypted,
-        // and completed ones have no labels.
         let keyless = with_keys(&[]).await;
-        let page = keyless.search("order=A-17").await.expect(200, MAY_EXIST);
-        let gaps = page.part("gaps");
-        for gap in [
-            "the order of 2 unresolved records",
-            "1 unresolved record, encrypted with the key 2026-12",
-            "completed",
-        ] {
-            assert!(gaps.contains(gap), "{gaps}");
-        }
-        assert!(!page.text().contains("No record"));
-
-        keyless.overview().await.expect(200, "labels encrypted");
-        keyless
-            .record(&sealed)
-            .await
-            .expect(200, "Its labels are encrypted with the key 2026-12");
-        keyless
-            .record(&bare)
-            .await
-            .expect(200, "status 500 It has no labels");
-
+        assert_the_gaps_are_named(&keyless, &sealed, &bare).await;
         // With the key, the encrypted order is found and shown.
         let operator = with_keys(&["KEY_a"]).await;
         assert_eq!(operator.find("A-17").await, sealed);
@@ -224,6 +227,31 @@ async fn a_search_says_where_it_could_not_look() {
             .await
             .expect(503, "The search has failed, so the record may exist");
     }
+}
+
+/// Without the encryption key, a search names what it could not read: two records have no order,
+/// one is encrypted, and completed records have no labels.
+async fn assert_the_gaps_are_named(keyless: &OnCall, sealed: &str, bare: &str) {
+    let page = keyless.search("order=A-17").await.expect(200, MAY_EXIST);
+    let gaps = page.part("gaps");
+    for gap in [
+        "the order of 2 unresolved records",
+        "1 unresolved record, encrypted with the key 2026-12",
+        "completed",
+    ] {
+        assert!(gaps.contains(gap), "{gaps}");
+    }
+    assert!(!page.text().contains("No record"));
+
+    keyless.overview().await.expect(200, "labels encrypted");
+    keyless
+        .record(sealed)
+        .await
+        .expect(200, "Its labels are encrypted with the key 2026-12");
+    keyless
+        .record(bare)
+        .await
+        .expect(200, "status 500 It has no labels");
 }
 
 #[tokio::test]
@@ -264,6 +292,8 @@ async fn a_key_with_its_caller_needs_no_scan_and_no_labels() {
         .await;
     assert_eq!(all.records("matches"), [older]);
     assert!(has_scanned());
+
+    // The key and the caller also find the completed record without their labels' names.
     assert_eq!(operator.find("cafe acme").await, key);
 }
 
@@ -292,7 +322,8 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
         );
     }
 
-    // A hundred newer failures push these records out of the overview.
+    // These records have the oldest possible `created`, and the overview lists only the newest.
+    // So a hundred more failures push them out of it.
     (10..110).for_each(|number| drop(redis.failed(number)));
     let operator = OnCall::start(&redis.url(), &[]).await;
 

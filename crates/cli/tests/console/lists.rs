@@ -23,6 +23,7 @@ fn make_older(redis: &RedisServer, key: &str, minutes: u64) {
     );
 }
 
+/// The steps share one Redis, and each sees what the earlier ones have left.
 #[tokio::test]
 async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
     for redis in RedisServer::of_each_format() {
@@ -36,48 +37,31 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
                 .is_empty()
         );
 
-        let reset = redis.in_flight(4);
-        redis
-            .write(
-                &claim_ref(4, 1),
-                Write::Fail {
-                    reason: Reason::Reset,
-                    failed_ttl: LIFE,
-                    error: None,
-                },
-            )
-            .unwrap();
+        let reset = failed_by_reset(&redis, 4);
         let unknown = [redis.failed(2), redis.abandoned(3), reset, redis.failed(1)];
         let running = [redis.in_flight(6), redis.in_flight(5)];
         let completed = [7, 8, 9, 10].map(|number| redis.completed(number, b"paid"));
 
-        // `unknown` gets the newest first, and `running` the oldest first, as the page must list
-        // them.
-        for (key, minutes) in unknown
-            .iter()
-            .chain(&running)
-            .zip([10, 20, 30, 40, 180, 120])
-        {
+        // The page must list `unknown` with the newest first, and `running` with the oldest first.
+        for (key, minutes) in unknown.iter().zip([10, 20, 30, 40]) {
+            make_older(&redis, key, minutes);
+        }
+        for (key, minutes) in running.iter().zip([180, 120]) {
             make_older(&redis, key, minutes);
         }
 
         // All records but one belong to the rule "payments".
         for key in unknown.iter().chain(&running).chain(&completed) {
-            redis.set_fields(
-                key,
-                &[(
-                    "rule",
-                    if *key == completed[0] {
-                        "refunds"
-                    } else {
-                        "payments"
-                    },
-                )],
-            );
+            let rule = if *key == completed[0] {
+                "refunds"
+            } else {
+                "payments"
+            };
+            redis.set_fields(key, &[("rule", rule)]);
         }
 
-        // Of these keys of others, only the first has the form of a record's, and counts as
-        // unreadable.
+        // Other programs use this Redis too. Only the first of their keys has the form of a
+        // record's key, so it alone counts, as unreadable.
         let digits = "f".repeat(64);
         for key in [
             format!("idem:{digits}"),
@@ -88,64 +72,89 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
             redis.command(&["SET", &key, "theirs"]);
         }
 
-        // These are the ten records and the unreadable key.
-        let page = operator.overview().await.expect(200, "11 records");
-        let totals = page.part("survey");
-        assert!(
-            totals.contains("3 failed 1 abandoned 2 running 4 completed 1 unreadable"),
-            "{totals}"
-        );
-
-        // Each group has a state, a reason if it has failed, a rule and a count.
-        let groups = "failed reset payments 1 failed status payments 2 abandoned payments 1 running payments 2 \
-            completed payments 3 completed refunds 1 unreadable 1";
-        assert!(
-            page.part("groups").ends_with(groups),
-            "{}",
-            page.part("groups")
-        );
-
-        assert_eq!(
-            (page.records("unknown"), page.records("running")),
-            (unknown.to_vec(), running.to_vec())
-        );
-        assert!(
-            page.part("running").contains("running payments 3h"),
-            "{}",
-            page.part("running")
-        );
-        // This console knows no proxy, so it shows no traffic.
-        assert!(!page.html.contains("id=\"traffic\""));
-
-        // A released record leaves the list without a new count.
-        operator
-            .change(&unknown[0], &RELEASE)
-            .await
-            .expect(200, "Released");
-        assert_eq!(
-            operator.filled_in("/?poll").await.records("unknown"),
-            unknown[1..]
-        );
-
-        // Under another prefix, from the flag or the file, only the foreign key with that prefix
-        // counts.
-        let store = json!({"redis": {"cluster": "redis-link", "key_prefix": "idem:eu:"}});
-        let config =
-            Config::whole(json!({"store": store, "rules": [{"name": "all", "scope": "shared"}]}));
-        for arguments in [["--key-prefix", "idem:eu:"], ["--config", &config.file()]] {
-            let operator = OnCall::start(&redis.url(), &arguments).await;
-            operator.overview().await.expect(
-                200,
-                "0 failed 0 abandoned 0 running 0 completed 1 unreadable",
-            );
-            operator
-                .record(&digits)
-                .await
-                .expect(200, &format!("idem:eu:{digits}"));
-        }
+        assert_counts_and_lists(&operator, &unknown, &running).await;
+        assert_a_released_record_leaves_the_list(&operator, &unknown).await;
+        assert_another_prefix_counts_only_its_keys(&redis, &digits).await;
     }
 }
 
+/// Stores a record that failed with the reason `reset`, and returns its key.
+fn failed_by_reset(redis: &RedisServer, number: u64) -> String {
+    let reset = redis.in_flight(number);
+    redis
+        .write(
+            &claim_ref(number, 1),
+            Write::Fail {
+                reason: Reason::Reset,
+                failed_ttl: LIFE,
+                error: None,
+            },
+        )
+        .unwrap();
+    reset
+}
+
+/// The store has ten records and one unreadable key. The oldest running record is 3 hours old.
+async fn assert_counts_and_lists(operator: &OnCall, unknown: &[String], running: &[String]) {
+    let page = operator.overview().await.expect(200, "11 records");
+    let totals = page.part("survey");
+    assert!(
+        totals.contains("3 failed 1 abandoned 2 running 4 completed 1 unreadable"),
+        "{totals}"
+    );
+
+    // Each group has a state, a reason if it has failed, a rule and a count.
+    let groups = "failed reset payments 1 failed status payments 2 abandoned payments 1 running payments 2 \
+            completed payments 3 completed refunds 1 unreadable 1";
+    assert!(
+        page.part("groups").ends_with(groups),
+        "{}",
+        page.part("groups")
+    );
+
+    assert_eq!(
+        (page.records("unknown"), page.records("running")),
+        (unknown.to_vec(), running.to_vec())
+    );
+    assert!(
+        page.part("running").contains("running payments 3h"),
+        "{}",
+        page.part("running")
+    );
+    // This console knows no proxy, so it shows no traffic.
+    assert!(!page.html.contains("id=\"traffic\""));
+}
+
+async fn assert_a_released_record_leaves_the_list(operator: &OnCall, unknown: &[String]) {
+    operator
+        .change(&unknown[0], &RELEASE)
+        .await
+        .expect(200, "Released");
+    assert_eq!(
+        operator.filled_in("/?poll").await.records("unknown"),
+        unknown[1..]
+    );
+}
+
+/// The prefix `idem:eu:` comes from the flag or from the file. One unreadable key has it.
+async fn assert_another_prefix_counts_only_its_keys(redis: &RedisServer, digits: &str) {
+    let store = json!({"redis": {"cluster": "redis-link", "key_prefix": "idem:eu:"}});
+    let config =
+        Config::whole(json!({"store": store, "rules": [{"name": "all", "scope": "shared"}]}));
+    for arguments in [["--key-prefix", "idem:eu:"], ["--config", &config.file()]] {
+        let operator = OnCall::start(&redis.url(), &arguments).await;
+        operator.overview().await.expect(
+            200,
+            "0 failed 0 abandoned 0 running 0 completed 1 unreadable",
+        );
+        operator
+            .record(digits)
+            .await
+            .expect(200, &format!("idem:eu:{digits}"));
+    }
+}
+
+/// The steps share one Redis and one console.
 #[tokio::test]
 async fn each_kind_of_search_lists_all_its_matches() {
     for redis in RedisServer::of_each_format() {
@@ -157,7 +166,8 @@ async fn each_kind_of_search_lists_all_its_matches() {
             redis.in_flight(0xeb19_0000_0000_0000),
             redis.abandoned(0xaaaa_0000_0000_0000),
         ];
-        // The request ID and the trace ID of each. The last request ID looks like a short ID.
+        // The request ID and the trace ID of each. The last request ID looks like a short ID,
+        // which is the first eight digits of a store key. Each record is older than the one before.
         let ids = [
             ("req-7", TRACE),
             ("req-8", ""),
@@ -169,9 +179,17 @@ async fn each_kind_of_search_lists_all_its_matches() {
             make_older(&redis, key, 10 * at as u64);
         }
 
-        let instance = "urn:envoy-idempotency:records/eb19260d";
-        // Each text, and the indices in `keys` of its matches, in order.
-        #[rustfmt::skip]
+        assert_each_text_lists_its_matches(&operator, &keys).await;
+        assert_a_whole_key_redirects_to_its_record(&operator, &keys[1]).await;
+        assert_parts_and_patterns_find_nothing(&operator).await;
+        assert_a_text_that_names_no_record_is_refused(&operator).await;
+    }
+}
+
+async fn assert_each_text_lists_its_matches(operator: &OnCall, keys: &[String]) {
+    let instance = "urn:envoy-idempotency:records/eb19260d";
+    // Each text, and the indices in `keys` of its matches, in order.
+    #[rustfmt::skip]
         let rows = [
             // A refusal's `instance`, the whole refusal and log lines have the short ID.
             (instance, &[0, 1][..]),
@@ -184,50 +202,55 @@ async fn each_kind_of_search_lists_all_its_matches() {
             (" EB19 ", &[0, 1, 2]),
             ("eb19260d", &[3, 0, 1]),
             // These are all digits of the key, without "idem:".
-            (&keys[1][5..], &[1]),
+            (&keys[1]["idem:".len()..], &[1]),
             // A request ID, a trace ID and a `traceparent` header.
             ("req-7", &[0, 2]),
             (TRACE, &[0, 3]),
             (&format!("00-{TRACE}-00f067aa0ba902b7-01"), &[0, 3]),
         ];
-        for (text, matches) in rows {
-            let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
-            assert_eq!(
-                operator
-                    .search(text)
-                    .await
-                    .expect(200, "")
-                    .records("matches"),
-                expected,
-                "{text}"
-            );
-        }
-
-        // A whole key leads straight to its record's page.
-        let whole = operator.search(&keys[1]).await.expect(303, "");
-        assert_eq!(whole.response.header("location"), Some(&*path_of(&keys[1])));
-
-        // Neither a part of a request ID nor a pattern matches, and the page repeats the text
-        // safely.
-        for text in ["req", "*", "eb1?", "ffff", "key=ffff", "a<script>b"] {
-            let page = operator
-                .search(text)
-                .await
-                .expect(200, "Nothing was found")
-                .expect(200, text);
-            assert!(!page.html.contains("<script>"));
-        }
-
-        operator
-            .search("record=ffff")
-            .await
-            .expect(200, "No record matches");
-        // A log line with "key=-" names no record.
-        for text in ["", "refused.missing-key rule=payments attempt=0 key=-"] {
+    for (text, matches) in rows {
+        let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
+        assert_eq!(
             operator
                 .search(text)
                 .await
-                .expect(422, "Nothing to search for");
-        }
+                .expect(200, "")
+                .records("matches"),
+            expected,
+            "{text}"
+        );
+    }
+}
+
+async fn assert_a_whole_key_redirects_to_its_record(operator: &OnCall, key: &str) {
+    let whole = operator.search(key).await.expect(303, "");
+    assert_eq!(whole.response.header("location"), Some(&*path_of(key)));
+}
+
+/// Neither a part of a request ID, a pattern nor unknown digits match. The page repeats the search
+/// text, with its markup escaped.
+async fn assert_parts_and_patterns_find_nothing(operator: &OnCall) {
+    for text in ["req", "*", "eb1?", "ffff", "key=ffff", "a<script>b"] {
+        let page = operator
+            .search(text)
+            .await
+            .expect(200, "Nothing was found")
+            .expect(200, text);
+        assert!(!page.html.contains("<script>"));
+    }
+
+    operator
+        .search("record=ffff")
+        .await
+        .expect(200, "No record matches");
+}
+
+/// A log line has `key=-` if its request had no key.
+async fn assert_a_text_that_names_no_record_is_refused(operator: &OnCall) {
+    for text in ["", "refused.missing-key rule=payments attempt=0 key=-"] {
+        operator
+            .search(text)
+            .await
+            .expect(422, "Nothing to search for");
     }
 }

@@ -36,6 +36,7 @@ fn complete(redis: &RedisServer, number: u64, response: Vec<u8>) -> String {
     key
 }
 
+/// The steps share one Redis and one console, and each sees what the earlier ones have left.
 #[tokio::test]
 async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
     for redis in RedisServer::of_each_format() {
@@ -48,94 +49,123 @@ async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
         ];
         let operator = OnCall::start(&url, &arguments).await;
 
-        // Besides the four states: a foreign value, a response that is cut off, and one too long to
-        // show.
-        let foreign = name(&claim_ref(9, 1));
-        redis.command(&["SET", &foreign, "theirs"]);
-        let (running, cut) = (redis.in_flight(1), complete(&redis, 6, vec![9]));
-        let long = complete(&redis, 5, compress(response("ü".repeat(70_000).as_bytes())));
-
-        let (unknown, forget) = (&["resolve", "release"][..], &["forget"][..]);
-        // Each record, a text of its page, what the next retry gets, and the page's buttons.
-        #[rustfmt::skip]
-        let rows = [
-            (&running, "The lease ends", "409 in-flight", &[][..]),
-            (&redis.abandoned(2), "ended without an outcome", "With retain, the default of detached", unknown),
-            (&redis.failed(3), "responded with an error", "424 failed", unknown),
-            (&redis.completed(4, b"paid"), "location: /payments/pay-1 paid", "status 201", forget),
-            (&long, "The body is longer", "status 200", forget),
-            (&cut, "can't be read", "503 store-unavailable", forget),
-            (&foreign, "nor a compact record", "503 store-unavailable", &[]),
-        ];
-
-        for (key, says, next_retry, actions) in rows {
-            let page = operator
-                .record(key)
-                .await
-                .expect(200, says)
-                .expect(200, key);
-            let outlook = page.part("next-retry");
-            assert!(
-                outlook.contains(next_retry) && outlook.contains("assumes the default"),
-                "{outlook}"
-            );
-            assert_eq!(page.actions(), actions, "{says}");
-        }
-
-        // A well-formed key without a record gets an explanation, and a malformed one doesn't.
-        operator
-            .record(&name(&claim_ref(10, 1)))
-            .await
-            .expect(404, "The next request with its key runs");
-        for digits in ["00", &"g".repeat(64), &"0".repeat(65), &"%2A".repeat(64)] {
-            operator
-                .get(&format!("/records/{digits}"))
-                .await
-                .expect(404, "no such page");
-        }
-
-        // Once the record names its rule, the page goes by that rule. The trace's link is escaped.
-        redis.set_fields(
-            &running,
-            &[
-                ("rule", "payments"),
-                ("trace", "4bf9/../?"),
-                ("request", "req-7"),
-            ],
-        );
-        let page = operator
-            .record(&running)
-            .await
-            .expect(200, "waits for the response for up to 10s");
-        assert!(
-            page.html
-                .contains("href=\"http://127.0.0.1/trace/4bf9%2F%2E%2E%2F%3F\""),
-            "{}",
-            page.html
-        );
-        assert!(
-            !page
-                .expect(200, "req-7")
-                .text()
-                .contains("assumes the default")
-        );
-
-        // Each page has the configuration as it is now.
-        std::fs::copy(
-            Config::payments(json!({"mode": "shadow"})).file(),
-            config.file(),
-        )
-        .unwrap();
-        operator.record(&running).await.expect(200, "not enforced");
-
-        // Without a readable configuration, a failed record can only be released.
-        config.put("filter.json", b"{");
-        let page = operator
-            .record(&redis.failed(11))
-            .await
-            .expect(200, "The configuration can't be read");
-        assert_eq!(page.actions(), ["release"]);
+        let running = assert_the_page_of_each_state(&redis, &operator).await;
+        assert_keys_without_a_record_get_404(&operator).await;
+        assert_the_page_uses_the_records_rule_and_trace(&redis, &operator, &running).await;
+        assert_a_changed_configuration_shows_at_once(&operator, &config, &running).await;
+        assert_a_broken_configuration_allows_only_release(&redis, &operator, &config).await;
     }
+}
+
+/// Checks the four states, another program's value, a response that is cut off, and one too long to
+/// show. Returns the key of the record that is in flight.
+async fn assert_the_page_of_each_state(redis: &RedisServer, operator: &OnCall) -> String {
+    let foreign = name(&claim_ref(9, 1));
+    redis.command(&["SET", &foreign, "theirs"]);
+    let running = redis.in_flight(1);
+    // One byte is too short to be a stored response.
+    let cut = complete(redis, 6, vec![9]);
+    let long = complete(redis, 5, compress(response("ü".repeat(70_000).as_bytes())));
+
+    let (unknown, forget) = (&["resolve", "release"][..], &["forget"][..]);
+    // Each record, a text of its page, what the next retry gets, and the page's buttons.
+    #[rustfmt::skip]
+    let rows = [
+        (&running, "The lease ends", "409 in-flight", &[][..]),
+        (&redis.abandoned(2), "ended without an outcome", "With retain, the default of detached", unknown),
+        (&redis.failed(3), "responded with an error", "424 failed", unknown),
+        (&redis.completed(4, b"paid"), "location: /payments/pay-1 paid", "status 201", forget),
+        (&long, "The body is longer", "status 200", forget),
+        (&cut, "can't be read", "503 store-unavailable", forget),
+        (&foreign, "nor a compact record", "503 store-unavailable", &[]),
+    ];
+
+    for (key, says, next_retry, actions) in rows {
+        let page = operator
+            .record(key)
+            .await
+            .expect(200, says)
+            .expect(200, key);
+        let outlook = page.part("next-retry");
+        assert!(
+            outlook.contains(next_retry) && outlook.contains("assumes the default"),
+            "{outlook}"
+        );
+        assert_eq!(page.actions(), actions, "{says}");
+    }
+    running
+}
+
+/// A key of 64 hexadecimal digits gets an explanation, and a malformed key gets none.
+async fn assert_keys_without_a_record_get_404(operator: &OnCall) {
+    operator
+        .record(&name(&claim_ref(10, 1)))
+        .await
+        .expect(404, "The next request with its key runs");
+    for digits in ["00", &"g".repeat(64), &"0".repeat(65), &"%2A".repeat(64)] {
+        operator
+            .get(&format!("/records/{digits}"))
+            .await
+            .expect(404, "no such page");
+    }
+}
+
+/// The rule "payments" has `in_flight: wait`. The trace ID is escaped in its link.
+async fn assert_the_page_uses_the_records_rule_and_trace(
+    redis: &RedisServer,
+    operator: &OnCall,
+    running: &str,
+) {
+    redis.set_fields(
+        running,
+        &[
+            ("rule", "payments"),
+            ("trace", "4bf9/../?"),
+            ("request", "req-7"),
+        ],
+    );
+    let page = operator
+        .record(running)
+        .await
+        .expect(200, "waits for the response for up to 10s");
+    assert!(
+        page.html
+            .contains("href=\"http://127.0.0.1/trace/4bf9%2F%2E%2E%2F%3F\""),
+        "{}",
+        page.html
+    );
+    assert!(
+        !page
+            .expect(200, "req-7")
+            .text()
+            .contains("assumes the default")
+    );
+}
+
+async fn assert_a_changed_configuration_shows_at_once(
+    operator: &OnCall,
+    config: &Config,
+    running: &str,
+) {
+    std::fs::copy(
+        Config::payments(json!({"mode": "shadow"})).file(),
+        config.file(),
+    )
+    .unwrap();
+    operator.record(running).await.expect(200, "not enforced");
+}
+
+async fn assert_a_broken_configuration_allows_only_release(
+    redis: &RedisServer,
+    operator: &OnCall,
+    config: &Config,
+) {
+    config.put("filter.json", b"{");
+    let page = operator
+        .record(&redis.failed(11))
+        .await
+        .expect(200, "The configuration can't be read");
+    assert_eq!(page.actions(), ["release"]);
 }
 
 #[tokio::test]
@@ -210,13 +240,17 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             );
             OnCall::of(command).await
         };
-        let (keyless, other) = (
+        let (keyless, with_wrong_key) = (
             with_keys(&[]).await,
             with_keys(&[("KEY_a", "c"), ("KEY_b", "b")]).await,
         );
 
         // Without a configuration, without keys, or with a wrong key, the body stays hidden.
-        for operator in [&OnCall::start(&redis.url(), &[]).await, &keyless, &other] {
+        for operator in [
+            &OnCall::start(&redis.url(), &[]).await,
+            &keyless,
+            &with_wrong_key,
+        ] {
             let page = operator
                 .record(&sealed)
                 .await
@@ -224,18 +258,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             assert!(!page.html.contains(CARD));
         }
 
-        // Without the key, the console can't store a response, but can still release a record.
-        let failed = redis.failed(2);
-        let form = keyless.form(&failed, &RESOLVE).await;
-        keyless
-            .submit(&form.to("change"))
-            .await
-            .expect(409, "KEY_a has no key");
-        keyless
-            .change(&redis.failed(3), &RELEASE)
-            .await
-            .expect(200, "Released");
-
+        let failed = assert_no_key_allows_release_but_not_resolve(&redis, &keyless).await;
         // With the right keys, it shows the body, and encrypts the operator's response.
         let operator = with_keys(&[("KEY_a", "a"), ("KEY_b", "b")]).await;
         operator.record(&sealed).await.expect(200, CARD);
@@ -254,8 +277,26 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
             .await
             .expect(200, "Status 201, encrypted with the key 2026-12");
 
-        // `LIFE` is the hour with which the record began.
+        // The failed record expired after `LIFE`, an hour. Resolving gave it the longer `record_ttl`.
         let life = Duration::from_millis(redis.command(&["PTTL", &failed]).parse().unwrap());
         assert!(life > LIFE, "it has the rule's record_ttl: {life:?}");
     }
+}
+
+/// Returns the key of the record that could not be resolved, and so is still failed.
+async fn assert_no_key_allows_release_but_not_resolve(
+    redis: &RedisServer,
+    keyless: &OnCall,
+) -> String {
+    let failed = redis.failed(2);
+    let form = keyless.form(&failed, &RESOLVE).await;
+    keyless
+        .submit(&form.to("change"))
+        .await
+        .expect(409, "KEY_a has no key");
+    keyless
+        .change(&redis.failed(3), &RELEASE)
+        .await
+        .expect(200, "Released");
+    failed
 }

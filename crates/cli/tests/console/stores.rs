@@ -13,6 +13,13 @@ use testkit::{PATIENCE, Protocol, Redis, RedisServer, eventually, poll_until, se
 
 const DOWN: &str = "Redis is not available";
 
+/// Adds these rights to the Redis user "operator", and creates the user if necessary.
+fn grant(redis: &RedisServer, rights: &str) {
+    let mut command = vec!["ACL", "SETUSER", "operator"];
+    command.extend(rights.split(' '));
+    redis.command(&command);
+}
+
 #[tokio::test]
 async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
     let mut redis = Redis::start().await;
@@ -21,12 +28,8 @@ async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
     let release = operator.preview(&key, &RELEASE).await;
     assert_eq!(operator.overview().await.records("unknown"), [&*key]);
 
-    // Redis hangs.
     redis.pause();
-    let hasty = OnCall::start(&url, &["--timeout", "100ms"]).await;
-    for page in [hasty.overview().await, hasty.record(&key).await] {
-        page.expect(503, "no answer within 100ms");
-    }
+    assert_pages_time_out(&url, &key).await;
 
     // Redis is gone. No page may look like an empty store.
     redis.kill();
@@ -49,7 +52,8 @@ async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
     }
     assert!(operator.audited("done").is_empty());
 
-    // Redis returns empty, so the record is made again. The old form still works.
+    // Redis restarts without its data, so the test stores the record again. The lists show it
+    // again, and the form from before the outage still works.
     redis.restart().await;
     redis.blocking().failed(1);
     for (path, list) in [("/?", "unknown"), ("/search?q=0000&", "matches")] {
@@ -65,6 +69,13 @@ async fn a_redis_that_is_down_gives_a_page_that_says_so_until_it_is_back() {
     operator.submit(&release).await.expect(200, "Released");
 }
 
+async fn assert_pages_time_out(url: &str, key: &str) {
+    let hasty = OnCall::start(url, &["--timeout", "100ms"]).await;
+    for page in [hasty.overview().await, hasty.record(key).await] {
+        page.expect(503, "no answer within 100ms");
+    }
+}
+
 #[tokio::test]
 async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
     let redis = RedisServer::start();
@@ -73,7 +84,7 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
         OnCall::start(&redis.url(), &["--timeout", "60s"]).await,
     );
     let release = operator.submission(&operator.preview(&key, &RELEASE).await);
-    let waits = || {
+    let is_script_blocked = || {
         redis
             .command(&["INFO", "clients"])
             .contains("blocked_clients:1")
@@ -82,7 +93,7 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
     // Redis holds the release, and then cuts the connection: the audit line says "not confirmed".
     redis.command(&["CLIENT", "PAUSE", "60000", "WRITE"]);
     let (page, ()) = tokio::join!(operator.send(&release), async {
-        eventually("the script waits", async || waits()).await;
+        eventually("the script waits", async || is_script_blocked()).await;
         redis.command(&["CLIENT", "KILL", "TYPE", "normal"]);
     });
     page.expect(503, "the change may have been made")
@@ -92,7 +103,7 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
     // The console gets SIGTERM during a second release. It waits for Redis, and writes the line.
     let addr = operator.console.addr();
     let (page, ()) = tokio::join!(send_once(addr, Protocol::Http1, &release), async {
-        eventually("the script waits", async || waits()).await;
+        eventually("the script waits", async || is_script_blocked()).await;
         operator.console.process.terminate();
     });
     assert!(page.is_err(), "{page:?}");
@@ -108,18 +119,12 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
     assert_eq!(operator.audited("confirmed"), [false, true]);
 }
 
+/// The steps share one Redis, whose user gets more rights in each.
 #[tokio::test]
 async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
-        let grant = |rights: &str| {
-            redis.command(
-                &["ACL", "SETUSER", "operator"]
-                    .into_iter()
-                    .chain(rights.split(' '))
-                    .collect::<Vec<_>>(),
-            )
-        };
+
         let (failed, completed) = (redis.failed(1), redis.completed(2, b"paid"));
         let before = [&failed, &completed].map(|key| redis.record(key));
         let mut command = console(
@@ -129,56 +134,85 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
         command.env("REDIS_PASSWORD", "s3cret");
 
         let operator = OnCall::of(command).await;
-        // The user doesn't exist yet.
-        assert!(
-            !operator
-                .overview()
-                .await
-                .expect(503, "password is refused")
-                .html
-                .contains("s3cret")
-        );
 
-        // With the rights to read, all pages work.
-        grant("on >s3cret ~idem:* +hmget +hexists +pttl +time +scan +dbsize +getrange");
-        operator
-            .overview()
-            .await
-            .expect(200, "1 failed 0 abandoned 0 running 1 completed");
-        assert_eq!(operator.search("0000").await.records("matches").len(), 2);
-        operator.record(&completed).await.expect(200, "paid");
-
-        // The rights add up, and each set still lacks one that a change needs.
-        for rights in ["-eval", "+eval", "+exists +strlen"] {
-            grant(rights);
-            for (key, fields) in [
-                (&failed, &RESOLVE[..]),
-                (&failed, &RELEASE),
-                (&completed, &FORGET),
-            ] {
-                operator
-                    .change(key, fields)
-                    .await
-                    .expect(403, "Nothing was changed");
-            }
-        }
+        assert_an_unknown_user_is_refused(&operator).await;
+        assert_rights_to_read_show_all_pages(&redis, &operator, &completed).await;
+        assert_changes_are_denied(&redis, &operator, &failed, &completed).await;
         assert_eq!([&failed, &completed].map(|key| redis.record(key)), before);
         assert!(operator.audited("done").is_empty());
 
-        // The script stores the response, and is stopped before it sets the expiry.
-        grant("+hset +hdel +set");
-        let page = operator.change(&failed, &RESOLVE).await;
-        page.expect(503, "the change may have been made")
-            .expect(503, "Resolved by ann");
-
-        // With the last rights, a change is confirmed.
-        grant("+del +pexpire");
+        assert_a_half_made_change_is_reported(&redis, &operator, &failed).await;
+        // With all rights, a change is confirmed. The half-made one before it was not.
+        grant(&redis, "+del +pexpire");
         operator
             .change(&completed, &FORGET)
             .await
             .expect(200, "Removed");
         assert_eq!(operator.audited("confirmed"), [false, true]);
     }
+}
+
+async fn assert_an_unknown_user_is_refused(operator: &OnCall) {
+    // The user doesn't exist yet.
+    assert!(
+        !operator
+            .overview()
+            .await
+            .expect(503, "password is refused")
+            .html
+            .contains("s3cret")
+    );
+}
+
+async fn assert_rights_to_read_show_all_pages(
+    redis: &RedisServer,
+    operator: &OnCall,
+    completed: &str,
+) {
+    grant(
+        redis,
+        "on >s3cret ~idem:* +hmget +hexists +pttl +time +scan +dbsize +getrange",
+    );
+    operator
+        .overview()
+        .await
+        .expect(200, "1 failed 0 abandoned 0 running 1 completed");
+    assert_eq!(operator.search("0000").await.records("matches").len(), 2);
+    operator.record(completed).await.expect(200, "paid");
+}
+
+/// Each round adds rights, but the user still lacks one that a change needs.
+async fn assert_changes_are_denied(
+    redis: &RedisServer,
+    operator: &OnCall,
+    failed: &str,
+    completed: &str,
+) {
+    for rights in ["-eval", "+eval", "+exists +strlen"] {
+        grant(redis, rights);
+        for (key, fields) in [
+            (failed, &RESOLVE[..]),
+            (failed, &RELEASE),
+            (completed, &FORGET),
+        ] {
+            operator
+                .change(key, fields)
+                .await
+                .expect(403, "Nothing was changed");
+        }
+    }
+}
+
+/// With these rights the script stores the response, but may not set the expiry.
+async fn assert_a_half_made_change_is_reported(
+    redis: &RedisServer,
+    operator: &OnCall,
+    failed: &str,
+) {
+    grant(redis, "+hset +hdel +set");
+    let page = operator.change(failed, &RESOLVE).await;
+    page.expect(503, "the change may have been made")
+        .expect(503, "Resolved by ann");
 }
 
 #[tokio::test]
@@ -189,7 +223,7 @@ async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
     let mut keys: [Vec<String>; 3] = Default::default();
     for number in 0..30 {
         let slot = testkit::redis_cluster::slot_of(name(&claim_ref(number, 1)).as_bytes());
-        // The first two nodes end at these slots.
+        // Each node has a third of the 16384 slots: up to 5460, up to 10922, and the rest.
         let at = usize::from(slot > 5460) + usize::from(slot > 10922);
         nodes[at].format = FORMATS[keys[at].len() % 2];
         keys[at].push(nodes[at].failed(number));
@@ -229,11 +263,13 @@ async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
         .await
         .expect(200, "21 failed 0 abandoned 0 running 6 completed");
 
-    // A part is never shown as the whole.
+    // Without `--cluster`, a console would see only one node, so it refuses to show anything.
     let unaware = OnCall::start(&url, &[]).await;
     for page in [unaware.overview().await, unaware.record(&keys[1][0]).await] {
         page.expect(503, "use --cluster");
     }
+
+    // With one node down, each page that needs it fails. A record on another node still shows.
     nodes[2].kill();
     for page in [
         operator.overview().await,

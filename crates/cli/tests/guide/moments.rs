@@ -23,11 +23,15 @@ use super::shop::{SECRET, Shop, is_final};
 /// The instance that never crashes. Each crash has one of its own.
 const STEADY: usize = 0;
 
+/// An amount that the provider accepts.
+const AMOUNT: u32 = 100;
+
 // The statuses of the service's final answers.
 const PAID: u16 = 201;
 const DECLINED: u16 = 402;
 const CANCELLED: u16 = 410;
 
+/// The scenarios share one shop and run at the same time, each with an order of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn whenever_the_original_commits_or_crashes_the_client_is_told_what_the_provider_did() {
     // The steady instance, and the instances 1 to 3 for the three crashes.
@@ -66,7 +70,8 @@ async fn commits_during_the_question(shop: &Shop) {
     payment.settles_as(PAID).await;
 }
 
-/// Either may win, so only the truth of the answer is checked.
+/// The original and the question run at the same time. The payment may be paid or cancelled, so
+/// the test only checks that the answer agrees with the provider's charges.
 async fn races_with_the_question(shop: &Shop) {
     let payment = Stopped::at(shop, "races", BeforeRow).await;
     reached(&payment.question).await;
@@ -149,10 +154,10 @@ async fn is_declined(shop: &Shop) {
         .await;
 }
 
-/// The label has no quotes, so a row whose key has them would not be found.
+/// The question names the key without its quotes, so the service must store it without them too.
 async fn has_a_key_in_quotes(shop: &Shop) {
     let request = shop
-        .payment("quoted", 100, STEADY)
+        .payment("quoted", AMOUNT, STEADY)
         .await
         .without("idempotency-key")
         .key("\"quoted\"");
@@ -174,13 +179,17 @@ async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop)
         .as_secs();
     let good = |key| question(key, "payments", now, SECRET);
 
-    // No signature, another body's signature, another secret, too old, too new, and another rule.
+    // Each of these questions is refused, and leaves the key "open" usable.
     for (request, status) in [
+        // It has no signature.
         (good("open").without("webhook-signature"), 401),
+        // It has another body's signature.
         (good("other").body(good("open").body), 401),
         (question("open", "payments", now, b"another secret"), 401),
+        // It is ten minutes old, or ten minutes ahead.
         (question("open", "payments", now - 600, SECRET), 401),
         (question("open", "payments", now + 600, SECRET), 401),
+        // It is about another rule.
         (question("open", "refunds", now, SECRET), 404),
     ] {
         let answer = ask(request).await;
@@ -199,7 +208,7 @@ async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop)
 
     // So a payment with the key "open" still runs, and one with "closed" is cancelled.
     for (order, status) in [("open", PAID), ("closed", CANCELLED)] {
-        let answer = ask(shop.payment(order, 100, STEADY).await).await;
+        let answer = ask(shop.payment(order, AMOUNT, STEADY).await).await;
         assert_eq!(answer.status, status);
         shop.assert_true(order, &answer);
     }
@@ -238,7 +247,7 @@ impl<'a> Stopped<'a> {
         Self::with(
             shop,
             order,
-            shop.payment(order, 100, STEADY).await,
+            shop.payment(order, AMOUNT, STEADY).await,
             point,
             None,
         )
@@ -250,7 +259,7 @@ impl<'a> Stopped<'a> {
         Self::with(
             shop,
             order,
-            shop.payment(order, 100, instance).await,
+            shop.payment(order, AMOUNT, instance).await,
             point,
             Some(instance),
         )

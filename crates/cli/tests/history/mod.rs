@@ -42,8 +42,10 @@ fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
     pairs
 }
 
-/// Strikes the pairs of faults under load, and audits the history. `short` are the fixed pairs.
-async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
+/// Applies one pair of faults after the other under load, and audits the history. `way` says whether
+/// the proxies are instances of `run`, or Envoys with store services. Without `HISTORY_MINUTES`,
+/// only `fixed_pairs` run.
+async fn check<S: Store>(mut store: S, way: Way, fixed_pairs: &[[S::Fault; 2]]) {
     let origin = Origin::start().await;
     let mut proxies = Proxies::start(way, &origin, &store).await;
     let clients = Clients::new(&origin, proxies.addrs());
@@ -53,7 +55,7 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
     let pairs = if minutes.is_some() {
         all_pairs(S::FAULTS, seed)
     } else {
-        short.to_vec()
+        fixed_pairs.to_vec()
     };
 
     let began = Instant::now();
@@ -73,7 +75,8 @@ async fn check<S: Store>(mut store: S, way: Way, short: &[[S::Fault; 2]]) {
             let ended = Instant::now();
             let recovery = clients.wait_served().await;
 
-            // Otherwise the pairs add up to one outage, behind which the large responses pile up.
+            // The next pair begins only when all waiting clients have an answer. Otherwise the pairs
+            // would merge into one long outage.
             clients.wait_answered(ended).await;
             println!(
                 "{way:?}, seed {seed}, round {round}: {pair:?}; new keys ran after {recovery:.1?}, all were answered after {:.1?}",

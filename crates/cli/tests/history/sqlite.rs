@@ -21,7 +21,9 @@ pub enum Fault {
     KillInFlush,
     /// Another connection holds the database's lock.
     Locked,
+    /// The disk is full.
     Full,
+    /// A flush fails with an I/O error.
     FailedFlush,
     /// The file is renamed, and gets its name back at the end.
     Moved,
@@ -60,7 +62,7 @@ impl Store for Disk {
     }
 
     fn environment(&self) -> Vec<(&'static str, String)> {
-        // This is the method of `Disk` itself, and no recursion.
+        // `Disk` has a method of its own with this name, which Rust prefers to the trait's.
         Self::environment(self)
     }
 
@@ -76,9 +78,9 @@ impl Store for Disk {
                 Moved => std::fs::rename(self.file(), self.path("aside.db")).unwrap(),
                 Stall => self.stall(Knob::Flush),
                 // The one process can end only once.
-                KillInWrite | KillInFlush | Stop | Kill
-                    if std::mem::replace(&mut has_ended, true) => {}
+                KillInWrite | KillInFlush | Stop | Kill if has_ended => {}
                 KillInWrite | KillInFlush => {
+                    has_ended = true;
                     self.stall(if *fault == KillInWrite {
                         Knob::Write
                     } else {
@@ -87,8 +89,14 @@ impl Store for Disk {
                     self.wait_stalled().await;
                     proxies.kill(0, clients).await;
                 }
-                Stop => proxies.stop(0),
-                Kill => proxies.kill(0, clients).await,
+                Stop => {
+                    has_ended = true;
+                    proxies.stop(0);
+                }
+                Kill => {
+                    has_ended = true;
+                    proxies.kill(0, clients).await;
+                }
             }
         }
 

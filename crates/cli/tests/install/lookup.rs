@@ -42,14 +42,15 @@ fn with_func_e() -> Machine {
     machine
 }
 
-/// As `pipx` and `uv tool` install it: in the folder `tool`, with a link on `PATH`.
+/// Installs the command as `pipx` and `uv tool` do: in the folder `tool`, with a link on `PATH`.
 fn installed_as_a_tool(machine: &Machine) -> PathBuf {
     let (program, on_path) = (
         machine.path("tool/idempotency"),
         machine.path("bin/idempotency"),
     );
     fs::create_dir(machine.path("tool")).unwrap();
-    // A file that this process has written could still be open in a child of another test, and then can't be executed.
+    // `cp` makes the copy. If this process wrote it, a child of another test could inherit the open
+    // file, and Linux doesn't execute a file that is open for writing.
     run(Command::new("cp").arg(Cli::path()).arg(&program));
     link(&program, &on_path);
     on_path
@@ -93,7 +94,7 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
             .env("ENVOY_PATH", if nth == 0 { "../named/envoy" } else { "" });
 
         let output = command.output().unwrap();
-        // The marks of the earlier rounds stay.
+        // The `.started` files of the earlier rounds stay, so each round adds exactly one.
         let started = places
             .iter()
             .filter(|place| place.with_extension("started").exists());
@@ -114,10 +115,9 @@ async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_pat
     // Neither has the pinned version.
     let places = ["tool/envoy", "bin/envoy"].map(|place| envoy(machine.path(place), "1.39.3"));
     machine.run(&program, origin.addr()).output().unwrap();
-    assert_eq!(
-        places.map(|place| place.with_extension("started").exists()),
-        [false, true]
-    );
+    let [beside_started, on_path_started] =
+        places.map(|place| place.with_extension("started").exists());
+    assert_eq!([beside_started, on_path_started], [false, true]);
 }
 
 /// With `--link-mode=symlink`, uv installs a link into its cache, and `uv tool` a link to that link.
@@ -145,25 +145,23 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
     let (machine, origin) = (with_func_e(), Origin::start().await);
     let old = envoy(machine.path("bin/envoy"), "1.35.9");
 
-    // Runs the command, which must fail, and returns what it printed. The index's URL has a
-    // password and a token, which must not be in that.
-    let complaint = |variables: &[(&str, &str)]| {
-        let output = machine
-            .run(Cli::path(), origin.addr())
-            .envs(variables.iter().copied())
-            .output()
-            .unwrap();
-        assert_eq!(output.status.code(), Some(2), "{output:?}");
-        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(
-            !said.contains("secret") && !said.contains("token"),
-            "{said}"
-        );
-        said
-    };
+    let said = complaint(&machine, &origin, &[]);
+    assert_names_each_place_and_the_remedy(&said);
+    assert!(!old.with_extension("started").exists());
 
-    // Each place that it has tried is named with the reason.
-    let said = complaint(&[]);
+    // The download ignores this proxy, so the message stays the same.
+    assert_eq!(
+        complaint(&machine, &origin, &[("ALL_PROXY", "socks5://127.0.0.1:1")]),
+        said,
+        "the index is asked directly"
+    );
+
+    assert_a_wrong_variable_gets_its_own_message(&machine, &origin);
+}
+
+/// Each place that was tried is named with the reason why it has no usable Envoy. The last line
+/// says what to do.
+fn assert_names_each_place_and_the_remedy(said: &str) {
     for part in [
         "it is Envoy 1.35, older than 1.36",
         "func-e has no Envoy",
@@ -182,22 +180,36 @@ async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
         last.ends_with("install Envoy 1.36 or newer, and put it on PATH or in ENVOY_PATH"),
         "{said}"
     );
-    assert!(!old.with_extension("started").exists());
+}
 
-    // A proxy in the environment changes nothing.
-    assert_eq!(
-        complaint(&[("ALL_PROXY", "socks5://127.0.0.1:1")]),
-        said,
-        "the index is asked directly"
-    );
-
-    // A wrong variable gets a message of its own.
+fn assert_a_wrong_variable_gets_its_own_message(machine: &Machine, origin: &Origin) {
     assert!(
-        complaint(&[("PIP_INDEX_URL", "ann:secret@127.0.0.1")])
-            .contains("PIP_INDEX_URL is not an http")
+        complaint(
+            machine,
+            origin,
+            &[("PIP_INDEX_URL", "ann:secret@127.0.0.1")]
+        )
+        .contains("PIP_INDEX_URL is not an http")
     );
     assert!(
-        complaint(&[("ENVOY_PATH", ".")])
+        complaint(machine, origin, &[("ENVOY_PATH", ".")])
             .contains("ENVOY_PATH is ., which is not an executable file")
     );
+}
+
+/// Starts `run`, which must fail, and returns what it printed. That must have neither the password
+/// nor the token from the URL of the package index.
+fn complaint(machine: &Machine, origin: &Origin, variables: &[(&str, &str)]) -> String {
+    let output = machine
+        .run(Cli::path(), origin.addr())
+        .envs(variables.iter().copied())
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(
+        !said.contains("secret") && !said.contains("token"),
+        "{said}"
+    );
+    said
 }

@@ -1,4 +1,5 @@
-//! The backstop refuses what the filter protects, and nothing else. A working filter is the judge.
+//! The backstop refuses what the filter protects, and nothing else. The expected outcome of each
+//! request is what a proxy with a working filter does.
 //!
 //! `Release::install` renders the chart, whose example covers POST and PATCH under `/payments`,
 //! into a model of the mesh. `pod()` starts a real Envoy from that model, and `pod_without` one
@@ -28,7 +29,7 @@ rules:
 - { name: captures, match: { hosts: [ "*.shop.example" ], path: { regex: "/v[0-9]+/capture" } } }
 "#;
 
-/// Paths on both sides of each rule's edge.
+/// For each rule, paths that it just covers and paths that it just misses.
 #[rustfmt::skip]
 const PATHS: [&str; 21] = [
     "/payments", "/PAYMENTS/1", "/payments-old", "/payment", "/other?next=/payments",
@@ -52,8 +53,11 @@ const UNCLEAR_HOSTS: [&str; 2] = ["alice@payments.example.com", "other.example.c
 
 /// The status of a request, and how often it ran together with its retry.
 type Outcome = (u16, usize);
+/// The retry is a replay.
 const PROTECTED: Outcome = (200, 1);
+/// The request is not protected, so its retry runs too.
 const PASSED: Outcome = (200, 2);
+/// The backstop answers, and nothing runs.
 const REFUSED: Outcome = (503, 0);
 
 async fn send_twice(site: &Site, pod: &Proxy, request: &Request) -> Outcome {
@@ -138,6 +142,7 @@ async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
             let send = async |pod| {
                 let mut request = request.clone();
                 if has_key {
+                    // The rule "refunds" reads its key from `x-refund`.
                     request = request.key(unique_key()).header("x-refund", unique_key());
                 }
                 send_twice(&release.site, pod, &request).await
@@ -167,7 +172,7 @@ async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
             }
         }
     }
-    // The table must reach both branches often.
+    // The requests must include many of both kinds, or the comparison would show little.
     assert!(refused > 100 && passed > 100, "{refused} and {passed}");
 }
 
@@ -186,11 +191,11 @@ async fn it_follows_the_metadata_of_a_route() {
         let marks = resource("EnvoyFilter", "istio-system", "marks", spec);
         release.site.cluster.apply([marks]);
 
-        let (pruned, stale) = tokio::join!(
+        let (lacks_filter, stale) = tokio::join!(
             release.pod_without("WasmPlugin", "idempotency"),
             stale_pod(&release)
         );
-        for pod in [pruned, stale] {
+        for pod in [lacks_filter, stale] {
             let request = Request::post(path).authority(HOST);
             let outcome = send_twice(&release.site, &pod, &request).await;
             assert_eq!(outcome, wanted, "{metadata}");
@@ -198,6 +203,7 @@ async fn it_follows_the_metadata_of_a_route() {
     }
 }
 
+/// Sends a new payment and its retry, and then stops the pod.
 async fn pay(release: &Release, pod: Proxy) -> Outcome {
     send_twice(&release.site, &pod, &payment(&unique_key())).await
 }
@@ -257,10 +263,14 @@ async fn on_envoy_gateway_it_has_only_the_routes_of_the_filter() {
         let whole = release.pod().await;
         assert_eq!(pay(&release, whole).await, with_filter, "{routes}");
 
-        let pruned = release
+        let lacks_filter = release
             .pod_without("EnvoyExtensionPolicy", "idempotency")
             .await;
-        assert_eq!(pay(&release, pruned).await, without_filter, "{routes}");
+        assert_eq!(
+            pay(&release, lacks_filter).await,
+            without_filter,
+            "{routes}"
+        );
     }
 }
 
@@ -270,7 +280,7 @@ fn with_many_paths_it_stays_far_below_the_size_limit_of_a_resource() {
     let values = json!({"paths": paths, "filter": {"defaults": {"missing_key": "pass"}}});
 
     let size = render(Role::Gateway, &values).len();
-    // By default, etcd takes resources of up to 1.5 MB.
+    // By default, etcd takes resources of up to 1.5 MB. The whole chart stays near a quarter of that.
     assert!(size < 400_000, "{size} bytes");
 }
 
@@ -299,9 +309,10 @@ fn a_malformed_rule_is_left_to_validate() {
 fn only_a_release_that_enforces_has_one() {
     // Only the backstop has a statistic of this name.
     let has_backstop = |role, values: &Value| render(role, values).contains("unseen.backstop");
-    // Envoy would reject the listener for this regex.
+    // Envoy's regex engine, RE2, can't read this. A backstop with it would break the listener.
     let beyond_re2 = json!({"name": "word", "match": {"path": {"regex": r"/\<pay"}}});
 
+    // Each row has the values, and whether they give a backstop.
     for (mut values, is_wanted) in [
         (json!({}), true),
         (json!({"enabled": false}), false),

@@ -39,27 +39,13 @@ fn detached() -> Value {
 async fn replays_a_call(role: Role, more: Value) {
     let mut release = Release::install(role, values(role, &more)).await;
 
-    // The service's port speaks gRPC, and Envoy Gateway has a route to it.
-    let rules = json!([{"backendRefs": [{"name": "payments", "port": 8080}]}]);
-    release.site.cluster.apply([
-        resource(
-            "Service",
-            "default",
-            "payments",
-            json!({"ports": [{"name": "grpc", "port": 8080}]}),
-        ),
-        resource(
-            "GRPCRoute",
-            "default",
-            "payments",
-            json!({"parentRefs": [{"name": "eg"}], "hostnames": [HOST], "rules": rules}),
-        ),
-    ]);
+    add_a_grpc_port_and_route(&mut release);
     let pod = release.pod().await;
 
     let (key, request) = new_call("/payments.v1.Payments/Pay");
     let request = request.authority(HOST);
     let first = call(&pod, &request).await;
+    // The call ends with status 0, which is OK, and one message.
     assert_eq!(
         (first.grpc_status(), first.messages().len()),
         (Some(0), 1),
@@ -77,7 +63,7 @@ async fn replays_a_call(role: Role, more: Value) {
         Some(7)
     );
 
-    // 3 is INVALID_ARGUMENT.
+    // The same key with another message is refused. 3 is INVALID_ARGUMENT.
     let other = request.body(grpc::frame(grpc::field(1, "amount=2")));
     assert_eq!(
         call(&pod, &other).await.grpc_kind(),
@@ -85,6 +71,25 @@ async fn replays_a_call(role: Role, more: Value) {
     );
 
     assert_eq!(release.site.origin.executions_of(&key), 1);
+}
+
+/// The service's port speaks gRPC, and Envoy Gateway has a route to it.
+fn add_a_grpc_port_and_route(release: &mut Release) {
+    let rules = json!([{"backendRefs": [{"name": "payments", "port": 8080}]}]);
+    release.site.cluster.apply([
+        resource(
+            "Service",
+            "default",
+            "payments",
+            json!({"ports": [{"name": "grpc", "port": 8080}]}),
+        ),
+        resource(
+            "GRPCRoute",
+            "default",
+            "payments",
+            json!({"parentRefs": [{"name": "eg"}], "hostnames": [HOST], "rules": rules}),
+        ),
+    ]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,8 +121,10 @@ fn validate_finds_the_lua_filter_and_only_a_grpc_rule_gets_one() {
             "{role:?}"
         );
     }
+}
 
-    // Envoy Gateway may do without Lua, if the user accepts the warning.
+#[test]
+fn envoy_gateway_may_do_without_lua_if_the_warning_is_allowed() {
     let without = values(Role::EnvoyGateway, &json!({"envoyGateway": {"lua": false}}));
     assert!(!render(Role::EnvoyGateway, &without).contains("needs-body"));
     assert_valid(Role::EnvoyGateway, &without, &["--allow", "grpc-lua"]);
@@ -125,7 +132,8 @@ fn validate_finds_the_lua_filter_and_only_a_grpc_rule_gets_one() {
 
 #[test]
 fn values_that_would_break_calls_or_run_them_twice_are_refused() {
-    // `values` says that Istio's default retries are safe for calls. These rows take that back.
+    // Each row has a target, values, and the advice in the refusal. `values` sets `hasSafeRetries`,
+    // so the first two rows must turn it off.
     let unsafe_retries = json!({"istio": {"hasSafeRetries": false}});
     #[rustfmt::skip]
     let rows = [

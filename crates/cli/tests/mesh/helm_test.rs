@@ -20,15 +20,13 @@ use crate::release::Release;
 
 #[test]
 fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
-    // For Istio's gateway, sidecar and waypoint, and Envoy Gateway: whether the pod gets a sidecar,
-    // and its data plane mode.
-    let places = [
-        ("false", "none"),
-        ("true", "none"),
-        ("false", "ambient"),
-        ("false", "none"),
-    ];
-    for (target, (sidecar, mode)) in TARGETS.into_iter().zip(places) {
+    // Each target, whether the test pod gets a sidecar, and its data plane mode.
+    for (target, sidecar, mode) in [
+        ("istio-gateway", "false", "none"),
+        ("istio-sidecar", "true", "none"),
+        ("istio-waypoint", "false", "ambient"),
+        ("envoy-gateway", "false", "none"),
+    ] {
         let rendered = resources(target, r#"{"verify": {"secret": "request"}}"#);
         let pod = test_pod(&rendered);
         let (labels, annotations) = (&pod["metadata"]["labels"], &pod["metadata"]["annotations"]);
@@ -50,26 +48,31 @@ fn the_pod_calls_as_a_client_does_and_no_policy_or_plugin_selects_it() {
         );
         assert_eq!(pod["spec"]["restartPolicy"], "Never");
 
-        // Each selector of the release needs a label that the pod lacks.
-        let selector_paths = [
-            "/spec/selector/matchLabels",
-            "/spec/podSelector/matchLabels",
-            "/spec/workloadSelector/labels",
-            "/spec/ingress/0/from/0/podSelector/matchLabels",
-        ];
-        let selectors: Vec<_> = rendered
-            .iter()
-            .flat_map(|resource| selector_paths.map(|path| resource.pointer(path)))
-            .flatten()
-            .collect();
-        assert!(selectors.len() >= 4, "{target}: {selectors:?}");
-        for selector in selectors {
-            let mut wanted = selector.as_object().unwrap().iter();
-            assert!(
-                wanted.any(|(name, value)| labels[name] != *value),
-                "{target}: {selector}"
-            );
-        }
+        assert_no_selector_matches(target, &rendered, labels);
+    }
+}
+
+/// Each selector of the release needs a label that is not among these.
+fn assert_no_selector_matches(target: &str, rendered: &[Value], labels: &Value) {
+    let selector_paths = [
+        "/spec/selector/matchLabels",
+        "/spec/podSelector/matchLabels",
+        "/spec/workloadSelector/labels",
+        "/spec/ingress/0/from/0/podSelector/matchLabels",
+    ];
+    let selectors: Vec<_> = rendered
+        .iter()
+        .flat_map(|resource| selector_paths.map(|path| resource.pointer(path)))
+        .flatten()
+        .collect();
+    // The lower bound shows that the paths above do find the selectors.
+    assert!(selectors.len() >= 4, "{target}: {selectors:?}");
+    for selector in selectors {
+        let mut wanted = selector.as_object().unwrap().iter();
+        assert!(
+            wanted.any(|(name, value)| labels[name] != *value),
+            "{target}: {selector}"
+        );
     }
 }
 
@@ -81,7 +84,7 @@ fn without_a_request_or_without_the_filter_the_test_fails_with_advice() {
             json!({"enabled": false, "verify": {"secret": "request"}}),
             "nothing was tested: set enabled",
         ),
-        // The Secret is missing.
+        // The Secret is empty, so the error names its key `curl`, which has the request.
         (json!({"verify": {"secret": "request"}}), "curl"),
     ] {
         let ended = run(&values, &[]);
@@ -96,7 +99,8 @@ fn without_a_request_or_without_the_filter_the_test_fails_with_advice() {
 #[test]
 fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
     for target in TARGETS {
-        // As with `--reuse-values` from a release without `waitSeconds`.
+        // `waitSeconds` is absent, as after `--reuse-values` from an older release, so the wait has
+        // its default of 240 seconds.
         let values = json!({"verify": {"secret": "request", "waitSeconds": null, "podLabels": {"sidecar.istio.io/inject": "true"}}});
         let rendered = resources(target, &values.to_string());
         let [.., service, pod, verify] = test_hooks(&rendered)[..] else {
@@ -138,7 +142,7 @@ fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
 #[test]
 fn on_istio_it_first_pushes_the_settings_to_the_proxies_of_the_release() {
     for target in ["istio-gateway", "istio-sidecar", "istio-waypoint"] {
-        // Without a wait, the Service and the waiting pod are left out.
+        // With a wait there are all four hooks. Without one, only the push and the test pod remain.
         for (seconds, count) in [(240, 4), (0, 2)] {
             let values = json!({"verify": {"secret": "request", "waitSeconds": seconds}});
             let rendered = resources(target, &values.to_string());
@@ -146,6 +150,7 @@ fn on_istio_it_first_pushes_the_settings_to_the_proxies_of_the_release() {
             assert_eq!(hooks.len(), count, "{target}");
 
             let push = hooks[0];
+            // Helm looks for a pod with each hook's name, so the push shares that of the next hook.
             assert_eq!(push["metadata"]["name"], hooks[1]["metadata"]["name"]);
 
             // The push is the release's EnvoyFilter without patches: it selects the same proxies,
@@ -272,32 +277,13 @@ pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) 
     ];
     let values = json!({"verify": {"secret": "request", "args": arguments}});
 
-    // Runs the test pod's container against this address. Returns its exit code, how many
-    // executions repeated an operation, and its report.
-    let test = async |addr: SocketAddr, path: &str| {
-        let curl = format!(
-            "curl http://{addr}{path} -H 'host: {HOST}' -H 'x-account-id: alice' --json '{{\"amount\":1}}'\n"
-        );
-        let values = values.clone();
-        let container = move || run(&values, &[("curl", &curl), ("bob", "x-account-id: bob\n")]);
-        let ended = tokio::task::spawn_blocking(container).await.unwrap();
-        let report: Value =
-            serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
-        let mut executions = site.origin.requests();
-        executions.retain(|seen| seen.complete && seen.path.starts_with(path));
-        let operations: BTreeSet<_> = executions
-            .iter()
-            .map(|seen| (seen.key(), seen.header("x-account-id")))
-            .collect();
-        (
-            ended.status.code(),
-            executions.len() - operations.len(),
-            report,
-        )
-    };
-
-    let (code, repeated, report) = test(pods[0].addr(), "/payments/protected").await;
-    assert_eq!((code, repeated), (Some(0), 0), "{report:#}");
+    let protected = test_against(site, &values, pods[0].addr(), "/payments/protected").await;
+    let report = &protected.report;
+    assert_eq!(
+        (protected.exit_code, protected.repeats),
+        (Some(0), 0),
+        "{report:#}"
+    );
     for name in ["retry", "other-body", "other-caller", "second-proxy"] {
         let check = report["checks"]
             .as_array()
@@ -307,8 +293,45 @@ pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) 
         assert_eq!(check.unwrap()["verdict"], "pass", "{name}: {report:#}");
     }
 
-    let (code, repeated, report) = test(site.origin.addr(), "/payments/bypassed").await;
-    assert_eq!((code, repeated), (Some(1), 1), "{report:#}");
+    // Without the filter, the service runs the retry a second time, and the test fails.
+    let bypassed = test_against(site, &values, site.origin.addr(), "/payments/bypassed").await;
+    assert_eq!(
+        (bypassed.exit_code, bypassed.repeats),
+        (Some(1), 1),
+        "{:#}",
+        bypassed.report
+    );
+}
+
+/// How a run of the test pod's container has ended.
+struct Tested {
+    exit_code: Option<i32>,
+    /// How many executions had the key and the caller of an earlier one.
+    repeats: usize,
+    report: Value,
+}
+
+/// Runs the test pod's container with a payment to this address and path.
+async fn test_against(site: &Site, values: &Value, addr: SocketAddr, path: &str) -> Tested {
+    let curl = format!(
+        "curl http://{addr}{path} -H 'host: {HOST}' -H 'x-account-id: alice' --json '{{\"amount\":1}}'\n"
+    );
+    let values = values.clone();
+    let container = move || run(&values, &[("curl", &curl), ("bob", "x-account-id: bob\n")]);
+    let ended = tokio::task::spawn_blocking(container).await.unwrap();
+    let report: Value =
+        serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
+    let mut executions = site.origin.requests();
+    executions.retain(|seen| seen.complete && seen.path.starts_with(path));
+    let operations: BTreeSet<_> = executions
+        .iter()
+        .map(|seen| (seen.key(), seen.header("x-account-id")))
+        .collect();
+    Tested {
+        exit_code: ended.status.code(),
+        repeats: executions.len() - operations.len(),
+        report,
+    }
 }
 
 /// The resources of `helm test`, in the order in which Helm creates them.

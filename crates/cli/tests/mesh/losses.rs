@@ -1,7 +1,6 @@
 //! No payment runs twice while one of the chart's resources for Istio's proxies is missing.
 //!
-//! `pod_without` starts a real Envoy from the rendered chart without one resource. Each outcome is
-//! the status of the first response, and how often the service ran for the request and its retry.
+//! `pod_without` starts a real Envoy from the rendered chart without one resource.
 //! The service always answers 500, and the route would try each request three times.
 
 use serde_json::{Value, json};
@@ -14,6 +13,14 @@ use crate::release::{Release, route_patch};
 
 /// The route's first attempt and its two retries.
 const ALL_ATTEMPTS: usize = 3;
+
+#[derive(Debug, PartialEq)]
+struct Outcome {
+    /// The status of the first response.
+    status: u16,
+    /// How often the service ran for the request and its retry together.
+    executions: usize,
+}
 
 /// A release with `detached`, in front of a service that fails, on a route that retries that.
 async fn retrying(role: Role, mut values: Value) -> Release {
@@ -41,28 +48,56 @@ async fn retrying(role: Role, mut values: Value) -> Release {
     release
 }
 
-/// A callout can't carry a header that isn't UTF-8, so this payment runs inline despite `detached`.
+/// The filter can't detach a request with a header that isn't UTF-8, so this payment runs inline.
 fn inline_payment(key: &str) -> Request {
     payment(key).header("x-note", b"caf\xe9")
 }
 
 async fn no_loss_repeats_a_payment(role: Role) {
     let release = retrying(role, json!({})).await;
-    // A waypoint has the store's cluster only from the first EnvoyFilter.
+    // The EnvoyFilter `idempotency` gives a waypoint the store's cluster, so without it the store is
+    // unavailable. The other proxies still run the payment once, and pass on the service's 500.
     let without_patches = if role == Role::Waypoint {
-        (503, 0)
+        Outcome {
+            status: 503,
+            executions: 0,
+        }
     } else {
-        (500, 1)
+        Outcome {
+            status: 500,
+            executions: 1,
+        }
     };
 
     for (kind, name, wanted) in [
         // Without the filter, the backstop refuses the payment.
-        ("WasmPlugin", "idempotency", (503, 0)),
+        (
+            "WasmPlugin",
+            "idempotency",
+            Outcome {
+                status: 503,
+                executions: 0,
+            },
+        ),
         // Without the body reader, the filter refuses it as misconfigured.
-        ("WasmPlugin", "idempotency-body-reader", (500, 0)),
+        (
+            "WasmPlugin",
+            "idempotency-body-reader",
+            Outcome {
+                status: 500,
+                executions: 0,
+            },
+        ),
         ("EnvoyFilter", "idempotency", without_patches),
         // Without the backstop, the filter works as usual, and the 500 is the service's.
-        ("EnvoyFilter", "idempotency-backstop", (500, 1)),
+        (
+            "EnvoyFilter",
+            "idempotency-backstop",
+            Outcome {
+                status: 500,
+                executions: 1,
+            },
+        ),
     ] {
         let pod = release.pod_without(kind, name).await;
         let origin = &release.site.origin;
@@ -82,7 +117,10 @@ async fn no_loss_repeats_a_payment(role: Role) {
             let first = ask(&pod, Protocol::Http1, &request(&key)).await;
             ask_until_decided(&pod, Protocol::Http1, &request(&key)).await;
 
-            let outcome = (first.status, origin.executions_of(&key));
+            let outcome = Outcome {
+                status: first.status,
+                executions: origin.executions_of(&key),
+            };
             assert_eq!(outcome, wanted, "without {kind} {name}: {first:?}");
         }
     }

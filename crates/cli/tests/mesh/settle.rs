@@ -26,7 +26,7 @@ use crate::targets::assert_valid;
 
 const SETTLE: &str = "idempotency-settle";
 const STORE: &str = "idempotency-store";
-/// It has the secret with which the questions are signed.
+/// The environment variable that has the secret with which the questions are signed.
 const VARIABLE: &str = "IDEMPOTENCY_SETTLE_SECRET";
 /// The pod's annotation with the filter's configuration.
 const CONFIGURATION: &str = "envoy-idempotency/records";
@@ -65,12 +65,41 @@ async fn a_blocked_payment_gets_the_answer_of_the_service_and_runs_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_install_refuses_exactly_the_rules_whose_answers_settle_would_not_store() {
+    let rows = rules_and_advice();
+
+    // The chart is rendered with one row at a time.
+    let mut rules = vec![];
+    for (number, (settings, advice)) in rows.iter().enumerate() {
+        let mut rule =
+            json!({"name": "refunds", "match": {"path": {"exact": format!("/{number}")}}});
+        deep_merge(&mut rule, settings);
+        let with_rule = values(&json!({"filter": {"rules": [rule]}}));
+        let rendered = render("envoy-gateway", &with_rule.to_string());
+        match advice {
+            Some(advice) => assert_refused(rendered, advice),
+            None => assert!(rendered.is_ok(), "{settings}: {rendered:?}"),
+        }
+
+        rule["name"] = json!(format!("row-{number}"));
+        rules.push(rule);
+    }
+
+    // One run of `settle` gets all rows as rules, and must warn of those that the chart refused.
+    let warnings = warnings_at_start(&rules).await;
+
+    for (number, (settings, advice)) in rows.iter().enumerate() {
+        let is_named = warnings.contains(&format!("rule \"row-{number}\": its"));
+        assert_eq!(is_named, advice.is_some(), "{settings}: {warnings}");
+    }
+}
+
+/// The settings of each rule, and the advice with which the chart refuses it, if it does.
+fn rules_and_advice() -> Vec<(Value, Option<&'static str>)> {
     let header = |name: &str| json!({"header": name});
     let order = json!({"name": "order", "from": {"body": "/order_id"}});
     let credential = Some("its caller is a credential");
     #[rustfmt::skip]
     let rows = [
-        // The settings of a rule, and the advice with which the chart refuses it, if it does.
         (json!({}), None),
         (json!({"labels": [order, "caller", "key"]}), None),
         (json!({"labels": []}), Some("add key and caller to the `labels` of the rule refunds")),
@@ -87,30 +116,7 @@ async fn the_install_refuses_exactly_the_rules_whose_answers_settle_would_not_st
         (json!({"scope": [header("Proxy-Authorization")]}), credential),
         (json!({"scope": [{"property": ["request", "headers", "Cookie"]}]}), credential),
     ];
-
-    // The chart judges each row alone. Then one run of `settle` judges all, each as a rule of its
-    // own, and must warn of the same rows.
-    let mut rules = vec![];
-    for (number, (settings, advice)) in rows.iter().enumerate() {
-        let mut rule =
-            json!({"name": "refunds", "match": {"path": {"exact": format!("/{number}")}}});
-        deep_merge(&mut rule, settings);
-        let with_rule = values(&json!({"filter": {"rules": [rule]}}));
-        let rendered = render("envoy-gateway", &with_rule.to_string());
-        match advice {
-            Some(advice) => assert_refused(rendered, advice),
-            None => assert!(rendered.is_ok(), "{settings}: {rendered:?}"),
-        }
-
-        rule["name"] = json!(format!("row-{number}"));
-        rules.push(rule);
-    }
-    let warnings = warnings_at_start(&rules).await;
-
-    for (number, (settings, advice)) in rows.iter().enumerate() {
-        let is_named = warnings.contains(&format!("rule \"row-{number}\": its"));
-        assert_eq!(is_named, advice.is_some(), "{settings}: {warnings}");
-    }
+    rows.into()
 }
 
 #[test]
@@ -178,13 +184,16 @@ fn it_adds_only_resources_of_its_own_and_none_without_the_filter() {
         let names = rendered.iter().map(|one| one["metadata"]["name"].clone());
         names.collect()
     };
-    let off = json!({"settle": {"url": "", "secret": ""}});
+    let without_settle = json!({"settle": {"url": "", "secret": ""}});
 
     for target in TARGETS {
         let mut with = resources(target, &values(&json!({})).to_string());
         assert!(names(&with).contains(&json!(SETTLE)), "{target}");
         with.retain(|resource| resource["metadata"]["name"] != SETTLE);
-        assert_eq!(with, resources(target, &values(&off).to_string()));
+        assert_eq!(
+            with,
+            resources(target, &values(&without_settle).to_string())
+        );
 
         let disabled = resources(target, &with_settle(r#"{"enabled": false}"#));
         assert!(!names(&disabled).contains(&json!(SETTLE)), "{target}");
@@ -246,7 +255,7 @@ fn values(change: &Value) -> Value {
     values
 }
 
-/// The same for values as text.
+/// Like [`values`], but takes and returns JSON as text.
 pub fn with_settle(change: &str) -> String {
     values(&serde_json::from_str(change).unwrap()).to_string()
 }
@@ -278,7 +287,8 @@ async fn warnings_at_start(rules: &[Value]) -> String {
     let rendered = resources("envoy-gateway", &values(&here).to_string());
     let mut pod = pod_of(&rendered, SETTLE).clone();
 
-    // The warnings come in the order of the rules, so that of this one ends them.
+    // The warnings come in the order of the rules. This last rule always gets one, which shows that
+    // all others have been printed.
     let last = json!({"name": "last", "match": {"path": {"exact": "/last"}}, "labels": []});
     let annotation = &mut pod["metadata"]["annotations"][CONFIGURATION];
     let mut configuration: Value = serde_json::from_str(annotation.as_str().unwrap()).unwrap();

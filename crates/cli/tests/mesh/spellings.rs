@@ -2,7 +2,6 @@
 //! kubectl makes of it.
 //!
 //! The cases are YAML's odd corners, such as merge keys (`<<`), repeated keys, tags and numbers.
-//! Each is a text, a part of a finding, and whether that finding is expected.
 
 use std::process::Command;
 
@@ -14,6 +13,14 @@ use crate::dry_run::helm::{output, tool};
 /// This setting gets the finding `fail-open`, and `RELOAD` doesn't.
 const OPEN: &str = "failStrategy: FAIL_OPEN";
 const RELOAD: &str = "failStrategy: FAIL_RELOAD";
+
+struct Case {
+    yaml: String,
+    /// A part of the code or the message of a finding.
+    finding: &'static str,
+    /// Whether `validate` must report that finding.
+    is_expected: bool,
+}
 
 /// A `WasmPlugin` with further members of its `spec` and of its one rule.
 fn plugin(spec: &str, rule: &str) -> String {
@@ -49,7 +56,25 @@ fn findings(resource: &str) -> Vec<String> {
 
 #[test]
 fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
+    let cases = cases();
+    let sent = as_kubectl_sends(&cases);
+    assert_eq!(sent.len(), cases.len());
+
+    for (case, sent) in cases.iter().zip(sent) {
+        let yaml = &case.yaml;
+        let found = findings(yaml);
+        assert_eq!(found, findings(&sent.to_string()), "{yaml}");
+        assert_eq!(
+            found.iter().any(|line| line.contains(case.finding)),
+            case.is_expected,
+            "{yaml}: {found:?}"
+        );
+    }
+}
+
+fn cases() -> Vec<Case> {
     let mut cases = Vec::new();
+
     // Each spelling, and whether it ends up as FAIL_OPEN.
     for (spec, is_open) in [
         (format!("<<: {{ {OPEN} }}"), true),
@@ -67,18 +92,27 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
         ("failStrategy: !!binary RkFJTF9PUEVO".to_owned(), true),
         ("failStrategy: fail_open".to_owned(), true),
     ] {
-        cases.push((plugin(&spec, ""), "fail-open", is_open));
+        cases.push(Case {
+            yaml: plugin(&spec, ""),
+            finding: "fail-open",
+            is_expected: is_open,
+        });
     }
 
     // In a rule, a merge key is no unknown field, but `off` is one.
-    cases.push((
-        plugin(RELOAD, "<<: { record_ttl: 24h }"),
-        "unknown field",
-        false,
-    ));
-    cases.push((plugin(RELOAD, "off: true"), "unknown field", true));
+    cases.push(Case {
+        yaml: plugin(RELOAD, "<<: { record_ttl: 24h }"),
+        finding: "unknown field",
+        is_expected: false,
+    });
+    cases.push(Case {
+        yaml: plugin(RELOAD, "off: true"),
+        finding: "unknown field",
+        is_expected: true,
+    });
 
-    // The loader's message shows the value that it got.
+    // None of these is a valid `mode`. The finding quotes the value after "got ", and so shows how
+    // the number or the tag was read.
     for value in [
         "0X1f",
         "-0x1F",
@@ -93,12 +127,20 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
         "!a 5",
         "!!int '5'",
     ] {
-        cases.push((plugin(RELOAD, &format!("mode: {value}")), "got ", true));
+        cases.push(Case {
+            yaml: plugin(RELOAD, &format!("mode: {value}")),
+            finding: "got ",
+            is_expected: true,
+        });
     }
+    cases
+}
 
+/// The JSON that kubectl makes of each case.
+fn as_kubectl_sends(cases: &[Case]) -> Vec<Value> {
     let stream = cases
         .iter()
-        .map(|(text, ..)| text.as_str())
+        .map(|case| case.yaml.as_str())
         .collect::<Vec<_>>()
         .join("---\n");
     // With `--local`, kubectl only adds a label and prints the JSON, without a cluster.
@@ -107,19 +149,8 @@ fn every_spelling_gets_the_findings_of_what_kubectl_sends() {
         .env("KUBECONFIG", "/dev/null")
         .args(["label", "--local", "-f", "-", "a=b", "-o", "json"]);
     let sent = output(&mut kubectl, &stream).unwrap();
-    let sent: Vec<Value> = serde_json::Deserializer::from_str(&sent)
+    serde_json::Deserializer::from_str(&sent)
         .into_iter()
         .map(Result::unwrap)
-        .collect();
-    assert_eq!(sent.len(), cases.len());
-
-    for ((text, finding, is_expected), sent) in cases.iter().zip(sent) {
-        let found = findings(text);
-        assert_eq!(found, findings(&sent.to_string()), "{text}");
-        assert_eq!(
-            found.iter().any(|it| it.contains(finding)),
-            *is_expected,
-            "{text}: {found:?}"
-        );
-    }
+        .collect()
 }

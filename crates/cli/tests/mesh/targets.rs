@@ -29,7 +29,8 @@ async fn keeps_the_guarantee(role: Role) {
         helm_test::assert_passes_only_with_the_filter(site, [&first, &second]).await;
     }
 
-    // The client gives up, and Envoy cancels the request: nobody knows its outcome.
+    // A client leaves while its payment runs, and Envoy cancels the request. The outcome is unknown,
+    // so the retry gets 424, and the service has run once.
     let (key, request) = site.running(&first).await.leave();
     let (retry, _) = ask_until_decided(&second, Protocol::Http1, &request).await;
     assert_eq!(
@@ -150,7 +151,12 @@ fn validate_has_no_finding_in_any_target() {
     ] {
         assert_valid(role, &json!({}), &[]);
     }
-    // The routes that a direct execution skips are not in the chart, and `validate` says so.
+}
+
+/// `detachedDirect` bypasses the gateway's routes. They are not in the chart, so `validate` warns
+/// that it can't check them.
+#[test]
+fn validate_accepts_detached_direct_if_its_unchecked_routes_are_allowed() {
     assert_valid(
         Role::Gateway,
         &json!({"detachedDirect": [SERVICE]}),

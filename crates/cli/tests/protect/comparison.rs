@@ -34,7 +34,7 @@ fn a_change_that_would_charge_again_writes_neither_file_until_it_is_allowed() {
         "scope: [{ authorization: true }]",
     );
 
-    // A refusal leaves nothing behind that would let the second run pass.
+    // The second run is refused too: the first has not recorded the change as known.
     for _ in 0..2 {
         without_writing(&folder, || folder.protect_offline())
             .expect(exit::FINDINGS, "[changed-scope]");
@@ -186,22 +186,23 @@ fn a_file_of_envoy_snippet_gets_only_a_heading_and_notes() {
     let report = folder.run("protect --offline --json").expect(0, "").json();
 
     assert_eq!(report["findings"], serde_json::json!([]));
-    // The heading is a comment, and the notes are the metadata of the last cluster.
+    // The heading is a comment, so the parsed output doesn't have it.
     let mut of_protect = folder.output();
-    let clusters = of_protect["static_resources"]["clusters"]
-        .as_array_mut()
-        .unwrap();
-    clusters
-        .last_mut()
-        .unwrap()
-        .as_object_mut()
-        .unwrap()
-        .remove("metadata");
+    remove_notes(&mut of_protect);
     assert_eq!(of_protect, of_script);
 
-    // The script works on with the section in its file.
+    // The script still gives its old output, although the settings now have the section `envoy`.
     folder
         .run(script)
         .expect(0, "the field `envoy` is left out");
     assert_eq!(folder.output(), of_script);
+}
+
+/// `protect` keeps notes for its next comparison in the metadata of the last cluster.
+fn remove_notes(output: &mut serde_json::Value) {
+    let clusters = output["static_resources"]["clusters"]
+        .as_array_mut()
+        .unwrap();
+    let last = clusters.last_mut().unwrap().as_object_mut().unwrap();
+    last.remove("metadata");
 }

@@ -45,21 +45,30 @@ fn a_backstop_that_would_not_apply_is_refused_and_the_notes_name_its_gaps() {
 }
 
 fn the_notes_name_the_gaps(server: &ApiServer) {
-    // `--reuse-values` lacks the value.
+    the_notes_warn_of_no_backstop(server);
+    the_notes_name_a_listener_that_is_left_out(server);
+    a_complete_backstop_gets_no_advice(server);
+}
+
+/// The list is empty, or absent as after an upgrade with `--reuse-values`.
+fn the_notes_warn_of_no_backstop(server: &ApiServer) {
     for values in [&values(&[]), r#"{"envoyGateway": {"backstop": null}}"#] {
         let notes = server.install(TARGET, values).unwrap();
         assert!(notes.contains("WARNING: there is no backstop"), "{notes}");
     }
+}
 
-    // The notes name the listener that is left out.
+fn the_notes_name_a_listener_that_is_left_out(server: &ApiServer) {
     let notes = server.install(TARGET, &values(&[HTTP])).unwrap();
     assert!(
         notes.contains("add to `envoyGateway.backstop`:\n- default/eg/https\n"),
         "{notes}"
     );
     assert!(!notes.contains("WARNING"), "{notes}");
+}
 
-    // The cluster now has the release's own patches.
+/// The earlier steps have installed the release's own patches, which must cause no warning either.
+fn a_complete_backstop_gets_no_advice(server: &ApiServer) {
     let complete = values(&[HTTP, "tcp-443"]);
     let notes = server.install(TARGET, &complete).unwrap();
     for needless in ["WARNING", "envoyGateway.backstop", "patch gateway", "0.5.0"] {
@@ -99,15 +108,21 @@ fn the_notes_name_a_listener_for_quic(server: &ApiServer) {
 }
 
 fn the_controller_decides_on_patches_and_names(server: &ApiServer) {
-    // The backstop is a patch, so it needs a controller that allows patches.
+    the_controller_must_allow_patches(server);
+    the_controllers_flags_decide_the_listeners_name(server);
+}
+
+/// The backstop is an `EnvoyPatchPolicy`. A release without a backstop needs no such permission.
+fn the_controller_must_allow_patches(server: &ApiServer) {
     configure_controller(server, &json!({"extensionApis": null}));
     assert_refused(
         server.render(TARGET, &values(&[HTTP])),
         "enableEnvoyPatchPolicy=true",
     );
     server.render(TARGET, &values(&[])).unwrap();
+}
 
-    // The controller's flags decide which name of the listener is right.
+fn the_controllers_flags_decide_the_listeners_name(server: &ApiServer) {
     for (flags, right, wrong) in [
         (json!(null), HTTP, "tcp-80"),
         (json!({"disabled": ["XDSNameSchemeV2"]}), HTTP, "tcp-80"),

@@ -17,17 +17,16 @@ use crate::settle::with_settle;
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
 pub fn istio(server: &ApiServer) {
-    let waypoint = json!({"gateway.networking.k8s.io/gateway-name": "waypoint"});
-    let service = |labels: Value| {
-        resource(
-            "v1",
-            "Service",
-            "payments",
-            labels,
-            json!({"ports": [{"port": 80}]}),
-        )
-    };
+    create_istios_pods_and_services(server);
+    values_that_do_not_fit_the_cluster_are_refused(server);
+    a_waypoint_for_workloads_is_refused(server);
+    each_example_installs_with_a_waypoint_for_all_traffic(server);
+    the_notes_warn_of_no_token_and_a_short_drain(server);
+    a_selector_of_the_root_namespace_reaches_all_others(server);
+}
 
+fn create_istios_pods_and_services(server: &ApiServer) {
+    let waypoint = json!({"gateway.networking.k8s.io/gateway-name": "waypoint"});
     // The cluster has what the examples need, except that the Service doesn't use the waypoint.
     server.apply(&[
         pod(
@@ -54,7 +53,9 @@ pub fn istio(server: &ApiServer) {
         ),
         secret("default", "redis", "password"),
     ]);
+}
 
+fn values_that_do_not_fit_the_cluster_are_refused(server: &ApiServer) {
     #[rustfmt::skip]
     let rows = [
         // Each target, values that don't fit this cluster, and the advice.
@@ -76,21 +77,10 @@ pub fn istio(server: &ApiServer) {
     for (target, values, advice) in rows {
         assert_refused(server.render(target, values), advice);
     }
+}
 
-    let waypoint_for = |traffic: &str| {
-        let listener = json!({"name": "mesh", "port": 15008, "protocol": "HBONE"});
-        let spec = json!({"gatewayClassName": "istio-waypoint", "listeners": [listener]});
-        let labels = json!({"istio.io/waypoint-for": traffic});
-        resource(
-            &format!("{GATEWAY_API}/v1"),
-            "Gateway",
-            "waypoint",
-            labels,
-            spec,
-        )
-    };
-
-    // The Service now uses the waypoint, but that takes only traffic to workloads.
+/// The Service now uses the waypoint, but that takes only traffic to workloads.
+fn a_waypoint_for_workloads_is_refused(server: &ApiServer) {
     server.apply(&[
         service(json!({"istio.io/use-waypoint": "waypoint"})),
         waypoint_for("workload"),
@@ -99,16 +89,19 @@ pub fn istio(server: &ApiServer) {
         server.render("istio-waypoint", "{}"),
         "takes no requests to Services",
     );
+}
 
-    // With that mended, each example installs. `the_install_refuses` runs the cases of
-    // detached.txt.
+/// `the_install_refuses` then runs the cases of detached.txt.
+fn each_example_installs_with_a_waypoint_for_all_traffic(server: &ApiServer) {
     server.apply(&[waypoint_for("all")]);
     for target in ["istio-gateway", "istio-sidecar", "istio-waypoint"] {
         server.render(target, "{}").unwrap();
         the_install_refuses(server, target);
     }
+}
 
-    // The notes warn of the example's weak points. Five seconds is Istio's default.
+/// The notes are what Helm prints after an install. Five seconds is Istio's default drain time.
+fn the_notes_warn_of_no_token_and_a_short_drain(server: &ApiServer) {
     let notes = server.install("istio-waypoint", "{}").unwrap();
     assert!(
         notes.contains("The store asks for no token") && !notes.contains("not compared"),
@@ -118,8 +111,6 @@ pub fn istio(server: &ApiServer) {
         notes.contains("the pod waypoint drains for only 5 seconds"),
         "{notes}"
     );
-
-    a_selector_of_the_root_namespace_reaches_all_others(server);
 }
 
 /// Istio applies a resource of `istio-system` to the matching pods of all namespaces.
@@ -145,34 +136,21 @@ fn a_selector_of_the_root_namespace_reaches_all_others(server: &ApiServer) {
 
 /// Follows a user who mends one refusal after the other.
 pub fn envoy_gateway(server: &ApiServer) {
-    let refuses = |values: &str, advice: &str| {
-        assert_refused(server.render("envoy-gateway", &with_routes(values)), advice);
-    };
-    let api = format!("{GATEWAY_API}/v1");
-    let route = |name: &str, gateway: &str| {
-        let parent = json!({"kind": "Gateway", "name": gateway});
-        resource(
-            &api,
-            "HTTPRoute",
-            name,
-            json!({"route": name}),
-            json!({"parentRefs": [parent]}),
-        )
-    };
-    let gateway = |proxy: Option<&str>| {
-        let listener = json!({"name": "http", "port": 80, "protocol": "HTTP"});
-        let mut spec = json!({"gatewayClassName": "eg", "listeners": [listener]});
-        if let Some(name) = proxy {
-            let reference =
-                json!({"group": "gateway.envoyproxy.io", "kind": "EnvoyProxy", "name": name});
-            spec["infrastructure"] = json!({"parametersRef": reference});
-        }
-        resource(&api, "Gateway", "eg", json!({}), spec)
-    };
+    create_the_gateway_and_its_routes(server);
+    missing_or_unprotectable_routes_are_refused(server);
+    the_users_own_proxy_is_refused(server);
+    the_first_install_must_be_disabled(server);
+    each_pod_needs_the_stores_token(server);
+    the_install_refuses(server, "envoy-gateway");
+    only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server);
 
-    let of_gateway = json!([{"group": GATEWAY_API, "kind": "Gateway", "name": "eg"}]);
+    the_releases_own_resources_pass_the_checks(server);
+    the_users_policies_for_the_gateway_must_fit(server);
+    a_filter_in_front_of_authentication_is_refused(server);
+}
+
+fn create_the_gateway_and_its_routes(server: &ApiServer) {
     let of_refunds = json!([{"kind": "HTTPRoute", "matchLabels": {"route": "refunds"}}]);
-    let waf = json!([{"code": {"type": "Image", "image": {"url": "registry.example/waf:1"}}}]);
     let lua = json!([{"type": "Inline", "inline": "function envoy_on_request(h) end"}]);
     let mut retrying = route("retrying", "eg");
     retrying["spec"]["rules"] = json!([{"retry": {"attempts": 2}}]);
@@ -191,47 +169,60 @@ pub fn envoy_gateway(server: &ApiServer) {
         ),
         secret("default", "idempotency-store", "token"),
     ]);
+}
 
-    // The values name a Gateway or a route that is missing, or that the filter can't protect.
-    refuses(r#"{"gateway": "public"}"#, "has no Gateway public");
-    refuses(r#"{"routes": ["pay"]}"#, "has no HTTPRoute pay");
-    refuses(
+fn missing_or_unprotectable_routes_are_refused(server: &ApiServer) {
+    assert_advice(server, r#"{"gateway": "public"}"#, "has no Gateway public");
+    assert_advice(server, r#"{"routes": ["pay"]}"#, "has no HTTPRoute pay");
+    assert_advice(
+        server,
         r#"{"routes": ["internal"]}"#,
         "belongs to the Gateway default/other",
     );
-    refuses(
+    assert_advice(
+        server,
         r#"{"routes": ["refunds"]}"#,
         "the EnvoyExtensionPolicy audit would win",
     );
-    refuses(
+    assert_advice(
+        server,
         r#"{"routes": ["retrying"]}"#,
         "remove `retry` from the HTTPRoute retrying",
     );
 
     let grpc = r#""filter": {"defaults": {"grpc": "protect"}}"#;
-    refuses(
+    assert_advice(
+        server,
         &format!(r#"{{{grpc}, "grpcRoutes": ["payments"]}}"#),
         "has no GRPCRoute payments",
     );
-    refuses(
+    assert_advice(
+        server,
         &format!(r#"{{{grpc}, "envoyGateway": {{"lua": true}}}}"#),
         "the Lua of the EnvoyExtensionPolicy audit",
     );
+}
 
-    // The user's EnvoyProxy can't be replaced, and lacks the way to the store.
-    refuses("{}", "the Gateway has the EnvoyProxy own");
-    refuses(
+/// The chart can't replace the user's `EnvoyProxy`, and that lacks the store's cluster.
+fn the_users_own_proxy_is_refused(server: &ApiServer) {
+    assert_advice(server, "{}", "the Gateway has the EnvoyProxy own");
+    assert_advice(
+        server,
         r#"{"envoyGateway": {"createEnvoyProxy": false}}"#,
         "lacks idempotency-store.default in `bootstrap`",
     );
+}
 
-    // Without it, the first install must be disabled, and needs its Secrets beside the proxies.
+/// The Gateway has no `EnvoyProxy` yet. The install also needs its Secrets in the proxies'
+/// namespace.
+fn the_first_install_must_be_disabled(server: &ApiServer) {
     server.apply(&[gateway(None)]);
-    refuses("{}", "install with `--set enabled=false` first");
+    assert_advice(server, "{}", "install with `--set enabled=false` first");
     let disabled = r#"{"enabled": false}"#;
-    refuses(disabled, "in the namespace envoy-gateway-system");
+    assert_advice(server, disabled, "in the namespace envoy-gateway-system");
     server.apply(&[secret("envoy-gateway-system", "idempotency-store", "token")]);
-    refuses(
+    assert_advice(
+        server,
         r#"{"enabled": false, "module": {"caSecret": "ca"}}"#,
         "Secret ca with the key ca.crt",
     );
@@ -244,15 +235,18 @@ pub fn envoy_gateway(server: &ApiServer) {
         "{notes}"
     );
     assert!(!notes.contains("\n- "), "the limits come twice: {notes}");
+}
 
-    // The Gateway now has the chart's EnvoyProxy. Its pods must exist, and all must have the token.
+/// The Gateway now has the chart's `EnvoyProxy`. Its pods must exist, and all must have the token.
+fn each_pod_needs_the_stores_token(server: &ApiServer) {
     server.apply(&[gateway(Some("idempotency"))]);
-    refuses("{}", "correct `envoyGateway.proxyNamespace`");
+    assert_advice(server, "{}", "correct `envoyGateway.proxyNamespace`");
     server.apply(&[
         gateway_pod("old", json!([])),
         gateway_pod("new", json!([{"name": "IDEMPOTENCY_STORE_TOKEN"}])),
     ]);
-    refuses(
+    assert_advice(
+        server,
         "{}",
         "the pod old lacks the variable IDEMPOTENCY_STORE_TOKEN",
     );
@@ -264,48 +258,42 @@ pub fn envoy_gateway(server: &ApiServer) {
         )
         .unwrap();
     server.install("envoy-gateway", &with_routes("{}")).unwrap();
+}
 
-    the_install_refuses(server, "envoy-gateway");
-    only_the_charts_own_proxy_gets_a_new_key_by_an_upgrade(server);
-
-    // The release's own policies are no rivals, and its EnvoyProxy has all that the chart asks of another.
+/// The release's policies don't count as conflicts, and its `EnvoyProxy` passes the checks that a
+/// user's own must pass.
+fn the_releases_own_resources_pass_the_checks(server: &ApiServer) {
     server
         .render(
             "envoy-gateway",
             &with_routes(r#"{"envoyGateway": {"createEnvoyProxy": false}}"#),
         )
         .unwrap();
+}
 
-    let buffers = |window: &str| {
-        let (connection, http2) = (
-            json!({"bufferLimit": "2Mi"}),
-            json!({"initialStreamWindowSize": window}),
-        );
-        policy(
-            "ClientTrafficPolicy",
-            "own",
-            json!({"targetRefs": of_gateway, "connection": connection, "http2": http2}),
-        )
-    };
-
-    // The user adds a Wasm extension and a policy with too small a window, both for the whole
-    // Gateway.
+/// The user adds a Wasm extension, and a policy whose HTTP/2 window is too small.
+fn the_users_policies_for_the_gateway_must_fit(server: &ApiServer) {
     server.apply(&[
         policy(
             "EnvoyExtensionPolicy",
             "waf",
-            json!({"targetRefs": of_gateway, "wasm": waf}),
+            json!({"targetRefs": of_gateway(), "wasm": waf()}),
         ),
         buffers("64Ki"),
     ]);
-    refuses(
+    assert_advice(
+        server,
         "{}",
         "switch off the Wasm extensions of the EnvoyExtensionPolicy waf",
     );
 
-    let values = json!({"envoyGateway": {"wasmBefore": waf, "createClientTrafficPolicy": false}})
+    let values = json!({"envoyGateway": {"wasmBefore": waf(), "createClientTrafficPolicy": false}})
         .to_string();
-    refuses(&values, "the Gateway has the ClientTrafficPolicy own");
+    assert_advice(
+        server,
+        &values,
+        "the Gateway has the ClientTrafficPolicy own",
+    );
 
     // With a larger window it installs, and the user's extension comes before the chart's.
     server.apply(&[buffers("2Mi")]);
@@ -316,8 +304,10 @@ pub fn envoy_gateway(server: &ApiServer) {
         rendered.find("waf:1").unwrap() < rendered.find("body_reader").unwrap(),
         "{rendered}"
     );
+}
 
-    // An EnvoyProxy that is like the chart's, but puts the filter in front of authentication.
+/// The user's `EnvoyProxy` is a copy of the chart's, except for the order of the filters.
+fn a_filter_in_front_of_authentication_is_refused(server: &ApiServer) {
     let proxy = server
         .kubectl(&["get", "envoyproxy", "idempotency", "--output=json"], "")
         .unwrap();
@@ -328,8 +318,9 @@ pub fn envoy_gateway(server: &ApiServer) {
     server.apply(&[policy("EnvoyProxy", "own", spec), gateway(Some("own"))]);
 
     let values =
-        json!({"wasmBefore": waf, "createClientTrafficPolicy": false, "createEnvoyProxy": false});
-    refuses(
+        json!({"wasmBefore": waf(), "createClientTrafficPolicy": false, "createEnvoyProxy": false});
+    assert_advice(
+        server,
         &json!({"envoyGateway": values}).to_string(),
         "could replay before authentication",
     );
@@ -398,4 +389,87 @@ fn gateway_pod(name: &str, env: Value) -> Value {
 fn secret(namespace: &str, name: &str, key: &str) -> Value {
     let metadata = json!({"name": name, "namespace": namespace});
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {key: "unused"}})
+}
+
+/// The Service `payments`, with these labels.
+fn service(labels: Value) -> Value {
+    resource(
+        "v1",
+        "Service",
+        "payments",
+        labels,
+        json!({"ports": [{"port": 80}]}),
+    )
+}
+
+/// The waypoint, which takes this kind of traffic.
+fn waypoint_for(traffic: &str) -> Value {
+    let listener = json!({"name": "mesh", "port": 15008, "protocol": "HBONE"});
+    let spec = json!({"gatewayClassName": "istio-waypoint", "listeners": [listener]});
+    let labels = json!({"istio.io/waypoint-for": traffic});
+    resource(
+        &format!("{GATEWAY_API}/v1"),
+        "Gateway",
+        "waypoint",
+        labels,
+        spec,
+    )
+}
+
+/// An install on Envoy Gateway with these values is refused with this advice.
+fn assert_advice(server: &ApiServer, values: &str, advice: &str) {
+    assert_refused(server.render("envoy-gateway", &with_routes(values)), advice);
+}
+
+/// An `HTTPRoute` of this Gateway, whose label `route` is its name.
+fn route(name: &str, gateway: &str) -> Value {
+    let parent = json!({"kind": "Gateway", "name": gateway});
+    resource(
+        &format!("{GATEWAY_API}/v1"),
+        "HTTPRoute",
+        name,
+        json!({"route": name}),
+        json!({"parentRefs": [parent]}),
+    )
+}
+
+/// The Gateway `eg`, with the `EnvoyProxy` of this name if there is one.
+fn gateway(proxy: Option<&str>) -> Value {
+    let listener = json!({"name": "http", "port": 80, "protocol": "HTTP"});
+    let mut spec = json!({"gatewayClassName": "eg", "listeners": [listener]});
+    if let Some(name) = proxy {
+        let reference =
+            json!({"group": "gateway.envoyproxy.io", "kind": "EnvoyProxy", "name": name});
+        spec["infrastructure"] = json!({"parametersRef": reference});
+    }
+    resource(
+        &format!("{GATEWAY_API}/v1"),
+        "Gateway",
+        "eg",
+        json!({}),
+        spec,
+    )
+}
+
+/// The user's `ClientTrafficPolicy` for the Gateway, with this HTTP/2 window.
+fn buffers(window: &str) -> Value {
+    let (connection, http2) = (
+        json!({"bufferLimit": "2Mi"}),
+        json!({"initialStreamWindowSize": window}),
+    );
+    policy(
+        "ClientTrafficPolicy",
+        "own",
+        json!({"targetRefs": of_gateway(), "connection": connection, "http2": http2}),
+    )
+}
+
+/// The `targetRefs` of a policy for the whole Gateway.
+fn of_gateway() -> Value {
+    json!([{"group": GATEWAY_API, "kind": "Gateway", "name": "eg"}])
+}
+
+/// A Wasm extension of the user: a web application firewall.
+fn waf() -> Value {
+    json!([{"code": {"type": "Image", "image": {"url": "registry.example/waf:1"}}}])
 }

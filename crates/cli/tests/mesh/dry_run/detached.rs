@@ -45,6 +45,7 @@ fn cases(target: &str) -> Vec<(String, Option<(&'static str, &'static str)>)> {
     let cases: Vec<_> = all
         .map(|(name, own)| (format!("{base}---\n{own}"), name.trim().split_once(' ')))
         .collect();
+    // The lower bound shows that the file was parsed.
     assert!(cases.len() >= 4, "{target}");
     cases
 }
@@ -104,16 +105,15 @@ fn validate_names_each_resource_that_a_detached_request_would_lose() {
         let chart = render(target, &values(target).to_string()).unwrap();
         for (manifests, refused) in cases(target) {
             let (passes, said) = validate(&format!("{chart}\n---\n{manifests}"), &[]);
-            let names = |(kind, name)| {
+            if let Some((kind, name)) = refused {
                 let title = format!("the {kind} {name} ");
-                said.lines()
-                    .any(|line| line.starts_with("error[execute-") && line.contains(&title))
-            };
-            // A case either passes, or an error names its resource.
-            assert!(
-                refused.map_or(passes, names),
-                "{target}, {refused:?}: {said}"
-            );
+                let is_named = said
+                    .lines()
+                    .any(|line| line.starts_with("error[execute-") && line.contains(&title));
+                assert!(is_named, "{target}, {refused:?}: {said}");
+            } else {
+                assert!(passes, "{target}: {said}");
+            }
         }
     }
 }
@@ -126,17 +126,16 @@ fn validate_finds_a_rate_limit_behind_the_filter() {
         "after: envoy.filters.http.local_ratelimit",
         "after: envoy.filters.http.rbac",
     );
-    let (passes, said) = validate(
-        &format!("{changed}\n---\n{}", cases("envoy-gateway")[0].0),
-        &[],
-    );
+    let (with_rate_limit, _) = cases("envoy-gateway").remove(0);
+    let (passes, said) = validate(&format!("{changed}\n---\n{with_rate_limit}"), &[]);
     assert!(
         !passes && said.contains("the rate limit of the BackendTrafficPolicy limit is behind"),
         "{said}"
     );
 }
 
-/// The Job is the chart's run of `validate`. `execute_if` must name the execution listener.
+/// `validated` runs `validate` as the chart's Job does, and returns the filter's configuration.
+/// The filter detaches only where `execute_if` holds, so that must name the execution listener.
 #[test]
 fn the_job_accepts_a_filter_that_detaches_only_where_the_listener_is() {
     for target in TARGETS {
@@ -149,6 +148,7 @@ fn the_job_accepts_a_filter_that_detaches_only_where_the_listener_is() {
             ["detached", "wait"]
         );
         let cluster = filter["execute_cluster"].as_str().unwrap();
+        // The cluster is named after the listener.
         let listener = cluster.trim_end_matches(".http1");
         assert!(
             filter["execute_if"].to_string().contains(listener),

@@ -64,13 +64,6 @@ fn the_values_pass_the_guides_check_with_their_allowed_warnings() {
 
 #[test]
 fn the_gitops_pipeline_passes_without_the_filter_unless_that_was_lost() {
-    let validate = |chart: &str| {
-        output(
-            Command::new(Cli::path()).args(["validate", "--strict", "-"]),
-            chart,
-        )
-    };
-
     for target in TARGETS {
         // A release that is disabled on purpose passes.
         let said = validate(&render(target, r#"{"enabled": false}"#).unwrap()).unwrap();
@@ -79,12 +72,20 @@ fn the_gitops_pipeline_passes_without_the_filter_unless_that_was_lost() {
         // An enabled release fails if the resources with the filter are missing.
         let enabled = render(target, "{}").unwrap();
         let mut documents: Vec<_> = enabled.split("\n---\n").collect();
-        // `--no-hooks` leaves out the Job.
+        // The first two kinds hold the filter. The pipeline's `--no-hooks` leaves out the Job.
         for kind in ["WasmPlugin", "EnvoyExtensionPolicy", "Job"] {
             documents.retain(|text| !text.contains(&format!("\nkind: {kind}\n")));
         }
         validate(&documents.join("\n---\n")).unwrap_err();
     }
+}
+
+/// The check that a pipeline runs on the rendered chart before it applies that.
+fn validate(chart: &str) -> Result<String, String> {
+    output(
+        Command::new(Cli::path()).args(["validate", "--strict", "-"]),
+        chart,
+    )
 }
 
 /// The first block of YAML under this heading.

@@ -4,7 +4,7 @@
 //! target, the Service `payments`, and the Gateways `public` (Istio) and `eg` (Envoy Gateway).
 //! `render` runs the checks of a first install. `install` upgrades the release, and returns Helm's
 //! *notes*. A *route table* is the set of routes by which the execution listener forwards a
-//! detached request.
+//! detached request. The *retry guard* keeps a route from retrying a covered request.
 
 use std::process::Command;
 
@@ -24,11 +24,11 @@ pub const POLICIES: &str = "gateway.envoyproxy.io/v1alpha1";
 struct Case {
     target: &'static str,
     values: Value,
-    /// The entry of `allowWarnings` that the chart names.
+    /// The entry of `allowWarnings` that the refusal names. `None` means that the install passes.
     finding: Option<&'static str>,
-    /// The same for what only the notes warn of.
+    /// The entry of `allowWarnings` for a problem that only the notes warn of.
     warning: Option<&'static str>,
-    /// A field or a command that no list has.
+    /// A field or a command that the checks don't know, and so name in a warning.
     unknown: Option<&'static str>,
     /// A further finding of `validate`, about a policy of the case.
     also: Option<&'static str>,
@@ -96,7 +96,8 @@ impl Case {
         values.to_string()
     }
 
-    /// Whether 0.5.0 looked up the resource of the finding or refused the values, so that an upgrade may look it up.
+    /// Whether an upgrade reads the resource of the finding. It may need no more rights than the
+    /// chart 0.5.0 did, so it reads only what that version read, unless that refused these values.
     fn is_read_by_an_upgrade(&self) -> bool {
         let is_whole_gateway =
             self.values["routes"] == json!([]) && self.values["grpcRoutes"].is_null();
@@ -139,7 +140,7 @@ fn change(name: &str, target: &str) -> Value {
     }
 }
 
-/// The part of the file that begins with `=== cluster`, without the three signs.
+/// The part of the file that begins with `=== cluster`, without the leading `=== `.
 fn cluster_part() -> &'static str {
     CASES.split("=== ").nth(1).unwrap()
 }
@@ -302,6 +303,15 @@ pub fn server_with_release() -> ApiServer {
 fn check(server: &ApiServer, case: &Case) {
     server.kubectl(&CREATE, case.manifests).unwrap();
 
+    check_first_install_and_upgrade(server, case);
+    check_notes(server, case);
+    server
+        .kubectl(&["delete", "--wait=false", "-f", "-"], case.manifests)
+        .unwrap();
+}
+
+/// The install is refused exactly if the case has a finding, and passes once that is allowed.
+fn check_first_install_and_upgrade(server: &ApiServer, case: &Case) {
     let installed = server.render(case.target, &case.values_with("enabled", json!(false)));
     assert_eq!(
         installed.is_ok(),
@@ -317,7 +327,9 @@ fn check(server: &ApiServer, case: &Case) {
         server.render(case.target, &allowed).unwrap();
         an_upgrade_warns(server, case, finding);
     }
+}
 
+fn check_notes(server: &ApiServer, case: &Case) {
     if let Some(expected) = case.warning.or(case.unknown) {
         let notes = server.first_notes(case.target, &case.values.to_string());
         assert!(
@@ -335,10 +347,6 @@ fn check(server: &ApiServer, case: &Case) {
             "{notes}"
         );
     }
-
-    server
-        .kubectl(&["delete", "--wait=false", "-f", "-"], case.manifests)
-        .unwrap();
 }
 
 fn an_upgrade_warns(server: &ApiServer, case: &Case, finding: &str) {
@@ -368,10 +376,6 @@ fn apply_team_route(server: &ApiServer, rule: Value) {
 
 #[test]
 fn a_policy_for_a_service_is_named_as_not_checked() {
-    let policy = |kind, name: &str| {
-        let target = json!({"group": "", "kind": "Service", "name": name});
-        in_team(POLICIES, kind, json!({"targetRefs": [target]}))
-    };
     let kinds = [
         "BackendTrafficPolicy",
         "EnvoyExtensionPolicy",
@@ -382,7 +386,10 @@ fn a_policy_for_a_service_is_named_as_not_checked() {
     // `validate` names each such policy.
     let chart = render("envoy-gateway", &values).unwrap();
     for kind in kinds {
-        let (_, said) = validate(&format!("{chart}\n---\n{}", policy(kind, "payments")), &[]);
+        let (_, said) = validate(
+            &format!("{chart}\n---\n{}", policy_for_service(kind, "payments")),
+            &[],
+        );
         assert!(
             said.contains(&format!("the target Service of the kind {kind}")),
             "{said}"
@@ -400,7 +407,7 @@ fn a_policy_for_a_service_is_named_as_not_checked() {
         json!({"backendRefs": [{"name": "payments", "port": 80}]}),
     );
     for (service, warnings) in [("payments", kinds.len()), ("cart", 0)] {
-        server.apply(&kinds.map(|kind| policy(kind, service)));
+        server.apply(&kinds.map(|kind| policy_for_service(kind, service)));
         let notes = server.first_notes("envoy-gateway", &values);
         assert_eq!(
             notes.matches("has the target Service").count(),
@@ -462,7 +469,8 @@ fn the_whole_gateway_refuses_a_rival_and_what_a_detached_request_would_lose(serv
     );
 }
 
-/// The chart's EnvoyProxy, which the step before has installed, stands in for a copy of it.
+/// The step before has installed the chart's `EnvoyProxy`. With `createEnvoyProxy: false`, the
+/// checks treat that as the user's own.
 fn an_own_envoy_proxy_needs_the_guard_and_each_listener(server: &ApiServer) {
     let values = |tables: &[&str]| {
         json!({"detached": true, "routeTable": tables, "envoyGateway": {"createEnvoyProxy": false}})
@@ -481,7 +489,7 @@ fn an_own_envoy_proxy_needs_the_guard_and_each_listener(server: &ApiServer) {
         "lacks the execution listener of default/eg/https",
     );
 
-    // Under another name, the chart no longer recognizes the guard.
+    // The chart recognizes the guard by the text `single_attempt`, so replacing that removes it.
     let proxy = server
         .kubectl(&["get", "envoyproxy", "idempotency", "--output=json"], "")
         .unwrap();
@@ -499,7 +507,12 @@ fn an_own_envoy_proxy_needs_the_guard_and_each_listener(server: &ApiServer) {
 
 #[test]
 fn values_that_need_the_guard_or_todays_module_are_refused_without_it() {
-    // gRPC on Istio is safe only with the guard, which `trust_route_retries` turns off.
+    assert_grpc_on_istio_needs_the_retry_guard();
+    assert_several_route_tables_need_a_module_after_0_4_0();
+}
+
+/// `trust_route_retries` turns the guard off.
+fn assert_grpc_on_istio_needs_the_retry_guard() {
     let mut grpc = json!({"detached": true, "routeTable": "http.8080", "filter": {"defaults": {"grpc": "protect"}}});
     render("istio-gateway", &grpc.to_string()).unwrap();
     deep_merge(&mut grpc, &change("trusting", "istio-gateway"));
@@ -507,8 +520,9 @@ fn values_that_need_the_guard_or_todays_module_are_refused_without_it() {
         render("istio-gateway", &grpc.to_string()),
         "istio.hasSafeRetries",
     );
+}
 
-    // Several route tables need a module that is known to be newer than 0.4.0.
+fn assert_several_route_tables_need_a_module_after_0_4_0() {
     let address =
         json!({"url": "https://files.example/0.4.0/idempotency.wasm", "sha256": "0".repeat(64)});
     for module in [json!({"tag": "0.4.0"}), address] {
@@ -576,4 +590,10 @@ fn validate_decides_the_same_about_those_routes() {
             case.manifests
         );
     }
+}
+
+/// A policy of this kind whose target is the Service `name`.
+fn policy_for_service(kind: &str, name: &str) -> Value {
+    let target = json!({"group": "", "kind": "Service", "name": name});
+    in_team(POLICIES, kind, json!({"targetRefs": [target]}))
 }

@@ -2,7 +2,7 @@
 //!
 //! The chart needs some of the filter's settings, such as timeouts and paths, so its templates
 //! parse them a second time. `evaluate` runs one template on many inputs, and the filter's own
-//! loader is the judge.
+//! loader gives the expected values.
 
 use std::fs;
 
@@ -31,19 +31,7 @@ const READ_CONFIG: &str = r#"
 
 #[test]
 fn durations_and_sizes_have_the_filters_values() {
-    // Each quoted text of the readers is a case, and so is each as a unit.
-    let sources = files("src/config/reader", "rs")
-        .into_iter()
-        .chain(files("tests/config", "txt"));
-    let sources: String = sources.map(read).collect();
-    let texts = sources.split('"').flat_map(|text| {
-        [
-            text.to_owned(),
-            format!("5 {text}"),
-            format!("1.5{}", text.to_uppercase()),
-        ]
-    });
-
+    let texts = candidate_texts();
     // Only the texts that the filter accepts become cases.
     let mut durations = Vec::new();
     let mut sizes = Vec::new();
@@ -53,8 +41,9 @@ fn durations_and_sizes_have_the_filters_values() {
     }
 
     for (name, mut cases) in [("seconds", durations), ("bytes", sizes)] {
-        // Templates compute in doubles, and no setting's range comes near their limit.
+        // Templates compute in doubles, which are exact up to 2^53. No setting comes near that.
         cases.retain(|(_, value)| *value < 1 << 53);
+        // The lower bound shows that the search for texts still finds cases.
         assert!(cases.len() > 50);
 
         let inputs = cases.iter().map(|(text, _)| json!(text)).collect();
@@ -62,6 +51,25 @@ fn durations_and_sizes_have_the_filters_values() {
             assert_eq!(got, *expected, "{text}");
         }
     }
+}
+
+/// Each quoted text in the filter's parsers and in their test cases, in three forms: as it is, and
+/// as the unit of a whole and of a decimal number.
+fn candidate_texts() -> Vec<String> {
+    let sources = files("src/config/reader", "rs")
+        .into_iter()
+        .chain(files("tests/config", "txt"));
+    let sources: String = sources.map(read).collect();
+    sources
+        .split('"')
+        .flat_map(|text| {
+            [
+                text.to_owned(),
+                format!("5 {text}"),
+                format!("1.5{}", text.to_uppercase()),
+            ]
+        })
+        .collect()
 }
 
 #[test]
@@ -82,16 +90,23 @@ fn an_unreadable_duration_or_size_is_an_error() {
 
 #[test]
 fn a_pod_has_gos_durations_and_an_unreadable_one_counts_as_short() {
-    // Each pod has one of these drain times. "90" has no unit, and counts as Istio's default of 5
-    // s.
-    let pods = ["1m30s", "'45.5s'", "1m0s500us", "0s", "90"].map(|drain| {
+    // Each drain time of a pod, and the seconds that the template must read.
+    let cases = [
+        ("1m30s", 90),
+        ("'45.5s'", 45),
+        ("1m0s500us", 60),
+        ("0s", 0),
+        // Without a unit it is unreadable, and counts as Istio's default.
+        ("90", 5),
+    ];
+    let pods = cases.map(|(drain, _)| {
         let annotations = json!({"proxy.istio.io/config": format!("terminationDrainDuration: {drain}")});
         json!({"metadata": {"annotations": annotations}, "spec": {"terminationGracePeriodSeconds": 600}})
     });
 
     assert_eq!(
         evaluate(&call("istioDrain"), pods.into()).unwrap(),
-        [90, 45, 60, 0, 5]
+        cases.map(|(_, seconds)| seconds)
     );
 }
 
@@ -101,6 +116,7 @@ fn rules_have_the_filters_values() {
         .filter_map(|case| serde_json::from_str(&case.input).ok())
         .filter(|input| !has_camel_case(input))
         .collect();
+    // The lower bound shows that the filters above leave enough cases.
     assert!(inputs.len() > 30);
 
     // One more configuration has what those lack, such as `mode: false` and escapes in a path.
@@ -204,8 +220,12 @@ fn assert_same_rule(got: &Value, rule: &Rule) {
         PathMatcher::Regex(_) => assert!(got["path"]["regex"].is_string(), "{got}"),
     }
 
-    // The templates list the headers that can hold the key. A request without them passes only if
-    // the rule lets it, and the key has no other source.
+    assert_same_key_headers(got, rule);
+}
+
+/// The templates list the headers that can hold the key. A request without them passes only if the
+/// rule lets it, and the key has no other source.
+fn assert_same_key_headers(got: &Value, rule: &Rule) {
     let mut headers = Vec::new();
     let mut passes = rule.missing_key == MissingKey::Pass;
     for part in rule.key_from.iter().flat_map(|source| &source.0) {

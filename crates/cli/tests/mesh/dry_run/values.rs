@@ -65,7 +65,8 @@ fn the_values_of_0_8_0_give_a_valid_filter_with_the_same_rules() {
     assert_released_values_hold("0.8.0");
 }
 
-/// Each line of the fixture has a target, and all values of the release with the example of that target.
+/// Each line of the fixture has a target and its values as of that release: the chart's defaults
+/// together with the target's example.
 fn assert_released_values_hold(version: &str) {
     let lines = read(format!(
         "crates/cli/tests/released/{version}/chart-values.txt"
@@ -124,28 +125,35 @@ fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
         json!({"path": {"prefix": "/payments"}, "hosts": hosts})
     );
 
-    // The proxies get the configuration that the Job has checked, and the store gets the prefix.
-    assert!(
-        rendered
-            .iter()
-            .any(|resource| resource["spec"]["pluginConfig"] == filter)
-    );
-    let store = &pod_of(&rendered, "Deployment")["spec"]["containers"][0];
-    assert!(
-        store["args"]
-            .as_array()
-            .unwrap()
-            .contains(&json!("--key-prefix=shop:")),
-        "{store}"
-    );
+    assert_proxies_and_store_get_the_settings(&rendered, &filter);
+    assert_a_misspelled_setting_fails_the_job();
+}
 
-    // `lock_tll` is a typo.
+/// `lock_tll` is a misspelling of `lock_ttl`.
+fn assert_a_misspelled_setting_fails_the_job() {
     assert!(
         validated(&resources(
             "istio-gateway",
             r#"{"filter": {"defaults": {"lock_tll": "9s"}}}"#
         ))
         .is_err()
+    );
+}
+
+/// The proxies get the configuration that the Job has checked, and the store gets the prefix.
+fn assert_proxies_and_store_get_the_settings(rendered: &[Value], filter: &Value) {
+    assert!(
+        rendered
+            .iter()
+            .any(|resource| resource["spec"]["pluginConfig"] == *filter)
+    );
+    let store = &pod_of(rendered, "Deployment")["spec"]["containers"][0];
+    assert!(
+        store["args"]
+            .as_array()
+            .unwrap()
+            .contains(&json!("--key-prefix=shop:")),
+        "{store}"
     );
 }
 
@@ -161,26 +169,11 @@ fn a_warning_fails_the_job_unless_it_is_allowed() {
 
 #[test]
 fn the_scope_takes_each_part_that_the_filter_knows() {
-    // The names of the parts that a scope may have in this schema.
-    let parts = |schema: &str, parent: &str| -> Vec<String> {
-        let schema: Value = serde_json::from_str(schema).unwrap();
-        let parts = schema
-            .pointer(&format!(
-                "{parent}/properties/scope/anyOf/1/items/properties"
-            ))
-            .unwrap();
-        let mut names: Vec<_> = parts.as_object().unwrap().keys().cloned().collect();
-        // The chart takes none of the filter's settings in camel case.
-        names.retain(|name| !name.contains(char::is_uppercase));
-        names.sort();
-        names
-    };
-
     let of_chart = read(format!("{CHART}/values.schema.json"));
     let of_filter = output(Command::new(Cli::path()).arg("schema"), "").unwrap();
     assert_eq!(
-        parts(&of_chart, ""),
-        parts(&of_filter, "/properties/defaults")
+        scope_parts(&of_chart, ""),
+        scope_parts(&of_filter, "/properties/defaults")
     );
 }
 
@@ -198,25 +191,34 @@ fn a_module_with_a_digest_is_pulled_without_a_tag() {
     }
 }
 
+const MODULE_URL: &str = "https://files.example/idempotency.wasm";
+
+fn checksum() -> String {
+    "1".repeat(64)
+}
+
+/// Values with the module's address, and with a pull secret and a digest that only a registry needs.
+fn module_at_an_address() -> Value {
+    json!({"imagePullSecret": "pull", "module": {"url": MODULE_URL, "sha256": checksum(), "digest": digest()}})
+}
+
 #[test]
 fn a_module_at_an_address_needs_no_registry_password() {
-    let (url, sum) = ("https://files.example/idempotency.wasm", "1".repeat(64));
-    let mut values = json!({"imagePullSecret": "pull", "module": {"url": url, "sha256": sum, "digest": digest()}});
-    let specs = |target, kind: &str, values: &Value| -> Vec<Value> {
-        let all = resources(target, &values.to_string()).into_iter();
-        all.filter(|it| it["kind"] == kind)
-            .map(|mut it| it["spec"].take())
-            .collect()
-    };
+    let (url, sum) = (MODULE_URL, checksum());
+    let values = module_at_an_address();
 
-    // On Istio, both plugins get the address and the checksum, and no pull secret.
+    // The filter and the body reader both get the address and the checksum, and no pull secret.
     let plugins = specs("istio-gateway", "WasmPlugin", &values);
     let sources = plugins
         .iter()
-        .map(|it| json!([it["url"], it["sha256"], it["imagePullSecret"]]));
+        .map(|spec| json!([spec["url"], spec["sha256"], spec["imagePullSecret"]]));
     assert_eq!(Vec::from_iter(sources), vec![json!([url, sum, null]); 2]);
+}
 
-    // Only Envoy Gateway can take a CA, for an address or for a registry.
+#[test]
+fn only_envoy_gateway_takes_a_ca_for_the_modules_address_or_registry() {
+    let (url, sum) = (MODULE_URL, checksum());
+    let mut values = module_at_an_address();
     values["module"]["caSecret"] = json!("ca");
     assert_refused(
         render("istio-gateway", &values.to_string()),
@@ -234,8 +236,11 @@ fn a_module_at_an_address_needs_no_registry_password() {
         &json!({"module": {"caSecret": "ca"}}),
     );
     assert_eq!(pulled[0]["wasm"][1]["code"]["image"]["tls"], tls);
+}
 
-    // Each incomplete or contradictory `module` is refused with advice.
+#[test]
+fn an_incomplete_or_contradictory_module_is_refused_with_advice() {
+    let (url, sum) = (MODULE_URL, checksum());
     #[rustfmt::skip]
     let rows = [
         (json!({"url": url}), "set `module.sha256`"),
@@ -294,6 +299,7 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
 
     #[rustfmt::skip]
     let rows = [
+        // Each target, the values, and a part of the error.
         (gateway, r#"{"target": ""}"#, "set `target`"),
         (gateway, r#"{"target": "istio"}"#, "istio-waypoint"),
         (gateway, r#"{"path": "/payments"}"#, "'path' not allowed"),
@@ -330,9 +336,15 @@ fn values_that_would_protect_less_than_they_seem_to_are_refused_with_advice() {
     for (target, values, advice) in rows {
         assert_refused(render(target, values), advice);
     }
+}
 
-    // The error doesn't repeat a password.
-    let error = render(gateway, r#"{"redis": {"url": "redis://:hunter2@redis"}}"#).unwrap_err();
+#[test]
+fn a_password_in_the_url_of_redis_is_refused_and_not_repeated() {
+    let error = render(
+        "istio-gateway",
+        r#"{"redis": {"url": "redis://:hunter2@redis"}}"#,
+    )
+    .unwrap_err();
     assert!(
         error.contains("set `redis.passwordSecret.name`") && !error.contains("hunter2"),
         "{error}"
@@ -372,21 +384,29 @@ fn with_postgresql_the_store_gets_its_files_and_the_filter_time_for_a_flush() {
             );
         }
 
-        // Each Secret of `ON_POSTGRES` is mounted in a folder of its own.
-        for (index, (name, secret)) in [("ca", "ca"), ("client", "client"), ("password", "db")]
-            .iter()
-            .enumerate()
-        {
-            let (mount, volume) = (&store["volumeMounts"][index], &pod["volumes"][index]);
-            assert_eq!(mount["mountPath"], format!("/etc/postgres/{name}"));
-            assert_eq!(
-                [&volume["name"], &volume["secret"]["secretName"]],
-                [&mount["name"], &json!(secret)]
-            );
-        }
+        assert_each_secret_is_mounted(pod);
     }
+}
 
-    // A timeout and the URL's parameters of the user are kept.
+/// Each Secret of `ON_POSTGRES` is mounted in a folder of its own.
+fn assert_each_secret_is_mounted(pod: &Value) {
+    let store = &pod["containers"][0];
+    // Each folder, and the name of its Secret.
+    for (index, (name, secret)) in [("ca", "ca"), ("client", "client"), ("password", "db")]
+        .iter()
+        .enumerate()
+    {
+        let (mount, volume) = (&store["volumeMounts"][index], &pod["volumes"][index]);
+        assert_eq!(mount["mountPath"], format!("/etc/postgres/{name}"));
+        assert_eq!(
+            [&volume["name"], &volume["secret"]["secretName"]],
+            [&mount["name"], &json!(secret)]
+        );
+    }
+}
+
+#[test]
+fn with_postgresql_the_users_timeout_and_url_parameters_are_kept() {
     let own = json!({
         "postgres": {"url": "postgresql://db/payments?sslmode=verify-ca", "clientSecret": ""},
         "filter": {"store": {"redis": {"timeout": "2s"}}},
@@ -459,4 +479,28 @@ pub fn validated(resources: &[Value]) -> Result<Value, String> {
         .unwrap();
     output(Command::new(Cli::path()).args(arguments).arg("-"), filter)?;
     Ok(serde_json::from_str(filter).unwrap())
+}
+
+/// The names of the parts that a scope may have in this JSON schema. `parent` points to the object
+/// that has `scope`, whose second alternative is the list of parts.
+fn scope_parts(schema: &str, parent: &str) -> Vec<String> {
+    let schema: Value = serde_json::from_str(schema).unwrap();
+    let parts = schema
+        .pointer(&format!(
+            "{parent}/properties/scope/anyOf/1/items/properties"
+        ))
+        .unwrap();
+    let mut names: Vec<_> = parts.as_object().unwrap().keys().cloned().collect();
+    // The chart takes none of the filter's settings in camel case.
+    names.retain(|name| !name.contains(char::is_uppercase));
+    names.sort();
+    names
+}
+
+/// The `spec` of each resource of this kind that the chart renders.
+fn specs(target: &str, kind: &str, values: &Value) -> Vec<Value> {
+    let all = resources(target, &values.to_string()).into_iter();
+    all.filter(|resource| resource["kind"] == kind)
+        .map(|mut resource| resource["spec"].take())
+        .collect()
 }
