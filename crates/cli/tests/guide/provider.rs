@@ -1,4 +1,5 @@
-//! A payment provider that counts. It detects no repetition: it makes each charge whose reference is not cancelled.
+//! A payment provider that records each charge. It has no idempotency of its own, so a repeated
+//! call charges again, unless its reference is cancelled.
 //!
 //! A *reference* is the service's name for one charge. `/charge` and `/cancel` answer with its
 //! state: paid, declined or cancelled. The gates let a test hold a call before or after its effect.

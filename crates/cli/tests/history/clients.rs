@@ -72,7 +72,8 @@ impl Clients {
         self.addrs.set(addrs);
     }
 
-    /// Excuses what a killed Envoy took with it. Under `retain` these keys must still not run twice.
+    /// Tells the audit that a kill has interrupted the unconfirmed keys of these proxies, so their
+    /// responses may be lost. Under `retain` these keys must still not run twice.
     pub fn excuse(&self, proxies: impl Iterator<Item = usize>) {
         let keys: HashSet<_> = proxies
             .flat_map(|proxy| std::mem::take(&mut self.unconfirmed.borrow_mut()[proxy]))
@@ -92,7 +93,8 @@ impl Clients {
         began.elapsed()
     }
 
-    /// Waits for the final answer of each key that is older than `time`. Those of a killed Envoy need a whole lease.
+    /// Waits for the final answer of each key that is older than `time`. It skips the keys of a
+    /// killed Envoy, which get none until their lease has ended.
     pub async fn wait_answered(&self, time: Instant) {
         let is_owed = |(key, began): (&String, &Instant)| {
             *began < time && self.ledger.keys()[key].interruptions == 0
@@ -180,7 +182,7 @@ impl Clients {
         };
         self.ledger.end_try(key, begun, received(&answer));
 
-        // `wait_served` reads this.
+        // A new key has run at its first attempt, which tells `wait_served` that this proxy works.
         if answer.ran() && is_first {
             let mut served = self.served.get();
             served[proxy] = served[proxy].max(Some(began));

@@ -19,7 +19,8 @@ use crate::dry_run::helm::{helm, output};
 const PASSWORD: &str = "of-redis";
 /// The proxies present it to the store service.
 pub const TOKEN: &str = "the-token-that-the-proxies-present";
-/// The drain time lets the proxies learn that a pod is leaving. Here they know it before SIGTERM, so the pods that stop needn't wait.
+/// A stopping pod serves on for its drain time, until the proxies know that it is leaving. These
+/// tests tell the proxies before SIGTERM, so a short time is enough.
 const SHORT_DRAIN: &str = "100ms";
 
 pub struct Release {
@@ -102,7 +103,7 @@ impl Release {
         Proxy::start(&cluster, mesh::translate(&cluster, &workload(self.role))).await
     }
 
-    /// A proxy that alone has these resources.
+    /// Starts a proxy that also has these resources. Other proxies don't get them.
     pub async fn pod_with(&self, resources: Vec<Value>) -> Proxy {
         let mut cluster = self.site.cluster.clone();
         cluster.apply(resources);

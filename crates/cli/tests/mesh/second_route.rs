@@ -81,7 +81,7 @@ async fn a_redirected_payment_runs_once_under_any_header_prefix() {
     site.origin
         .respond("/", Reply::status(303).header("location", receipt));
 
-    // The prefix is that of Envoy's own headers, which a bootstrap can change.
+    // Envoy's own headers begin with `x-envoy`, unless the bootstrap sets another prefix.
     for prefix in ["x-envoy", "x-shop"] {
         let configuration = mesh::translate(&site.cluster, &workload(Role::Gateway));
         let pod = Proxy::start(&site.cluster, configuration.with_header_prefix(prefix)).await;
@@ -89,6 +89,7 @@ async fn a_redirected_payment_runs_once_under_any_header_prefix() {
         let key = unique_key();
         let statuses = pay_twice(&pod, &key).await;
         let runs = site.origin.executions_of(&key);
+        // The payment gets the listener's 403, and its retry gets 424 for the failed record.
         assert_eq!((statuses, runs), ([403, 424], 1), "{prefix}");
     }
 }

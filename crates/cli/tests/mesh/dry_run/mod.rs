@@ -27,7 +27,7 @@ use helm::{TARGETS, render};
 
 use crate::settle::with_settle;
 
-/// Values that bring out the parts of the templates that the examples leave out.
+/// Sets the optional values, so that Helm renders the parts of the templates that no example uses.
 pub const OPTIONAL: &str = r#"{
     "imagePullSecret": "registry",
     "module": {"digest": "sha256:0000000000000000000000000000000000000000000000000000000000000000"},
@@ -130,6 +130,7 @@ fn accepts_the_shipped_manifests(server: &ApiServer) {
     let (with_backends, others): (Vec<_>, Vec<_>) = manifests
         .into_iter()
         .partition(|text| text.contains("\n  backends:\n"));
+    // The lower bound shows that the files were found.
     assert!(others.len() >= 8, "only {} manifests", others.len());
 
     server.dry_run(&others.join("---\n")).unwrap();
@@ -166,7 +167,7 @@ fn accepts_the_shipped_manifests(server: &ApiServer) {
     }
 }
 
-/// Control: the dry run does find a wrong field.
+/// Shows that the dry run can fail. Each case has a target, a field, and a misspelling of it.
 fn refuses_a_misspelled_field(server: &ApiServer) {
     let mut cases = vec![(
         "istio-gateway",
