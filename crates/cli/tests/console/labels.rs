@@ -335,21 +335,9 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
             .contains(&keys[0])
     );
 
-    // Each filter, and the indices in `keys` of its matches. "unknown" means failed or abandoned.
-    for (filter, matches) in [
-        ("reason=timeout", &[0][..]),
-        ("state=abandoned", &[1]),
-        ("state=unknown&rule=refunds", &[0, 1, 2]),
-        ("state=&reason=status&rule=refunds", &[2]),
-        ("state=in_flight&q=req-7", &[3]),
-        ("state=completed", &[4]),
-        ("rule=refunds", &[0, 1, 2, 3, 4]),
-    ] {
-        let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
-        let page = operator.filled_in(&format!("/search?{filter}&poll")).await;
-        assert_eq!(sorted(page.records("matches")), expected, "{filter}");
-    }
+    assert_each_filter_finds_its_records(&operator, &keys).await;
 
+    // No record has the reason `reset`, and there is no state `lost`.
     operator
         .filled_in("/search?reason=reset&poll")
         .await
@@ -363,4 +351,22 @@ async fn a_filter_reaches_beyond_the_overview_and_narrows_a_search() {
         .record(&keys[0])
         .await
         .expect(200, "status Not known. The service did not respond in time");
+}
+
+/// `keys` has these records: 0 timed out, 1 abandoned, 2 failed with a status, 3 in flight, 4
+/// completed. The state "unknown" means failed or abandoned.
+async fn assert_each_filter_finds_its_records(operator: &OnCall, keys: &[String]) {
+    for (filter, matches) in [
+        ("reason=timeout", &[0][..]),
+        ("state=abandoned", &[1]),
+        ("state=unknown&rule=refunds", &[0, 1, 2]),
+        ("state=&reason=status&rule=refunds", &[2]),
+        ("state=in_flight&q=req-7", &[3]),
+        ("state=completed", &[4]),
+        ("rule=refunds", &[0, 1, 2, 3, 4]),
+    ] {
+        let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
+        let page = operator.filled_in(&format!("/search?{filter}&poll")).await;
+        assert_eq!(sorted(page.records("matches")), expected, "{filter}");
+    }
 }

@@ -112,6 +112,7 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
         operator.console.process.exited()
     })
     .await;
+    // The console has ended well, and the release has removed the record.
     assert_eq!(
         (status.code(), redis.record(&key)),
         (Some(0), String::new())
@@ -247,27 +248,8 @@ async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
     // Each of the three nodes has one "req-2".
     assert_eq!(operator.search("req-2").await.records("matches").len(), 3);
 
-    // On each node, two records are resolved and one is released: 30 - 9 stay failed.
-    for (node, keys) in nodes.iter().zip(&keys) {
-        for key in &keys[..2] {
-            operator.change(key, &RESOLVE).await.expect(200, "Resolved");
-            assert_eq!(node.field(key, "resolved_by"), "ann");
-        }
-        operator
-            .change(&keys[2], &RELEASE)
-            .await
-            .expect(200, "Released");
-    }
-    operator
-        .overview()
-        .await
-        .expect(200, "21 failed 0 abandoned 0 running 6 completed");
-
-    // Without `--cluster`, a console would see only one node, so it refuses to show anything.
-    let unaware = OnCall::start(&url, &[]).await;
-    for page in [unaware.overview().await, unaware.record(&keys[1][0]).await] {
-        page.expect(503, "use --cluster");
-    }
+    assert_records_change_on_each_node(&operator, &nodes, &keys).await;
+    assert_a_console_without_the_flag_shows_nothing(&url, &keys[1][0]).await;
 
     // With one node down, each page that needs it fails. A record on another node still shows.
     nodes[2].kill();
@@ -282,4 +264,34 @@ async fn each_primary_of_a_cluster_is_counted_searched_and_changed() {
         .record(&keys[1][0])
         .await
         .expect(200, "Resolved by ann");
+}
+
+/// Without `--cluster`, a console would see the records of only one node.
+async fn assert_a_console_without_the_flag_shows_nothing(url: &str, key: &str) {
+    let unaware = OnCall::start(url, &[]).await;
+    for page in [unaware.overview().await, unaware.record(key).await] {
+        page.expect(503, "use --cluster");
+    }
+}
+
+/// On each of three nodes, two records are resolved and one is released: 30 - 9 stay failed.
+async fn assert_records_change_on_each_node(
+    operator: &OnCall,
+    nodes: &[RedisServer],
+    keys: &[Vec<String>],
+) {
+    for (node, keys) in nodes.iter().zip(keys) {
+        for key in &keys[..2] {
+            operator.change(key, &RESOLVE).await.expect(200, "Resolved");
+            assert_eq!(node.field(key, "resolved_by"), "ann");
+        }
+        operator
+            .change(&keys[2], &RELEASE)
+            .await
+            .expect(200, "Released");
+    }
+    operator
+        .overview()
+        .await
+        .expect(200, "21 failed 0 abandoned 0 running 6 completed");
 }

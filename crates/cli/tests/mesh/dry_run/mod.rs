@@ -77,6 +77,23 @@ fn accepts_each_target(server: &ApiServer) {
         .kubectl(&["create", "priorityclass", "high", "--value=1000"], "")
         .unwrap();
 
+    let rendered = render_each_variant();
+    // The server prints one line for each resource, and for each item of a list in place of the
+    // list.
+    let accepted = server.dry_run(&rendered).unwrap();
+    let count = |text| rendered.matches(text).count();
+    // Only the items of a list have an indented `apiVersion`.
+    let items_of_lists = count("\n  apiVersion: ");
+    assert_eq!(
+        accepted.lines().count(),
+        count("\nkind: ") - count("\nkind: List") + items_of_lists,
+        "{accepted}"
+    );
+}
+
+/// The manifests of each example with and without the optional values, and of the values that only
+/// some targets take.
+fn render_each_variant() -> String {
     let direct = r#"{"gateway": "public", "selector": null, "detachedDirect": ["payments.default.svc.cluster.local"]}"#;
     // The module comes from an address. Only Envoy Gateway can take a CA for that.
     let module = json!({"url": "https://files.example/idempotency.wasm", "sha256": "0".repeat(64)});
@@ -105,18 +122,7 @@ fn accepts_each_target(server: &ApiServer) {
         ])
         .map(|(target, values)| render(target, values).unwrap())
         .collect();
-    let rendered = rendered.concat();
-
-    // The server prints one line for each resource, and for each item of a list in place of the
-    // list.
-    let accepted = server.dry_run(&rendered).unwrap();
-    let count = |text| rendered.matches(text).count();
-    let items_of_lists = count("\n  apiVersion: ");
-    assert_eq!(
-        accepted.lines().count(),
-        count("\nkind: ") - count("\nkind: List") + items_of_lists,
-        "{accepted}"
-    );
+    rendered.concat()
 }
 
 fn accepts_the_shipped_manifests(server: &ApiServer) {
@@ -144,7 +150,11 @@ fn accepts_the_shipped_manifests(server: &ApiServer) {
         notice("`backends` of an EnvoyExtensionPolicy, which these CRDs lack");
     }
 
-    // The patches need a Deployment to apply to.
+    accepts_the_patches(server, patches);
+}
+
+/// Creates a Deployment, because a patch needs one to apply to.
+fn accepts_the_patches(server: &ApiServer, patches: Vec<String>) {
     server
         .kubectl(
             &["create", "deployment", "gateway", "--image=istio-proxy"],

@@ -6,6 +6,7 @@
 
 use serde_json::{Value, json};
 
+use super::api_server::ApiServer;
 use super::helm::resources;
 use super::routes::server_with_release;
 
@@ -32,16 +33,18 @@ fn store_pod(name: &str, values: &Value) -> Value {
     pod
 }
 
+/// Upgrades the release with these settings of the filter, and returns its notes.
+fn notes(server: &ApiServer, filter: &Value) -> String {
+    let values = json!({"detached": true, "filter": filter});
+    server
+        .install("istio-waypoint", &values.to_string())
+        .unwrap()
+}
+
 #[test]
 fn the_notes_name_another_release_with_the_same_records() {
     let server = server_with_release();
     let own_prefix = json!({"store": {"redis": {"key_prefix": "idem:own:"}}});
-    let notes = |filter: &Value| {
-        let values = json!({"detached": true, "filter": filter});
-        server
-            .install("istio-waypoint", &values.to_string())
-            .unwrap()
-    };
 
     // One other release has its own prefix, and one its own Redis, so neither shares the records.
     server.apply(&[
@@ -51,7 +54,7 @@ fn the_notes_name_another_release_with_the_same_records() {
             &json!({"redis": {"url": "redis://127.0.0.1:1"}}),
         ),
     ]);
-    let apart = notes(&json!({}));
+    let apart = notes(&server, &json!({}));
     assert!(!apart.contains("same-prefix"), "{apart}");
 
     // A third has the defaults. Each prefix now collides with exactly one other release.
@@ -63,7 +66,7 @@ fn the_notes_name_another_release_with_the_same_records() {
         (json!({}), "[same-prefix@WasmPlugin/istio-system/outer]"),
         (own_prefix, "[same-prefix@Deployment/default/other-store]"),
     ] {
-        let shared = notes(&filter);
+        let shared = notes(&server, &filter);
         assert!(shared.contains(entry), "{shared}");
         assert_eq!(shared.matches("same-prefix").count(), 1, "{shared}");
     }
