@@ -166,6 +166,7 @@ fn assert_names_each_place_and_the_remedy(said: &str) {
         "it is Envoy 1.35, older than 1.36",
         "func-e has no Envoy",
         "couldn't find version",
+        // The publisher of the Envoy that the command tries to download.
         "CurioSwitch",
     ] {
         assert!(said.contains(part), "{part}: {said}");
