@@ -1,5 +1,6 @@
-//! The chart's checks read the lists of `validate` from a file in the chart. That file must be
-//! current, and `make reference` writes it.
+//! The Helm chart checks its values against the same lists as `idempotency validate`, the linter.
+//! It has a copy of them in `checks.json`, which must equal `chart_lists()`. `make reference`
+//! writes that copy.
 
 use idempotency_model::meaning::chart_lists;
 

@@ -249,6 +249,7 @@ fn exit_codes(epilogue: &str) -> String {
         .lines()
         .filter_map(|line| line.trim().split_once("  "))
         .collect();
+    // The exit codes are 0 to 6, in this order.
     assert_eq!(
         rows.iter().map(|(code, _)| *code).collect::<String>(),
         "0123456"

@@ -138,12 +138,14 @@ fn a_page_must_name_each_entry_once() {
     let page =
         |names: &str, text: &str| format!("before\n{BEGIN}{names} -->\n\n{text}\n\n{END}after\n");
     let entries = ["a", "b.c"].map(|name| (name.to_owned(), item(name)));
+
+    // The old text is replaced with the entries, in the order in which the mark names them.
     assert_eq!(
         fill(&page("b.* a", "old"), entries.to_vec()),
         Ok(page("b.* a", "- b.c\n- a"))
     );
 
-    // One entry is left out, one is named twice, and one name is unknown.
+    // "a" leaves out b.c, "* a" names a twice, and "* z" names an entry that doesn't exist.
     for wrong in ["a", "* a", "* z"] {
         assert!(
             fill(&page(wrong, "old"), entries.to_vec()).is_err(),

@@ -86,8 +86,9 @@ async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once()
     }
 }
 
-/// A route's ID shows the execution listener which route the first listener chose. These releases
-/// computed the IDs in other ways, which `validate` must recognize.
+/// The user's listener tells the execution listener the ID of the route that it has chosen. 0.6.0
+/// and 0.7.0 computed those IDs in other ways than today. `validate` must explain each way in one
+/// note.
 #[tokio::test]
 async fn the_route_ids_of_earlier_releases_get_a_note_and_no_warning() {
     for (version, says) in [("0.6.0", "their positions"), ("0.7.0", "leave out")] {

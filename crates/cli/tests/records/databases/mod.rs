@@ -89,7 +89,8 @@ mod postgres {
         let url = format!("postgres://shop@{}/postgres", server.addr());
         let list = || run(&["list", "--store", &url]);
 
-        // Security without a policy hides all rows. The message ends with the SQL that mends that.
+        // Row-level security without a policy hides all rows. The error ends with an SQL statement
+        // that makes them visible again.
         for table in ["clock", "records"] {
             server.sql(&format!(
                 "ALTER TABLE idempotency_v1.{table} ENABLE ROW LEVEL SECURITY"
@@ -119,7 +120,8 @@ mod postgres {
         assert!(risks.concat().contains("row-level security"), "{risks:?}");
     }
 
-    /// A planner that expects thousands of rows compiles each page of a search, which takes ten times as long as to read it.
+    /// A search reads the records in pages. If PostgreSQL expects thousands of rows, it compiles
+    /// the query for each page to machine code, which takes ten times as long as reading the page.
     #[test]
     fn the_planner_expects_no_more_rows_than_a_page_has() {
         let server = Postgres::start_with(&[
