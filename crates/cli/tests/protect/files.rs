@@ -59,29 +59,39 @@ fn an_output_that_cannot_be_compared_is_not_replaced() {
 
 #[test]
 fn a_module_of_another_version_is_replaced_and_the_store_service_must_go_first() {
+    assert_an_old_module_is_replaced(REDIS, Advice::None);
     // Only PostgreSQL is behind a store service.
-    for (store, has_service) in [(REDIS, false), (POSTGRES, true)] {
-        let folder = Folder::protected(&[store]);
-        let protected = folder.snapshot();
-        folder
-            .0
-            .put("idempotency.wasm", "\0asm of an older version");
+    assert_an_old_module_is_replaced(POSTGRES, Advice::UpgradeTheStoreService);
+}
 
-        let upgrade = folder
-            .protect_offline()
-            .expect(0, "wrote idempotency.wasm: a new module");
-        let next = folder.protect_offline().expect(0, "");
+/// What `protect` tells the user to do when it has replaced the module.
+#[derive(Clone, Copy, PartialEq)]
+enum Advice {
+    None,
+    UpgradeTheStoreService,
+}
 
-        // The module is the current one again, and only the run that replaced it says so.
-        assert!(folder.snapshot() == protected);
-        assert_eq!(
-            upgrade
-                .err
-                .contains("upgrade and restart every `serve-store`"),
-            has_service
-        );
-        assert!(!next.out.contains("idempotency.wasm") && !next.err.contains("upgrade"));
-    }
+fn assert_an_old_module_is_replaced(store: &str, advice: Advice) {
+    let folder = Folder::protected(&[store]);
+    let current_files = folder.snapshot();
+    folder
+        .0
+        .put("idempotency.wasm", "\0asm of an older version");
+
+    let upgrade = folder
+        .protect_offline()
+        .expect(0, "wrote idempotency.wasm: a new module");
+    let next = folder.protect_offline().expect(0, "");
+
+    // The module is the current one again, and only the run that replaced it says so.
+    assert!(folder.snapshot() == current_files);
+    assert_eq!(
+        upgrade
+            .err
+            .contains("upgrade and restart every `serve-store`"),
+        advice == Advice::UpgradeTheStoreService
+    );
+    assert!(!next.out.contains("idempotency.wasm") && !next.err.contains("upgrade"));
 }
 
 #[test]

@@ -6,7 +6,9 @@
 //! Nothing listens at `REDIS`.
 
 use testkit::cli::run;
-use testkit::{Origin, Protocol, Redis, RedisServer, Reply, ask, eventually, exit, new_payment};
+use testkit::{
+    Envoy, Origin, Protocol, Redis, RedisServer, Reply, ask, eventually, exit, new_payment,
+};
 
 use super::{Folder, REDIS};
 
@@ -31,8 +33,12 @@ fn before_the_first_run_they_ask_for_it() {
             .run(command)
             .expect(exit::USAGE, "run `idempotency protect` first");
     }
+}
 
-    // These two can work with the rules alone.
+#[test]
+fn before_the_first_run_validate_and_explain_use_the_rules_alone() {
+    let folder = Folder::new(&[REDIS]);
+
     folder
         .run("validate")
         .expect(0, "only the rules are checked");
@@ -61,6 +67,7 @@ fn without_an_admin_interface_they_say_how_to_get_one() {
         .expect(exit::USAGE, "add `admin: 127.0.0.1:9901` under `envoy`");
 }
 
+/// Both checks share one Redis.
 #[test]
 fn edits_that_nobody_has_applied_are_named_and_not_followed() {
     let redis = RedisServer::start();
@@ -70,28 +77,35 @@ fn edits_that_nobody_has_applied_are_named_and_not_followed() {
         redis.addr()
     );
 
-    // Another store, a typo, broken YAML and another output: each time, `list` uses the applied
-    // Redis.
+    assert_list_uses_the_applied_store_after_each_edit(&store, &applied);
+    assert_an_edited_bootstrap_gets_a_warning_but_a_comment_does_not(&store, &applied);
+}
+
+/// `store` is the setting that `protect` has applied, and `applied` the message that names its
+/// Redis.
+fn assert_list_uses_the_applied_store_after_each_edit(store: &str, applied: &str) {
+    // The setting becomes another store, a typo, broken YAML, or the name of another output.
     for edited in [
         REDIS,
         "stoer: a typo",
         "store: [no YAML",
         "output: new.yaml",
     ] {
-        let folder = Folder::protected(&[&store]);
-        folder.edit("idempotency.yaml", &store, edited);
+        let folder = Folder::protected(&[store]);
+        folder.edit("idempotency.yaml", store, edited);
 
-        folder.run("list").expect(0, UNAPPLIED).expect(0, &applied);
+        folder.run("list").expect(0, UNAPPLIED).expect(0, applied);
     }
+}
 
-    // A new comment gets no warning, but an edit of the user's bootstrap does.
-    let folder = Folder::protected(&[&store]);
+fn assert_an_edited_bootstrap_gets_a_warning_but_a_comment_does_not(store: &str, applied: &str) {
+    let folder = Folder::protected(&[store]);
     folder.edit(
         "idempotency.yaml",
         "rules:",
         "# A comment is no edit.\nrules:",
     );
-    let ended = folder.run("list").expect(0, &applied);
+    let ended = folder.run("list").expect(0, applied);
     assert!(!ended.err.contains("warning"), "{ended:?}");
 
     folder.edit("envoy.yaml", "num_retries: 2", "num_retries: 3");
@@ -129,7 +143,7 @@ fn an_output_in_another_folder_leads_to_the_password_beside_the_settings() {
         "output: generated/envoy.yaml",
     ]);
     folder.0.put("password", "s3cret");
-    // This creates the folder. An empty output counts as none.
+    // This creates the folder `generated`. `protect` treats an empty output as a missing one.
     folder.0.put("generated/envoy.yaml", "");
     folder.run("protect").expect(0, "");
 
@@ -142,6 +156,8 @@ fn an_output_in_another_folder_leads_to_the_password_beside_the_settings() {
 fn validate_checks_the_output_and_the_settings_once_they_differ() {
     let folder = Folder::protected(&[REDIS]);
 
+    // The user has one listener. `protect` adds one for the link to Redis, and one for detached
+    // execution.
     folder
         .run("validate")
         .expect(0, "Checked 1 file, 1 filter, 3 listeners");
@@ -153,6 +169,7 @@ fn validate_checks_the_output_and_the_settings_once_they_differ() {
         .expect(exit::FINDINGS, "scoep");
 }
 
+/// The check of `verify` at the end shares this Envoy and Redis.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_payment_is_found_and_resolved_without_flags() {
     let redis = Redis::start().await;
@@ -192,7 +209,11 @@ async fn a_blocked_payment_is_found_and_resolved_without_flags() {
     assert_eq!((retry.status, retry.text().as_str()), (201, "paid"));
     assert_eq!(service.executions_of(&key), 1);
 
-    // `verify` goes by the output too.
+    assert_verify_goes_by_the_output(&folder, &envoy);
+}
+
+/// The folder's settings must have an edit that `protect` has not applied.
+fn assert_verify_goes_by_the_output(folder: &Folder, envoy: &Envoy) {
     let curl = format!("curl http://{}/payments -d amount=1", envoy.addr());
     folder
         .run(&format!("verify --dry-run --rule payments --curl '{curl}'"))

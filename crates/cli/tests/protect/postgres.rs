@@ -91,6 +91,19 @@ fn the_store_service_refuses_what_contradicts_the_last_output() {
         .expect(exit::USAGE, "the Envoy of protected.yaml sends no token");
 }
 
+/// Writes `protected.yaml` without `protect`. Returns the settings, which have no section `envoy`.
+fn write_output_with_envoy_snippet(folder: &Folder) -> String {
+    let rules = RULES.replace("  execution: detached\n", "");
+    let settings =
+        format!("store: {{ redis: {{ cluster: own, service: {{}}, timeout: 1s }} }}\n{rules}");
+    folder.0.put("idempotency.yaml", &settings);
+    let script = "envoy-snippet idempotency.yaml --into envoy.yaml --module idempotency.wasm \
+                  --store-service 127.0.0.1:9000 --output protected.yaml";
+    folder.run(script).expect(0, "");
+
+    settings
+}
+
 /// The output of `envoy-snippet` doesn't say which database is behind the store service. So
 /// `protect` has nothing to compare, and asks the database whether it has ever been served.
 #[tokio::test]
@@ -100,15 +113,8 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
     let empty = postgres.create_database("empty");
     let _store_service = StoreService::ready(StoreService::command_on(&served)).await;
 
-    // The user's script has written the output so far.
     let folder = Folder::new(&[]);
-    let rules = RULES.replace("  execution: detached\n", "");
-    let settings =
-        format!("store: {{ redis: {{ cluster: own, service: {{}}, timeout: 1s }} }}\n{rules}");
-    folder.0.put("idempotency.yaml", &settings);
-    let script = "envoy-snippet idempotency.yaml --into envoy.yaml --module idempotency.wasm \
-                  --store-service 127.0.0.1:9000 --output protected.yaml";
-    folder.run(script).expect(0, "");
+    let settings = write_output_with_envoy_snippet(&folder);
 
     // The user moves to `protect`, and names the wrong database.
     let section = format!("envoy: {{ file: envoy.yaml, store: '{empty}' }}\n");
@@ -124,16 +130,27 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
         .protect_offline()
         .expect(exit::FINDINGS, "run this once without --offline");
 
-    // An empty Redis is refused as well. The text goes between the quotes of `store`.
+    // An empty Redis behind a store service is refused as well.
     let redis = Redis::start().await;
-    let behind_service = format!("redis://{}', store_service: '127.0.0.1:9000", redis.addr());
-    folder.edit("idempotency.yaml", &empty, &behind_service);
+    let empty_redis = format!(
+        "store: 'redis://{}', store_service: '127.0.0.1:9000'",
+        redis.addr()
+    );
+    folder.edit(
+        "idempotency.yaml",
+        &format!("store: '{empty}'"),
+        &empty_redis,
+    );
     folder
         .run("protect")
         .expect(exit::FINDINGS, "envoy.store has no records");
 
     // The database that the service has used is accepted.
-    folder.edit("idempotency.yaml", &behind_service, &served);
+    folder.edit(
+        "idempotency.yaml",
+        &empty_redis,
+        &format!("store: '{served}'"),
+    );
     let report = folder
         .run("protect --json")
         .expect(0, "make sure that envoy.store")

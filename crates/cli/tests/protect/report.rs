@@ -29,6 +29,7 @@ fn a_later_run_prints_the_new_differences_and_all_warnings() {
         "scope: [{ header: x-account-id }]",
     );
     let first = folder.protect_offline().expect(0, "[scope-forgeable]");
+    // The first run prints every difference. Their exact number doesn't matter here.
     assert!(changes(&first).len() > 3, "{first:?}");
 
     // Every line of the user's file moves, but that is no new difference.
@@ -71,12 +72,16 @@ fn the_run_that_enforces_says_what_becomes_of_the_routers_retries() {
         .expect(0, "only if it has not reached the service");
 }
 
+const KEYS_PER_SECOND: u64 = 10;
+/// The estimate counts each record for a day and a tenth.
+const SECONDS_KEPT: u64 = 24 * 60 * 60 * 11 / 10;
+/// A response of 1 KiB and its headers.
+const BYTES_PER_KEY: u64 = 1280;
+/// The room that sustains exactly `KEYS_PER_SECOND`.
+const BYTES: u64 = KEYS_PER_SECOND * SECONDS_KEPT * BYTES_PER_KEY;
+
 #[test]
 fn it_says_what_the_store_sustains() {
-    // Ten keys a second for a day and a tenth, which equals eleven for a day. Each has 1,280 bytes:
-    // a response of 1 KiB and its headers.
-    const BYTES: u64 = 11 * 24 * 60 * 60 * 1280;
-
     let redis = Folder::new(&[REDIS]);
     let quota = format!("store: {{ redis: {{ max_bytes: {BYTES} }} }}\nrules:");
     redis.edit("idempotency.yaml", "rules:", &quota);
@@ -84,8 +89,11 @@ fn it_says_what_the_store_sustains() {
         0,
         "sustains 10.0 new keys per second with responses of 1 KiB (store.redis.max_bytes)",
     );
+}
 
-    // Responses may fill a third of a table.
+#[test]
+fn it_says_what_postgres_sustains() {
+    // Responses may fill a third of `store_limit`.
     let postgres = Folder::new(&[POSTGRES, &format!("store_limit: {}", 3 * BYTES)]);
     postgres.protect_offline().expect(
         0,
@@ -100,6 +108,12 @@ fn the_embedded_store_gets_a_warning_at_each_run() {
     folder
         .run("protect")
         .expect(0, "warning: the embedded store forgets its records");
+}
+
+#[test]
+fn list_refuses_the_embedded_store() {
+    let folder = Folder::protected(&["store: embedded"]);
+
     folder.run("list").expect(
         exit::USAGE,
         "give envoy.store the URL of Redis or PostgreSQL",
@@ -127,10 +141,8 @@ fn json_says_what_was_written_or_why_not() {
 
     let first = folder.run("protect --offline --json").expect(0, "").json();
     assert_eq!(first["output"], "protected.yaml");
-    assert_eq!(
-        [&first["first_run"], &first["new_module"]],
-        [&json!(true); 2]
-    );
+    assert_eq!(first["first_run"], json!(true));
+    assert_eq!(first["new_module"], json!(true));
 
     // Shadow mode would end the protection, so this change is refused.
     folder.edit("idempotency.yaml", "mode: enforce", "mode: shadow");

@@ -70,12 +70,13 @@ fn a_password_in_a_url_is_refused_and_not_repeated() {
 
 #[test]
 fn a_file_is_for_run_or_for_protect() {
-    // The file has only the section `envoy`, then both sections, and at last only `run`.
+    // The file has only the section `envoy`.
     let folder = Folder::new(&[REDIS]);
     folder
         .run("run")
         .expect(exit::USAGE, "use `idempotency protect`");
 
+    // Now it has both sections.
     folder.edit(
         "idempotency.yaml",
         "rules:",
@@ -88,6 +89,7 @@ fn a_file_is_for_run_or_for_protect() {
         .run("validate")
         .expect(exit::FINDINGS, "the file has `run` too");
 
+    // Now it has only the section `run`.
     folder.edit(
         "idempotency.yaml",
         &format!("envoy:\n  file: envoy.yaml\n  {REDIS}\n"),
@@ -154,12 +156,13 @@ fn envoy_gets_the_paths_and_the_address_that_it_sees() {
         "  address: 127.0.0.2:6380",
     ]);
 
-    // The last cluster's metadata has the notes for the commands. All the rest is for Envoy.
+    // The last cluster's metadata tells the commands how they reach the store. `take` moves it out
+    // of the output, so that only Envoy's part is left.
     let mut output = folder.output();
     let clusters = output["static_resources"]["clusters"]
         .as_array_mut()
         .unwrap();
-    let notes = clusters.last_mut().unwrap()["metadata"].take().to_string();
+    let for_commands = clusters.last_mut().unwrap()["metadata"].take().to_string();
     let for_envoy = output.to_string();
 
     for seen in [
@@ -169,9 +172,15 @@ fn envoy_gets_the_paths_and_the_address_that_it_sees() {
         "127.0.0.2",
         "6380",
     ] {
-        assert!(for_envoy.contains(seen) && !notes.contains(seen), "{seen}");
+        assert!(
+            for_envoy.contains(seen) && !for_commands.contains(seen),
+            "{seen}"
+        );
     }
-    assert!(notes.contains("rediss://shop@127.0.0.1:1"), "{notes}");
+    assert!(
+        for_commands.contains("rediss://shop@127.0.0.1:1"),
+        "{for_commands}"
+    );
     // The module is still written into this folder.
     assert!(folder.0.path().join("idempotency.wasm").is_file());
 }
@@ -210,13 +219,15 @@ fn an_admin_interface_of_the_user_stays_as_it_is() {
 
 #[test]
 fn an_admin_layer_of_the_user_is_not_doubled_and_no_name_is_taken_twice() {
-    // The user's layer, and the names of all layers in the output. "idempotency" is the filter's
-    // own.
+    // Each row has the user's runtime layer, and the names of all layers in the output. `protect`
+    // always adds the layer "idempotency".
     for (layer, expected) in [
+        // The user has an admin layer, so `protect` adds none.
         (
             "{ name: mine, admin_layer: {} }",
             vec!["idempotency", "mine"],
         ),
+        // A layer of another kind is called "admin", so the new admin layer gets another name.
         (
             "{ name: admin, static_layer: {} }",
             vec!["idempotency", "admin", "admin-layer"],

@@ -36,7 +36,23 @@ fn it_logs_in_with_no_more_than_envoy_has() {
     let store = format!("store: {}", redis.url());
     let folder = Folder::new(&[&store]);
 
-    // Envoy doesn't read the variable.
+    assert_the_password_variable_is_ignored(&folder);
+
+    folder.edit(
+        "idempotency.yaml",
+        &store,
+        &format!("{store}\n  store_password_file: password"),
+    );
+    assert_each_faulty_password_file_is_refused(&folder);
+
+    folder.0.put("password", "s3cret");
+    // `protect` prints the `maxmemory` of Redis, which it can only read after a login.
+    folder.run("protect").expect(0, "(maxmemory of Redis)");
+    assert!(!folder.text("protected.yaml").contains("s3cret"));
+}
+
+/// Envoy doesn't read `REDIS_PASSWORD`, so `protect` must not log in with it either.
+fn assert_the_password_variable_is_ignored(folder: &Folder) {
     Cli::new(&["protect"])
         .current_dir(folder.0.path())
         .env("REDIS_PASSWORD", "s3cret")
@@ -45,13 +61,10 @@ fn it_logs_in_with_no_more_than_envoy_has() {
             exit::UNREACHABLE,
             "name its file as envoy.store_password_file",
         );
+}
 
-    // The file is missing, then wrong, then has a line break, and at last is right.
-    folder.edit(
-        "idempotency.yaml",
-        &store,
-        &format!("{store}\n  store_password_file: password"),
-    );
+/// The file is missing, has a wrong password, or ends with a line break.
+fn assert_each_faulty_password_file_is_refused(folder: &Folder) {
     folder
         .run("protect")
         .expect(exit::USAGE, "write the password into that file");
@@ -64,11 +77,6 @@ fn it_logs_in_with_no_more_than_envoy_has() {
     folder
         .run("protect")
         .expect(exit::USAGE, "password ends with a line break");
-
-    folder.0.put("password", "s3cret");
-    // It could only learn the limit by logging in.
-    folder.run("protect").expect(0, "(maxmemory of Redis)");
-    assert!(!folder.text("protected.yaml").contains("s3cret"));
 }
 
 #[tokio::test]

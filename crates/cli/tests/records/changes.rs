@@ -1,9 +1,9 @@
 //! `forget` and `resolve`: what they change, what they refuse, and what the filter then finds.
 //!
 //! `redis.failed(n)` and its siblings store record number `n` for the owner 1, and return its key.
-//! `claim_ref(n, 2)` is a retry of it by the owner 2. `redis.record(key)` is the record's content,
-//! and empty if there is none. `Config::payments` has one rule, `payments`, with the given
-//! settings.
+//! `redis.record(key)` is the record's content, and empty if there is none. `of_each_format` gives
+//! one Redis for each of the two record formats. `Config::payments` has one rule, `payments`, with
+//! the given settings. `expect` checks the exit code and a part of what was printed.
 
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
@@ -16,6 +16,13 @@ use testkit::exit;
 
 use testkit::RedisServer;
 use testkit::record::{LEASE, LIFE, claim_for, claim_ref, completion, failure};
+
+/// Claims record `number` as a retry by the owner 2 would, and expects it to run as a new request.
+#[track_caller]
+fn assert_a_retry_runs_as_new(redis: &RedisServer, number: u64) {
+    let again = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
+    assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
+}
 
 fn forget(redis: &RedisServer, key: &str, more: &[&str]) -> Ended {
     let url = redis.url();
@@ -37,8 +44,7 @@ fn a_removed_record_is_as_if_it_had_never_been() {
                 (&json!("forgotten"), &json!(key))
             );
 
-            let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
-            assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
+            assert_a_retry_runs_as_new(&redis, number as u64);
         }
 
         forget(&redis, "idem:none", &["--yes"]).expect(exit::FINDINGS, "no record");
@@ -86,6 +92,20 @@ fn nothing_is_changed_unless_somebody_confirms() {
     assert_eq!(redis.record(&key), "");
 }
 
+/// Starts the command in a new session, which has no controlling terminal to prompt on.
+fn without_terminal(command: &mut std::process::Command) {
+    // SAFETY: setsid is async-signal-safe.
+    unsafe {
+        command.pre_exec(|| {
+            if libc::setsid() < 0 {
+                Err(std::io::Error::last_os_error())
+            } else {
+                Ok(())
+            }
+        });
+    }
+}
+
 #[test]
 fn several_records_are_changed_after_one_question() {
     for redis in RedisServer::of_each_format() {
@@ -104,20 +124,6 @@ fn several_records_are_changed_after_one_question() {
             "--note",
             "ticket 7",
         ];
-
-        // A new session has no controlling terminal to prompt on.
-        let without_terminal = |command: &mut std::process::Command| {
-            // SAFETY: setsid is async-signal-safe.
-            unsafe {
-                command.pre_exec(|| {
-                    if libc::setsid() < 0 {
-                        Err(std::io::Error::last_os_error())
-                    } else {
-                        Ok(())
-                    }
-                });
-            }
-        };
 
         // Nobody can be asked, so it needs `--yes`, unless it is a dry run.
         Cli::new(&resolve)
@@ -142,12 +148,15 @@ fn several_records_are_changed_after_one_question() {
             .expect(exit::REFUSED, "2 of 3 records changed")
             .expect(exit::REFUSED, "the request may still be running");
 
-        let words: Vec<_> = done
+        let actions_and_notes: Vec<_> = done
             .lines()
             .iter()
             .map(|line| (line["done"].clone(), line["note"].clone()))
             .collect();
-        assert_eq!(words, vec![(json!("released"), json!("ticket 7")); 2]);
+        assert_eq!(
+            actions_and_notes,
+            vec![(json!("released"), json!("ticket 7")); 2]
+        );
         assert_eq!(
             made.map(|key| redis.record(&key).is_empty()),
             [true, true, false]
@@ -234,8 +243,10 @@ fn resolve(redis: &RedisServer, key: &str, patch: Value, more: &[&str]) -> Ended
 #[test]
 fn a_resolved_record_is_one_that_the_filter_replays() {
     for redis in RedisServer::of_each_format() {
-        for (number, key) in [redis.failed(0), redis.abandoned(1)].iter().enumerate() {
-            let number = number as u64;
+        let (failed, abandoned) = (redis.failed(0), redis.abandoned(1));
+        for (number, key, former_state) in
+            [(0, &failed, "failed status"), (1, &abandoned, "abandoned")]
+        {
             let lines = [
                 "--header",
                 "Content-Type: application/json",
@@ -253,52 +264,62 @@ fn a_resolved_record_is_one_that_the_filter_replays() {
                 (&json!("resolved"), &json!(14))
             );
 
-            let claimed = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
-            let Ok(ClaimReply::Completed {
-                fingerprint,
-                response,
-            }) = claimed
-            else {
-                panic!("{claimed:?}")
-            };
-            // Another request with this key is still a mismatch.
-            assert_eq!(fingerprint, claim_ref(number, 1).fingerprint);
+            assert_a_retry_gets_the_operators_response(&redis, number);
+            assert_lives_two_hours_without_lease_or_reason(&redis, key);
+            assert_inspect_shows_operator_note_and_former_state(&redis, key, former_state);
 
-            let response = StoredResponse::decode(&response).unwrap();
-            assert_eq!(
-                (response.status, response.body, response.origin),
-                (201, Some(&b"{\"id\":\"pay-1\"}"[..]), None)
-            );
-            let lines: [(&[u8], &[u8]); 2] = [
-                (b"content-type", b"application/json"),
-                (b"location", b"/payments/pay-1"),
-            ];
-            assert_eq!(response.headers, lines);
-
-            // The record lives for the rule's two hours, and keeps nothing of its failure.
-            let left: u64 = redis.command(&["PTTL", key]).parse().unwrap();
-            assert!((7_100_000..=7_200_000).contains(&left), "{left}");
-            assert_eq!(
-                ["lease_until", "reason"].map(|name| redis.field(key, name)),
-                ["", ""]
-            );
-
-            // The record is final and names the operator.
-            let shown = run(&["inspect", "--redis", &redis.url(), "--redis-key", key])
-                .expect(0, "by ann; it was: ");
-            let shown = shown.expect(0, "ticket 7");
-            assert!(redis.record(key).contains("ticket 7"));
-            assert!(
-                shown
-                    .out
-                    .contains(["failed status", "abandoned"][number as usize]),
-                "{shown:?}"
-            );
-
+            // A record can be resolved only once.
             resolve(&redis, key, json!({}), &["--status", "201"])
                 .expect(exit::REFUSED, "nothing to resolve");
         }
     }
+}
+
+/// Claims the record as a retry by the owner 2 would.
+fn assert_a_retry_gets_the_operators_response(redis: &RedisServer, number: u64) {
+    let claimed = redis.claim(&claim_for(&claim_ref(number, 2), LEASE));
+    let Ok(ClaimReply::Completed {
+        fingerprint,
+        response,
+    }) = claimed
+    else {
+        panic!("{claimed:?}")
+    };
+    // The record keeps the first request's fingerprint, so another request is still a mismatch.
+    assert_eq!(fingerprint, claim_ref(number, 1).fingerprint);
+
+    let response = StoredResponse::decode(&response).unwrap();
+    assert_eq!(
+        (response.status, response.body, response.origin),
+        (201, Some(&b"{\"id\":\"pay-1\"}"[..]), None)
+    );
+    let lines: [(&[u8], &[u8]); 2] = [
+        (b"content-type", b"application/json"),
+        (b"location", b"/payments/pay-1"),
+    ];
+    assert_eq!(response.headers, lines);
+}
+
+fn assert_lives_two_hours_without_lease_or_reason(redis: &RedisServer, key: &str) {
+    // Two hours are 7,200,000 ms. The test may have used 100 seconds of them.
+    let left: u64 = redis.command(&["PTTL", key]).parse().unwrap();
+    assert!((7_100_000..=7_200_000).contains(&left), "{left}");
+    assert_eq!(
+        ["lease_until", "reason"].map(|name| redis.field(key, name)),
+        ["", ""]
+    );
+}
+
+fn assert_inspect_shows_operator_note_and_former_state(
+    redis: &RedisServer,
+    key: &str,
+    former_state: &str,
+) {
+    let shown = run(&["inspect", "--redis", &redis.url(), "--redis-key", key])
+        .expect(0, "by ann; it was: ");
+    let shown = shown.expect(0, "ticket 7");
+    assert!(redis.record(key).contains("ticket 7"));
+    assert!(shown.out.contains(former_state), "{shown:?}");
 }
 
 /// A suspended Envoy resumes after an operator has resolved its record.
@@ -336,8 +357,7 @@ fn a_released_record_lets_the_retry_run() {
                 key,
             ]);
             assert_eq!(done.expect(0, "").json()["done"], json!("released"));
-            let again = redis.claim(&claim_for(&claim_ref(number as u64, 2), LEASE));
-            assert_eq!(again, Ok(ClaimReply::Claimed { attempt: 1 }));
+            assert_a_retry_runs_as_new(&redis, number as u64);
         }
 
         // A completed record can't be released.
@@ -352,8 +372,14 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
     let key = redis.failed(1);
     let before = redis.record(&key);
 
+    assert_unfit_responses_are_refused(&redis, &key);
+    assert_missing_flags_are_named(&redis, &key);
+    assert_eq!(redis.record(&key), before);
+}
+
+fn assert_unfit_responses_are_refused(redis: &RedisServer, key: &str) {
     let refuse = |patch: Value, more: &[&str], code: i32, says: &str| {
-        resolve(&redis, &key, patch, more).expect(code, says);
+        resolve(redis, key, patch, more).expect(code, says);
     };
 
     // The rule would not replay these statuses.
@@ -389,8 +415,10 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
             "name: value",
         );
     }
+}
 
-    // A response needs the rule's configuration, and `resolve` needs a status or `--release`.
+/// A response needs the rule's configuration, and `resolve` needs a status or `--release`.
+fn assert_missing_flags_are_named(redis: &RedisServer, key: &str) {
     let url = redis.url();
     run(&[
         "resolve",
@@ -398,15 +426,12 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
         "--redis",
         &url,
         "--redis-key",
-        &key,
+        key,
         "--status",
         "201",
     ])
     .expect(exit::USAGE, "--config");
-    run(&["resolve", "--yes", "--redis", &url, "--redis-key", &key])
-        .expect(exit::USAGE, "--status");
-
-    assert_eq!(redis.record(&key), before);
+    run(&["resolve", "--yes", "--redis", &url, "--redis-key", key]).expect(exit::USAGE, "--status");
 }
 
 #[test]
@@ -517,7 +542,8 @@ fn a_body_comes_from_standard_input_too() {
 fn a_resolved_record_keeps_nothing_of_a_pending_response() {
     let (redis, config) = (RedisServer::start(), Config::payments(json!({})));
     let key = redis.abandoned(1);
-    // A large response is written in parts, and a grace extends a lease after an outage of Redis.
+    // The first three fields belong to a large response that is still being written in parts.
+    // The last two record that the lease was extended after an outage of Redis.
     let fields = [
         "response_until",
         "part:0",
@@ -619,7 +645,8 @@ fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
         let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"]
             .map(|digits| failed_at(&redis, digits));
         let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
-        // The lines match two records, one, one, and none.
+        // `aaaaaaaa` matches two records, the next two lines match one each, and `dddddddd` matches
+        // none.
         let lines = b"aaaaaaaa\nbbbbbbbb\nurn:envoy-idempotency:records/cccccccc0\ndddddddd\n";
 
         Cli::new(&forget)

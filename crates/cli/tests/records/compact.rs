@@ -23,45 +23,46 @@ fn on(redis: &RedisServer, arguments: &[&str]) -> Ended {
     run(&[arguments, &["--redis", &redis.url()]].concat())
 }
 
+/// Completes record `number` with exactly these bytes as its stored response, and returns its key.
+fn complete_with(redis: &RedisServer, number: u64, stored: &[u8]) -> String {
+    let key = redis.in_flight(number);
+    let write = Write::Complete {
+        response: stored.into(),
+        record_ttl: LIFE,
+    };
+    redis.write(&claim_ref(number, 1), write).unwrap();
+    key
+}
+
 #[test]
 fn a_compressed_response_is_shown_inflated() {
     let (redis, body) = (redis(), "paid ".repeat(600));
     let compressed = compress(response(body.as_bytes()));
     assert!(compressed.len() < body.len());
 
-    // The second record lacks the end of the compressed response.
-    let [whole, cut] = [
-        (1, &compressed[..]),
-        (2, &compressed[..compressed.len() - 4]),
-    ]
-    .map(|(number, stored)| {
-        let key = redis.in_flight(number);
-        redis
-            .write(
-                &claim_ref(number, 1),
-                Write::Complete {
-                    response: stored.into(),
-                    record_ttl: LIFE,
-                },
-            )
-            .unwrap();
-        key
-    });
+    let whole = complete_with(&redis, 1, &compressed);
+    let cut = complete_with(&redis, 2, &compressed[..compressed.len() - 4]);
 
-    let shown = on(&redis, &["inspect", &whole, "--json", "--show-body"])
+    assert_shown_inflated(&redis, &whole, &body);
+
+    // A response whose last bytes are missing is shown as an error.
+    let shown = on(&redis, &["inspect", &cut, "--json"])
+        .expect(0, "")
+        .json();
+    assert!(shown["response"]["error"].is_string(), "{shown}");
+}
+
+/// `body` has 600 times the 5 bytes of "paid ".
+fn assert_shown_inflated(redis: &RedisServer, whole: &str, body: &str) {
+    let shown = on(redis, &["inspect", whole, "--json", "--show-body"])
         .expect(0, "")
         .json();
     let expected = json!({"format": 1, "status": 200, "headers": [], "tombstone": false, "body_bytes": 3000,
         "kept_for_an_origin": false, "body": body});
     assert_eq!(shown["response"], expected);
-    on(&redis, &["inspect", &whole, "--show-body"])
+    on(redis, &["inspect", whole, "--show-body"])
         .expect(0, "a body of 3000 bytes")
-        .expect(0, &body);
-
-    let shown = on(&redis, &["inspect", &cut, "--json"])
-        .expect(0, "")
-        .json();
-    assert!(shown["response"]["error"].is_string(), "{shown}");
+        .expect(0, body);
 }
 
 #[test]
@@ -87,7 +88,8 @@ fn a_listing_reads_only_heads_in_one_more_round_trip() {
         "{sent}"
     );
 
-    // Each round trip begins and ends with TIME: one for the keys, and one for each form.
+    // Each round trip sends TIME twice. There are three: one finds the keys, one reads hashes, and
+    // one reads compact records.
     assert!(
         stats.contains("cmdstat_time:calls=6,") && !stats.contains("cmdstat_eval"),
         "{stats}"
@@ -192,10 +194,12 @@ fn a_foreign_value_is_unreadable_and_stays() {
     let redis = redis();
     let keys = [1, 2, 3].map(|number| name(&claim_ref(number, 1)));
 
-    for (key, [command, value]) in
-        keys.iter()
-            .zip([["SET", "theirs"], ["SET", ""], ["RPUSH", "theirs"]])
-    {
+    let [text, empty_text, list] = &keys;
+    for (command, key, value) in [
+        ("SET", text, "theirs"),
+        ("SET", empty_text, ""),
+        ("RPUSH", list, "theirs"),
+    ] {
         redis.command(&[command, key, value]);
         assert_eq!(
             on(&redis, &["inspect", key, "--json"]).json()["state"],

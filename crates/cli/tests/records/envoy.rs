@@ -115,6 +115,7 @@ async fn assert_resolved(envoys: &[&Envoy], origin: &Origin, key: &str, request:
     assert_eq!(origin.executions_of(key), 1);
 }
 
+/// All stages share two Envoys and one Redis.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -130,58 +131,88 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
 
     // Each Envoy in turn runs the requests. Format 2 is a compact record, and 1 a hash.
     for (writer, other, format) in [(&one, &two, "2"), (&two, &one, "1")] {
-        // Two payments fail, and both Envoys refuse their retries.
         let keys = [unique_key(), unique_key()];
         for key in &keys {
-            let request = Request::post("/fails").key(key).body("amount=1");
-            assert_eq!(ask(writer, Protocol::Http1, &request).await.status, 500);
-            for envoy in [writer, other] {
-                assert_eq!(
-                    ask(envoy, Protocol::Http1, &request).await.kind(),
-                    refusal(424, "failed")
-                );
-            }
-            let shown = operator.run("inspect", key, &[]).expect(0, "failed").json();
-            assert_eq!(
-                (&shown["state"], &shown["reason"]),
-                (&json!("failed"), &json!("status"))
-            );
-            // Envoy gives each request an id.
-            assert_eq!(
-                (&shown["rule"], shown["request_id"].is_string()),
-                (&json!("payments"), true)
-            );
-            assert_eq!(shown["format"], format);
-            // The record doesn't have the client's key.
-            assert!(!shown.to_string().contains(key.as_str()), "{shown}");
+            fail_and_inspect(writer, other, &operator, key, format).await;
         }
         assert_eq!(operator.list("failed").len(), 2);
 
-        // The first has been made, so the operator stores its response.
         let [done, not_done] = &keys;
-        let request = Request::post("/fails").key(done).body("amount=1");
-        operator.resolve(done).expect(0, "resolved");
-        assert_resolved(&[writer, other], &origin, done, &request).await;
-
-        // Once that record is forgotten, the same request runs again.
-        operator.run("forget", done, &["--yes"]).expect(0, "");
-        assert_eq!(operator.run("inspect", done, &[]).code, exit::FINDINGS);
-        assert!(
-            !ask(writer, Protocol::Http1, &request).await.is_replay(),
-            "it is a new key"
-        );
-        assert_eq!(origin.executions_of(done), 2);
-
-        // The second has not been made, so the operator releases it, and its retry runs.
-        let request = Request::post("/fails").key(not_done).body("amount=1");
-        operator
-            .run("resolve", not_done, &["--yes", "--release"])
-            .expect(0, "released");
-        let second = ask(other, Protocol::Http2, &request).await;
-        assert_eq!((second.status, second.is_replay()), (200, false));
-        assert!(ask(writer, Protocol::Http1, &request).await.is_replay());
-        assert_eq!(origin.executions_of(not_done), 2);
+        resolve_and_then_forget(writer, other, &operator, &origin, done).await;
+        release_and_retry(writer, other, &operator, &origin, not_done).await;
     }
+}
+
+/// Lets a payment fail through `writer`. Both Envoys must refuse its retry, and `inspect` must show
+/// its record in this `format`.
+async fn fail_and_inspect(
+    writer: &Envoy,
+    other: &Envoy,
+    operator: &Operator,
+    key: &str,
+    format: &str,
+) {
+    let request = Request::post("/fails").key(key).body("amount=1");
+    assert_eq!(ask(writer, Protocol::Http1, &request).await.status, 500);
+    for envoy in [writer, other] {
+        assert_eq!(
+            ask(envoy, Protocol::Http1, &request).await.kind(),
+            refusal(424, "failed")
+        );
+    }
+    let shown = operator.run("inspect", key, &[]).expect(0, "failed").json();
+    assert_eq!(
+        (&shown["state"], &shown["reason"]),
+        (&json!("failed"), &json!("status"))
+    );
+    // Envoy gives each request an id.
+    assert_eq!(
+        (&shown["rule"], shown["request_id"].is_string()),
+        (&json!("payments"), true)
+    );
+    assert_eq!(shown["format"], format);
+    // The record doesn't have the client's key.
+    assert!(!shown.to_string().contains(key), "{shown}");
+}
+
+/// The service has made this payment despite its 500, so the operator stores a response for it.
+async fn resolve_and_then_forget(
+    writer: &Envoy,
+    other: &Envoy,
+    operator: &Operator,
+    origin: &Origin,
+    done: &str,
+) {
+    let request = Request::post("/fails").key(done).body("amount=1");
+    operator.resolve(done).expect(0, "resolved");
+    assert_resolved(&[writer, other], origin, done, &request).await;
+
+    // Once that record is forgotten, the same request runs again.
+    operator.run("forget", done, &["--yes"]).expect(0, "");
+    assert_eq!(operator.run("inspect", done, &[]).code, exit::FINDINGS);
+    assert!(
+        !ask(writer, Protocol::Http1, &request).await.is_replay(),
+        "a forgotten key must not be replayed"
+    );
+    assert_eq!(origin.executions_of(done), 2);
+}
+
+/// The service has not made this payment, so the operator releases its key, and the retry runs.
+async fn release_and_retry(
+    writer: &Envoy,
+    other: &Envoy,
+    operator: &Operator,
+    origin: &Origin,
+    not_done: &str,
+) {
+    let request = Request::post("/fails").key(not_done).body("amount=1");
+    operator
+        .run("resolve", not_done, &["--yes", "--release"])
+        .expect(0, "released");
+    let second = ask(other, Protocol::Http2, &request).await;
+    assert_eq!((second.status, second.is_replay()), (200, false));
+    assert!(ask(writer, Protocol::Http1, &request).await.is_replay());
+    assert_eq!(origin.executions_of(not_done), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -213,9 +244,9 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     doomed.kill9();
     assert!(pending.finish().await.is_err());
     barrier.open();
-    let (retried, refused) = ask_until_decided(&other, Protocol::Http1, &request).await;
+    let (retried, in_flight_refusals) = ask_until_decided(&other, Protocol::Http1, &request).await;
     assert_eq!(
-        (retried.kind(), refused > 0),
+        (retried.kind(), in_flight_refusals > 0),
         (refusal(424, "abandoned"), true)
     );
 

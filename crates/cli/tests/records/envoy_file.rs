@@ -82,21 +82,10 @@ fn the_password_of_the_file_goes_to_no_other_server_and_no_other_user() {
     require_user(&of_file);
     let (scratch, file) = generate_with_login(&of_file);
 
-    // A flag or a variable that names another Redis wins over the file.
-    let (list, url) = (["list", "--config", &file], other.url());
-    run(&[&list[..], &["--redis", &url]].concat()).expect(0, &key);
-    run(&[&list[..], &["--store", &url]].concat()).expect(0, &key);
-    for variable in ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL"] {
-        run_with_variable(&list, variable, &url).expect(0, &key);
-    }
-    run(&["forget", &key, "--yes", "--config", &file, "--redis", &url])
-        .expect(0, &format!("using Redis at {}\n", other.addr()));
+    assert_a_flag_or_variable_wins_over_the_file(&file, &other, &key);
+    assert_no_other_topology_or_user_gets_the_files_login(&file);
 
-    // No other topology or user is combined with the file's login.
-    run(&[&list[..], &["--sentinel", "main"]].concat()).expect(exit::USAGE, "--redis URL");
-    run(&[&list[..], &["--cluster"]].concat()).expect(exit::USAGE, "--redis URL");
-    run(&[&list[..], &["--redis-user", "admin"]].concat()).expect(exit::UNREACHABLE, "");
-    // A file that is only found in the folder names no server.
+    // Without `--config`, the command doesn't connect to the Redis of a file in its folder.
     std::fs::copy(&file, scratch.path().join("idempotency.yaml")).unwrap();
     run_in(scratch.path(), &["list"]).expect(exit::USAGE, "--redis URL is missing");
 
@@ -105,6 +94,26 @@ fn the_password_of_the_file_goes_to_no_other_server_and_no_other_user() {
         let calls = format!("{:?}", redis.command(&["INFO", "commandstats"]));
         assert!(!calls.contains("cmdstat_auth"), "{calls}");
     }
+}
+
+/// `key` names a record that only `other` has.
+fn assert_a_flag_or_variable_wins_over_the_file(file: &str, other: &RedisServer, key: &str) {
+    let (list, url) = (["list", "--config", file], other.url());
+    run(&[&list[..], &["--redis", &url]].concat()).expect(0, key);
+    run(&[&list[..], &["--store", &url]].concat()).expect(0, key);
+    for variable in ["IDEMPOTENCY_STORE_URL", "IDEMPOTENCY_REDIS_URL"] {
+        run_with_variable(&list, variable, &url).expect(0, key);
+    }
+    run(&["forget", key, "--yes", "--config", file, "--redis", &url])
+        .expect(0, &format!("using Redis at {}\n", other.addr()));
+}
+
+fn assert_no_other_topology_or_user_gets_the_files_login(file: &str) {
+    let list = ["list", "--config", file];
+
+    run(&[&list[..], &["--sentinel", "main"]].concat()).expect(exit::USAGE, "--redis URL");
+    run(&[&list[..], &["--cluster"]].concat()).expect(exit::USAGE, "--redis URL");
+    run(&[&list[..], &["--redis-user", "admin"]].concat()).expect(exit::UNREACHABLE, "");
 }
 
 #[test]
@@ -152,15 +161,22 @@ fn the_tls_of_the_file_is_used_with_its_ca_and_its_certificate() {
 
 #[test]
 fn a_redis_cluster_and_the_native_modules_url_are_followed() {
-    // The file names only the first node, but the second is scanned too.
     let nodes = three_primaries();
+    assert_the_whole_cluster_is_scanned(&nodes);
+    assert_the_native_modules_login_is_used();
+}
+
+/// The file names only the first node, but the second is scanned too.
+fn assert_the_whole_cluster_is_scanned(nodes: &[RedisServer]) {
     let (_scratch, file) = generate(&["--topology=redis-cluster", "--redis", &nodes[0].url()]);
     let before = nodes[1].command(&["INFO", "commandstats"]);
     run(&["list", "--config", &file]).expect(0, "0 of 0");
     let after = nodes[1].command(&["INFO", "commandstats"]);
     assert!(!before.contains("cmdstat_scan") && after.contains("cmdstat_scan"));
+}
 
-    // The native module's configuration has a URL, and the name of the password's variable.
+/// The native module's configuration has a URL, and the name of the password's variable.
+fn assert_the_native_modules_login_is_used() {
     let redis = RedisServer::start();
     let key = redis.failed(1);
     require_user(&redis);

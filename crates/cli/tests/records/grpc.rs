@@ -71,7 +71,7 @@ fn a_stored_call_is_shown_with_its_status_its_trailers_and_the_sizes_of_its_mess
     );
 
     // As text, the escape character is replaced. Only `--show-body` shows the messages, in
-    // hexadecimal.
+    // hexadecimal: 63617264 is "card".
     let text = inspect(&redis, &record, "--color=never").expect(0, "NOT_FOUND: café\u{fffd}\n");
     assert!(
         !text
@@ -85,10 +85,7 @@ fn a_stored_call_is_shown_with_its_status_its_trailers_and_the_sizes_of_its_mess
 #[test]
 fn an_answer_that_the_client_could_not_read_is_not_stored() {
     let redis = RedisServer::start();
-    let (calls, plain) = (
-        Config::payments(json!({"grpc": "protect"})),
-        Config::payments(json!({})),
-    );
+    let calls = Config::payments(json!({"grpc": "protect"}));
     let (record, framed) = (
         redis.failed(1),
         calls.put("framed", &frame(field(1, "pay-7"))),
@@ -118,14 +115,22 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
         resolve(&redis, &calls, &record, answer).expect(exit::USAGE, says);
     }
 
-    // The rule must protect calls, and be enforced.
-    resolve(&redis, &plain, &record, &["--grpc-status", "5"])
-        .expect(exit::USAGE, "doesn't protect gRPC calls");
-    let shadow = Config::payments(json!({"grpc": "protect", "mode": "shadow"}));
-    resolve(&redis, &shadow, &record, &["--status", "201"]).expect(exit::REFUSED, "shadow mode");
+    assert_the_rule_must_protect_calls_and_be_enforced(&redis, &record);
     assert_eq!(redis.record(&record), before);
 
-    // Control: with `--plain-http`, an answer that is no call is stored with its trailer.
+    assert_plain_http_is_stored_with_its_trailer(&redis, &calls, &record);
+}
+
+fn assert_the_rule_must_protect_calls_and_be_enforced(redis: &RedisServer, record: &str) {
+    let plain = Config::payments(json!({}));
+    resolve(redis, &plain, record, &["--grpc-status", "5"])
+        .expect(exit::USAGE, "doesn't protect gRPC calls");
+    let shadow = Config::payments(json!({"grpc": "protect", "mode": "shadow"}));
+    resolve(redis, &shadow, record, &["--status", "201"]).expect(exit::REFUSED, "shadow mode");
+}
+
+/// With `--plain-http`, the same record and rule accept an answer that is no call.
+fn assert_plain_http_is_stored_with_its_trailer(redis: &RedisServer, calls: &Config, record: &str) {
     let http = [
         "--status",
         "201",
@@ -135,8 +140,8 @@ fn an_answer_that_the_client_could_not_read_is_not_stored() {
         "--trailer",
         "X-Sum: 7",
     ];
-    resolve(&redis, &calls, &record, &http).expect(0, "Resolved");
-    let stored = response(&redis, &record);
+    resolve(redis, calls, record, &http).expect(0, "Resolved");
+    let stored = response(redis, record);
     assert_eq!(
         (&stored["trailers"], &stored["grpc"]),
         (&json!([["x-sum", "7"]]), &Value::Null)

@@ -32,68 +32,86 @@ fn inspect(redis: &RedisServer, key: &str) -> Value {
 #[test]
 fn each_state_is_shown_as_it_is() {
     for redis in RedisServer::of_each_format() {
-        let in_flight = inspect(&redis, &redis.in_flight(1));
-        assert_eq!(
-            (&in_flight["state"], &in_flight["attempt"]),
-            (&json!("in_flight"), &json!(1))
-        );
-        let format = if redis.format == RecordFormat::Hash {
-            "1"
-        } else {
-            "2"
-        };
-        assert_eq!(
-            (&in_flight["format"], &in_flight["fingerprint_version"]),
-            (&json!(format), &json!("1"))
-        );
-        assert_eq!(
-            (&in_flight["owner"], &in_flight["fingerprint"]),
-            (&json!("01".repeat(16)), &json!("01".repeat(32)))
-        );
-
-        // The lease has up to a minute left, and the record nearly its hour.
-        let left = in_flight["lease_remaining_ms"].as_i64().unwrap();
-        assert!((1..=60_000).contains(&left), "{left}");
-        let left = in_flight["expires_in_ms"].as_i64().unwrap();
-        assert!((3_500_000..=3_600_000).contains(&left), "{left}");
-
-        let abandoned = inspect(&redis, &redis.abandoned(2));
-        assert_eq!(abandoned["state"], json!("abandoned"));
-        assert!(
-            abandoned["lease_remaining_ms"].as_i64().unwrap() < 0,
-            "{abandoned}"
-        );
-
-        let failed = inspect(&redis, &redis.failed(3));
-        assert_eq!(
-            (&failed["state"], &failed["reason"]),
-            (&json!("failed"), &json!("status"))
-        );
-        assert_eq!(failed["lease_remaining_ms"], Value::Null);
-
-        let completed = inspect(&redis, &redis.completed(4, b"paid"));
-        assert_eq!(completed["state"], json!("completed"));
-        let lines = json!([
-            ["content-type", "application/json"],
-            ["location", "/payments/pay-1"]
-        ]);
-        let response = json!({"format": 1, "status": 201, "headers": lines, "tombstone": false, "body_bytes": 4,
-        "kept_for_an_origin": false});
-        assert_eq!(completed["response"], response);
-
-        let absent = run(&[
-            "inspect",
-            "--json",
-            "--redis",
-            &redis.url(),
-            "--redis-key",
-            "idem:none",
-        ]);
-        assert_eq!(
-            absent.expect(exit::FINDINGS, "").json(),
-            json!({"redis_key": "idem:none", "state": "absent"})
-        );
+        assert_in_flight_is_shown(&redis);
+        assert_abandoned_is_shown(&redis);
+        assert_failed_is_shown(&redis);
+        assert_completed_is_shown(&redis);
+        assert_absent_is_shown(&redis);
     }
+}
+
+fn assert_in_flight_is_shown(redis: &RedisServer) {
+    let in_flight = inspect(redis, &redis.in_flight(1));
+    assert_eq!(
+        (&in_flight["state"], &in_flight["attempt"]),
+        (&json!("in_flight"), &json!(1))
+    );
+    // A hash is shown as format 1, and a compact record as format 2.
+    let format = if redis.format == RecordFormat::Hash {
+        "1"
+    } else {
+        "2"
+    };
+    assert_eq!(
+        (&in_flight["format"], &in_flight["fingerprint_version"]),
+        (&json!(format), &json!("1"))
+    );
+    assert_eq!(
+        (&in_flight["owner"], &in_flight["fingerprint"]),
+        (&json!("01".repeat(16)), &json!("01".repeat(32)))
+    );
+
+    // The lease has up to a minute left, and the record nearly its hour.
+    let lease_ms = in_flight["lease_remaining_ms"].as_i64().unwrap();
+    assert!((1..=60_000).contains(&lease_ms), "{lease_ms}");
+    let life_ms = in_flight["expires_in_ms"].as_i64().unwrap();
+    assert!((3_500_000..=3_600_000).contains(&life_ms), "{life_ms}");
+}
+
+fn assert_abandoned_is_shown(redis: &RedisServer) {
+    let abandoned = inspect(redis, &redis.abandoned(2));
+    assert_eq!(abandoned["state"], json!("abandoned"));
+    assert!(
+        abandoned["lease_remaining_ms"].as_i64().unwrap() < 0,
+        "{abandoned}"
+    );
+}
+
+fn assert_failed_is_shown(redis: &RedisServer) {
+    let failed = inspect(redis, &redis.failed(3));
+    assert_eq!(
+        (&failed["state"], &failed["reason"]),
+        (&json!("failed"), &json!("status"))
+    );
+    assert_eq!(failed["lease_remaining_ms"], Value::Null);
+}
+
+/// `redis.completed` stores a 201 with these two headers.
+fn assert_completed_is_shown(redis: &RedisServer) {
+    let completed = inspect(redis, &redis.completed(4, b"paid"));
+    assert_eq!(completed["state"], json!("completed"));
+    let lines = json!([
+        ["content-type", "application/json"],
+        ["location", "/payments/pay-1"]
+    ]);
+    let response = json!({"format": 1, "status": 201, "headers": lines, "tombstone": false, "body_bytes": 4,
+        "kept_for_an_origin": false});
+    assert_eq!(completed["response"], response);
+}
+
+fn assert_absent_is_shown(redis: &RedisServer) {
+    let absent = run(&[
+        "inspect",
+        "--json",
+        "--redis",
+        &redis.url(),
+        "--redis-key",
+        "idem:none",
+    ]);
+    assert_eq!(
+        absent.expect(exit::FINDINGS, "").json(),
+        json!({"redis_key": "idem:none", "state": "absent"})
+    );
 }
 
 #[test]
@@ -131,7 +149,7 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
     let redis = RedisServer::start();
 
     // Each command damages a failed record, whose key takes the place of KEY.
-    let spoil: [&[&str]; 12] = [
+    let damages: [&[&str]; 12] = [
         &["HSET", "KEY", "v", "2"],
         &["HDEL", "KEY", "v"],
         &["HDEL", "KEY", "owner"],
@@ -146,7 +164,7 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
         &["HSET", "KEY", "reason", "haunted"],
     ];
 
-    for (number, argv) in spoil.into_iter().enumerate() {
+    for (number, argv) in damages.into_iter().enumerate() {
         let number = number as u64;
         let key = redis.failed(number);
         let argv: Vec<&str> = argv
@@ -167,25 +185,32 @@ fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
         );
     }
 
-    // A string that is no record is unreadable too.
+    assert_a_foreign_string_is_unreadable(&redis);
+    assert_an_undamaged_record_is_readable(&redis);
+}
+
+/// The record's number, 99, only has to differ from those of the damaged records.
+fn assert_a_foreign_string_is_unreadable(redis: &RedisServer) {
     let text = name(&claim_ref(99, 1));
     redis.command(&["SET", &text, "1"]);
     assert_eq!(
         redis.claim(&claim_for(&claim_ref(99, 2), LEASE)),
         Err(Fault::Unreadable)
     );
-    assert_eq!(inspect(&redis, &text)["state"], json!("unreadable"));
+    assert_eq!(inspect(redis, &text)["state"], json!("unreadable"));
+}
 
-    // Control: the same record without corruption.
+/// This shows that only the damage makes the other records unreadable.
+fn assert_an_undamaged_record_is_readable(redis: &RedisServer) {
     let sound = redis.failed(98);
     assert!(matches!(
         redis.claim(&claim_for(&claim_ref(98, 2), LEASE)),
         Ok(ClaimReply::Failed { .. })
     ));
-    assert_eq!(inspect(&redis, &sound)["state"], json!("failed"));
+    assert_eq!(inspect(redis, &sound)["state"], json!("failed"));
 }
 
-/// Where the command looks for a request's record.
+/// The key in Redis under which the command looks for a request's record. No record is there.
 fn place(redis: &RedisServer, config: &Config, more: &[&str]) -> String {
     let (url, file) = (redis.url(), config.file());
     let arguments = [
@@ -226,18 +251,19 @@ fn rule_scope_and_key_lead_to_one_place_each() {
 
     // Another caller, key, namespace or mode gives another place.
     let mut places = vec![alice];
-    let mut other =
+    let mut add_place =
         |config: &Config, arguments: &[&str]| places.push(place(&redis, config, arguments));
-    other(&plain, &["--scope", "x-account-id=bob", "--key", "order-1"]);
-    other(
+    add_place(&plain, &["--scope", "x-account-id=bob", "--key", "order-1"]);
+    add_place(
         &plain,
         &["--scope", "x-account-id=alice", "--key", "order-2"],
     );
     let account = ["--scope", "x-account-id=alice", "--key", "order-1"];
-    other(&Config::payments(json!({"namespace": "orders"})), &account);
-    other(&Config::payments(json!({"mode": "shadow"})), &account);
+    add_place(&Config::payments(json!({"namespace": "orders"})), &account);
+    add_place(&Config::payments(json!({"mode": "shadow"})), &account);
 
-    // So does each type of a claim, in a scope with a part of each kind.
+    // This scope has a part of each kind. Each JSON type of the JWT claim `sub` gives another
+    // place.
     let several = Config::payments(json!({"scope": [
         {"jwt_claim": "sub", "metadata_key": "payload"}, {"peer_certificate": "uri_san"},
         {"property": ["request", "host"]}, {"constant": "tenant"}, {"authorization": true}]}));
@@ -250,12 +276,14 @@ fn rule_scope_and_key_lead_to_one_place_each() {
         "authorization=Bearer c",
     ];
     for sub in ["sub=7", "sub:number=7", "sub:integer=7", "sub:boolean=true"] {
-        other(
+        add_place(
             &several,
             &[&["--key", "order-1", "--scope", sub], &rest[..]].concat(),
         );
     }
-    other(
+
+    // A shared scope gives another place too.
+    add_place(
         &Config::payments(json!({"scope": "shared"})),
         &["--key", "order-1"],
     );
@@ -314,7 +342,11 @@ fn a_mistake_is_named_without_what_was_typed() {
     );
     refuse(&["--redis-key", "other:1"], "key_prefix \"idem:\"");
 
-    // The configuration has no Redis, or an unknown field.
+    assert_the_embedded_store_is_refused(&redis);
+    assert_an_unknown_field_is_named(&redis);
+}
+
+fn assert_the_embedded_store_is_refused(redis: &RedisServer) {
     let embedded = testkit::files::project("envoy/embedded.yaml")
         .display()
         .to_string();
@@ -328,7 +360,9 @@ fn a_mistake_is_named_without_what_was_typed() {
         "a",
     ])
     .expect(exit::USAGE, "in the memory of the Envoy process");
+}
 
+fn assert_an_unknown_field_is_named(redis: &RedisServer) {
     let wrong =
         Config::whole(json!({"store": {"redis": {"cluster": "c"}}, "rules": [], "rulez": []}));
     run(&[
@@ -383,6 +417,7 @@ fn a_response_that_is_on_its_way_is_named_and_its_parts_are_not_shown() {
         .out
     };
 
+    // The response is expected for ten minutes, and its first part has arrived.
     let until = inspect(&redis, &key)["created_ms"].as_u64().unwrap() + 600_000;
     redis.command(&[
         "HSET",

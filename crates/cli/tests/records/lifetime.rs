@@ -76,26 +76,18 @@ async fn each_tool_keeps_the_later_expiry(stock: Stock) {
     stock.add([abandoned]);
     stock.add((0..5).map(Record::new));
 
-    // The command keeps the hour, although the rule has only ten minutes.
-    let done = resolve(&stock, SHORT, &[&name_of(0)], "");
-    assert_life(&stock, 0, LIFE, stated_in(&done.out));
+    assert_resolve_keeps_the_later_expiry(&stock);
 
-    // A longer `record_ttl` wins, and a replacement doesn't take that back.
-    let done = resolve(&stock, "24h", &[&name_of(1)], "");
-    assert_life(&stock, 1, DAY, stated_in(&done.out));
-    let done = resolve(&stock, SHORT, &[&name_of(1), "--replace", "--json"], "").json();
-    let since_1970 = Duration::from_millis(done["expires_ms"].as_u64().unwrap());
-    assert_life(&stock, 1, DAY, SystemTime::UNIX_EPOCH + since_1970);
-
-    // So does a batch from standard input.
-    let batch = format!("{}\n{}\n", name_of(2), name_of(5));
-    let done = resolve(&stock, SHORT, &["-"], &batch);
-    for number in [2, 5] {
-        assert_life(&stock, number, LIFE, stated_in(&done.err));
-    }
-
-    // So does the console.
     let short = config(SHORT);
+    let _console = resolve_in_the_console_and_assert_the_hour_is_kept(&stock, &short).await;
+    assert_settle_keeps_the_hour(&stock, &short).await;
+}
+
+/// Resolves record 3, and returns the console, which is still running.
+async fn resolve_in_the_console_and_assert_the_hour_is_kept(
+    stock: &Stock,
+    short: &Config,
+) -> OnCall {
     let (address, file) = (stock.address(), short.file());
     let operator = OnCall::of(command(&[
         "console", "--store", &address, "--config", &file,
@@ -105,22 +97,48 @@ async fn each_tool_keeps_the_later_expiry(stock: Stock) {
     // The preview says "For 5…": nearly an hour, in minutes.
     let preview = operator.submit(&form).await.expect(200, "For 5");
     let page = operator.submit(&preview.form()).await.expect(200, "Done");
-    assert_life(&stock, 3, LIFE, stated_in(&page.html));
+    assert_life(stock, 3, LIFE, stated_in(&page.html));
     assert_life(
-        &stock,
+        stock,
         3,
         LIFE,
         stated_by(&operator.console.audit_lines()[0]),
     );
 
-    // So does `settle`, which finds the last open record, and hears that it was paid.
+    operator
+}
+
+/// `settle` finds record 4, the last open one, and the service answers that it was paid.
+async fn assert_settle_keeps_the_hour(stock: &Stock, short: &Config) {
     let service = Service::start(|_, _| paid()).await;
-    let settling = Settling::start(&address, &short, &service).await;
+    let settling = Settling::start(&stock.address(), short, &service).await;
     eventually("the audit line", async || {
         !settling.events("audit").is_empty()
     })
     .await;
-    assert_life(&stock, 4, LIFE, stated_by(&settling.events("audit")[0]));
+    assert_life(stock, 4, LIFE, stated_by(&settling.events("audit")[0]));
+}
+
+/// Resolves the records 0, 1, 2 and 5.
+fn assert_resolve_keeps_the_later_expiry(stock: &Stock) {
+    // The command keeps the hour, although the rule has only ten minutes.
+    let done = resolve(stock, SHORT, &[&name_of(0)], "");
+    assert_life(stock, 0, LIFE, stated_in(&done.out));
+
+    // A longer `record_ttl` extends the life, and `--replace` with the short one doesn't cut it
+    // again.
+    let done = resolve(stock, "24h", &[&name_of(1)], "");
+    assert_life(stock, 1, DAY, stated_in(&done.out));
+    let done = resolve(stock, SHORT, &[&name_of(1), "--replace", "--json"], "").json();
+    let since_1970 = Duration::from_millis(done["expires_ms"].as_u64().unwrap());
+    assert_life(stock, 1, DAY, SystemTime::UNIX_EPOCH + since_1970);
+
+    // A batch from standard input keeps the hour too.
+    let batch = format!("{}\n{}\n", name_of(2), name_of(5));
+    let done = resolve(stock, SHORT, &["-"], &batch);
+    for number in [2, 5] {
+        assert_life(stock, number, LIFE, stated_in(&done.err));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,7 +170,8 @@ fn an_expiry_that_changes_during_the_question_is_kept_and_so_is_none() {
             "resolve", "--status", "201", "--store", &address, "--config", &file,
         ];
 
-        // While the command waits for "yes", the record's life grows to 25 hours.
+        // While the command waits for "yes", the record's life grows to 90,000 seconds, or 25
+        // hours.
         let key = redis.failed(1);
         let asking = Cli::new(&[&resolve[..], &[&key]].concat()).ask();
         redis.command(&["EXPIRE", &key, "90000"]);

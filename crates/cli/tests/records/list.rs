@@ -91,7 +91,7 @@ fn age_limit_and_prefix_narrow_it() {
     let young = redis.failed(2);
 
     assert_eq!(keys(&list(&redis, &["--older-than", "1h"])), [old.as_str()]);
-    // A prefix may end within the digits.
+    // A prefix may end within the digits. The first 16 of them are the number of the record.
     assert_eq!(
         keys(&list(
             &redis,
@@ -111,21 +111,25 @@ fn age_limit_and_prefix_narrow_it() {
         [young.as_str()]
     );
 
-    // A prefix is text, not a pattern.
-    let hash = "ab".repeat(32);
-    redis.command(&["RENAME", &old, &format!("a*[b]?:{hash}")]);
-    redis.command(&["RENAME", &young, &format!("aXbY:{hash}")]);
-    let config = json!({"store": {"redis": {"cluster": "c", "key_prefix": "a*[b]?:"}}, "rules": [{"name": "r",
-        "match": {"methods": ["POST"], "path": {"prefix": "/"}}, "scope": "shared"}]});
-    let config = Config::whole(config);
-    assert_eq!(
-        keys(&list(&redis, &["--config", &config.file()])),
-        [format!("a*[b]?:{hash}")]
-    );
+    assert_a_prefix_is_no_pattern(&redis, &old, &young);
 
     // An age must be a duration.
     run(&["list", "--redis", &redis.url(), "--older-than", "soon"])
         .expect(exit::USAGE, "such as 60s");
+}
+
+/// Renames both records. As a pattern of Redis, the prefix `a*[b]?:` would match `aXbY:` too.
+fn assert_a_prefix_is_no_pattern(redis: &RedisServer, old: &str, young: &str) {
+    let hash = "ab".repeat(32);
+    redis.command(&["RENAME", old, &format!("a*[b]?:{hash}")]);
+    redis.command(&["RENAME", young, &format!("aXbY:{hash}")]);
+    let config = json!({"store": {"redis": {"cluster": "c", "key_prefix": "a*[b]?:"}}, "rules": [{"name": "r",
+        "match": {"methods": ["POST"], "path": {"prefix": "/"}}, "scope": "shared"}]});
+    let config = Config::whole(config);
+    assert_eq!(
+        keys(&list(redis, &["--config", &config.file()])),
+        [format!("a*[b]?:{hash}")]
+    );
 }
 
 #[test]
@@ -181,8 +185,10 @@ const FAILED_OF_MANY: usize = MANY / 1000 + 1;
 #[test]
 fn the_first_digits_of_a_key_find_its_record() {
     for redis in RedisServer::of_each_format() {
-        // The keys begin with 00000001, 00000002 and 00000003.
-        let keys_made: Vec<String> = (1..=3).map(|number| redis.failed(number << 32)).collect();
+        // The factor moves the number into the first eight digits: 00000001, 00000002 and 00000003.
+        let keys_made: Vec<String> = (1..=3)
+            .map(|number| redis.failed(number * 0x1_0000_0000))
+            .collect();
         let digits = &keys_made[0]["idem:".len()..][..8];
         assert_eq!(digits, "00000001");
 
@@ -204,6 +210,7 @@ fn the_first_digits_of_a_key_find_its_record() {
     }
 }
 
+/// The checks share one Redis with three failed records, which alternate between the two formats.
 #[test]
 fn records_are_chosen_and_counted_by_rule_and_reason() {
     let mut redis = RedisServer::start();
@@ -220,21 +227,15 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
         );
     }
 
-    assert_eq!(
-        keys(&list(
-            &redis,
-            &["--reason", "timeout", "--rule", "payments"]
-        )),
-        [name(&claim_ref(1, 1))]
-    );
-    assert_eq!(
-        keys(&list(&redis, &["--reason", "timeout,status"])).len(),
-        3
-    );
-    run(&["list", "--redis", &redis.url(), "--reason", "tired"]).expect(exit::USAGE, "client_gone");
+    assert_filters_choose_by_reason_and_rule(&redis);
+    assert_the_summary_counts_each_reason(&redis);
+    assert_rule_and_trace_are_shown(&redis);
+    assert_a_variable_can_name_redis(&redis);
+}
 
-    // The summary has one line for each state and reason.
-    let counted = list(&redis, &["--summary", "--rule", "payments"]).lines();
+/// The rule `payments` has one record for each of two reasons.
+fn assert_the_summary_counts_each_reason(redis: &RedisServer) {
+    let counted = list(redis, &["--summary", "--rule", "payments"]).lines();
     let counted: Vec<_> = counted
         .iter()
         .map(|group| (&group["state"], &group["rule"], &group["count"]))
@@ -245,8 +246,10 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
         counted,
         [(&status, &payments, &one), (&timeout, &payments, &one)]
     );
+}
 
-    // The table and `inspect` show the rule, and `inspect` also the trace.
+/// The table shows the rule. `inspect` shows the rule and the trace of record 3.
+fn assert_rule_and_trace_are_shown(redis: &RedisServer) {
     let url = redis.url();
     let table = run(&["list", "--redis", &url]).expect(0, "payments").out;
     assert!(table.lines().next().unwrap().contains("EXPIRES"), "{table}");
@@ -259,12 +262,24 @@ fn records_are_chosen_and_counted_by_rule_and_reason() {
     ])
     .expect(0, "orders")
     .expect(0, "4bf9");
+}
 
-    // The environment names Redis too.
+fn assert_a_variable_can_name_redis(redis: &RedisServer) {
+    let url = redis.url();
     Cli::new(&["list"])
         .env("IDEMPOTENCY_REDIS_URL", &url)
         .run()
         .expect(0, "3 of 3 records");
+}
+
+/// Only record 1 has both the reason `timeout` and the rule `payments`.
+fn assert_filters_choose_by_reason_and_rule(redis: &RedisServer) {
+    assert_eq!(
+        keys(&list(redis, &["--reason", "timeout", "--rule", "payments"])),
+        [name(&claim_ref(1, 1))]
+    );
+    assert_eq!(keys(&list(redis, &["--reason", "timeout,status"])).len(), 3);
+    run(&["list", "--redis", &redis.url(), "--reason", "tired"]).expect(exit::USAGE, "client_gone");
 }
 
 #[test]
@@ -302,6 +317,20 @@ mod longest {
             .lines()
             .filter_map(|line| line.strip_prefix("cmdstat_"))
             .collect();
+        assert_scans_are_many_and_short(&used);
+        assert_only_reads(&used);
+
+        // Progress goes to the terminal, not into the pipe.
+        let watched = Cli::new(&["list", "--redis", &redis.url(), "--state", "failed"])
+            .run_watched()
+            .expect(0, "of about 100001 keys");
+        // The table has a heading.
+        assert_eq!(watched.out.lines().count(), 1 + FAILED_OF_MANY);
+        assert!(!found.err.contains('\r'), "{}", found.err);
+    }
+
+    /// `used` has a line of `INFO commandstats` for each command that Redis has run.
+    fn assert_scans_are_many_and_short(used: &[&str]) {
         let scan = used
             .iter()
             .find(|line| line.starts_with("scan:"))
@@ -314,13 +343,16 @@ mod longest {
                 .parse()
                 .unwrap()
         };
-        // SCAN calls are short on average, so other clients barely wait.
+        // At 200 calls or more, a call covers at most about 500 of the 100,000 keys. It takes less
+        // than 5 ms on average, so other clients barely wait.
         assert!(
             number("calls=") >= 200.0 && number("usec_per_call=") < 5_000.0,
             "{scan}"
         );
+    }
 
-        // It has only read. The list also has the commands of the test itself.
+    fn assert_only_reads(used: &[&str]) {
+        // This also has the commands of the test itself.
         let read_only = [
             "scan",
             "dbsize",
@@ -337,14 +369,6 @@ mod longest {
             let name = line.split(':').next().unwrap();
             assert!(read_only.contains(&name), "{name}");
         }
-
-        // Progress goes to the terminal, not into the pipe.
-        let watched = Cli::new(&["list", "--redis", &redis.url(), "--state", "failed"])
-            .run_watched()
-            .expect(0, "of about 100001 keys");
-        // The table has a heading.
-        assert_eq!(watched.out.lines().count(), 1 + FAILED_OF_MANY);
-        assert!(!found.err.contains('\r'), "{}", found.err);
     }
 }
 

@@ -15,8 +15,16 @@ use testkit::exit;
 use testkit::RedisServer;
 use testkit::record::{LEASE, LIFE, claim_for, claim_ref, completion, failure};
 
-/// Starts each kind of change on a record from `make`, runs `meanwhile`, confirms, and expects the record to stay as
-/// `meanwhile` left it.
+/// Each command that changes a record.
+const CHANGES: [&[&str]; 3] = [
+    &["forget"],
+    &["resolve", "--release"],
+    &["resolve", "--status", "201"],
+];
+
+/// For each of `CHANGES`: makes a record with `make`, starts the command, runs `meanwhile` while it
+/// waits at its prompt, and confirms. The command must print `says`, and leave the record as
+/// `meanwhile` left it. `meanwhile` gets the record's number and its key.
 fn changed_meanwhile(
     make: impl Fn(&RedisServer, u64) -> String,
     says: &str,
@@ -25,24 +33,19 @@ fn changed_meanwhile(
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
-        let changes: [&[&str]; 3] = [
-            &["forget"],
-            &["resolve", "--release"],
-            &["resolve", "--status", "201"],
-        ];
 
-        for (number, change) in changes.into_iter().enumerate() {
+        for (number, change) in CHANGES.into_iter().enumerate() {
             let key = make(&redis, number as u64);
             let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
             let asking = Cli::new(&[change, &place[..]].concat()).ask();
 
             meanwhile(&redis, number as u64, &key);
-            let (left, ttl) = (redis.record(&key), redis.command(&["PEXPIRETIME", &key]));
+            let (content, expiry) = (redis.record(&key), redis.command(&["PEXPIRETIME", &key]));
 
             asking.answer("yes").expect(exit::CHANGED, says);
             assert_eq!(
                 (redis.record(&key), redis.command(&["PEXPIRETIME", &key])),
-                (left, ttl),
+                (content, expiry),
                 "{change:?}"
             );
         }
@@ -163,20 +166,13 @@ fn a_script_is_held_to_the_owner_it_was_shown() {
     }
 }
 
-/// Control: without a concurrent write, the change is applied.
+/// Unlike in the tests above, nothing writes during the prompt, so the change is applied.
 #[test]
 fn nothing_happened() {
     for redis in RedisServer::of_each_format() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
-        for (number, change) in [
-            &["forget"][..],
-            &["resolve", "--release"],
-            &["resolve", "--status", "201"],
-        ]
-        .into_iter()
-        .enumerate()
-        {
+        for (number, change) in CHANGES.into_iter().enumerate() {
             let key = redis.failed(number as u64);
             let place = ["--redis", &url, "--config", &file, "--redis-key", &key];
 

@@ -71,8 +71,8 @@ async fn a_generated_file_with_two_listeners_is_one_configuration() {
     assert_eq!(apart.matches("- name: idempotency-execute-").count(), 2);
     inspect(&apart).expect(exit::FINDINGS, "no record");
 
-    // With another scope in one listener, the two have different records, so neither may stand for
-    // both.
+    // With another scope in one listener, the two have different store keys. The command can't
+    // know which to compute, and refuses the file.
     inspect(&alike.replacen("\"x-account-id\"", "\"x-user\"", 1))
         .expect(exit::USAGE, "several filters");
 }
@@ -86,9 +86,9 @@ fn claim(text: &str) -> Value {
     explained.expect(0, "").json()["claim"].clone()
 }
 
-#[test]
-fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
-    // The guide's rule, and each shipped file that keeps its records in Redis.
+/// The name and the text of the guide's rule, and of each shipped file that keeps its records in
+/// Redis.
+fn configurations_with_labels() -> Vec<(String, String)> {
     let mut labelled = vec![(GUIDE.to_owned(), settings())];
     for path in ["envoy", "deploy/envoy.yaml"]
         .map(|path| files(path, "yaml"))
@@ -100,6 +100,13 @@ fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
             labelled.push((path.display().to_string(), text));
         }
     }
+    labelled
+}
+
+#[test]
+fn the_labels_of_the_payment_rules_change_no_store_key_and_no_fingerprint() {
+    let labelled = configurations_with_labels();
+    // The lower bound shows that the search for files has worked.
     assert!(labelled.len() >= 10, "{}", labelled.len());
 
     // Each file must give the same claim with and without its line of labels.

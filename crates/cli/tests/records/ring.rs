@@ -268,6 +268,7 @@ fn misleading_entries(failed: Vec<String>, completed: String) -> Vec<String> {
     entries[0] = completed;
     entries.extend(["", "open", "\u{e9}", &"0".repeat(64), &"z".repeat(64)].map(str::to_owned));
 
+    // The ring drops its oldest entries. From position 100 on, the first copy is safe from that.
     let mut full = vec!["x".to_owned(); CAPACITY as usize];
     full.splice(100..100, entries.clone());
     full.extend(entries);
@@ -338,37 +339,51 @@ async fn all_digits_of_a_record_need_no_scan() {
             assert_eq!(page.response.header("location"), Some(&*path_of(key)));
         }
 
-        // The commands take the same, and also the digits as they are copied out of the JSON.
-        for pasted in [refusal.to_string(), format!("{refusal:#}")] {
-            servers.run(&["inspect", &pasted]).expect(0, key);
-        }
-        servers.run(&["list", bare]).expect(0, key);
-        servers
-            .run(&["list", &"0".repeat(64)])
-            .expect(exit::FINDINGS, "no record");
-        servers
-            .run(&["inspect", &format!("\"{bare}\",")])
-            .expect(0, key);
-        servers
-            .run(&[
-                "resolve",
-                bare,
-                "--release",
-                "--yes",
-                "--config",
-                &config.file(),
-            ])
-            .expect(0, "Released");
-
-        // So does a batch on standard input, with the two other records.
-        let lines = format!("{} {}\n", digits(second), digits(third));
-        let url = servers.url();
-        let forget = [&["forget", "-", "--yes", "--redis", &url], servers.flags()].concat();
-        Cli::new(&forget)
-            .input(lines.as_bytes())
-            .run()
-            .expect(0, "2 of 2 records changed");
+        assert_the_commands_take_all_digits(&servers, &config, key, &refusal);
+        assert_a_batch_takes_all_digits(&servers, second, third);
     }
+}
+
+fn assert_a_batch_takes_all_digits(servers: &Servers, second: &str, third: &str) {
+    let lines = format!("{} {}\n", digits(second), digits(third));
+    let url = servers.url();
+    let forget = [&["forget", "-", "--yes", "--redis", &url], servers.flags()].concat();
+    Cli::new(&forget)
+        .input(lines.as_bytes())
+        .run()
+        .expect(0, "2 of 2 records changed");
+}
+
+/// They take a 424's body, the bare digits, and the digits as they are copied out of the JSON.
+/// The last command releases the record.
+fn assert_the_commands_take_all_digits(
+    servers: &Servers,
+    config: &Config,
+    key: &str,
+    refusal: &Value,
+) {
+    let bare = digits(key);
+
+    for pasted in [refusal.to_string(), format!("{refusal:#}")] {
+        servers.run(&["inspect", &pasted]).expect(0, key);
+    }
+    servers.run(&["list", bare]).expect(0, key);
+    servers
+        .run(&["list", &"0".repeat(64)])
+        .expect(exit::FINDINGS, "no record");
+    servers
+        .run(&["inspect", &format!("\"{bare}\",")])
+        .expect(0, key);
+    servers
+        .run(&[
+            "resolve",
+            bare,
+            "--release",
+            "--yes",
+            "--config",
+            &config.file(),
+        ])
+        .expect(0, "Released");
 }
 
 /// A key that is just the digits wins over the same digits with the default prefix.

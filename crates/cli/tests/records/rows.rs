@@ -62,10 +62,13 @@ fn a_quoted_name_and_a_row_with_more_columns_select_their_record() {
         assert_eq!(redis.record(&key), "", "{template}");
     }
 
-    // A row need not be UTF-8.
-    let key = fail(&redis, "idem:");
+    assert_a_row_need_not_be_utf_8(&redis);
+}
+
+fn assert_a_row_need_not_be_utf_8(redis: &RedisServer) {
+    let key = fail(redis, "idem:");
     let in_windows_1252 = [key.as_bytes(), b";M\xfcller"].concat();
-    forget(&redis, &in_windows_1252).expect(0, "1 of 1 records changed");
+    forget(redis, &in_windows_1252).expect(0, "1 of 1 records changed");
 }
 
 #[test]
@@ -103,7 +106,7 @@ fn a_line_that_is_not_understood_is_named_and_changes_nothing() {
             exit::USAGE,
             "line 2 has what may be a record's name",
         ),
-        // No line names a record. The last is a short ID that a spreadsheet has made a number of.
+        // No line names a record. In the last, a spreadsheet has turned a short ID into a number.
         ("", exit::REFUSED, "standard input is empty"),
         ("key=DIGITS", exit::REFUSED, "line 2 is skipped"),
         ("20261231,paid", exit::REFUSED, "line 2 is skipped"),
@@ -115,8 +118,11 @@ fn a_line_that_is_not_understood_is_named_and_changes_nothing() {
         assert_ne!(redis.record(&key), "", "{template}");
     }
 
-    // A heading is skipped, and the row below it is still changed.
-    forget(&redis, format!("record,note\n{key},paid\n").as_bytes())
+    assert_a_heading_is_skipped_and_its_row_changed(&redis, &key);
+}
+
+fn assert_a_heading_is_skipped_and_its_row_changed(redis: &RedisServer, key: &str) {
+    forget(redis, format!("record,note\n{key},paid\n").as_bytes())
         .expect(exit::REFUSED, "line 1 is skipped")
         .expect(exit::REFUSED, "1 of 2 records changed");
 }

@@ -10,7 +10,7 @@ use idempotency::store::Write;
 use serde_json::json;
 use testkit::RedisServer;
 use testkit::cli::seal::{key, protected};
-use testkit::cli::{Cli, Ended, run};
+use testkit::cli::{Cli, Config, Ended, run};
 use testkit::exit;
 use testkit::record::{LIFE, claim_ref, response};
 
@@ -25,25 +25,30 @@ fn with_keys(arguments: &[&str], keys: &[&str]) -> Ended {
         .run()
 }
 
+/// Completes a record with a sealed 200 whose body is `CARD`, as the filter would. Returns its key.
+fn complete_with_sealed_card(redis: &RedisServer, config: &Config) -> String {
+    let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
+    let protection = Protection::load(&loaded.protect.unwrap(), key).unwrap();
+    let claim_ref = claim_ref(1, 1);
+    let name = redis.in_flight(1);
+    let sealed = protection.seal(&claim_ref, response(CARD.as_bytes()), Timestamp::default());
+    redis
+        .write(
+            &claim_ref,
+            Write::Complete {
+                response: sealed.into(),
+                record_ttl: LIFE,
+            },
+        )
+        .unwrap();
+    name
+}
+
 #[test]
 fn a_sealed_response_is_shown_only_with_its_key() {
     for redis in RedisServer::of_each_format() {
-        // The record is completed with a sealed response, as the filter would write it.
         let config = protected();
-        let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
-        let protection = Protection::load(&loaded.protect.unwrap(), key).unwrap();
-        let claim_ref = claim_ref(1, 1);
-        let name = redis.in_flight(1);
-        let sealed = protection.seal(&claim_ref, response(CARD.as_bytes()), Timestamp::default());
-        redis
-            .write(
-                &claim_ref,
-                Write::Complete {
-                    response: sealed.into(),
-                    record_ttl: LIFE,
-                },
-            )
-            .unwrap();
+        let name = complete_with_sealed_card(&redis, &config);
 
         // Without `--reveal`, only the status and the key's name are shown.
         let (url, file) = (redis.url(), config.file());
@@ -55,11 +60,11 @@ fn a_sealed_response_is_shown_only_with_its_key() {
             &name,
             "--show-body",
         ];
-        let closed = run(&inspect).expect(0, "200, encrypted with the key 2026-12");
-        assert!(!closed.out.contains(CARD));
-        let closed = run(&[&inspect[..], &["--json"]].concat()).json();
+        let as_text = run(&inspect).expect(0, "200, encrypted with the key 2026-12");
+        assert!(!as_text.out.contains(CARD));
+        let as_json = run(&[&inspect[..], &["--json"]].concat()).json();
         assert_eq!(
-            closed["response"],
+            as_json["response"],
             json!({"format": 1, "status": 200, "sealed_with": "2026-12"})
         );
 

@@ -23,7 +23,7 @@ use testkit::cli::{Cli, Config, Ended, seal};
 use testkit::exit;
 use testkit::record::{self, LEASE, LIFE, PREFIX, claim_ref, name};
 
-/// What could steer a terminal, or turn the text around.
+/// Characters that control a terminal, reverse the direction of text, or are invisible.
 const HIDDEN: [char; 8] = [
     '\x1b',
     '\r',
@@ -157,7 +157,7 @@ impl Store<'_> {
             .json()
     }
 
-    /// Where `--key` and `--scope` look, which other tests compare with the filter.
+    /// The store key that the command computes from `--key` and `--scope`.
     fn key_of(&self, config: &Config, request: &[&str]) -> StoreKey {
         let absent = self
             .run(&[&["inspect", "--json", "--config", &config.file()], request].concat())
@@ -215,10 +215,18 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         End::Completed,
     );
 
-    // `inspect`, `list` and the previews of changes show the labels.
+    assert_each_command_shows_the_labels(store, &first);
+    assert_clues_find_their_records(store, &first, &second, &no_order, &paid);
+    assert_inspect_lists_several_matches(store, &first, &second);
+    assert_blind_spots_are_reported(store);
+    assert_an_order_in_place_of_a_name_suggests_find(store);
+}
+
+/// `first` is the failed record with the order ORD-1.
+fn assert_each_command_shows_the_labels(store: &Store<'_>, first: &str) {
     let shown = store
         .run(&["inspect", "--find", "ORD-1"])
-        .expect(0, &first)
+        .expect(0, first)
         .expect(0, "failed (status 502)");
     assert!(
         shown.out.contains("req-1\n") && shown.out.contains(" order=ORD-1\n"),
@@ -232,7 +240,7 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
 
     for change in [&["forget"][..], &["resolve", "--release"]] {
         store
-            .run(&[change, &[&first, "--dry-run"]].concat())
+            .run(&[change, &[first, "--dry-run"]].concat())
             .expect(0, "order=ORD-1")
             .expect(0, "502");
     }
@@ -246,23 +254,31 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         (&json["labels"]["error"], &json["labels_sealed_with"]),
         (&json!("no funds"), &Value::Null)
     );
+}
 
+fn assert_clues_find_their_records(
+    store: &Store<'_>,
+    first: &str,
+    second: &str,
+    no_order: &str,
+    paid: &str,
+) {
     // The clues, and the records that they find. All clues must fit, each as a whole value in the
     // same case.
     let cases: [(&[&str], &[&str]); 17] = [
-        (&["key=k-1 caller=alice"], &[&first]),
-        (&["alice ORD-1"], &[&first]),
+        (&["key=k-1 caller=alice"], &[first]),
+        (&["alice ORD-1"], &[first]),
         (&["bob ORD-1"], &[]),
-        (&["order=ORD-1"], &[&first]),
-        (&["-2"], &[&second]),
-        (&["\"k-1\""], &[&first]),
-        (&["k=2"], &[&second]),
-        (&["YQ=="], &[&no_order]),
-        (&["alice"], &[&first, &second]),
-        (&["caller=alice", "acme"], &[&second]),
-        (&["req-2"], &[&second]),
-        (&["request_id=req-1"], &[&first]),
-        (&["req-paid"], &[&paid]),
+        (&["order=ORD-1"], &[first]),
+        (&["-2"], &[second]),
+        (&["\"k-1\""], &[first]),
+        (&["k=2"], &[second]),
+        (&["YQ=="], &[no_order]),
+        (&["alice"], &[first, second]),
+        (&["caller=alice", "acme"], &[second]),
+        (&["req-2"], &[second]),
+        (&["request_id=req-1"], &[first]),
+        (&["req-paid"], &[paid]),
         (&["ORD"], &[]),
         (&["ord-1"], &[]),
         (&["key=ORD-1"], &[]),
@@ -274,19 +290,23 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
 
     assert_eq!(
         names(&store.search(&["alice"], &["--state", "failed"])),
-        [&first]
+        [first]
     );
+}
 
-    // If several records fit, `inspect` lists them.
+/// Both records have the caller alice.
+fn assert_inspect_lists_several_matches(store: &Store<'_>, first: &str, second: &str) {
     store
         .run(&["inspect", "--find", "alice"])
         .expect(exit::USAGE, "2 records fit")
         .expect(exit::USAGE, "order=-2");
     assert_eq!(
         names(&store.run(&["inspect", "--json", "--find", "alice"]).json()),
-        [&first, &second]
+        [first, second]
     );
+}
 
+fn assert_blind_spots_are_reported(store: &Store<'_>) {
     // The order ORD-4 is gone with its completed record. The search names what it could not see:
     // the one record without an order and a request ID, and all completed ones.
     let completed = json!(["completed", null, null]);
@@ -309,7 +329,7 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
         .json();
     assert_eq!(blind_spots(&line), json!([order, completed]));
 
-    // Both commands say so when they find nothing, and refuse an empty or a second way to search.
+    // Both commands report the blind spots when they find nothing.
     for command in ["list", "inspect"] {
         store
             .run(&[command, "--find", "order=ORD-4"])
@@ -324,6 +344,8 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
             .expect(exit::FINDINGS, "error")
             .json();
         assert_eq!(blind_spots(&json), json!([order, completed]));
+
+        // An empty clue, and a clue together with a record's name, are refused.
         store
             .run(&[command, "--find", " "])
             .expect(exit::USAGE, "expected a value");
@@ -331,8 +353,9 @@ fn labels_are_shown_and_found(store: &Store<'_>) {
             .run(&[command, "--find", "ORD-1", "eb19260d"])
             .expect(exit::USAGE, "cannot be used with");
     }
+}
 
-    // An order number in the place of a record's name leads to `--find`.
+fn assert_an_order_in_place_of_a_name_suggests_find(store: &Store<'_>) {
     store.run(&["list", "ORD-1"]).expect(exit::USAGE, "--find");
     store
         .run(&["inspect", "ORD-1"])
@@ -464,7 +487,8 @@ fn sealed_labels_need_their_key(store: &Store<'_>) {
     );
 }
 
-/// No label can steer the terminal, or pose as another label.
+/// Control characters in a label are escaped, and text such as `caller=root` stays within its
+/// label.
 fn labels_stay_text(store: &Store<'_>) {
     let order = format!("a{}\nb caller=root", String::from_iter(HIDDEN));
     let name = store.failed(6, "req-6", &json!({ "order": order, "key": "x\u{202e}y" }));
@@ -481,6 +505,7 @@ fn labels_stay_text(store: &Store<'_>) {
         .flat_map(|command| [(command, "--json"), (command, "--color=never")])
     {
         let ended = store.run(&[command, &[format][..]].concat());
+        // The exit code is 0, or 1 if nothing is found.
         assert!(
             ended.code < 2 && !ended.out.contains(HIDDEN) && !ended.err.contains(HIDDEN),
             "{ended:#?}"

@@ -36,6 +36,7 @@ fn a_redis_that_is_gone_or_silent_is_no_answer() {
         let arguments = [arguments, &["--redis", &url, "--timeout", "200ms"]].concat();
         run(&arguments).expect(exit::UNREACHABLE, "no answer within 200ms");
     }
+    // The three timeouts take 600 ms. The rest of the limit is room for a slow machine.
     assert!(
         began.elapsed() < Duration::from_secs(20),
         "{:?}",
@@ -73,7 +74,7 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
     let url = redis.url();
     let config = Config::payments(json!({}));
 
-    let with = |password: Option<&str>, more: &[&str]| {
+    let list_with_variable = |password: Option<&str>, more: &[&str]| {
         let arguments = [&["list", "--redis", &url], more].concat();
         let ended = Cli::new(&arguments)
             .with(|command| {
@@ -86,15 +87,19 @@ fn a_password_comes_from_the_environment_or_a_file_and_is_never_printed() {
         ended
     };
 
-    with(None, &[]).expect(exit::UNREACHABLE, "REDIS_PASSWORD");
-    with(Some("wrong"), &[]).expect(exit::UNREACHABLE, "check --redis-user");
-    with(Some("s3cret"), &[]).expect(0, "0 of 0");
+    list_with_variable(None, &[]).expect(exit::UNREACHABLE, "REDIS_PASSWORD");
+    list_with_variable(Some("wrong"), &[]).expect(exit::UNREACHABLE, "check --redis-user");
+    list_with_variable(Some("s3cret"), &[]).expect(0, "0 of 0");
 
     // The file wins over the variable.
     let file = config.put("password", b"s3cret\n");
-    with(Some("wrong"), &["--redis-password-file", &file]).expect(0, "0 of 0");
+    list_with_variable(Some("wrong"), &["--redis-password-file", &file]).expect(0, "0 of 0");
 
-    // A password in the URL works with a warning, and no error repeats a wrong URL.
+    assert_a_password_in_a_url_is_never_printed(&redis);
+}
+
+/// A password in the URL works with a warning, and no error repeats a wrong URL.
+fn assert_a_password_in_a_url_is_never_printed(redis: &RedisServer) {
     let shown = run(&[
         "list",
         "--redis",
@@ -121,7 +126,7 @@ fn tls_trusts_the_given_authority_alone() {
         ours.certificate(),
         ours.key(),
     );
-    let own = [
+    let client_certificate = [
         "--redis-client-cert",
         &certificate,
         "--redis-client-key",
@@ -136,10 +141,18 @@ fn tls_trusts_the_given_authority_alone() {
         "--redis-ca",
     ];
 
-    // The right authority, a stranger's, and the right one without a client's certificate.
-    run(&[&inspect[..], &[&certificate], &own[..]].concat()).expect(0, "failed (status 500)");
-    run(&[&inspect[..], &[&stranger.certificate()], &own[..]].concat())
-        .expect(exit::UNREACHABLE, "--redis-ca");
+    // The right authority works, together with the client's certificate.
+    run(&[&inspect[..], &[&certificate], &client_certificate[..]].concat())
+        .expect(0, "failed (status 500)");
+    // A stranger's authority is not trusted.
+    run(&[
+        &inspect[..],
+        &[&stranger.certificate()],
+        &client_certificate[..],
+    ]
+    .concat())
+    .expect(exit::UNREACHABLE, "--redis-ca");
+    // Redis refuses a client without a certificate.
     run(&[&inspect[..], &[&certificate]].concat()).expect(exit::UNREACHABLE, "--redis-client-cert");
 
     // TLS to a plain port, a CA without TLS, and a CA's file that is missing.
@@ -169,28 +182,7 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
     ])
     .expect(0, "1 of 1");
 
-    // Each mistake is named: another primary, no Sentinel that is up, a cluster, mixed schemes, and
-    // no `--sentinel`.
-    run(&["list", "--sentinel", "other", "--redis", &up])
-        .expect(exit::UNREACHABLE, "No such master");
-    run(&["list", "--sentinel", PRIMARY, "--redis", &down])
-        .expect(exit::UNREACHABLE, "nothing accepts connections there");
-    run(&["list", "--sentinel", PRIMARY, "--redis", &up, "--cluster"])
-        .expect(exit::USAGE, "--cluster");
-    run(&[
-        "list",
-        "--sentinel",
-        PRIMARY,
-        "--redis",
-        &format!("{up},rediss://{}", nobody.addr()),
-    ])
-    .expect(exit::USAGE, "rediss://");
-    run(&[
-        "list",
-        "--redis",
-        &format!("{down},redis://{}", redis.addr()),
-    ])
-    .expect(exit::UNREACHABLE, "several URLs without --sentinel");
+    assert_each_mistake_with_sentinels_is_named(&up, &down, &nobody, &redis);
 
     // A change goes through the Sentinels too, here with the URLs in a variable.
     Cli::new(&[
@@ -207,12 +199,45 @@ async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
     assert_eq!(redis.ask(&["EXISTS", &key]).await, "0");
 }
 
-#[test]
-fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
-    const RELEASED: usize = 12;
+/// `up` is the URL of a Sentinel, and `down` the URL of `nobody`, where nothing listens.
+fn assert_each_mistake_with_sentinels_is_named(
+    up: &str,
+    down: &str,
+    nobody: &Port,
+    redis: &testkit::Redis,
+) {
+    // The Sentinel knows no primary of this name.
+    run(&["list", "--sentinel", "other", "--redis", up])
+        .expect(exit::UNREACHABLE, "No such master");
 
-    let mut nodes = three_primaries();
-    // Sixty failed records in both formats, each on the node that has its slot.
+    // No Sentinel is up.
+    run(&["list", "--sentinel", PRIMARY, "--redis", down])
+        .expect(exit::UNREACHABLE, "nothing accepts connections there");
+
+    // Sentinels go neither with a cluster nor with a mix of plain and TLS URLs.
+    run(&["list", "--sentinel", PRIMARY, "--redis", up, "--cluster"])
+        .expect(exit::USAGE, "--cluster");
+    run(&[
+        "list",
+        "--sentinel",
+        PRIMARY,
+        "--redis",
+        &format!("{up},rediss://{}", nobody.addr()),
+    ])
+    .expect(exit::USAGE, "rediss://");
+
+    // `--sentinel` is missing.
+    run(&[
+        "list",
+        "--redis",
+        &format!("{down},redis://{}", redis.addr()),
+    ])
+    .expect(exit::UNREACHABLE, "several URLs without --sentinel");
+}
+
+/// Stores sixty failed records in alternating formats, each on the node that has its hash slot.
+/// Returns the key of each, with the index of its node.
+fn fail_sixty_records(nodes: &mut [RedisServer]) -> Vec<(String, usize)> {
     let mut made = Vec::new();
     for number in 0..60 {
         let claim_ref = claim_ref(number, 1);
@@ -227,6 +252,15 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         assert!(node.write(&claim_ref, failure()).is_ok());
         made.push((name(&claim_ref), at));
     }
+    made
+}
+
+#[test]
+fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
+    const RELEASED: usize = 12;
+
+    let mut nodes = three_primaries();
+    let made = fail_sixty_records(&mut nodes);
     let made: Vec<_> = made
         .into_iter()
         .map(|(key, at)| (key, &nodes[at]))
@@ -235,7 +269,7 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
         nodes
             .iter()
             .all(|node| made.iter().any(|(_, at)| at.addr() == node.addr())),
-        "all have some"
+        "each node must have at least one record"
     );
 
     // The command gets the address of one node, and finds the records of all.
@@ -269,16 +303,9 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     }
     assert_eq!(list().len(), made.len() - RELEASED);
 
-    // Several URLs mean a cluster, and one that answers is enough. 60 - 12 records are left.
-    let nobody = Port::new();
-    run(&[
-        "list",
-        "--redis",
-        &format!("redis://{},{url}", nobody.addr()),
-    ])
-    .expect(0, "48 of 48");
+    assert_one_of_several_urls_is_enough(&url);
 
-    // A single node is never mistaken for the whole cluster.
+    // Without `--cluster`, the command refuses to take one node for the whole store.
     run(&["list", "--redis", &url]).expect(exit::USAGE, "--cluster");
     let (elsewhere, _) = made
         .iter()
@@ -288,7 +315,22 @@ fn every_primary_of_a_cluster_is_scanned_and_each_record_reached() {
     run(&["inspect", "--redis", &url, "--redis-key", elsewhere])
         .expect(exit::UNREACHABLE, "--cluster");
 
-    // A cluster has only database 0, and a single Redis is no cluster.
+    assert_misuse_of_the_cluster_flag_is_named(&url);
+}
+
+/// Several URLs mean a cluster. Of its 60 records, 12 have been released.
+fn assert_one_of_several_urls_is_enough(url: &str) {
+    let nobody = Port::new();
+    run(&[
+        "list",
+        "--redis",
+        &format!("redis://{},{url}", nobody.addr()),
+    ])
+    .expect(0, "48 of 48");
+}
+
+/// A cluster has only database 0, and a single Redis is no cluster.
+fn assert_misuse_of_the_cluster_flag_is_named(url: &str) {
     run(&["list", "--cluster", "--redis", &format!("{url}/1")]).expect(exit::USAGE, "database");
     let alone = RedisServer::start();
     run(&["list", "--cluster", "--redis", &alone.url()])
@@ -351,7 +393,7 @@ fn every_subcommand_reads_an_address_and_a_password_file_alike() {
         let options = ["--redis", &address, "--redis-password-file", &file];
         run(&[&["list"], &options[..]].concat()).expect(0, "");
 
-        // Redis has accepted the password before the search for Envoy begins.
+        // `run` logs in before it looks for Envoy, so this error shows that the login has worked.
         let start = [
             "run",
             "--upstream",
@@ -389,5 +431,6 @@ fn a_batch_of_bare_digits_needs_no_connection_for_each_name() {
         .run()
         .expect(exit::REFUSED, "no record");
 
+    // A few connections are needed in any case. One for each name would make fifty.
     assert!(connections_received(&redis) - before < 10);
 }

@@ -22,7 +22,7 @@ const REPEATS: [(&str, &str); 4] = [
 
 /// A setting that has a heading.
 struct Documented<'a> {
-    /// It starts at the top level, or at the rule.
+    /// Its dotted path, which starts at the rule if `is_of_rule`, and otherwise at the top level.
     path: String,
     is_of_rule: bool,
     setting: &'a Setting,
@@ -48,6 +48,12 @@ fn each_setting_has_an_example_that_loads_and_sets_it() {
         })
         .collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn each_setting_is_named_once_among_the_examples() {
+    let top = settings();
+    let documented = documented(&top);
 
     let named = examples().flat_map(|(paths, _)| paths).count();
     assert_eq!(
@@ -70,7 +76,8 @@ fn documented(top: &[Setting]) -> Vec<Documented<'_>> {
         .unwrap()
         .kind
         .settings();
-    // A rule has these as the top level does.
+    // `statuses` and `refusals` are the same in a rule as at the top level, which has their
+    // headings.
     for setting in rule
         .iter()
         .filter(|setting| !["statuses", "refusals"].contains(&setting.name))
@@ -95,7 +102,7 @@ fn collect<'a>(
     if path == "rules" || REPEATS.iter().any(|(repeat, _)| *repeat == path) {
         return;
     }
-    // All members of `refusals` are alike.
+    // All members of `refusals` have the same fields, so only `default` gets a heading.
     for field in setting
         .kind
         .settings()
@@ -117,7 +124,7 @@ fn examples() -> impl Iterator<Item = (Vec<&'static str>, &'static str)> {
         })
 }
 
-/// The setting that shows this one's example, and its YAML.
+/// The example of this setting: the path of the first setting that shares it, and its YAML.
 fn example(path: &str) -> (&'static str, &'static str) {
     let found = examples().find(|(paths, _)| paths.contains(&path));
     let (paths, yaml) =

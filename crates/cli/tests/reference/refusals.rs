@@ -29,19 +29,12 @@ fn the_page_is_current() {
     page::check("docs/reference/errors.md", entries);
 }
 
-/// Keeps the list in [`problems`] complete.
+/// Fails if the filter has a kind of refusal that [`problems`] doesn't list.
 #[test]
 fn there_is_a_problem_of_each_kind() {
     let source = read("src/response/refusal.rs");
-    // The kinds are the quoted texts in the body of `Problem::kind`.
-    let kinds = source
-        .split("fn kind(")
-        .nth(1)
-        .unwrap()
-        .split("\n    }\n")
-        .next()
-        .unwrap();
-    let kinds: BTreeSet<&str> = kinds.split('"').skip(1).step_by(2).collect();
+    let kinds = kinds_in(&source);
+
     assert_eq!(
         problems()
             .iter()
@@ -49,6 +42,15 @@ fn there_is_a_problem_of_each_kind() {
             .collect::<BTreeSet<_>>(),
         kinds
     );
+}
+
+/// The quoted texts in the body of `Problem::kind`.
+fn kinds_in(source: &str) -> BTreeSet<&str> {
+    let from_function_on = source.split("fn kind(").nth(1).unwrap();
+    let body = from_function_on.split("\n    }\n").next().unwrap();
+
+    // Every second piece lies between two quotes.
+    body.split('"').skip(1).step_by(2).collect()
 }
 
 /// One refusal of each kind, in the page's order.
@@ -64,7 +66,7 @@ fn problems() -> Vec<Problem> {
         Problem::UpgradeNotProtected,
         Problem::BodyTimeout,
         Problem::PayloadTooLarge { limit: 1 },
-        // The longest wait.
+        // This is the longest wait that the filter advises. The page gives it as the upper limit.
         Problem::InFlight {
             retry_after: retry_after_seconds(Duration::MAX, Duration::ZERO, Duration::MAX),
         },

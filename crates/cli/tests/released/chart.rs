@@ -51,7 +51,11 @@ async fn the_chart_has_every_released_value_with_its_default() {
         facts
     };
     for version in &VERSIONS[2..] {
-        assert!(assert_kept(version, "chart", &[], observe).await > 50);
+        let fact_count = assert_kept(version, "chart", &[], observe).await;
+        assert!(
+            fact_count > 50,
+            "the recording of {version} is nearly empty"
+        );
     }
 }
 

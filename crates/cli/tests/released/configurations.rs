@@ -4,7 +4,9 @@
 //! text. `collect` runs only when that is recorded, under `make released-fixtures`.
 
 use std::fmt::Write as _;
+use std::path::Path;
 
+use serde_json::Value;
 use testkit::config_cases;
 use testkit::files::files;
 
@@ -66,22 +68,12 @@ async fn every_released_configuration_is_valid() {
     for version in VERSIONS {
         let all = fixture(version, "configurations", async |_| collect(version)).await;
 
-        // The files are unpacked again, so that today's `validate` can read them.
         let folder = tempfile::tempdir().unwrap();
-        let mut names = Vec::new();
-        for (name, text) in all
-            .split(MARK)
-            .skip(1)
-            .map(|file| file.split_once('\n').unwrap())
-        {
-            let path = folder.path().join(name);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-            names.push(name);
-        }
+        let mut names = unpack(&all, folder.path());
 
-        // These routes are checked with the bootstrap that refers to them.
+        // `validate` reads this file of routes through the bootstrap that refers to it.
         names.retain(|name| *name != "envoy/rds/routes.yaml");
+        // The lower bound shows that the fixture isn't nearly empty.
         assert!(names.len() > 50, "{version}: {names:?}");
 
         let output = command(
@@ -98,26 +90,13 @@ async fn every_released_configuration_is_valid() {
                 .filter(|finding| finding["severity"] == "error");
             errors.extend(own.map(|finding| format!("{}: {finding}", file["file"])));
 
-            // Only the link of 0.1.0 has two filters, and gets a warning that it is old.
             if file["file"] == "envoy/redis.yaml" {
-                let warns = findings
-                    .iter()
-                    .any(|finding| finding["code"] == "redis-link-old");
-                let expected = if version == "0.1.0" {
-                    (Some(2), true)
-                } else {
-                    (Some(0), false)
-                };
-                assert_eq!(
-                    (file["link_filters"].as_u64(), warns),
-                    expected,
-                    "{version}"
-                );
+                assert_only_the_link_of_0_1_0_is_old(file, version);
             }
         }
 
-        // These two files are the only exception. Istio never inserted their filter, so "ok" was a
-        // wrong result.
+        // Two files of 0.1.0 and 0.2.0 must get an error today: Istio never inserted their filter,
+        // and those releases were wrong to accept them.
         let never_inserted =
             errors.extract_if(.., |error| error.contains(r#""code":"not-inserted""#));
         // Each error begins with its file's name in quotes.
@@ -140,4 +119,39 @@ async fn every_released_configuration_is_valid() {
             errors.join("\n")
         );
     }
+}
+
+/// Writes each file of a fixture into `folder`, for today's `validate`. Returns their paths in it.
+fn unpack<'a>(all: &'a str, folder: &Path) -> Vec<&'a str> {
+    let mut names = Vec::new();
+    for (name, text) in all
+        .split(MARK)
+        .skip(1)
+        .map(|file| file.split_once('\n').unwrap())
+    {
+        let path = folder.join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+        names.push(name);
+    }
+    names
+}
+
+/// The link to Redis has two filters in 0.1.0, which gets a warning, and none in later releases.
+/// `file` is the report of `validate` on `envoy/redis.yaml`.
+fn assert_only_the_link_of_0_1_0_is_old(file: &Value, version: &str) {
+    let findings = file["findings"].as_array().unwrap();
+    let warns = findings
+        .iter()
+        .any(|finding| finding["code"] == "redis-link-old");
+    let expected = if version == "0.1.0" {
+        (Some(2), true)
+    } else {
+        (Some(0), false)
+    };
+    assert_eq!(
+        (file["link_filters"].as_u64(), warns),
+        expected,
+        "{version}"
+    );
 }

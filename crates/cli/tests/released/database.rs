@@ -1,8 +1,8 @@
 //! A released module and today's share SQLite or PostgreSQL behind today's store service.
 //!
-//! `ON_A_DATABASE` has the releases from 0.3.0 on. *Sealed* means encrypted. `origin` is the
-//! service, which counts the executions of each key, and `settled` waits until an Envoy has written
-//! all its records.
+//! `ON_A_DATABASE` has the releases from 0.3.0 on in compat.rs, and only today's build in main.rs.
+//! *Sealed* means encrypted. `origin` is the service, which counts the executions of each key, and
+//! `settled` waits until an Envoy has written all its records.
 
 use idempotency_sql_store::{Location, Purpose};
 use serde_json::json;
@@ -19,7 +19,8 @@ async fn serve(store: &str) -> StoreService {
     StoreService::ready(StoreService::command_on(store)).await
 }
 
-/// Its records are sealed, and it may have `MAX_RECORDS` of them.
+/// Starts an Envoy with this build's module. It seals its records, and has a quota of
+/// `MAX_RECORDS`.
 async fn envoy(build: Build, format: &str, service: &StoreService, origin: &Origin) -> Envoy {
     let plugin = plugin_with(json!({"max_response_body_bytes": 1 << 20}));
     let mut plugin = on_service(sealing(plugin), CLUSTER, Pace::PATIENT);
@@ -50,37 +51,44 @@ async fn assert_each_key_runs_once(build: Build, store: &str) {
         .respond("/large", Reply::ok(Rng::new(1).bytes(700_000)))
         .respond("/fail", Reply::status(500));
 
-    // Each replays what the other has run, and refuses another body.
-    for (first, second) in [(&one, &other), (&other, &one)] {
+    assert_each_replays_the_other(&one, &other, &origin).await;
+    assert_racing_duplicates_run_once(&one, &other, &origin).await;
+    assert_has_shares(&one, &origin).await;
+}
+
+/// Each Envoy replays what the other has run, and refuses the same key with another body.
+async fn assert_each_replays_the_other(one: &Envoy, other: &Envoy, origin: &Origin) {
+    for (first, second) in [(one, other), (other, one)] {
         for path in ["/pay", "/large"] {
             let (_, request) = new_payment(path);
             let response = ask(first, H1, &request).await;
             assert_eq!(response.status, 200);
             first.settled().await;
-            assert_replayed(second, &origin, H1, &request, &response).await;
+            assert_replayed(second, origin, H1, &request, &response).await;
             assert_eq!(ask(second, H1, &request.body("amount=2")).await.status, 422);
         }
     }
+}
 
-    // Eight duplicates race through both modules, three times for each path.
+/// Eight duplicates race through both Envoys, three times for each path. After a 500, a retry gets
+/// 424.
+async fn assert_racing_duplicates_run_once(one: &Envoy, other: &Envoy, origin: &Origin) {
     for (path, status) in [("/pay", 200), ("/fail", 424)].repeat(3) {
         let (key, request) = new_payment(path);
         all_at_once(
-            [&one, &other]
+            [one, other]
                 .repeat(4)
                 .into_iter()
                 .map(|envoy| ask(envoy, H1, &request)),
         )
         .await;
         assert_eq!(
-            ask_until_decided(&one, H1, &request).await.0.status,
+            ask_until_decided(one, H1, &request).await.0.status,
             status,
             "{path}"
         );
         assert_eq!(origin.executions_of(&key), 1, "{path}");
     }
-
-    assert_has_shares(&one, &origin).await;
 }
 
 /// A caller that has used up its share of the records is refused, and another is still served.

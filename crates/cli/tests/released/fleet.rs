@@ -51,48 +51,56 @@ impl Fleet {
     }
 }
 
-/// Retries race with the end of the execution and with the write of its response.
+/// Sends a payment through `first`, which the service answers with `body`. Retries go through
+/// `other` until one is replayed.
+async fn pay_while_retrying(fleet: &Fleet, first: &Envoy, other: &Envoy, body: &[u8]) {
+    let (path, barrier) = (format!("/{}", unique_key()), Barrier::new());
+    fleet.origin.respond(
+        &path,
+        Reply::status(201).wait(&barrier).chunk(body.to_vec()),
+    );
+    let (key, request) = new_payment(&path);
+
+    // The first retry comes while the service holds the request. The others race with
+    // its end.
+    let retries = async {
+        barrier.wait_arrived(1, PATIENCE).await;
+        assert_eq!(
+            ask(other, H1, &request).await.kind(),
+            refusal(409, "in-flight")
+        );
+        barrier.open();
+        poll_until(PATIENCE, "a replay", async || {
+            Some(ask(other, H1, &request).await).filter(|retry| retry.status != 409)
+        })
+        .await
+    };
+    let (response, retry) = tokio::join!(ask(first, H1, &request), retries);
+
+    assert!(
+        response.body == body && retry.replays(&response),
+        "{} B: {}",
+        body.len(),
+        retry.status
+    );
+    assert_eq!(
+        ask(other, H1, &request.clone().body("amount=2"))
+            .await
+            .status,
+        422
+    );
+    assert_eq!(fleet.origin.executions_of(&key), 1);
+}
+
+/// Runs ten payments at once in each direction, with a small and with a large response.
 async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
     let fleet = Fleet::start(version, plugin, Pace::PATIENT).await;
     for size in [200, 200_000] {
+        // The pattern repeats after 251 bytes, a prime, so that parts in the wrong order would
+        // show.
         let body: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
         for (first, other) in fleet.directions() {
-            let payments = (0..10).map(async |_| {
-                let (path, barrier) = (format!("/{}", unique_key()), Barrier::new());
-                fleet
-                    .origin
-                    .respond(&path, Reply::status(201).wait(&barrier).chunk(body.clone()));
-                let (key, request) = new_payment(&path);
-
-                // The first retry comes while the service holds the request. The others race with
-                // its end.
-                let retries = async {
-                    barrier.wait_arrived(1, PATIENCE).await;
-                    assert_eq!(
-                        ask(other, H1, &request).await.kind(),
-                        refusal(409, "in-flight")
-                    );
-                    barrier.open();
-                    poll_until(PATIENCE, "a replay", async || {
-                        Some(ask(other, H1, &request).await).filter(|retry| retry.status != 409)
-                    })
-                    .await
-                };
-                let (response, retry) = tokio::join!(ask(first, H1, &request), retries);
-
-                assert!(
-                    response.body == body && retry.replays(&response),
-                    "{size} B: {}",
-                    retry.status
-                );
-                assert_eq!(
-                    ask(other, H1, &request.clone().body("amount=2"))
-                        .await
-                        .status,
-                    422
-                );
-                assert_eq!(fleet.origin.executions_of(&key), 1);
-            });
+            let payments = (0..10).map(|_| pay_while_retrying(&fleet, first, other, &body));
             all_at_once(payments).await;
         }
     }
@@ -224,7 +232,8 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
         assert_eq!(ask(today, H1, &request).await.status, 201);
         today.settled().await;
 
-        // The parts are expected until far in the future, or were until long ago.
+        // `response_until` is the deadline for the parts, in milliseconds since 1970. It is far in
+        // the future, and then long past.
         for until in ["99999999999999", "1"] {
             fleet
                 .set(&["response_until", until, "part:0", "xx", "part:1", "xx"])
@@ -241,7 +250,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
 }
 
 /// After an outage of Redis, today's module gives an owner a *grace* beyond its lease, and notes
-/// that in two fields of the record. A release must not stumble over those.
+/// that in two fields of the record. A release must still read and complete that record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {

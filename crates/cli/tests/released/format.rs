@@ -19,6 +19,16 @@ struct Executed {
     response: Response,
 }
 
+/// Lets the service answer the held request.
+async fn finish(running: HeldRequest) -> Executed {
+    let (key, request, response) = running.finish().await;
+    Executed {
+        key,
+        request,
+        response,
+    }
+}
+
 /// Runs a request with a small response, one with a large response that compresses well, and one that fails.
 async fn execute_each(envoy: &Envoy) -> Vec<Executed> {
     let mut executed = Vec::new();
@@ -107,7 +117,7 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
         hashes.extend(execute_each(release).await);
     }
 
-    println!("a new module with the old configuration");
+    println!("step 1: today's module starts with the old configuration, and writes hashes");
     let builder = Envoy::builder()
         .native(false)
         .drain_time_s(30)
@@ -119,16 +129,11 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
         assert_read(envoy, &origin, &hashes).await;
     }
 
-    println!("the setting");
+    println!("step 2: its format changes to compact");
     // A request that is claimed before the change keeps its hash.
     let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
     today.reload_listener(with_format("compact")).await.unwrap();
-    let (key, request, response) = running.finish().await;
-    hashes.push(Executed {
-        key,
-        request,
-        response,
-    });
+    hashes.push(finish(running).await);
     let mut compact = execute_each(&today).await;
     assert_read(&today, &origin, &hashes).await;
     assert_read(&today, &origin, &compact).await;
@@ -136,19 +141,14 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
     assert_refused(&releases, &origin, &running.key, &running.request).await;
 
-    println!("back to hashes");
+    println!("step 3: its format changes back to hashes");
     today.reload_listener(with_format("hash")).await.unwrap();
     // The request that is still running keeps its compact record.
     assert_eq!(
         ask(&today, H1, &running.request).await.kind(),
         refusal(409, "in-flight")
     );
-    let (key, request, response) = running.finish().await;
-    compact.push(Executed {
-        key,
-        request,
-        response,
-    });
+    compact.push(finish(running).await);
     hashes.extend(execute_each(&today).await);
     for Executed { key, request, .. } in &compact {
         assert_refused(&releases, &origin, key, request).await;

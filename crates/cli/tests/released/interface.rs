@@ -60,7 +60,8 @@ async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
         facts
     };
 
-    // Each case gives two facts. Version 0.1.0 knows only some of the cases.
+    // Each case gives two facts: its store key and its fingerprint. Version 0.1.0 accepts only some
+    // of the cases, but at least 40.
     let changed = ["host with a final dot: fingerprint"];
     assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
     for version in &VERSIONS[1..] {
@@ -128,26 +129,26 @@ fn described_values(help: &str) -> Vec<String> {
     values
 }
 
+/// The first words of the paragraph "Commands:" in a help text, without `help`.
+fn subcommands(help: &str) -> Vec<&str> {
+    let from_list_on = help.split("Commands:\n").nth(1).unwrap();
+    let list = from_list_on.split("\n\n").next().unwrap();
+
+    list.lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !["", "help"].contains(name))
+        .collect()
+}
+
 #[tokio::test]
 async fn the_command_has_every_released_flag() {
     let observe = async |build| {
         let help =
             |subcommand: &str| command(build, &project(""), &format!("{subcommand} --help")).text;
         let top = help("");
-        // The subcommands are the first words of the paragraph "Commands:".
-        let listed = top
-            .split("Commands:\n")
-            .nth(1)
-            .unwrap()
-            .split("\n\n")
-            .next()
-            .unwrap();
-        let names = listed
-            .lines()
-            .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
 
         let mut facts = Facts::from_iter(flags(&top));
-        for name in names.filter(|name| !["", "help"].contains(name)) {
+        for name in subcommands(&top) {
             facts.extend(
                 flags(&help(name))
                     .iter()
@@ -204,8 +205,13 @@ async fn the_command_prints_the_released_members_about_configurations() {
     for version in VERSIONS {
         assert!(assert_kept(version, "output", &[], &observe).await > 100);
     }
+}
 
-    // The flag `--socket` is accepted, and changes nothing.
+#[test]
+fn the_released_flag_socket_is_accepted_and_changes_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("redis.json"), plugin(&json!({}))).unwrap();
+
     let snippet = |more| {
         command(
             Build::Today,
@@ -253,11 +259,11 @@ async fn every_released_make_target_and_shipped_path_exists() {
     let observe = async |build| {
         let root = Build::source(build);
         // Of 0.4.0 and later releases, only the targets that `make help` lists are stable.
-        let has_inner_ones =
+        let counts_unlisted_targets =
             !matches!(build, Build::Released(version) if VERSIONS[3..].contains(&version));
         let targets = make_targets(&root)
             .into_iter()
-            .filter(|(_, is_listed)| *is_listed || has_inner_ones);
+            .filter(|(_, is_listed)| *is_listed || counts_unlisted_targets);
         let mut facts: Facts = targets
             .map(|(target, _)| format!("make {target}"))
             .collect();

@@ -29,30 +29,8 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
                 .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
                 .await;
 
-            // The release refuses a retry while the request runs, and replays it afterwards.
-            let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
-            assert_eq!(
-                ask(&release, H1, &running.request).await.kind(),
-                refusal(409, "in-flight"),
-                "{version}"
-            );
-            let (key, request, response) = running.finish().await;
-            assert!(
-                ask_until_decided(&release, H1, &request)
-                    .await
-                    .0
-                    .replays(&response),
-                "{version}"
-            );
-
-            // It also reads a failed record, which has the service's error as a label.
-            let (failed, request) = new_payment("/fail");
-            assert_eq!(ask(&today, H1, &request).await.status, 500);
-            assert_eq!(
-                ask_until_decided(&release, H1, &request).await.0.kind(),
-                refusal(424, "failed"),
-                "{version}"
-            );
+            let key = assert_in_flight_and_then_replayed(&today, &release, &origin, version).await;
+            let failed = assert_a_failure_is_read(&today, &release, version).await;
             assert_eq!(
                 (origin.executions_of(&key), origin.executions_of(&failed)),
                 (1, 1),
@@ -60,4 +38,40 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
             );
         }
     }
+}
+
+/// The release refuses a retry while the request runs, and replays it afterwards. Returns the key.
+async fn assert_in_flight_and_then_replayed(
+    today: &Envoy,
+    release: &Envoy,
+    origin: &Origin,
+    version: &str,
+) -> String {
+    let running = HeldRequest::start(today, origin, H1, "/pay").await;
+    assert_eq!(
+        ask(release, H1, &running.request).await.kind(),
+        refusal(409, "in-flight"),
+        "{version}"
+    );
+    let (key, request, response) = running.finish().await;
+    assert!(
+        ask_until_decided(release, H1, &request)
+            .await
+            .0
+            .replays(&response),
+        "{version}"
+    );
+    key
+}
+
+/// The failed record also has the service's error as a label. Returns the key.
+async fn assert_a_failure_is_read(today: &Envoy, release: &Envoy, version: &str) -> String {
+    let (failed, request) = new_payment("/fail");
+    assert_eq!(ask(today, H1, &request).await.status, 500);
+    assert_eq!(
+        ask_until_decided(release, H1, &request).await.0.kind(),
+        refusal(424, "failed"),
+        "{version}"
+    );
+    failed
 }

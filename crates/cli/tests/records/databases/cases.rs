@@ -32,7 +32,8 @@ fn keys(ended: &Ended) -> Vec<String> {
     keys
 }
 
-/// Keeps of each time only whether there is one.
+/// Replaces each time in the record with whether it is null, since two stores never have equal
+/// times.
 fn timeless(mut record: Value) -> Value {
     for (_, value) in record
         .as_object_mut()
@@ -46,14 +47,7 @@ fn timeless(mut record: Value) -> Value {
 }
 
 pub fn records_look_as_in_redis(address: &str) {
-    // No command makes a store of the database.
-    for arguments in [
-        &["list"][..],
-        &["inspect", "eb19260d"],
-        &["forget", "--yes", "eb19260d"],
-    ] {
-        run(&[arguments, &["--store", address]].concat()).expect(exit::UNREACHABLE, "");
-    }
+    no_command_makes_a_store_of_the_database(address);
 
     // The same four records are in both stores, and `inspect` shows them alike but for the times.
     let (database, redis) = (
@@ -80,14 +74,35 @@ pub fn records_look_as_in_redis(address: &str) {
         .unwrap();
     for name in &names {
         redis.set_fields(name, &[("rule", "payments"), ("request", "req-7")]);
-        // These are the eight digits after "idem:".
-        let inspect = ["inspect", "--json", "--show-body", &name[5..13]];
+        let inspect = [
+            "inspect",
+            "--json",
+            "--show-body",
+            &name["idem:".len()..][..8],
+        ];
         let in_redis = run(&[&inspect[..], &["--redis", &redis.url()]].concat()).json();
         assert_eq!(timeless(database.run(&inspect).json()), timeless(in_redis));
     }
 
-    // The times count from 1970, as in Redis.
-    let claimed = database.run(&["inspect", "--json", &names[0]]).json()["created_ms"]
+    times_count_from_1970(&database, &names[0]);
+    expired_and_foreign_records_are_not_listed(&database, &names);
+    a_record_of_a_newer_version_stays(&database);
+    a_response_of_a_megabyte_is_shown_whole(&database);
+}
+
+fn no_command_makes_a_store_of_the_database(address: &str) {
+    for arguments in [
+        &["list"][..],
+        &["inspect", "eb19260d"],
+        &["forget", "--yes", "eb19260d"],
+    ] {
+        run(&[arguments, &["--store", address]].concat()).expect(exit::UNREACHABLE, "");
+    }
+}
+
+/// The record is new, so by the Unix epoch it must be younger than its life of an hour.
+fn times_count_from_1970(database: &Database, name: &str) {
+    let claimed = database.run(&["inspect", "--json", name]).json()["created_ms"]
         .as_u64()
         .unwrap();
     assert!(
@@ -96,13 +111,11 @@ pub fn records_look_as_in_redis(address: &str) {
             .unwrap()
             < LIFE
     );
-
-    expired_and_foreign_records_are_not_listed(&database, &names);
-    a_newer_record_stays_and_a_large_one_is_shown(&database);
 }
 
 /// `names` are the records in flight, abandoned, failed and completed, which begin with 1 to 4.
 fn expired_and_foreign_records_are_not_listed(database: &Database, names: &[String; 4]) {
+    // One record expires at once, and another has the prefix `idem:eu:`.
     let expired = database.make(5 << 60, [claim(1, LEASE), fail(Duration::ZERO)]);
     let other = expired.replace("idem:", "idem:eu:");
     database.execute(&other, fail(LIFE));
@@ -144,7 +157,7 @@ fn expired_and_foreign_records_are_not_listed(database: &Database, names: &[Stri
         .expect(exit::FINDINGS, "no record");
 }
 
-fn a_newer_record_stays_and_a_large_one_is_shown(database: &Database) {
+fn a_record_of_a_newer_version_stays(database: &Database) {
     let newer = Request::Fail {
         error: String::new(),
         writer: Writer {
@@ -157,8 +170,9 @@ fn a_newer_record_stays_and_a_large_one_is_shown(database: &Database) {
     database
         .run(&["forget", "--yes", "--force", &database.make(6, [newer])])
         .expect(exit::REFUSED, "unreadable");
+}
 
-    // A response of a megabyte is shown whole.
+fn a_response_of_a_megabyte_is_shown_whole(database: &Database) {
     let large = "0123456789".repeat(100_000);
     let shown = database
         .run(&[
@@ -182,6 +196,7 @@ pub fn records_are_found_by_what_people_know(address: &str) {
         .run(&["list", "--find", "ORD-1", "--object"])
         .json();
     assert_eq!(found["records"].as_array().unwrap().len(), 1);
+    // The search has read only the few open records, and none of the 2,000 completed ones.
     assert!(found["scanned"].as_u64().unwrap() < 20, "{found}");
     database.run(&["list", "--find", "req-paid"]).expect(
         exit::FINDINGS,
@@ -195,13 +210,22 @@ pub fn records_are_found_by_what_people_know(address: &str) {
 /// A change is *fenced* if it applies only to the record as the operator saw it.
 pub fn changes_are_fenced(address: &str) {
     let (database, config) = (Database::create(address), Config::payments(json!({})));
-    let (file, running, completed) = (
-        config.file(),
-        database.in_flight(1),
-        database.completed(2, b"paid"),
-    );
+    let file = config.file();
 
-    // A running or completed record can't be released, and only `--force` removes a running one.
+    running_and_completed_records_are_protected(&database);
+
+    let resolve = [
+        "resolve", "--config", &file, "--status", "201", "--data", "booked", "--by", "ada",
+    ];
+    a_record_that_changes_during_the_prompt_is_not_resolved(&database, &resolve);
+    a_resolved_record_is_closed_to_its_old_owner(&database, &resolve);
+    a_batch_releases_the_short_ids_that_have_a_record(&database);
+    an_operators_response_is_encrypted(&database);
+}
+
+/// Neither can be released, and only `--force` removes a running one.
+fn running_and_completed_records_are_protected(database: &Database) {
+    let (running, completed) = (database.in_flight(1), database.completed(2, b"paid"));
     for (name, why) in [
         (&running, "its lease holds"),
         (&completed, "it is completed"),
@@ -220,10 +244,9 @@ pub fn changes_are_fenced(address: &str) {
         database.execute(&running, claim(2, LEASE)),
         Reply::Claimed { attempt: 1 }
     );
+}
 
-    let resolve = [
-        "resolve", "--config", &file, "--status", "201", "--data", "booked", "--by", "ada",
-    ];
+fn a_record_that_changes_during_the_prompt_is_not_resolved(database: &Database, resolve: &[&str]) {
     let renew = Request::Renew {
         writer: writer(),
         lock_ttl: LEASE,
@@ -240,7 +263,7 @@ pub fn changes_are_fenced(address: &str) {
     ];
     for (number, meanwhile, why) in rows {
         let name = database.abandoned(number);
-        let asking = Cli::new(&database.arguments(&[&resolve[..], &[&name]].concat())).ask();
+        let asking = Cli::new(&database.arguments(&[resolve, &[&name]].concat())).ask();
         database.execute(&name, meanwhile);
         asking.answer("yes").expect(exit::CHANGED, why);
         assert_eq!(
@@ -248,29 +271,22 @@ pub fn changes_are_fenced(address: &str) {
             Value::Null
         );
     }
+}
 
-    // Too long a note is refused. Once the record is resolved, its old owner can't write any more.
+/// A first try, with a note that is too long, is refused.
+fn a_resolved_record_is_closed_to_its_old_owner(database: &Database, resolve: &[&str]) {
     let name = database.abandoned(7);
     database
-        .run(
-            &[
-                &resolve[..],
-                &["--yes", "--note", &"x".repeat(70_000), &name],
-            ]
-            .concat(),
-        )
+        .run(&[resolve, &["--yes", "--note", &"x".repeat(70_000), &name]].concat())
         .expect(exit::USAGE, "--note");
     database
-        .run(&[&resolve[..], &["--yes", &name]].concat())
+        .run(&[resolve, &["--yes", &name]].concat())
         .expect(0, "Resolved");
     assert_eq!(database.execute(&name, complete(b"late")), Reply::Stale);
     database
         .run(&["inspect", "--show-body", &name])
         .expect(0, "by ada; it was: abandoned")
         .expect(0, "booked");
-
-    a_batch_releases_the_short_ids_that_have_a_record(&database);
-    an_operators_response_is_encrypted(&database);
 }
 
 fn a_batch_releases_the_short_ids_that_have_a_record(database: &Database) {
@@ -358,14 +374,23 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
     // The three open records have this request ID.
     assert_eq!(operator.search("req-7").await.records("matches").len(), 3);
 
+    the_console_changes_records_and_audits_that(&operator, &database, &failed, &abandoned).await;
+}
+
+async fn the_console_changes_records_and_audits_that(
+    operator: &OnCall,
+    database: &Database,
+    failed: &str,
+    abandoned: &str,
+) {
     // The second change submits a preview from before the first. No page speaks of Redis.
-    let stale = operator.preview(&failed, &RELEASE).await;
+    let stale = operator.preview(failed, &RELEASE).await;
     let completed = name(&claim_ref(10, 1));
     #[rustfmt::skip]
     let pages = [
-        operator.change(&failed, &RESOLVE).await.expect(200, "Resolved"),
+        operator.change(failed, &RESOLVE).await.expect(200, "Resolved"),
         operator.submit(&stale).await.expect(409, "changed meanwhile"),
-        operator.change(&abandoned, &RELEASE).await.expect(200, "Released"),
+        operator.change(abandoned, &RELEASE).await.expect(200, "Released"),
         operator.change(&completed, &FORGET).await.expect(200, "Removed"),
         operator.search("record=ffff").await.expect(200, "No record matches"),
     ];
@@ -376,18 +401,19 @@ pub async fn the_console_serves_many_records(address: &str, kind: &str) {
     );
     assert_eq!(
         operator.audited("redis_key"),
-        [&*failed, &abandoned, &completed]
+        [failed, abandoned, &completed]
     );
     database
-        .run(&["inspect", "--show-body", &failed])
+        .run(&["inspect", "--show-body", failed])
         .expect(0, "pay-7");
     database
-        .run(&["inspect", &abandoned])
+        .run(&["inspect", abandoned])
         .expect(exit::FINDINGS, "no record");
 }
 
 /// Under `run`, a payment fails and is resolved: once with the command, and once in the console.
 pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
+    // The command stores the same body as the console's form does.
     let (_, body_of_form) = RESOLVE[3];
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/pay", testkit::Reply::status(500));
@@ -440,7 +466,7 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
                 folder,
                 &[
                     "resolve",
-                    &record[5..13],
+                    &record["idem:".len()..][..8],
                     "--yes",
                     "--status",
                     "201",
