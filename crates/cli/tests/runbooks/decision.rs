@@ -1,4 +1,5 @@
-//! One record that needs a decision is enough for an alert.
+//! One record that needs a decision is enough for an alert. Such a record has failed or is abandoned,
+//! so its retries get 424 until an operator resolves it.
 //!
 //! The alerts run in a real Prometheus. `all_fire` waits for them, `watch` starts a Prometheus that
 //! has scraped before the fault, and `linked` gives an Envoy its link to Redis.
@@ -73,7 +74,8 @@ async fn an_abandoned_record_fires_with_its_first_424() {
     let (alert, runbook, ..) = ALERT;
     assert!(!prometheus.firing().await.contains(alert));
 
-    // An Envoy that has just started answers 409 at first, and the worker renews its lease.
+    // This repeats for two reasons: a newly started Envoy answers 409 instead of 424 at first, and
+    // the running payment renews the lease that the test ends.
     poll_until(PATIENCE, "a 424", async || {
         redis.blocking().end_lease(record);
         (ask(&envoy, Protocol::Http1, &request).await.status == 424).then_some(())
@@ -110,7 +112,8 @@ async fn one_failure_fires_under_run_on_sqlite() {
     let answer = running.ask(&pay("/fails", &key)).await;
     assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
 
-    // This Prometheus scrapes Envoy's path, so it gets a copy of the page.
+    // The test's Prometheus scrapes only Envoy's path, not `/metrics`, so a mock serves it a copy
+    // of the page.
     let metrics = running.probe("/metrics").await.text();
     assert!(metrics.contains("\nenvoy_server_uptime{"));
     let text = [("content-type", idempotency_settle::PROMETHEUS.as_bytes())];

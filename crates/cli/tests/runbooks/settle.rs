@@ -48,7 +48,8 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
     .await;
     let settling = Settling::start(&url, &config, &service).await;
 
-    // This Prometheus scrapes Envoy's path, so it gets a copy of each page.
+    // The test's Prometheus scrapes only Envoy's path, so a mock serves it a copy of the metrics.
+    // `until_firing` refreshes that copy until exactly these alerts fire.
     let copy = RawOrigin::start(RawReply::whole(503, &[], b"")).await;
     let prometheus = Prometheus::with_rules(
         &History::default(),

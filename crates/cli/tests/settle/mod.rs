@@ -25,7 +25,8 @@ mod redis {
         let Stock::Redis(redis) = &stock else {
             panic!("not Redis")
         };
-        // Without the right to `TIME`, and without its connections, Redis is of no use to `settle`.
+        // The outage takes away the right to `TIME`, which `settle` needs, and closes its
+        // connections.
         let set_open = |is_open| {
             redis.command(&[
                 "ACL",
@@ -57,10 +58,12 @@ mod postgres {
 
     use super::{answers, operation};
 
+    /// The two scenarios share one PostgreSQL, each with a database of its own.
     #[tokio::test(flavor = "multi_thread")]
     async fn only_a_whole_answer_completes_a_record_and_only_once_despite_a_crash() {
         let mut server = Postgres::start();
         answers::only_a_whole_answer_completes_a_record(Stock::database(&server.url())).await;
+
         let stock = Stock::database(&server.create_database("crash"));
         let set_open = |is_open| {
             if is_open {

@@ -194,9 +194,10 @@ async fn a_question_that_hangs_counts_as_open_and_does_not_prevent_the_stop() {
     fail_payment(&running, "/hangs").await;
     wait_until_settled(&running).await;
 
-    // Those are the one without a caller, and that of `/hangs`.
+    // The two open records are the one without a caller, and that of `/hangs`.
     eventually("two records are open, and one question hangs", async || {
         let metrics = running.probe("/metrics").await.text();
+        // The same page also has the filter's metrics.
         assert!(metrics.contains("\nidempotency_executed"));
         site.has_hanging_question() && value_of(&metrics, "open_records") == Some(2)
     })

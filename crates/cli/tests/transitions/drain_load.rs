@@ -34,7 +34,7 @@ mod under_load {
         }
     }
 
-    /// Begins slow payments and leaves each, until the port closes.
+    /// Begins payments of 3 s and hangs up on each after 300 ms, until the port closes.
     async fn leave(proxy: SocketAddr, protocol: Protocol) -> Vec<Request> {
         let mut sent = Vec::new();
 
@@ -60,8 +60,8 @@ mod under_load {
         assert_stop_harms_no_payment(&workplace, proxy).await;
     }
 
-    /// The failed health check also drains the connections to the execution listener, which this
-    /// module opens itself.
+    /// The native module opens its own connections to the execution listener. The drain fails
+    /// Envoy's health check, which closes those too, and that must harm no payment.
     #[tokio::test(flavor = "multi_thread")]
     async fn each_payment_of_the_native_module_runs_once_and_its_retry_succeeds() {
         let workplace = Workplace::start(&Recording::start()).await;
@@ -70,6 +70,7 @@ mod under_load {
         assert_stop_harms_no_payment(&workplace, proxy).await;
     }
 
+    /// Stops Envoy with `drain --stop` under load, starts it again, and retries every payment.
     async fn assert_stop_harms_no_payment(workplace: &Workplace, mut proxy: Proxy) {
         let (address, ledger) = (proxy.addr(), workplace.ledger());
 
