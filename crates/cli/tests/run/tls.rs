@@ -10,7 +10,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned, SupportedProtocolVersi
 use testkit::cli::Running;
 use testkit::files::read;
 use testkit::scratch::Scratch;
-use testkit::{Redis, Tls, new_payment};
+use testkit::{Redis, Request, Tls, new_payment};
 
 /// A service with TLS whose certificate can be changed.
 struct Service {
@@ -80,9 +80,11 @@ impl Service {
     }
 }
 
+/// The checks share one `run`, which reaches both the service and Redis over TLS.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secret() {
-    // The service will present each of these. `run` trusts the first and the third.
+    // The service will present each of these. `run` trusts `own` and `of_another`, but
+    // `of_another` is for another host name.
     let [own, untrusted, of_another] =
         ["DNS:localhost", "DNS:localhost", "DNS:other.test"].map(Tls::new);
     let (service, scratch) = (Service::start(&of_another), Scratch::new());
@@ -128,15 +130,8 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
     })
     .await;
 
-    // A certificate for another name is refused, and so is one from an unknown issuer.
     let request = new_payment("/pay").1;
-    for wrong in [&of_another, &untrusted] {
-        *service.config.lock().unwrap() = presenting(wrong);
-        assert_eq!(running.ask(&request).await.status, 503);
-    }
-    running
-        .wait_output(&format!("TLS with https://{authority} fails"))
-        .await;
+    assert_certificates_are_refused(&running, &service, &request, [&of_another, &untrusted]).await;
 
     *service.config.lock().unwrap() = presenting(&own);
     let first = running.ask(&request).await;
@@ -145,21 +140,48 @@ async fn certificates_are_verified_and_a_password_from_echo_works_and_stays_secr
         "{first:?}"
     );
 
-    // The service has got one request, with its own name in the handshake and in `Host`.
+    assert_one_request_named_the_service(&service, &authority);
+    assert_console_reads_redis(&running).await;
+    assert_password_is_not_exposed(&running);
+}
+
+/// The request gets 503 while the service presents either certificate, and `run` reports why.
+async fn assert_certificates_are_refused(
+    running: &Running,
+    service: &Service,
+    request: &Request,
+    certificates: [&Tls; 2],
+) {
+    let authority = format!("localhost:{}", service.port);
+    for wrong in certificates {
+        *service.config.lock().unwrap() = presenting(wrong);
+        assert_eq!(running.ask(request).await.status, 503);
+    }
+    running
+        .wait_output(&format!("TLS with https://{authority} fails"))
+        .await;
+}
+
+/// The service has got exactly one request, with its own name in the handshake and in `Host`.
+fn assert_one_request_named_the_service(service: &Service, authority: &str) {
     let [(name, head)] =
         <[_; 1]>::try_from(service.requests.try_iter().collect::<Vec<_>>()).unwrap();
     assert_eq!(name.as_deref(), Some("localhost"));
     assert!(head.contains(&format!("host: {authority}")), "{head:?}");
+}
 
-    // The console reaches Redis with the same settings.
+/// The console uses the same TLS settings and password, and finds the one payment.
+async fn assert_console_reads_redis(running: &Running) {
     running
         .console()
         .await
         .overview()
         .await
         .expect(200, "1 completed");
+}
 
-    // The password is in no file of Envoy, nor in its command line or the output.
+/// The password is in no file of Envoy, nor in its command line or the output.
+fn assert_password_is_not_exposed(running: &Running) {
     let files = std::fs::read_dir(running.folder().unwrap())
         .unwrap()
         .map(|entry| entry.unwrap().path());

@@ -1,4 +1,5 @@
-//! A request that no rule covers is served as if `run` weren't there, and no spelling makes a covered one such a request.
+//! A request that no rule covers is served as if `run` weren't there. A covered request stays
+//! covered, however its path, method or host is spelled.
 //!
 //! `transparent: true`, which `init` writes, leaves the path and the time limit of an uncovered
 //! request alone.
@@ -100,9 +101,10 @@ fn unlisted(headers: &[(Vec<u8>, Vec<u8>)]) -> Lines {
     let listed = listed();
     // A name that ends with `*` stands for all that begin so.
     let is_listed = |name: &str| {
-        listed.iter().any(|it| {
-            it.strip_suffix('*')
-                .map_or(it == name, |begin| name.starts_with(begin))
+        listed.iter().any(|pattern| {
+            pattern
+                .strip_suffix('*')
+                .map_or(pattern == name, |begin| name.starts_with(begin))
         })
     };
 
@@ -114,7 +116,8 @@ fn unlisted(headers: &[(Vec<u8>, Vec<u8>)]) -> Lines {
     lines
 }
 
-/// Sends a request past `run` and through it, and compares what both ends see.
+/// Sends a request once directly to the service and once through `run`, and compares what the
+/// service and the client see.
 async fn assert_same(origin: &RawOrigin, running: &Running, start: &str, rest: &str) {
     let bytes = format!("{start}\r\nHost: shop.test\r\n{rest}");
     let result = |response: Response| {
@@ -138,7 +141,8 @@ async fn assert_same(origin: &RawOrigin, running: &Running, start: &str, rest: &
     assert_eq!(origin.requests().len(), before + 2, "{start}");
 }
 
-/// Each request runs once or is refused, and none without a key runs.
+/// Sends spellings of `POST /pay/x`. Without a key each gets 400. With a key each either runs once
+/// and is replayed, or never runs.
 async fn assert_covered(origin: &RawOrigin, running: &Running) {
     let paths = [
         "/pay/x",
@@ -191,7 +195,7 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
     assert_eq!(
         replayed,
         starts.len() + others.len() - 2,
-        "only the fragment and the method are refused"
+        "all but two are replayed: `/pay/x#a` and the method `post` are refused"
     );
 }
 
@@ -235,6 +239,8 @@ async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
     assert_eq!(origin.requests().len(), before);
 }
 
+/// All checks share two processes of `run`: one started with flags alone, and one with the file
+/// that `init` writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_service_and_the_client_see_the_same_with_and_without_run() {
     let (origin, scratch) = (RawOrigin::start_with(answer).await, Scratch::new());
@@ -246,32 +252,49 @@ async fn the_service_and_the_client_see_the_same_with_and_without_run() {
     let from_flags = Running::start(&upstream, &options).await;
     let from_file = Running::init(scratch.path(), &upstream, &options).await;
 
-    let many: String = (0..200)
+    let many_headers: String = (0..200)
         .map(|number| format!("X-{number}: a\r\n"))
         .chain(["\r\n".to_owned()])
         .collect();
     for running in [&from_flags, &from_file] {
-        for (start, rest) in ORDINARY.iter().chain(&[("GET /many HTTP/1.1", &*many)]) {
+        for (start, rest) in ORDINARY
+            .iter()
+            .chain(&[("GET /many HTTP/1.1", &*many_headers)])
+        {
             assert_same(&origin, running, start, rest).await;
         }
 
-        // A request without a host gets the service's.
-        assert_eq!(
-            running.ask_raw(b"OPTIONS / HTTP/1.0\r\n\r\n").await.status,
-            200
-        );
-        assert_eq!(origin.requests().pop().unwrap().authority, upstream);
-
+        assert_missing_host_becomes_the_services(&origin, running, &upstream).await;
         assert_covered(&origin, running).await;
         assert_own_headers_are_removed(&origin, running).await;
         assert_framing_is_checked(&origin, running).await;
     }
 
-    // The file from `init` passes a path on as it is, and `run` with flags alone normalizes it.
+    assert_only_flags_normalize_paths(&origin, &from_flags, &from_file).await;
+}
+
+async fn assert_missing_host_becomes_the_services(
+    origin: &RawOrigin,
+    running: &Running,
+    upstream: &str,
+) {
+    assert_eq!(
+        running.ask_raw(b"OPTIONS / HTTP/1.0\r\n\r\n").await.status,
+        200
+    );
+    assert_eq!(origin.requests().pop().unwrap().authority, upstream);
+}
+
+/// With the file from `init`, `run` passes a path on as it is. With flags alone it normalizes it.
+async fn assert_only_flags_normalize_paths(
+    origin: &RawOrigin,
+    from_flags: &Running,
+    from_file: &Running,
+) {
     for (sent, normalized) in SPELLINGS {
         assert_same(
-            &origin,
-            &from_file,
+            origin,
+            from_file,
             &format!("POST {sent} HTTP/1.1"),
             "Content-Length: 0\r\n\r\n",
         )
@@ -281,6 +304,7 @@ async fn the_service_and_the_client_see_the_same_with_and_without_run() {
     }
 }
 
+/// The two checks share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_covered_requests_have_the_time_limit_and_one_without_a_host_stays_in_its_rule() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -298,22 +322,35 @@ rules:
     scratch.put("idempotency.yaml", &(run + rules));
     let running = Running::start_in(scratch.path()).await;
 
-    // The service takes 2 s, and the limit is 1 s. Uncovered are: a GET, a path without a rule, an
-    // exempt path, and another host than `shop.test`.
+    assert_only_covered_requests_time_out(&origin, &running).await;
+    assert_request_without_host_is_refused(&origin, &running).await;
+}
+
+/// The service takes 2 s, and the limit is 1 s. Only the covered request gets 504, and its retry
+/// 424.
+async fn assert_only_covered_requests_time_out(origin: &Origin, running: &Running) {
     origin.respond("/", Reply::ok("late").after(Duration::from_secs(2)));
     let (key, covered) = new_payment("/pay");
-    let passing = [
+    // Uncovered are a GET, a path without a rule, an exempt path, and another host than `shop.test`.
+    let uncovered = [
         Request::get("/pay"),
         Request::post("/report"),
         Request::post("/pay/report"),
         new_payment("/shop").1,
     ];
 
-    let answers =
-        futures_util::future::join_all(passing.iter().chain([&covered]).map(|it| running.ask(it)))
-            .await;
+    let answers = futures_util::future::join_all(
+        uncovered
+            .iter()
+            .chain([&covered])
+            .map(|request| running.ask(request)),
+    )
+    .await;
     assert_eq!(
-        answers.iter().map(|it| it.status).collect::<Vec<_>>(),
+        answers
+            .iter()
+            .map(|answer| answer.status)
+            .collect::<Vec<_>>(),
         [200, 200, 200, 200, 504]
     );
     assert_eq!(
@@ -323,8 +360,11 @@ rules:
         ),
         (refusal(424, "failed"), 1)
     );
+}
 
-    // To leave out the host is no way around the rule for `shop.test`.
+/// A request to `/shop` with a missing or empty host gets 400, so it can't avoid the rule for
+/// `shop.test`.
+async fn assert_request_without_host_is_refused(origin: &Origin, running: &Running) {
     for host in [
         "HTTP/1.0",
         "HTTP/1.1\r\nHost: .",

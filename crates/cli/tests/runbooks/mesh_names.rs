@@ -28,7 +28,8 @@ fn istio_stats() -> Value {
     })
 }
 
-/// Fails a payment and crashes the VM in one Envoy, and withholds the module from another.
+/// Starts two Envoys with this plugin name and `stats_config`. In one a payment fails and the VM
+/// crashes, and the other can't fetch its module. All three alerts must fire.
 async fn alerts_fire(plugin_name: &str, stats: Value) {
     let origin = Origin::start().await;
     origin.respond("/fails", Reply::status(500));
@@ -52,6 +53,15 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
     assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
     all_fire(&prometheus, &[decision::ALERT]).await;
 
+    crash_vm(&crashing).await;
+
+    // The runbook `vm-failed` has two alerts: one for the crash, and one for the absent filter.
+    let mut alerts = PROCESS.to_vec();
+    alerts.retain(|&(_, runbook, ..)| runbook == "vm-failed");
+    all_fire(&prometheus, &alerts).await;
+}
+
+async fn crash_vm(crashing: &Envoy) {
     let trap = pay("/pay", &unique_key()).header("x-test-fault", "trap");
     let _ = send_once(crashing.addr(), Protocol::Http1, &trap).await;
     // The next request triggers the VM reload.
@@ -61,11 +71,6 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
         &pay("/pay", &unique_key()),
     )
     .await;
-
-    // Both alerts of this runbook: one for the crash, and one for the absent filter.
-    let mut alerts = PROCESS.to_vec();
-    alerts.retain(|&(_, runbook, ..)| runbook == "vm-failed");
-    all_fire(&prometheus, &alerts).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

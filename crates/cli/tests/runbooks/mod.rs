@@ -268,6 +268,7 @@ fn pay(path: &str, key: &str) -> Request {
     Request::post(path).key(key).body("amount=1")
 }
 
+/// Plays `REQUESTS` and then `OUTAGE`, on the same Envoy, Redis and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its_fault() {
     let (mut redis, origin) = (Redis::start().await, Origin::start().await);
@@ -290,7 +291,8 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
         .routes(routes);
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
 
-    // This filter never gets a request's body, because it can't stop the iteration.
+    // `deaf` lacks the setting that lets the filter hold a request's headers while it waits for
+    // the body, so it never gets a body.
     let mut deaf = Envoy::builder()
         .workers(1)
         .plugin(plugin_with(json!({"body_timeout": "200ms"})))
@@ -300,37 +302,8 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
         .await;
     let prometheus = watch(&[&envoy, &deaf]).await;
 
-    // A key whose worker seems to have died is taken over while it still executes.
-    let (lost, barrier) = (unique_key(), Barrier::new());
-    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
     origin.respond("/fails", Reply::status(500));
-    let addr = envoy.addr();
-    // An Envoy that has just started takes nothing over yet: its client gets 409 and tries again.
-    let start = |key: &str| {
-        let request = pay("/held", key);
-        tokio::spawn(async move {
-            loop {
-                let answer = send_once(addr, Protocol::Http1, &request).await.unwrap();
-                if answer.status != 409 {
-                    return answer;
-                }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        })
-    };
-    let mut running = vec![start(&lost)];
-    barrier.wait_arrived(1, PATIENCE).await;
-    let record = redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await;
-    let record = record
-        .lines()
-        .find(|line| line.starts_with("idem:"))
-        .unwrap()
-        .to_owned();
-    redis.blocking().end_lease(&record);
-    run_first_command("abandoned-records", &envoy, &redis, 0, "abandoned");
-    running.push(start(&lost));
-    barrier.wait_arrived(2, PATIENCE).await;
-    barrier.open();
+    let running = take_over_a_running_payment(&envoy, &redis, &origin).await;
 
     // Further faults, often enough for the alerts on rates: failures, a reused key, and no caller.
     let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
@@ -368,25 +341,15 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
 
     all_fire(&prometheus, &REQUESTS).await;
     for (_, runbook, code, says) in REQUESTS {
-        let of = if runbook == "body-not-readable" {
+        let affected = if runbook == "body-not-readable" {
             &deaf
         } else {
             &envoy
         };
-        run_first_command(runbook, of, &redis, code, says);
+        run_first_command(runbook, affected, &redis, code, says);
     }
-    // The failed ones are resolved as the runbook says, and their retries run.
-    let resolve = "idempotency list --state failed --json | idempotency resolve --release --redis-key - --yes";
-    let path = path_with_command();
-    let url = format!("redis://{}", redis.addr());
-    let resolved = Command::new("sh")
-        .args(["-c", resolve])
-        .env("PATH", path)
-        .env("IDEMPOTENCY_REDIS_URL", url)
-        .output();
-    assert!(
-        String::from_utf8_lossy(&resolved.unwrap().stderr).contains("15 of 15 records changed")
-    );
+
+    release_the_failed_records(&redis);
     origin.respond("/fails", Reply::ok("repaired"));
     for key in &failed {
         assert_eq!(
@@ -395,18 +358,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
         );
     }
 
-    // The configurations are mended.
-    reconfigure(&mut envoy, |plugin| {
-        deep_merge(
-            &mut plugin["rules"][0],
-            &json!({"match": {"methods": ["POST", "PUT"]}, "lock_ttl": "120s"}),
-        );
-        add_rule(plugin, "/renamed", &json!({"name": "orders"}));
-    })
-    .await;
-    deaf.reload(|main| *main.filter_mut() = FilterSpec::new("idempotency", default_plugin()))
-        .await
-        .unwrap();
+    mend_configurations(&mut envoy, &mut deaf).await;
     // The clients now send their account, and a new key for each operation.
     all_end(&prometheus, &REQUESTS, async || {
         for (method, path) in [
@@ -421,29 +373,104 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     })
     .await;
 
-    // Redis dies. Under `on_store_error: allow`, payments run unprotected.
+    play_outage(&mut redis, &envoy, &origin, &prometheus).await;
+}
+
+/// Ends the lease of a running payment, so that its record looks abandoned and a retry takes it
+/// over. Returns the two clients.
+async fn take_over_a_running_payment(
+    envoy: &Envoy,
+    redis: &Redis,
+    origin: &Origin,
+) -> Vec<tokio::task::JoinHandle<Response>> {
+    let (lost, barrier) = (unique_key(), Barrier::new());
+    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+    let addr = envoy.addr();
+    // An Envoy that has just started takes nothing over yet: its client gets 409 and tries again.
+    let start = |key: &str| {
+        let request = pay("/held", key);
+        tokio::spawn(async move {
+            loop {
+                let answer = send_once(addr, Protocol::Http1, &request).await.unwrap();
+                if answer.status != 409 {
+                    return answer;
+                }
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        })
+    };
+    let mut running = vec![start(&lost)];
+    barrier.wait_arrived(1, PATIENCE).await;
+    let keys = redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await;
+    let record = keys
+        .lines()
+        .find(|line| line.starts_with("idem:"))
+        .unwrap()
+        .to_owned();
+    redis.blocking().end_lease(&record);
+    run_first_command("abandoned-records", envoy, redis, 0, "abandoned");
+    running.push(start(&lost));
+    barrier.wait_arrived(2, PATIENCE).await;
+    barrier.open();
+    running
+}
+
+/// Covers PUT, lengthens the lease, adds the missing rule `orders`, and gives `deaf` the default
+/// filter.
+async fn mend_configurations(envoy: &mut Envoy, deaf: &mut Envoy) {
+    reconfigure(envoy, |plugin| {
+        deep_merge(
+            &mut plugin["rules"][0],
+            &json!({"match": {"methods": ["POST", "PUT"]}, "lock_ttl": "120s"}),
+        );
+        add_rule(plugin, "/renamed", &json!({"name": "orders"}));
+    })
+    .await;
+    deaf.reload(|main| *main.filter_mut() = FilterSpec::new("idempotency", default_plugin()))
+        .await
+        .unwrap();
+}
+
+/// Releases the 15 failed records with `list` and `resolve`, so that their retries run.
+fn release_the_failed_records(redis: &Redis) {
+    let resolve = "idempotency list --state failed --json | idempotency resolve --release --redis-key - --yes";
+    let path = path_with_command();
+    let url = format!("redis://{}", redis.addr());
+    let resolved = Command::new("sh")
+        .args(["-c", resolve])
+        .env("PATH", path)
+        .env("IDEMPOTENCY_REDIS_URL", url)
+        .output();
+    assert!(
+        String::from_utf8_lossy(&resolved.unwrap().stderr).contains("15 of 15 records changed")
+    );
+}
+
+/// Kills and restarts Redis. Under `on_store_error: allow`, payments run unprotected meanwhile.
+async fn play_outage(redis: &mut Redis, envoy: &Envoy, origin: &Origin, prometheus: &Prometheus) {
     let new_payment = async || {
         assert_eq!(
-            testkit::ask(&envoy, Protocol::Http1, &pay("/pay", &unique_key()))
+            testkit::ask(envoy, Protocol::Http1, &pay("/pay", &unique_key()))
                 .await
                 .status,
             200
         );
     };
     redis.kill();
-    // The window still has the requests that succeeded.
+    // The alerts' window still has the earlier requests that reached Redis, so it takes many
+    // failures to outweigh them.
     let unprotected = (0..60).map(|_| pay("/pay", &unique_key())).collect();
     for answer in burst(envoy.addr(), Protocol::Http1, unprotected).await {
         assert_eq!(answer.unwrap().status, 200);
     }
-    all_fire(&prometheus, &OUTAGE).await;
+    all_fire(prometheus, &OUTAGE).await;
     for (_, runbook, code, says) in OUTAGE {
-        run_first_command(runbook, &envoy, &redis, code, says);
+        run_first_command(runbook, envoy, redis, code, says);
     }
     redis.restart().await;
-    all_end(&prometheus, &OUTAGE, new_payment).await;
-    runs_once(&envoy, &origin, "POST", "/pay").await;
-    run_first_command("store-unreachable", &envoy, &redis, 0, "RECORDS");
+    all_end(prometheus, &OUTAGE, new_payment).await;
+    runs_once(envoy, origin, "POST", "/pay").await;
+    run_first_command("store-unreachable", envoy, redis, 0, "RECORDS");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -477,6 +504,7 @@ fn faulty(origin: &Origin, plugin: Value) -> testkit::envoy::Builder {
     builder.origin_addr(origin.addr()).bootstrap_patch(flush)
 }
 
+/// Plays `PROCESS`. Four Envoys with different faults share one Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -515,7 +543,7 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
 
     let detached = testkit::ask(&full, Protocol::Http1, &pay("/detached", &unique_key())).await;
     assert_eq!(detached.kind(), refusal(503, "execution-unavailable"));
-    // Callers fill the table, of which each gets its share; one fills its share of Redis.
+    // Many callers together fill the table of `full`. One caller alone fills its share of Redis.
     let pay_until_status = async |envoy: &Envoy, status: u16, account: &dyn Fn(usize) -> String| {
         for nth in 0..400 {
             let request = pay("/pay", &unique_key()).account(account(nth));
@@ -530,38 +558,18 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     pay_until_status(&full, 503, &|nth| format!("caller-{nth}")).await;
     pay_until_status(&shared, 429, &|_| "alice".to_owned()).await;
 
-    // More payments than the table's 64 records cause evictions.
-    for _ in 0..100 {
-        let request = pay("/pay", &unique_key());
-        assert_eq!(
-            testkit::ask(&evicting, Protocol::Http1, &request)
-                .await
-                .status,
-            200
-        );
-    }
-
-    // One filter has an internal error, and another crashes.
-    let fault = |fault: &str| pay("/pay", &unique_key()).header("x-test-fault", fault);
-    assert_ne!(
-        testkit::ask(&evicting, Protocol::Http1, &fault("unreadable"))
-            .await
-            .status,
-        200
-    );
-    let _ = send_once(full.addr(), Protocol::Http1, &fault("trap")).await;
-    // The next request triggers the VM reload.
-    let _ = send_once(full.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
+    cause_evictions(&evicting).await;
+    cause_internal_error_and_crash(&evicting, &full).await;
 
     all_fire(&prometheus, &PROCESS).await;
     for (alert, runbook, code, says) in PROCESS {
-        let of = match alert {
+        let affected = match alert {
             "IdempotencyFilterAbsent" => &absent,
             "IdempotencyOverShare" => &shared,
             "IdempotencyRecordsEvicted" | "IdempotencyInternalErrors" => &evicting,
             _ => &full,
         };
-        run_first_command(runbook, of, &redis, code, says);
+        run_first_command(runbook, affected, &redis, code, says);
     }
 
     // Each fault is mended.
@@ -591,6 +599,35 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     .await;
 }
 
+/// Sends more payments than the table's 64 records.
+async fn cause_evictions(evicting: &Envoy) {
+    for _ in 0..100 {
+        let request = pay("/pay", &unique_key());
+        assert_eq!(
+            testkit::ask(evicting, Protocol::Http1, &request)
+                .await
+                .status,
+            200
+        );
+    }
+}
+
+/// The header `x-test-fault` causes an internal error in `evicting`, and a crash of the VM in
+/// `full`.
+async fn cause_internal_error_and_crash(evicting: &Envoy, full: &Envoy) {
+    let fault = |fault: &str| pay("/pay", &unique_key()).header("x-test-fault", fault);
+    assert_ne!(
+        testkit::ask(evicting, Protocol::Http1, &fault("unreadable"))
+            .await
+            .status,
+        200
+    );
+    let _ = send_once(full.addr(), Protocol::Http1, &fault("trap")).await;
+    // The next request triggers the VM reload.
+    let _ = send_once(full.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
+}
+
+/// Plays `REDIS`, `WRITES` and `LOSSES`, on the same Envoy, Redis and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_redis_lead_to_their_commands() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -615,29 +652,11 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     let prometheus = watch(&[&envoy]).await;
     let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
 
-    // Redis is set to evict, and pauses again and again while payments run.
-    redis.ask(&["CONFIG", "SET", "maxmemory", "1gb"]).await;
-    redis
-        .ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"])
-        .await;
-    let slow = (0..120).map(|_| pay("/pay", &unique_key())).collect();
-    let pauses = async {
-        loop {
-            redis.ask(&["CLIENT", "PAUSE", "200"]).await;
-            // Redis answers when the pause is over. A command that sat through two pauses could time out.
-            redis.ask(&["PING"]).await;
-        }
-    };
-    tokio::select! {
-        answers = burst(envoy.addr(), Protocol::Http1, slow) => {
-            assert!(answers.into_iter().all(|answer| answer.unwrap().status == 200));
-        }
-        () = pauses => {}
-    }
-    // An alert ends with its window, which the reload below can outlast.
-    let (slow_store, others) = REDIS.split_at(1);
-    let (conflicts, others) = others.split_at(1);
-    all_fire(&prometheus, slow_store).await;
+    pay_while_redis_pauses_and_may_evict(&envoy, &redis).await;
+    // Each alert is awaited right after its fault, because it could end again during the later
+    // steps.
+    let [slow_store, conflicts, evicts, unreadable] = REDIS;
+    all_fire(&prometheus, &[slow_store]).await;
 
     // Two hundred duplicates of a running payment are a storm of conflicts.
     let barrier = origin.hold("/held");
@@ -648,16 +667,17 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
         assert_eq!(ask(held.clone()).await, 409);
     }
     run_first_command("conflict-storm", &envoy, &redis, 0, "payments");
-    all_fire(&prometheus, conflicts).await;
+    all_fire(&prometheus, &[conflicts]).await;
     let sealed = pay("/pay", &unique_key());
     assert_eq!(ask(sealed.clone()).await, 200);
     barrier.open();
     assert_eq!(running.await.unwrap().remove(0).unwrap().status, 200);
-    // The mistake: the key is replaced instead of added.
+    // The encryption key is replaced instead of added, so the response of `sealed` can't be
+    // decrypted any more.
     envoy.reload_listener(protected("2")).await.unwrap();
     let refused = testkit::ask(&envoy, Protocol::Http1, &sealed).await;
     assert_eq!(refused.kind(), refusal(409, "response-not-kept"));
-    all_fire(&prometheus, others).await;
+    all_fire(&prometheus, &[evicts, unreadable]).await;
     for (_, runbook, code, says) in REDIS
         .into_iter()
         .filter(|&(_, runbook, ..)| runbook != "conflict-storm")
@@ -688,26 +708,62 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     };
     all_end(&prometheus, &REDIS, &traffic).await;
 
-    // Results that Redis rejects are queued and eventually dropped.
+    play_lost_writes(&envoy, &redis, &origin, &prometheus, &sealed, &traffic).await;
+    play_lost_records(&envoy, &redis, &origin, &prometheus).await;
+}
+
+/// Sets Redis to evict, and pauses it for 200 ms again and again while payments run. All must
+/// succeed.
+async fn pay_while_redis_pauses_and_may_evict(envoy: &Envoy, redis: &Redis) {
+    redis.ask(&["CONFIG", "SET", "maxmemory", "1gb"]).await;
+    redis
+        .ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"])
+        .await;
+    let slow = (0..120).map(|_| pay("/pay", &unique_key())).collect();
+    let pauses = async {
+        loop {
+            redis.ask(&["CLIENT", "PAUSE", "200"]).await;
+            // Redis answers when the pause is over. A command that sat through two pauses could time out.
+            redis.ask(&["PING"]).await;
+        }
+    };
+    tokio::select! {
+        answers = burst(envoy.addr(), Protocol::Http1, slow) => {
+            assert!(answers.into_iter().all(|answer| answer.unwrap().status == 200));
+        }
+        () = pauses => {}
+    }
+}
+
+/// Freezes Redis while 60 payments run, so their results are queued and then dropped. A replay of
+/// `sealed`, an earlier payment, shows that Redis is back.
+async fn play_lost_writes(
+    envoy: &Envoy,
+    redis: &Redis,
+    origin: &Origin,
+    prometheus: &Prometheus,
+    sealed: &Request,
+    traffic: impl AsyncFn(),
+) {
     let barrier = origin.hold("/held");
     let held = (0..60).map(|_| pay("/held", &unique_key())).collect();
     let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, held));
     barrier.wait_arrived(60, PATIENCE).await;
     redis.pause();
     barrier.open();
-    all_fire(&prometheus, &WRITES).await;
+    all_fire(prometheus, &WRITES).await;
     let [(.., says_of_outbox), (.., says_of_loss)] = WRITES;
-    run_first_command("outbox-filling", &envoy, &redis, 3, says_of_outbox);
+    run_first_command("outbox-filling", envoy, redis, 3, says_of_outbox);
     redis.resume();
-    run_first_command("writes-lost", &envoy, &redis, 0, says_of_loss);
+    run_first_command("writes-lost", envoy, redis, 0, says_of_loss);
     poll_until(PATIENCE, "the link is back", async || {
-        testkit::ask(&envoy, Protocol::Http1, &sealed)
+        testkit::ask(envoy, Protocol::Http1, sealed)
             .await
             .is_replay()
             .then_some(())
     })
     .await;
-    all_end(&prometheus, &WRITES, &traffic).await;
+    all_end(prometheus, &WRITES, traffic).await;
     assert!(
         running
             .await
@@ -715,21 +771,23 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
             .into_iter()
             .all(|answer| answer.unwrap().status == 200)
     );
+}
 
-    // Redis loses its records, and has had no append-only file all along.
+/// Empties Redis, which has had no append-only file from its start, and then turns that file on.
+async fn play_lost_records(envoy: &Envoy, redis: &Redis, origin: &Origin, prometheus: &Prometheus) {
     poll_until(PATIENCE, "the loss is noticed", async || {
-        runs_once(&envoy, &origin, "POST", "/pay").await;
+        runs_once(envoy, origin, "POST", "/pay").await;
         redis.ask(&["FLUSHALL"]).await;
         (envoy.metric("redis.losses").await > 0).then_some(())
     })
     .await;
-    all_fire(&prometheus, &LOSSES).await;
+    all_fire(prometheus, &LOSSES).await;
     for (_, runbook, code, says) in LOSSES {
-        run_first_command(runbook, &envoy, &redis, code, says);
+        run_first_command(runbook, envoy, redis, code, says);
     }
     redis.ask(&["CONFIG", "SET", "appendonly", "yes"]).await;
-    all_end(&prometheus, &LOSSES, async || {
-        runs_once(&envoy, &origin, "POST", "/pay").await
+    all_end(prometheus, &LOSSES, async || {
+        runs_once(envoy, origin, "POST", "/pay").await
     })
     .await;
 }

@@ -18,8 +18,9 @@ use super::TOKEN;
 /// The service's counter of commands that Redis has answered.
 const REPLIES: &str = "commands_total{outcome=\"reply\"}";
 
-/// The cluster never learns that an instance is gone, so it keeps the default, round robin. A choice at random could hit the dead instance
-/// until a request's time is up.
+/// Starts an Envoy whose cluster `name` leads to these instances of the service. The cluster keeps
+/// the default, round robin: it has no health check, so a random choice could pick a dead instance
+/// again and again.
 async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
     let mut plugin = on_service(
         plugin_with(json!({"max_response_body_bytes": 4 << 20})),
@@ -37,6 +38,7 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
         .await
 }
 
+/// The checks share a Redis Cluster, one service, and two Envoys.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_sidecar() {
     let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
@@ -66,27 +68,42 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
         envoy(&origin, gateway, &proxied)
     );
 
-    // What one Envoy stores, the other replays.
+    assert_second_replays_what_first_stores(&one, &two, &origin).await;
+
+    // The records are spread: at least three of the six nodes have some.
+    assert!(redis.keys().await.iter().filter(|keys| **keys > 0).count() >= 3);
+
+    assert_second_refuses_duplicates_while_first_runs(&one, &two, &origin).await;
+    wait_until_sidecar_closes_idle_streams(&service, &sidecar).await;
+    assert_runs_once(&two, &origin, "/pay").await;
+}
+
+/// Sends 30 small payments, enough to reach several nodes of Redis, and one with a response of 3
+/// MiB. `two` replays each, and refuses its key with another body.
+async fn assert_second_replays_what_first_stores(one: &Envoy, two: &Envoy, origin: &Origin) {
     origin.respond("/large", Reply::ok(Rng::new(1).bytes(3 << 20)));
     for path in ["/pay"; 30].into_iter().chain(["/large"]) {
         let (_, request) = new_payment(path);
-        let first = ask(&one, Protocol::Http1, &request).await;
+        let first = ask(one, Protocol::Http1, &request).await;
         assert_eq!(first.status, 200);
         one.settled().await;
-        assert_replayed(&two, &origin, Protocol::Http2, &request, &first).await;
+        assert_replayed(two, origin, Protocol::Http2, &request, &first).await;
         assert_eq!(
-            ask(&two, Protocol::Http1, &request.body("amount=2"))
+            ask(two, Protocol::Http1, &request.body("amount=2"))
                 .await
                 .kind(),
             refusal(422, "mismatch")
         );
     }
-    // The records are spread: at least three of the six nodes have some.
-    assert!(redis.keys().await.iter().filter(|keys| **keys > 0).count() >= 3);
+}
 
-    // While one Envoy runs a request, the other refuses its duplicates.
+async fn assert_second_refuses_duplicates_while_first_runs(
+    one: &Envoy,
+    two: &Envoy,
+    origin: &Origin,
+) {
     let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
-    let first = begin(&one, Protocol::Http1, &request).await;
+    let first = begin(one, Protocol::Http1, &request).await;
     barrier.wait_arrived(1, PATIENCE).await;
     for answer in burst(two.addr(), Protocol::Http1, vec![request; 8]).await {
         assert_eq!(answer.unwrap().kind(), refusal(409, "in-flight"));
@@ -100,8 +117,10 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
         (200, 1)
     );
     assert!(!one.log_contains("operations failed"), "{}", one.log_text());
+}
 
-    // Only the four streams of the direct Envoy stay open.
+/// Afterwards, only the four streams of the Envoy without a sidecar are open.
+async fn wait_until_sidecar_closes_idle_streams(service: &StoreService, sidecar: &Envoy) {
     eventually("the sidecar has closed its idle streams", async || {
         service.metric("streams").await == 4
     })
@@ -113,7 +132,6 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
             .any(|(name, count)| name.ends_with("rq_idle_timeout") && *count > 0),
         "{closed:?}"
     );
-    assert_runs_once(&two, &origin, "/pay").await;
 }
 
 /// Sends new keys from several clients before, during and after `event`. Each must get 200 and its replay, and run once.
@@ -154,9 +172,10 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     let start =
         async |arguments| StoreService::start_with(Cli::path(), redis.addr(), arguments, &[]).await;
     let mut drained = start(&["--drain-time", "100ms"]).await;
-    // This one makes its streams move on all the time.
+    // This instance ends its connections after 300 ms, so the filter keeps reopening streams until
+    // all four are at the other instance.
     let restless = start(&["--max-connection-age", "300ms"]).await;
-    // An instance that begins behind the relay stands for the successor of the one that has stopped.
+    // The relay lets a new instance take the address of `drained` later.
     let relay = Relay::to(drained.addr()).await;
     let envoy = envoy(&origin, CLUSTER, &[relay.addr(), restless.addr()]).await;
 
@@ -167,7 +186,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
         .await;
     };
 
-    // An orderly stop costs no operation.
+    // During an orderly stop, no store operation fails.
     under_load(&envoy, &origin, async {
         carries_load(&drained).await;
         assert_eq!(drained.stop().await.code(), Some(0));
@@ -179,36 +198,46 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
         envoy.log_text()
     );
 
-    // A kill costs operations, but no payment.
+    // During a kill, store operations fail, but each payment still succeeds.
     let mut killed = start(&[]).await;
     relay.lead_to(killed.addr());
     under_load(&envoy, &origin, async {
         carries_load(&killed).await;
-        // It dies with claims that Redis has granted, and whose replies never arrive.
-        relay.mute(killed.addr());
-        let (before, (key, request)) = (killed.metric(REPLIES).await, new_payment("/pay"));
-        let pending = begin(&envoy, Protocol::Http1, &request).await;
-        eventually("a reply is lost", async || {
-            killed.metric(REPLIES).await > before
-        })
-        .await;
-
-        assert_eq!(killed.process.kill(), None);
-        assert_eq!(
-            (
-                pending.finish().await.unwrap().status,
-                origin.executions_of(&key)
-            ),
-            (200, 1)
-        );
-        envoy
-            .wait_log("operations failed: no_answer", PATIENCE)
-            .await;
+        kill_with_a_lost_reply(&mut killed, &relay, &envoy, &origin).await;
     })
     .await;
 
     envoy.settled().await;
     envoy.assert_sound().await;
+}
+
+/// Kills the instance after Redis has answered a command whose reply the relay withholds. The
+/// payment that began meanwhile must still run once.
+async fn kill_with_a_lost_reply(
+    killed: &mut StoreService,
+    relay: &Relay,
+    envoy: &Envoy,
+    origin: &Origin,
+) {
+    relay.mute(killed.addr());
+    let (before, (key, request)) = (killed.metric(REPLIES).await, new_payment("/pay"));
+    let pending = begin(envoy, Protocol::Http1, &request).await;
+    eventually("a reply is lost", async || {
+        killed.metric(REPLIES).await > before
+    })
+    .await;
+
+    assert_eq!(killed.process.kill(), None);
+    assert_eq!(
+        (
+            pending.finish().await.unwrap().status,
+            origin.executions_of(&key)
+        ),
+        (200, 1)
+    );
+    envoy
+        .wait_log("operations failed: no_answer", PATIENCE)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,7 +262,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
     let envoy = builder.origin_addr(origin.addr()).start().await;
     first_payment(&envoy).await;
 
-    // Payments are held until all four streams are open.
+    // At least 16 payments are held at the origin, and more until all four streams are open.
     let (barrier, mut payments) = (origin.hold("/held"), Vec::new());
     while payments.len() < 16
         || cut_off.metric("streams").await + healthy.metric("streams").await < 4
@@ -245,7 +274,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
     }
     assert!(cut_off.metric("streams").await > 0);
 
-    // It loses Redis before the results are written.
+    // `cut_off` loses Redis before the results are written.
     relay.cut();
     barrier.open();
     envoy.wait_log("operations failed", PATIENCE).await;
@@ -259,7 +288,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
         assert_eq!(origin.executions_of(&key), 1);
     }
 
-    // It reports the loss, and stays ready.
+    // `cut_off` reports the loss, and stays ready.
     assert_eq!(
         (
             cut_off.metric("redis_up").await,
@@ -297,7 +326,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
         ("elsewhere", json!({"cluster": "elsewhere"}), "is not the store service"),
     ];
 
-    // An Envoy without a route for the stream, such as a waypoint.
+    // The cluster `elsewhere` leads to this Envoy, which has no route and is no store service.
     let elsewhere = Envoy::builder()
         .workers(1)
         .without_filter()

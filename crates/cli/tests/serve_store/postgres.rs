@@ -22,10 +22,17 @@ async fn unready(command: Command, why: &str) -> StoreService {
     service
 }
 
+/// The two checks share one PostgreSQL.
 #[tokio::test]
 async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so_later() {
     let postgres = Postgres::start();
-    // Three rounds of six instances give the race several chances.
+    assert_one_instance_creates_the_tables(&postgres).await;
+    assert_dropped_tables_are_not_created_again(&postgres).await;
+}
+
+/// Six instances start at once on an empty database. Three rounds give a race several chances to
+/// show.
+async fn assert_one_instance_creates_the_tables(postgres: &Postgres) {
     for round in 0..3 {
         let url = postgres.create_database(&format!("round_{round}"));
         let services =
@@ -38,9 +45,10 @@ async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so
         );
         assert_eq!(sql(&url, "SELECT count(*) FROM idempotency_v1.clock"), "1");
     }
+}
 
-    // A running instance doesn't create dropped tables again. The gauge is named after Redis for
-    // each store.
+/// A running instance reports that its tables are gone, and leaves them so.
+async fn assert_dropped_tables_are_not_created_again(postgres: &Postgres) {
     let service = StoreService::ready(StoreService::command_on(&postgres.url())).await;
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
     wait_log(&service, "it has no table idempotency_v1.records").await;
@@ -48,6 +56,7 @@ async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so
         postgres.sql("SELECT count(*) FROM pg_namespace WHERE nspname LIKE 'idem%'"),
         "0"
     );
+    // The gauge has this name for PostgreSQL too.
     assert_eq!(service.metric("redis_up").await, 0);
 }
 
@@ -64,7 +73,12 @@ async fn it_waits_for_a_server_that_is_down_and_then_names_its_risks() {
     service.wait_ready().await;
     wait_log(&service, "it has fsync off").await;
 
-    // A standby is a risk of the primary, and no store itself until it is promoted.
+    assert_standby_is_warned_of_and_unusable_until_promoted(&postgres).await;
+}
+
+/// Adds an asynchronous standby. An instance on the primary warns of it, and an instance on the
+/// standby is ready only after the standby's promotion.
+async fn assert_standby_is_warned_of_and_unusable_until_promoted(postgres: &Postgres) {
     let standby = postgres.standby();
     wait_log(
         &StoreService::ready(StoreService::command_on(&postgres.url())).await,
@@ -76,6 +90,7 @@ async fn it_waits_for_a_server_that_is_down_and_then_names_its_risks() {
     service.wait_ready().await;
 }
 
+/// The user `the-shop` has a password and no rights. The three checks share one PostgreSQL.
 #[tokio::test]
 async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
     let (mut postgres, scratch) = (Postgres::start(), Scratch::new());
@@ -85,42 +100,54 @@ async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
     );
     postgres.sql("CREATE USER \"the-shop\" PASSWORD 's3cret'");
     postgres.restart();
-    let as_shop = |database: &str| {
-        StoreService::command_on(&format!(
-            "postgres://the-shop@{}/{database}",
-            postgres.addr()
-        ))
-    };
-    let with_variable = |database| {
-        let mut command = as_shop(database);
-        command.env("PGPASSWORD", "s3cret");
-        command
-    };
 
-    // The user may create nothing, so the error ends with SQL for an administrator, after an empty
-    // line.
-    let ended = with_variable("postgres").output().unwrap();
+    let (error, first) = start_after_running_the_printed_sql(&postgres).await;
+    assert_own_schema_is_enough(&postgres).await;
+    let second = start_with_a_wrong_password_and_mend_it(&postgres, &scratch).await;
+
+    // No output has a password.
+    assert!(
+        ![error, first.log_text(), second.log_text()]
+            .concat()
+            .contains("s3cret")
+    );
+}
+
+/// The first start fails, and its error ends with SQL for an administrator, after an empty line.
+/// Once that has run, a start succeeds. Returns the error and the instance.
+async fn start_after_running_the_printed_sql(postgres: &Postgres) -> (String, StoreService) {
+    let ended = with_password_variable(postgres, "postgres")
+        .output()
+        .unwrap();
     let said = String::from_utf8(ended.stderr).unwrap();
     assert!(
         !ended.status.success() && said.contains("this user may not create the tables"),
         "{said}"
     );
     postgres.sql(said.split_once("\n\n").unwrap().1);
-    let first = StoreService::ready(with_variable("postgres")).await;
+    let first = StoreService::ready(with_password_variable(postgres, "postgres")).await;
+    (said, first)
+}
 
-    // A schema of its own is enough for the user to create the tables.
+/// A user who owns the schema creates the tables without an administrator.
+async fn assert_own_schema_is_enough(postgres: &Postgres) {
     sql(
         &postgres.create_database("own"),
         "CREATE SCHEMA idempotency_v1 AUTHORIZATION \"the-shop\"",
     );
     wait_log(
-        &StoreService::ready(with_variable("own")).await,
+        &StoreService::ready(with_password_variable(postgres, "own")).await,
         "in a new table",
     )
     .await;
+}
 
-    // The password file is read again, so a wrong password is mended without a restart.
-    let mut with_file = as_shop("postgres");
+/// The password file is read again, so the instance becomes ready without a restart.
+async fn start_with_a_wrong_password_and_mend_it(
+    postgres: &Postgres,
+    scratch: &Scratch,
+) -> StoreService {
+    let mut with_file = as_shop(postgres, "postgres");
     with_file.args([
         "--store-password-file",
         &scratch.put("password", "old-s3cret\n"),
@@ -128,11 +155,20 @@ async fn a_user_with_a_password_and_few_rights_works_after_the_printed_sql() {
     let second = unready(with_file, "password authentication failed").await;
     scratch.put("password", "s3cret\n");
     second.wait_ready().await;
-    assert!(
-        ![said, first.log_text(), second.log_text()]
-            .concat()
-            .contains("s3cret")
-    );
+    second
+}
+
+fn as_shop(postgres: &Postgres, database: &str) -> Command {
+    StoreService::command_on(&format!(
+        "postgres://the-shop@{}/{database}",
+        postgres.addr()
+    ))
+}
+
+fn with_password_variable(postgres: &Postgres, database: &str) -> Command {
+    let mut command = as_shop(postgres, database);
+    command.env("PGPASSWORD", "s3cret");
+    command
 }
 
 #[tokio::test]
@@ -159,14 +195,15 @@ async fn tls_verifies_the_authority_and_the_name() {
     let [trusted, untrusted] =
         [&own, &other].map(|tls| format!("sslrootcert={}", tls.certificate()));
 
-    // These connect: a trusted certificate with the right name, two modes that check less, and
-    // loopback, which needs no check.
+    // These connect: a trusted certificate with the right name, two modes that skip the name, and
+    // loopback without options, where the default checks nothing.
     StoreService::ready(at("db.test", &trusted)).await;
     StoreService::ready(at("wrong.test", &format!("{trusted}&sslmode=verify-ca"))).await;
     StoreService::ready(at("wrong.test", "sslmode=require")).await;
     StoreService::ready(at("127.0.0.1", "")).await;
 
-    // For another host, the default demands a trusted authority and the right name.
+    // These are refused: an unknown authority (three times), a wrong name (twice), and plain text,
+    // which this server doesn't accept.
     unready(at("db.test", ""), "sslrootcert=FILE").await;
     unready(at("db.test", &untrusted), "sslrootcert=FILE").await;
     unready(

@@ -16,37 +16,42 @@ use super::TOKEN;
 
 /// The command that claims `key`, as a filter sends it.
 fn claim(key: &str) -> Vec<&str> {
-    // The script takes one key. Every call begins with a nonce and a deadline, here far in the
-    // future.
-    let call = [
+    let (key_count, nonce, distant_deadline) = ("1", "7", "99999999999999");
+    let (owner, fingerprint, fingerprint_version) = ("owner", "print", "1");
+    let (lock_ttl_ms, life_ms, on_abandoned) = ("60000", "60000", "retain");
+    let (rule, trace, request_id) = ("rule", "", "");
+
+    vec![
         "EVAL",
         SCRIPTS.claim.source,
-        "1",
+        key_count,
         key,
-        "7",
-        "99999999999999",
-    ];
-    // The claim's own arguments are listed at the top of `claim.lua`.
-    [
-        &call[..],
-        &[
-            "owner", "print", "1", "60000", "60000", "retain", "rule", "", "",
-        ],
+        nonce,
+        distant_deadline,
+        owner,
+        fingerprint,
+        fingerprint_version,
+        lock_ttl_ms,
+        life_ms,
+        on_abandoned,
+        rule,
+        trace,
+        request_id,
     ]
-    .concat()
 }
 
 #[test]
 fn a_mistake_at_the_start_is_a_usage_error() {
-    let (redis, taken) = (
+    let (redis, occupant) = (
         Port::new(),
         std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
     );
     let (url, taken) = (
         format!("redis://{}", redis.addr()),
-        taken.local_addr().unwrap().to_string(),
+        occupant.local_addr().unwrap().to_string(),
     );
-    // The port is taken, so not even a broken check would listen beyond loopback.
+    // The service must refuse this address. If it didn't, it still couldn't listen there, because
+    // the port is taken.
     let everywhere = taken.replace("127.0.0.1", "0.0.0.0");
 
     // Each row has the arguments, the token, and the advice.
@@ -103,7 +108,11 @@ async fn a_stream_needs_one_of_the_tokens_and_none_is_logged() {
         Some(status::UNAUTHENTICATED)
     );
 
-    // The metric counts all four wrong tokens, but the log names each reason once.
+    assert_refusals_are_counted_and_logged_once(&service).await;
+}
+
+/// The metric counts all four wrong tokens. The log names each reason once, and no token.
+async fn assert_refusals_are_counted_and_logged_once(service: &StoreService) {
     assert_eq!(
         service
             .metric("refusals_total{reason=\"wrong_token\"}")
@@ -240,23 +249,12 @@ async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
 #[tokio::test]
 async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
     let redis = Replicated::start(&[]).await;
-    // Starts a Redis whose user has lost these rights.
-    let without = async |rights: &str| {
-        let redis = Redis::start().await;
-        assert!(
-            redis
-                .command(&format!("ACL SETUSER default {rights}"))
-                .await
-                .starts_with("+OK")
-        );
-        redis
-    };
     let (no_set, no_pexpire, no_evalsha) = (
-        without("-set").await,
-        without("-pexpire").await,
-        without("-evalsha").await,
+        redis_without("-set").await,
+        redis_without("-pexpire").await,
+        redis_without("-evalsha").await,
     );
-    let other_keys = without("resetkeys ~other:*").await;
+    let other_keys = redis_without("resetkeys ~other:*").await;
 
     // A replica, a primary with one replica too few, and four users that lack a right.
     for (address, arguments, cause) in [
@@ -284,16 +282,32 @@ async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
             service.log_text()
         );
     }
+}
 
-    // Without the rights for compact records it is ready, and warns.
-    let only_hashes = without("-set -setrange -getrange -strlen").await;
+/// Starts a Redis, and applies this ACL rule, which takes rights away, to its default user.
+async fn redis_without(rights: &str) -> Redis {
+    let redis = Redis::start().await;
+    assert!(
+        redis
+            .command(&format!("ACL SETUSER default {rights}"))
+            .await
+            .starts_with("+OK")
+    );
+    redis
+}
+
+#[tokio::test]
+async fn without_the_rights_for_compact_records_it_is_ready_and_warns() {
+    let only_hashes = redis_without("-set -setrange -getrange -strlen").await;
     let service = StoreService::start(only_hashes.addr()).await;
     assert!(service.log_text().contains("can't write compact records"));
+    // The service has tried a write, and left no key behind.
     assert_eq!(only_hashes.ask(&["DBSIZE"]).await, "0");
 }
 
 #[tokio::test]
 async fn a_redis_that_can_lose_records_is_named_before_any_request() {
+    // Each row has the arguments of Redis, the warning, and the gauge that becomes 1.
     #[rustfmt::skip]
     let rows = [
         ("--appendonly no", "it has appendonly off", "redis_without_aof"),

@@ -59,9 +59,8 @@ fn rules() -> Config {
     ]))
 }
 
-/// Each is a failed payment with its key and its caller, but for the change.
-/// A row has that change, the service's answer, and the result. Its position, from 0, is its
-/// record's number.
+/// Each row has a change to a failed payment with both labels, the service's answer, and the
+/// result. Its position, from 0, is its record's number.
 #[allow(clippy::type_complexity)]
 fn cases() -> Vec<(Record, RawReply, Ends)> {
     // An answer that says "complete", with these bytes after that header.
@@ -174,7 +173,8 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     });
     let service = service.await;
 
-    // A proxy of the environment would get the questions in absolute form, which the service refuses.
+    // `settle` must ignore `http_proxy`. If it obeyed, the service would get the questions with a
+    // whole URL as their path, and refuse them.
     let proxy = service.url().split("/secret").next().unwrap().to_owned();
     let address = stock.address();
     let settling = Settling::start_with(&address, &config, &service, |command| {
@@ -209,11 +209,11 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
             completed.len() as u64,
         )
         .await;
-    // That is the answer about `REPLACED`, whose record had changed.
+    // The first answer about `REPLACED` is not stored, because its record has changed meanwhile.
     settling
         .wait_metric("questions_total{outcome=\"not_stored\"}", 1)
         .await;
-    // The abandoned record of the removed rule counts, too.
+    // The `+ 1` is the abandoned record of the rule `removed`, which is open but not asked about.
     settling
         .wait_metric("open_records", open.len() as u64 + 1)
         .await;
@@ -226,7 +226,39 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
     assert_eq!(stock.numbers("failed,abandoned,in-flight"), untouched);
     assert!(service.questions().len() >= completed.len() + 2 * open.len());
 
-    for (Record { number, .. }, _, ends) in &cases {
+    assert_each_case_was_asked_as_expected(&cases, &service, &output);
+
+    // The record that took the other's place gets a question of its own.
+    assert_ne!(service.about(REPLACED)[0].id, service.about(REPLACED)[1].id);
+
+    assert_rules_that_cannot_be_settled_are_warned_of(&output);
+    assert_questions_describe_records(&service);
+    assert_answers_are_stored(&stock);
+    assert_audit_lists(&audit, &completed);
+}
+
+fn assert_rules_that_cannot_be_settled_are_warned_of(output: &str) {
+    let gaps: Vec<_> = output
+        .lines()
+        .filter_map(|line| line.strip_prefix("warning: rule ")?.split(',').next())
+        .collect();
+    assert_eq!(
+        gaps,
+        [
+            "\"nameless\": its labels lack caller",
+            "\"keyless\": its labels lack key",
+            "\"tokens\": its caller is a credential"
+        ]
+    );
+}
+
+/// A completed record was asked about once, an open one again, and the others never.
+fn assert_each_case_was_asked_as_expected(
+    cases: &[(Record, RawReply, Ends)],
+    service: &Service,
+    output: &str,
+) {
+    for (Record { number, .. }, _, ends) in cases {
         let asked = service.about(*number);
         match ends {
             Ends::Completed => assert_eq!(asked.len(), 1, "{number}"),
@@ -241,29 +273,6 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
             }
         }
     }
-
-    // The record that took the other's place gets a question of its own.
-    assert_ne!(service.about(REPLACED)[0].id, service.about(REPLACED)[1].id);
-
-    // Each rule whose records can't be settled has got a warning.
-    let gaps: Vec<_> = output
-        .lines()
-        .filter_map(|line| line.strip_prefix("warning: rule ")?.split(',').next())
-        .collect();
-    assert_eq!(
-        gaps,
-        [
-            "\"nameless\": its labels lack caller",
-            "\"keyless\": its labels lack key",
-            "\"tokens\": its caller is a credential"
-        ]
-    );
-
-    assert_questions_describe_records(&service);
-
-    assert_answers_are_stored(&stock);
-
-    assert_audit_lists(&audit, &completed);
 }
 
 /// The questions describe their records.

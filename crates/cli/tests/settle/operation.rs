@@ -1,4 +1,5 @@
-//! Starts, outages, reloads, and callers that take more than their share.
+//! How `settle` behaves at its start and stop, in outages, at reloads, and when one caller has many
+//! open records.
 //!
 //! `settle` sends the service a *question* about each open record. Of the mock's answers, `paid()`
 //! completes the record, and `noticed()` leaves it open. A `Stock` is a store that the test fills:
@@ -23,7 +24,9 @@ pub fn payments() -> Config {
     Config::payments(json!({"labels": ["key", "caller"]}))
 }
 
-/// `set_open` takes the store away, and brings it back.
+/// Ten records are each completed once, despite a killed instance, an outage and a second instance.
+/// `mod.rs` calls this for Redis and PostgreSQL. `set_open(false)` makes the store unusable, and
+/// `set_open(true)` brings it back.
 pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnMut(bool)) {
     let (config, address, numbers) = (payments(), stock.address(), 0..10);
     stock.add(numbers.clone().map(Record::new));
@@ -111,7 +114,7 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
     })
     .await;
 
-    // Another caller's question is the next one that is asked.
+    // Record 0 is another caller's. Its question comes right after the four that hang.
     stock.add([Record::new(0)]);
     settling
         .wait_metric("questions_total{outcome=\"completed\"}", 1)
@@ -124,9 +127,9 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
         Some(4)
     );
 
-    // After their time is up, four more questions hang at the stop.
+    // The four questions time out after 10 s, and four new ones hang in their place.
     settling.wait_output("it took longer than 10 s").await;
-    // Four that timed out, the other caller's, and four new ones.
+    // The nine questions are the four that timed out, the other caller's, and the four new ones.
     eventually("the next ones hang", async || {
         service.questions().len() >= 9
     })
@@ -155,7 +158,8 @@ async fn it_waits_for_its_file_and_follows_the_configuration() {
         Record::new(2),
     ]);
 
-    // The rules stay as they were, so only the failed record is asked about.
+    // An unparsable file leaves the rules as they were. Under those, only the failed record is
+    // asked about, and not the abandoned one.
     config.put("filter.json", b"{");
     settling.wait_output("it keeps the rules that it has").await;
     settling
@@ -211,7 +215,8 @@ async fn no_change_of_the_file_hides_an_open_record() {
     assert!(service.about(1).is_empty());
 }
 
-/// Its service knows nothing of those payments, and would cancel them.
+/// The other application's service knows nothing of our payments, and would cancel them if it were
+/// asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_application_on_the_store_is_not_asked_about_our_payments() {
     let (stock, service) = (
@@ -247,7 +252,11 @@ async fn another_application_on_the_store_is_not_asked_about_our_payments() {
     );
     assert_eq!(stock.numbers("failed"), [1, 2]);
 
-    // `resolve` warns of such a record too.
+    assert_resolve_warns_of_foreign_record(&stock, &other);
+}
+
+/// `resolve` with the other application's configuration also says that record 1 is not its own.
+fn assert_resolve_warns_of_foreign_record(stock: &Stock, other: &Config) {
     let by_hand = [
         "resolve",
         &name_of(1),
@@ -279,7 +288,19 @@ async fn a_pass_leaves_redis_most_of_its_time() {
     settling.wait_metric("open_records", 0).await;
 
     let took = began.elapsed();
-    // The line looks like `cmdstat_scan:calls=100,usec=5000,…`.
+    let (calls, busy) = scan_statistics(&redis);
+
+    // At 500 keys each, the 50,000 keys take about 100 scans, so none blocks Redis for long.
+    // Together they take less than a tenth of the time.
+    assert!(
+        calls > 90 && busy < took / 10,
+        "{calls} scans took {busy:?} of {took:?}"
+    );
+}
+
+/// How often Redis has run `SCAN`, and for how long in all. It reports that in a line like
+/// `cmdstat_scan:calls=100,usec=5000,…`.
+fn scan_statistics(redis: &RedisServer) -> (u32, Duration) {
     let stats = redis.command(&["INFO", "commandstats"]);
     let scans = stats
         .lines()
@@ -287,12 +308,7 @@ async fn a_pass_leaves_redis_most_of_its_time() {
         .unwrap();
     let (calls, rest) = scans.split_once(",usec=").unwrap();
     let busy = Duration::from_micros(rest.split(',').next().unwrap().parse().unwrap());
-
-    // The pass has used many small scans, and less than a tenth of Redis's time.
-    assert!(
-        calls.parse::<u32>().unwrap() > 90 && busy < took / 10,
-        "{scans} in {took:?}"
-    );
+    (calls.parse().unwrap(), busy)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -8,7 +8,7 @@ use testkit::*;
 const H1: Protocol = Protocol::Http1;
 const NO_EVIDENCE: &str = "NO EVIDENCE: no request was claimed in the store\n";
 
-/// Runs the released function, and returns what it prints.
+/// Runs the shell function `check` of 0.7.0 on this Envoy, and returns what it prints.
 fn check(envoy: &Envoy) -> String {
     let function = include_str!("check-0.7.0.sh");
     let script = format!(
@@ -23,8 +23,13 @@ fn check(envoy: &Envoy) -> String {
 async fn assert_check_prints(envoy: &Envoy, expected: &str) {
     eventually(expected, async || check(envoy) == expected).await;
 
-    let code = i32::from(!expected.starts_with("PASS"));
+    let code = if expected.starts_with("PASS") {
+        0
+    } else {
+        exit::FINDINGS
+    };
     for path in ["", "/stats/prometheus", "/stats"] {
+        // The command prints `shadow.unchecked` where the function prints `shadow_unchecked`.
         let printed = shadow(envoy, path).expect(code, "").out.replace('.', "_");
 
         for line in expected.lines() {
@@ -50,6 +55,12 @@ async fn pay(envoy: &Envoy, origin: &Origin, path: &str) -> (u16, usize) {
     let (key, request) = new_payment(path);
     let response = ask(envoy, H1, &request).await;
     (response.status, origin.executions_of(&key))
+}
+
+/// Sends the header at which the module `Wasm::TestHooks` crashes.
+async fn crash_vm(envoy: &Envoy) {
+    let trapping = new_payment("/pay").1.header("x-test-fault", "trap");
+    let _ = send_once(envoy.addr(), H1, &trapping).await;
 }
 
 mod also_native {
@@ -98,7 +109,8 @@ mod also_native {
         })
         .await;
 
-        // With a claim as evidence, Redis goes away.
+        // Now the filter has claimed a key, so the check has evidence. It must still fail once
+        // Redis is gone.
         let unchecked = envoy.metric("shadow.unchecked").await;
         relay.cut();
         assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
@@ -109,6 +121,7 @@ mod also_native {
         shadow(&envoy, "").expect(exit::FINDINGS, "NOT YET");
     }
 
+    /// Envoy hides the counter `store_errors`, and the one rule covers `/pay` but not `/other`.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_hidden_counter_and_a_key_that_no_rule_covers_fail_the_check() {
         let hidden = json!({"exclusion_list": {"patterns": [{"suffix": ".store_errors"}]}});
@@ -135,8 +148,7 @@ mod wasm_only {
         let (envoy, origin) = builder.plugin(in_shadow()).with_origin().await;
         assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
 
-        let trapping = new_payment("/pay").1.header("x-test-fault", "trap");
-        let _ = send_once(envoy.addr(), H1, &trapping).await;
+        crash_vm(&envoy).await;
         // Envoy notices the crash with the next request.
         let _ = send_once(envoy.addr(), H1, &new_payment("/pay").1).await;
 
@@ -160,8 +172,7 @@ mod wasm_only {
             .await;
         assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
 
-        let trapping = new_payment("/pay").1.header("x-test-fault", "trap");
-        let _ = send_once(envoy.addr(), H1, &trapping).await;
+        crash_vm(&envoy).await;
 
         // The Envoy refuses payments, but its counters still pass. Only its access log has the
         // crash.

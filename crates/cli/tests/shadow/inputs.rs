@@ -48,6 +48,11 @@ fn passing() -> String {
     metrics_like("idempotency_NAME{} VALUE\n")
 }
 
+/// `passing()`, with 0 in place of its 7 claimed requests.
+fn without_claims() -> String {
+    passing().replace(" 7", " 0")
+}
+
 /// Runs the command on these metrics, with `--json`.
 fn shadow(metrics: &str) -> Ended {
     Cli::new(&["shadow", "-", "--json"])
@@ -71,6 +76,7 @@ fn it_takes_the_names_and_the_formats_of_all_set_ups() {
         "envoy_wasmcustom_idempotency_NAME{} VALUE\n",
         "envoy_dynamicmodulescustom_idempotency_NAME{} VALUE\n",
     ] {
+        // The input also begins with a byte order mark, which must be ignored.
         let report = shadow(&format!("\u{feff}{}", metrics_like(template)))
             .expect(0, "")
             .json();
@@ -81,39 +87,53 @@ fn it_takes_the_names_and_the_formats_of_all_set_ups() {
 #[test]
 fn each_counter_of_the_manual_fails_it_unless_it_is_there_and_zero() {
     for name in documented_counters() {
-        let sample = format!("idempotency_{}{{}} ", name.replace('.', "_"));
-        let report_with = |line: &str| {
-            let metrics = passing().replace(&format!("{sample}0"), line);
-            shadow(&metrics).expect(exit::FINDINGS, "not_yet").json()["proxies"][0].take()
-        };
-
-        // A counter above 0 is named, with what it would mean under `enforce`.
-        let counted = &report_with(&format!("{sample}3"))["counters"][0];
-        assert_eq!(
-            [&counted["name"], &counted["value"]],
-            [&json!(name), &json!(3)]
-        );
-        assert!(
-            counted["under_enforce"]
-                .as_str()
-                .unwrap()
-                .contains("nder enforce")
-        );
-
-        // `--accept` excuses it.
-        let accepting = Cli::new(&["shadow", "-", "--accept", &name]);
-        let risen = passing().replace(&format!("{sample}0"), &format!("{sample}3"));
-        let accepted = accepting.input(risen.as_bytes()).run();
-        accepted.expect(0, &format!("accepted: {name} 3: "));
-
-        // A counter that is absent or no count is missing, unless an older module lacks it.
-        if NEW_COUNTERS.contains(&name.as_str()) {
-            continue;
+        assert_count_is_named(&name);
+        assert_count_can_be_accepted(&name);
+        // An older module lacks the new counters, so their absence is no finding.
+        if !NEW_COUNTERS.contains(&name.as_str()) {
+            assert_absent_or_invalid_count_is_missing(&name);
         }
-        for line in [String::new(), format!("{sample}NaN"), format!("{sample}-1")] {
-            let missing = report_with(&line)["missing"].to_string();
-            assert!(missing.contains(&name), "{line}: {missing}");
-        }
+    }
+}
+
+/// The line of the counter `name` in the metrics.
+fn sample(name: &str, value: &str) -> String {
+    format!("idempotency_{}{{}} {value}", name.replace('.', "_"))
+}
+
+/// The report on `passing()` with `line` in place of the counter `name`. The check must fail.
+fn failing_report(name: &str, line: &str) -> serde_json::Value {
+    let metrics = passing().replace(&sample(name, "0"), line);
+    shadow(&metrics).expect(exit::FINDINGS, "not_yet").json()["proxies"][0].take()
+}
+
+/// A counter above 0 is named, with what it would mean under `enforce`.
+fn assert_count_is_named(name: &str) {
+    let counted = &failing_report(name, &sample(name, "3"))["counters"][0];
+    assert_eq!(
+        [&counted["name"], &counted["value"]],
+        [&json!(name), &json!(3)]
+    );
+    // This matches both "Under" and "under".
+    assert!(
+        counted["under_enforce"]
+            .as_str()
+            .unwrap()
+            .contains("nder enforce")
+    );
+}
+
+fn assert_count_can_be_accepted(name: &str) {
+    let accepting = Cli::new(&["shadow", "-", "--accept", name]);
+    let risen = passing().replace(&sample(name, "0"), &sample(name, "3"));
+    let accepted = accepting.input(risen.as_bytes()).run();
+    accepted.expect(0, &format!("accepted: {name} 3: "));
+}
+
+fn assert_absent_or_invalid_count_is_missing(name: &str) {
+    for line in [String::new(), sample(name, "NaN"), sample(name, "-1")] {
+        let missing = failing_report(name, &line)["missing"].to_string();
+        assert!(missing.contains(name), "{line}: {missing}");
     }
 }
 
@@ -174,8 +194,8 @@ fn a_verdict_has_its_numbers() {
 
 #[test]
 fn an_older_module_passes_and_what_it_does_not_count_is_unknown() {
-    // The rename takes away `shadow.over_limits`, which such a module lacks.
-    // Such a module leaves `bypassed.no_key` at 0 in shadow mode.
+    // An older module lacks `shadow.over_limits`, and leaves `bypassed.no_key` at 0 in shadow
+    // mode.
     let metrics = passing().replace("shadow_over_limits", "bypassed_no_key");
 
     let report = &shadow(&metrics).expect(0, "pass").json()["proxies"][0];
@@ -205,7 +225,7 @@ fn accepting_a_counter_excuses_nothing_else() {
     accepting("bypassed_key_ignored,shadow.mismatches", &both).expect(0, "PASS");
     accepting("wasm_idempotency_vm_reload_success", &crashed).expect(0, "PASS");
     accepting("store_errors", &hidden).expect(exit::FINDINGS, "missing");
-    accepting("store_errors", &passing().replace(" 7", " 0")).expect(exit::FINDINGS, "NO EVIDENCE");
+    accepting("store_errors", &without_claims()).expect(exit::FINDINGS, "NO EVIDENCE");
     cli::run(&["shadow", "-", "--accept", "key_ignored"])
         .expect(exit::USAGE, "bypassed.key_ignored");
 }
@@ -215,8 +235,7 @@ fn an_input_that_is_not_the_metrics_of_one_filter_never_passes() {
     shadow("").expect(exit::UNREACHABLE, "no metrics");
     shadow("<html>Welcome</html>").expect(exit::UNREACHABLE, "no metrics");
     shadow("envoy_server_live{} 1").expect(exit::UNREACHABLE, "none of the filter");
-    shadow(&(passing() + &passing().replace(" 7", " 0")))
-        .expect(exit::UNREACHABLE, "several proxies");
+    shadow(&(passing() + &without_claims())).expect(exit::UNREACHABLE, "several proxies");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -225,7 +244,7 @@ async fn every_proxy_must_pass() {
     origin.respond("/stats", Reply::status(404));
     origin.respond("/metrics", Reply::ok(passing()));
     // This proxy has claimed nothing.
-    origin.respond("/idle", Reply::ok(passing().replace(" 7", " 0")));
+    origin.respond("/idle", Reply::ok(without_claims()));
     let good = format!("http://{}", origin.addr());
     let closed = Port::new();
 

@@ -11,8 +11,8 @@ use testkit::{Response, cli};
 
 use super::traffic::{Site, Traffic};
 
-/// What enforcing serves under any rule. It has 15 duplicates, and 20 requests without a key.
-/// The duplicates are 0, 1 and 13 repeats, and the second click.
+/// Clients that also work under `enforce`. They send 15 duplicates: 1 and 13 from `Repeats(2)` and
+/// `Repeats(14)`, and 1 from `ClicksTwice`. They also send 20 requests without a key.
 const HARMLESS: [Traffic; 7] = [
     Traffic::Repeats(1),
     Traffic::Repeats(2),
@@ -23,45 +23,55 @@ const HARMLESS: [Traffic; 7] = [
     Traffic::OmitsOptionalKey(20),
 ];
 
-/// The traffic of one more client, the counters that the verdict names for it, and the statuses
-/// that it gets under `enforce`.
-type Case = (Traffic, &'static [&'static str], &'static [u16]);
+/// One more client, beside the `HARMLESS` ones.
+#[derive(Clone, Copy)]
+struct Case {
+    traffic: Traffic,
+    /// The counters that the verdict names.
+    counters: &'static [&'static str],
+    /// The statuses that the client gets under `enforce`.
+    statuses: &'static [u16],
+}
 
 const UNDER_ANY_RULE: [Case; 7] = [
-    (Traffic::OmitsRequiredKey, &["shadow.rejected"], &[400]),
-    (
-        Traffic::ReusesKeyForAnotherAmount,
-        &["shadow.mismatches"],
-        &[200, 422],
-    ),
-    (
-        Traffic::GivesUpWithTrailers,
-        &["shadow.failed_replies"],
-        &[424],
-    ),
-    (
+    Case {
+        traffic: Traffic::OmitsRequiredKey,
+        counters: &["shadow.rejected"],
+        statuses: &[400],
+    },
+    Case {
+        traffic: Traffic::ReusesKeyForAnotherAmount,
+        counters: &["shadow.mismatches"],
+        statuses: &[200, 422],
+    },
+    Case {
+        traffic: Traffic::GivesUpWithTrailers,
+        counters: &["shadow.failed_replies"],
+        statuses: &[424],
+    },
+    Case {
         // The service answers 500.
-        Traffic::RetriesAt("/pay/broken"),
-        &["shadow.failed_replies"],
-        &[500, 424],
-    ),
-    (
+        traffic: Traffic::RetriesAt("/pay/broken"),
+        counters: &["shadow.failed_replies"],
+        statuses: &[500, 424],
+    },
+    Case {
         // The response is too large to be stored.
-        Traffic::RetriesAt("/pay/large"),
-        &["shadow.not_kept_replies"],
-        &[200, 409],
-    ),
-    (
+        traffic: Traffic::RetriesAt("/pay/large"),
+        counters: &["shadow.not_kept_replies"],
+        statuses: &[200, 409],
+    },
+    Case {
         // The service answers 409 with `Retry-After`, and would answer 201 the next time.
-        Traffic::RetriesAt("/pay/locked"),
-        &["stored_with_retry_after", "shadow.other_status"],
-        &[409, 409],
-    ),
-    (
-        Traffic::RetriesExempt,
-        &["bypassed.key_ignored"],
-        &[200, 200],
-    ),
+        traffic: Traffic::RetriesAt("/pay/locked"),
+        counters: &["stored_with_retry_after", "shadow.other_status"],
+        statuses: &[409, 409],
+    },
+    Case {
+        traffic: Traffic::RetriesExempt,
+        counters: &["bypassed.key_ignored"],
+        statuses: &[200, 200],
+    },
 ];
 
 /// The counters that predict a refusal, each for as many requests as its value.
@@ -79,8 +89,16 @@ mod also_native {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_verdict_on_an_inline_rule_says_what_enforcing_does() {
         let cases: [Case; 2] = [
-            (Traffic::GivesUp, &["shadow.failed_replies"], &[424]),
-            (Traffic::GetsHugeResponse, &[], &[200]),
+            Case {
+                traffic: Traffic::GivesUp,
+                counters: &["shadow.failed_replies"],
+                statuses: &[424],
+            },
+            Case {
+                traffic: Traffic::GetsHugeResponse,
+                counters: &[],
+                statuses: &[200],
+            },
         ];
 
         assert_predicted("inline", &cases).await;
@@ -89,8 +107,16 @@ mod also_native {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_verdict_on_a_detached_rule_says_what_enforcing_does() {
         let cases: [Case; 2] = [
-            (Traffic::GivesUp, &[], &[200]),
-            (Traffic::GetsHugeResponse, &["shadow.over_limits"], &[502]),
+            Case {
+                traffic: Traffic::GivesUp,
+                counters: &[],
+                statuses: &[200],
+            },
+            Case {
+                traffic: Traffic::GetsHugeResponse,
+                counters: &["shadow.over_limits"],
+                statuses: &[502],
+            },
         ];
 
         assert_predicted("detached", &cases).await;
@@ -104,16 +130,14 @@ async fn assert_predicted(execution: &str, own_cases: &[Case]) {
         Site::start("enforce", execution)
     );
 
-    let (report, _) = compare(&shadow, &enforce, &HARMLESS).await;
-    assert_eq!(report["verdict"], "pass", "{report}");
-    assert_eq!(report["duplicates"], 15);
-    assert_eq!(report["without_key"], 20);
-    assert!(report["uptime_seconds"].is_u64(), "{report}");
-    for site in [&shadow, &enforce] {
-        assert_eq!(site.envoy.metric("bypassed.no_key").await, 20);
-    }
+    assert_harmless_traffic_passes(&shadow, &enforce).await;
 
-    for &(traffic, counters, statuses) in own_cases.iter().chain(&UNDER_ANY_RULE) {
+    for &Case {
+        traffic,
+        counters,
+        statuses,
+    } in own_cases.iter().chain(&UNDER_ANY_RULE)
+    {
         let mixed = [&HARMLESS[..], &[traffic]].concat();
 
         let (report, responses) = compare(&shadow, &enforce, &mixed).await;
@@ -125,6 +149,17 @@ async fn assert_predicted(execution: &str, own_cases: &[Case]) {
         assert_eq!(report["verdict"] == "pass", named.is_empty(), "{report}");
         // With those counters accepted, it passes.
         assert_eq!(verdict(&shadow, &named)["verdict"], "pass", "{traffic:?}");
+    }
+}
+
+async fn assert_harmless_traffic_passes(shadow: &Site, enforce: &Site) {
+    let (report, _) = compare(shadow, enforce, &HARMLESS).await;
+    assert_eq!(report["verdict"], "pass", "{report}");
+    assert_eq!(report["duplicates"], 15);
+    assert_eq!(report["without_key"], 20);
+    assert!(report["uptime_seconds"].is_u64(), "{report}");
+    for site in [shadow, enforce] {
+        assert_eq!(site.envoy.metric("bypassed.no_key").await, 20);
     }
 }
 
@@ -142,7 +177,8 @@ async fn compare(shadow: &Site, enforce: &Site, traffic: &[Traffic]) -> (Value, 
     assert_eq!(observed.refusals(), BTreeMap::new(), "{case}");
     assert_eq!(enforced.refusals(), predicted, "{case}");
 
-    // Enforcing also stops these, which repeat no request.
+    // A request that lacks a required key, or reuses one, also doesn't run under `enforce`, but it
+    // is no duplicate.
     let invalid: u64 = ["shadow.rejected", "shadow.mismatches"]
         .iter()
         .filter_map(|name| predicted.get(name))
@@ -201,7 +237,7 @@ impl Run {
 
         for response in self.responses.iter().flatten() {
             let counter = match (response.status, response.header("x-idempotency-refusal")) {
-                // To tell a duplicate to wait is to stop it, which `duplicates` counts.
+                // A 409 for a running payment counts under `duplicates`, not as a refusal.
                 (_, None) | (409, Some("in-flight")) => continue,
                 (400, Some("missing-key")) => "shadow.rejected",
                 (422, Some("mismatch")) => "shadow.mismatches",

@@ -29,7 +29,7 @@ pub const SHORTEST_DRAIN: Duration = Duration::from_millis(2500);
 #[tokio::test]
 async fn the_manuals_drain_loses_no_payment() {
     let workplace = Workplace::start(&Recording::start()).await;
-    // `--into` must mark the listener.
+    // The source lacks `INBOUND`, so the drain works only if `envoy-snippet --into` adds it.
     let source = edit(
         &Design::default().source(),
         "    traffic_direction: INBOUND\n",
@@ -194,7 +194,8 @@ async fn a_request_on_a_listener_that_lds_has_replaced_holds_the_drain() {
     )
     .await;
 
-    // No rule covers it, so only the former listener's gauges show it.
+    // No rule covers a GET, so the drain can see this request only in the gauges of the listener
+    // that is replaced below.
     let barrier = workplace.ledger().hold("/payments/held");
     let client = kept_connection(&proxy, Protocol::Http1).await;
     let pending = client
@@ -208,7 +209,8 @@ async fn a_request_on_a_listener_that_lds_has_replaced_holds_the_drain() {
         "stat_prefix: shop",
         "stat_prefix: renamed",
     );
-    proxy.replace_listeners(&renamed, 1).await;
+    let changed_listeners = 1;
+    proxy.replace_listeners(&renamed, changed_listeners).await;
     let (status, output) = proxy
         .run(manual::drain_command(proxy.admin_addr(), 1))
         .await;
@@ -232,7 +234,7 @@ pub async fn start_shop(workplace: &Workplace, source: &str) -> Proxy {
     Proxy::start_by_manual(workplace.path(), &file.text).await
 }
 
-/// The same for the default design, with the native module.
+/// Like `start_shop`, for the default design with the native module.
 pub async fn start_native_shop(workplace: &Workplace) -> Proxy {
     let design = Design::default();
     let url = format!("url: \"redis://{}\"", workplace.redis().addr());
@@ -299,7 +301,8 @@ async fn assert_stop_loses_nothing(
         assert!(http2.send(&payments[1]).await.unwrap().ran());
         drop((http1, http2));
 
-        // And during this time no connection is left, so only the payment can.
+        // The last client leaves in the middle of its payment. With no connection left, only that
+        // payment can keep the drain waiting.
         let pending = leaving.start(&payments[2]).await.unwrap();
         barrier.wait_arrived(1, PATIENCE).await;
         pending.abort();
@@ -318,9 +321,20 @@ async fn assert_stop_loses_nothing(
         output
     };
 
+    assert_replayed_after_restart(workplace, &mut proxy, &payments).await;
+    output
+}
+
+async fn assert_replayed_after_restart(
+    workplace: &Workplace,
+    proxy: &mut Proxy,
+    payments: &[Request],
+) {
+    let ledger = workplace.ledger();
+
     proxy.terminate().await;
     proxy.start_cold().await;
-    for payment in &payments {
+    for payment in payments {
         let response = send_once(proxy.addr(), Protocol::Http1, payment)
             .await
             .unwrap();
@@ -330,7 +344,6 @@ async fn assert_stop_loses_nothing(
             1
         );
     }
-    output
 }
 
 /// Opens a connection, and makes a payment on it.

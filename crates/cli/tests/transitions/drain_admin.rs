@@ -26,6 +26,7 @@ const NEEDED_PATHS: [&str; 5] = [
     "/drain_listeners",
 ];
 
+/// The checks share one Envoy, whose admin interface is a Unix socket.
 #[tokio::test]
 async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
     let mut shop = Shop::start(|file| {
@@ -35,19 +36,29 @@ async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
     .await;
     let address = format!("unix:{}/admin.sock", shop.workplace.path().display());
 
-    let dry_run = cli::command(&["drain", &address, "--stop", "--dry-run"]);
+    assert_dry_run_changes_nothing(&shop, &address).await;
+    assert_shadow_reads_the_metrics(&shop, &address).await;
+    assert_drain_waits_for_a_payment(&mut shop, &address).await;
+}
+
+/// A dry run lists the requests that a drain would send, and the listener still serves.
+async fn assert_dry_run_changes_nothing(shop: &Shop, address: &str) {
+    let dry_run = cli::command(&["drain", address, "--stop", "--dry-run"]);
     let output = shop.expect(dry_run, 0, "ready: nothing was changed").await;
     assert!(
         output.contains("POST /healthcheck/fail, POST /drain_listeners, POST /quitquitquit"),
         "{output}"
     );
     shop.assert_serves("ingress").await;
+}
 
-    // `shadow` takes such an address too.
-    let shadow = cli::command(&["shadow", &address]);
+/// `shadow` reaches the socket too. It finds no evidence, because no rule is in shadow mode.
+async fn assert_shadow_reads_the_metrics(shop: &Shop, address: &str) {
+    let shadow = cli::command(&["shadow", address]);
     shop.expect(shadow, exit::FINDINGS, "NO EVIDENCE").await;
+}
 
-    // The real drain waits for a running payment.
+async fn assert_drain_waits_for_a_payment(shop: &mut Shop, address: &str) {
     let barrier = shop.workplace.ledger().hold("/payments/held");
     let client = kept_connection(&shop.proxy, Protocol::Http1).await;
     let request = payment("/payments/held");
@@ -59,7 +70,7 @@ async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
         barrier.open();
         assert!(pending.finish().await.unwrap().ran());
     };
-    let drain = cli::command(&["drain", &address, "--stop"]);
+    let drain = cli::command(&["drain", address, "--stop"]);
     let says = "drained: no request runs, and Envoy has stopped\n";
     tokio::join!(shop.expect(drain, 0, says), during_the_drain);
 
@@ -83,11 +94,11 @@ async fn allow_paths_is_named_before_anything_changes() {
     if binary_version() < [1, 37, 0] {
         return println!("this Envoy has no allow_paths");
     }
-    let mut exact = allow_paths("exact");
-    // By this, the test learns that Envoy has started.
-    exact.push(json!({"exact": "/stats?filter=_manager"}));
+    let mut exact_paths = allow_paths("exact");
+    // The fixture polls this path to learn that Envoy has started.
+    exact_paths.push(json!({"exact": "/stats?filter=_manager"}));
     let (exact, prefixes) = tokio::join!(
-        Shop::start(|file| file["admin"]["allow_paths"] = json!(exact)),
+        Shop::start(|file| file["admin"]["allow_paths"] = json!(exact_paths)),
         Shop::start(|file| file["admin"]["allow_paths"] = json!(allow_paths("prefix"))),
     );
 
@@ -137,7 +148,8 @@ async fn a_stop_that_does_not_reach_envoy_is_not_taken_for_one() {
     }
 }
 
-/// Leads to `admin` until the request to stop. It gives that one `answer`, and closes its port.
+/// Forwards connections to `admin` until it sees `POST /quitquitquit`. It answers that request
+/// itself with `answer`, and closes its port.
 fn start_tunnel(
     port: Port,
     admin: SocketAddr,

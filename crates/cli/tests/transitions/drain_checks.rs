@@ -80,7 +80,7 @@ async fn an_unmarked_listener_that_hands_over_by_the_original_destination_is_ref
 
     shop.assert_refused("outer is not INBOUND, and can hand connections to the listener ingress")
         .await;
-    // To name the outer listener doesn't make it safe.
+    // `--keep-open` for the outer listener is refused too.
     shop.drain(&["--keep-open=outer"], exit::REFUSED, "run twice")
         .await;
 }
@@ -240,17 +240,21 @@ async fn an_envoy_without_the_filter_is_drained_if_its_listener_is_marked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_not_envoy_gets_no_post() {
     let origin = Origin::start().await;
-    let closed = Port::new();
     let drain = |address: &str| cli::run(&["drain", address, "--stop"]);
 
     for (status, says) in [(200, "is not Envoy's"), (302, "302"), (404, "404")] {
         origin.respond("/", Reply::status(status));
         drain(&origin.addr().to_string()).expect(exit::UNREACHABLE, says);
     }
-    // One request for each of the three drains: each has ended at its first.
+    // Each of the three drains has given up after its first request, and so has sent no POST.
     assert_eq!(origin.executions(|_| true), 3);
+}
 
-    // Nor is a closed port, or an address with TLS, taken for an admin interface.
+#[test]
+fn a_closed_port_or_an_address_with_tls_is_no_admin_interface() {
+    let closed = Port::new();
+    let drain = |address: &str| cli::run(&["drain", address, "--stop"]);
+
     drain(&closed.addr().to_string()).expect(exit::UNREACHABLE, "found no admin interface");
     drain("https://127.0.0.1:1").expect(exit::USAGE, "expected http://HOST:PORT");
 }

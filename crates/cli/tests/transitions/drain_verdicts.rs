@@ -1,4 +1,4 @@
-//! What `idempotency drain` says about the payments is what has become of them.
+//! The report of `idempotency drain` must match what has really happened to the payments.
 //!
 //! The shop is a protected Envoy whose first listener, `ingress`, routes `/payments` to the service
 //! `ledger`. `shop.drain(flags, code, text)` asserts the exit code and a part of the output.
@@ -69,14 +69,23 @@ async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
             && output.contains("1 request ended without a result"),
         "{output}"
     );
-    // `--into` has warned of this when it marked the listener.
+    // `envoy-snippet --into` warned of such calls when it marked the listener INBOUND.
     assert!(file.messages.contains("to its ledger"), "{}", file.messages);
 
+    assert_only_the_released_key_runs_again(&mut shop, &orders, &released).await;
+}
+
+/// After a restart, each failed order gets 424. The payment that got 503 runs a second time.
+async fn assert_only_the_released_key_runs_again(
+    shop: &mut Shop,
+    orders: &[Request],
+    released: &Request,
+) {
     shop.restart().await;
-    for order in &orders {
+    for order in orders {
         assert_eq!(shop.retry(order).await, (FAILED_DEPENDENCY, 1));
     }
-    assert_eq!(shop.retry(&released).await, (503, 2));
+    assert_eq!(shop.retry(released).await, (503, 2));
 }
 
 /// Makes each order wait at the barrier, and then fail unless it reaches the ledger.
@@ -118,7 +127,9 @@ async fn a_worker_that_pays_through_an_open_listener_is_reported() {
         shop.wait_closed().await;
         for number in 1.. {
             shop.assert_runs_once("own-calls").await;
-            idle.take_if(|_| number == PAYMENTS_WHILE_HELD);
+            if number == PAYMENTS_WHILE_HELD {
+                drop(idle.take());
+            }
             sleep(WORKERS_PAUSE).await;
         }
     };
@@ -150,7 +161,9 @@ async fn a_load_balancer_is_told_unless_that_would_close_the_link_to_redis() {
     tokio::join!(with_key, without_key);
 }
 
-/// Also checks that a payment during the drain runs, on an intact link.
+/// Drains the shop, whose output must contain `says`, and returns whether `/ready` succeeded
+/// meanwhile. Also asserts that a payment during the drain runs, and that no connection to the
+/// Redis proxy is closed.
 async fn is_ready_during_drain(shop: &Shop, says: &str) -> bool {
     let mut idle = kept_connection(&shop.proxy, Protocol::Http1).await;
 
@@ -183,7 +196,7 @@ async fn a_websocket_counts_as_idle_and_a_request_beside_it_does_not() {
     .await;
     let mut websocket = open_websocket(&shop).await;
 
-    // No rule covers it, so only the listener's gauges show it.
+    // No rule covers a GET, so the drain can see this request only in the listener's gauges.
     let barrier = shop.workplace.ledger().hold("/payments/held");
     let client = kept_connection(&shop.proxy, Protocol::Http1).await;
     let request = Request::get("/payments/held").key(unique_key());
@@ -243,7 +256,7 @@ async fn a_stop_spares_the_payment_of_a_hot_restarts_old_process() {
     assert!(shop.is_ready().await);
 
     let during_the_drain = async {
-        // The new process has nothing to wait for during this time.
+        // A drain that ignored the old process would end during this time.
         sleep(SHORTEST_DRAIN).await;
         barrier.open();
         assert!(pending.finish().await.unwrap().ran());

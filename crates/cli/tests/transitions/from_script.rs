@@ -29,7 +29,8 @@ const FILES: [&str; 4] = [
 ];
 const PASSWORD: &str = "change-me";
 
-/// These are no findings of the comparison: the sample has no authentication, and the tests' Redis no disk.
+/// Each run prints these warnings, whatever has changed: the sample has no authentication, and the
+/// tests' Redis doesn't persist.
 const STANDING_WARNINGS: [&str; 2] = ["no filter sets x-account-id", "it has appendonly off"];
 
 struct User {
@@ -139,11 +140,13 @@ async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
         proxy.deliver(&protected, Delivery::DrainAndRestart).await;
 
         earlier.extend(clients.sample().await);
-        assert_eq!(clients.retry(&earlier).await, 0);
+        let ran_again = clients.retry(&earlier).await;
+        assert_eq!(ran_again, 0);
     }
     clients.stop().await;
 
-    // One version without messages: nothing excuses a second run.
+    // The audit allows a second run only after a change that printed a warning. This records the
+    // whole test as one version without warnings, so it allows none.
     recording.add_version(Version {
         label: "the move".to_owned(),
         design: Design::default(),

@@ -25,7 +25,8 @@ fn layers(file: &str) -> Value {
     value_of(file)["layered_runtime"]["layers"].take()
 }
 
-/// Fails Envoy's health check, which drains every listener, and pays through it.
+/// Fails Envoy's health check, which drains every listener. Ten payments must then run, and the
+/// Redis proxy must have closed no connection.
 async fn assert_link_stays_open(workplace: &Workplace, file: &str) {
     let proxy = Proxy::start_by_manual(workplace.path(), file).await;
     proxy.admin("POST", "/healthcheck/fail").await.unwrap();
@@ -150,10 +151,11 @@ async fn the_key_is_left_to_a_user_who_has_a_redis_proxy_or_has_set_it() {
     let plain = design.source();
     let with_cache = plain.replace("  clusters:\n", &format!("  - {cache}\n  clusters:\n"));
 
-    // The user is warned unless the key is 0, in either spelling.
+    // A user with a Redis proxy of their own, or with another value than 0, gets one warning.
     assert_eq!(warnings(&with_cache), 1);
     assert_eq!(warnings(&with_layer(&plain, json!({KEY: 50}))), 1);
 
+    // With the key at 0, written with a dot or nested, there is none.
     assert_eq!(warnings(&with_layer(&with_cache, json!({KEY: 0}))), 0);
     let nested = json!({"redis": {"drain_close_enabled": 0}});
     assert_eq!(warnings(&with_layer(&with_cache, nested)), 0);
@@ -165,6 +167,10 @@ async fn the_printed_parts_and_the_shipped_files_have_the_key_with_their_link() 
     let parts = workplace.generate(&Design::default().rules(), &[]);
     assert_eq!(layers(&parts.text)[0], our_layer());
 
+    assert_shipped_files_have_the_layer_only_with_a_redis_proxy();
+}
+
+fn assert_shipped_files_have_the_layer_only_with_a_redis_proxy() {
     let mut bootstraps: Vec<String> = files("envoy", "yaml").iter().map(read).collect();
     bootstraps.push(read("deploy/envoy.yaml"));
     bootstraps.retain(|text| text.contains("\nstatic_resources:"));

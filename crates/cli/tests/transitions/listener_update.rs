@@ -226,7 +226,7 @@ fn route_ids(bootstrap: &Value) -> Vec<String> {
         .collect()
 }
 
-/// Their names, sorted.
+/// The sorted names of the execution listeners.
 fn execution_listeners(bootstrap: &Value) -> Vec<&str> {
     let mut names: Vec<&str> = listeners(bootstrap)
         .iter()
@@ -257,7 +257,7 @@ async fn an_id_changes_with_what_a_route_takes_and_where_it_leads() {
             .unwrap() = value;
         route_ids(&services.protect(&[listener], json!({}))).remove(0)
     };
-    // This changes nothing.
+    // The listener has this name already, so this is the ID without any edit.
     let id = id_after("/name", json!("ingress"));
 
     // The last column says whether the ID stays.
@@ -292,7 +292,12 @@ async fn the_names_of_execution_listeners_depend_on_no_position() {
         execution_listeners(&backwards)
     );
 
-    // Listeners with the same routes share one, which keeps the plain name and serves both.
+    assert_equal_routes_share_an_execution_listener(&services, ingress).await;
+}
+
+/// A second listener with the routes of `ingress` needs no execution listener of its own. The
+/// shared one has no suffix in its name, and runs a payment.
+async fn assert_equal_routes_share_an_execution_listener(services: &Services, ingress: Value) {
     let alike = listener("alike", &[route("/", "payments")]);
     let shared = services.protect(&[alike, ingress], json!({}));
     assert_eq!(execution_listeners(&shared), ["idempotency_execute"]);
@@ -346,33 +351,39 @@ async fn an_old_connection_never_meets_a_route_that_leaves_its_work_to_a_new_fil
     let in_front = file_after(&|manager| manager["http_filters"][0] = filter.clone());
 
     for (case, old) in [("route", in_route), ("router", in_router)] {
-        let folder = Scratch::new();
-        let flags = vec!["--disable-hot-restart".to_owned()];
-        let mut proxy = Proxy::start_with(folder.path(), &old, Resources::Dynamic, flags).await;
+        assert_update_leaks_no_role(case, &services, &old, &in_front).await;
+    }
+}
 
-        let mut open_connections = Vec::new();
-        for _ in 0..10 {
-            let mut client = Client::connect(proxy.addr(), Protocol::Http1).await;
-            let (_, payment) = new_payment("/payments");
-            assert!(client.send(&payment).await.unwrap().ran(), "{case}");
-            open_connections.push(client);
-        }
-        // The two are the clients' listener and the execution listener.
-        proxy.replace_listeners(&in_front, 2).await;
+/// Opens ten connections under `old`, and updates the listeners to `new`. A payment with `x-role`
+/// is then refused on each old connection, and runs without that header on a new one.
+async fn assert_update_leaks_no_role(case: &str, services: &Services, old: &str, new: &str) {
+    let folder = Scratch::new();
+    let flags = vec!["--disable-hot-restart".to_owned()];
+    let mut proxy = Proxy::start_with(folder.path(), old, Resources::Dynamic, flags).await;
 
-        for mut client in open_connections {
-            let (key, payment) = new_payment("/payments");
-            let payment = payment.header("x-role", "admin");
+    let mut open_connections = Vec::new();
+    for _ in 0..10 {
+        let mut client = Client::connect(proxy.addr(), Protocol::Http1).await;
+        let (_, payment) = new_payment("/payments");
+        assert!(client.send(&payment).await.unwrap().ran(), "{case}");
+        open_connections.push(client);
+    }
+    // The update replaces two listeners: the clients' one and the execution listener.
+    proxy.replace_listeners(new, 2).await;
 
-            let response = client.send(&payment).await.unwrap();
-            assert_eq!(services.payments.executions_of(&key), 0, "{case}");
-            assert_eq!(response.kind(), refusal(503, "execution-unavailable"));
+    for mut client in open_connections {
+        let (key, payment) = new_payment("/payments");
+        let payment = payment.header("x-role", "admin");
 
-            let mut client = Client::connect(proxy.addr(), Protocol::Http1).await;
-            assert!(client.send(&payment).await.unwrap().ran(), "{case}");
-            let runs = services.payments.runs_of(&key);
-            assert_eq!((runs.len(), runs[0].header("x-role")), (1, None), "{case}");
-        }
+        let response = client.send(&payment).await.unwrap();
+        assert_eq!(services.payments.executions_of(&key), 0, "{case}");
+        assert_eq!(response.kind(), refusal(503, "execution-unavailable"));
+
+        let mut client = Client::connect(proxy.addr(), Protocol::Http1).await;
+        assert!(client.send(&payment).await.unwrap().ran(), "{case}");
+        let runs = services.payments.runs_of(&key);
+        assert_eq!((runs.len(), runs[0].header("x-role")), (1, None), "{case}");
     }
 }
 
@@ -410,7 +421,11 @@ async fn a_generated_file_validates_like_its_config_dump() {
         }]);
     });
     let file = services.protect(&[listener], json!({}));
-    assert_eq!(route_ids(&file)[0].split('-').count(), 3, "a checksum");
+    assert_eq!(
+        route_ids(&file)[0].split('-').count(),
+        3,
+        "the ID has a third part, its checksum"
+    );
 
     let envoy = Envoy::shipped(file.clone()).native(false).start().await;
     let dump = envoy.admin_get("/config_dump").await;

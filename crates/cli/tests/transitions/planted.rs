@@ -1,8 +1,11 @@
 //! Tests `audit.rs` with histories that have known faults.
 //!
-//! The nth change is delivered from second 10 n to 10 n + 2, and both versions are live meanwhile.
-//! The numbers in the tests are the seconds at which one guest's key runs or is answered. At first
-//! it is meant for the ledger; after `MoveRoute`, guests get 403.
+//! A history begins with one version, and then has changes. The first change is delivered from
+//! second 10 to 12, the second from 20 to 22; meanwhile both versions are live. The numbers in the
+//! tests are the seconds at which one payment runs or is answered.
+//!
+//! The payment is a guest's, and is meant for the service `Ledger`. After `MoveRoute`, guests get
+//! 403 instead. A text such as `[changed-scope]` is the warning that the change has printed.
 
 use std::time::Duration;
 
@@ -64,7 +67,7 @@ impl Planted {
 }
 
 /// Whether the audit objects to runs at these seconds, after changes with these messages.
-fn runs_twice(changes: &[(Operation, &str)], seconds: &[u64]) -> bool {
+fn audit_objects(changes: &[(Operation, &str)], seconds: &[u64]) -> bool {
     let faults = Planted::after(changes)
         .runs(Service::Ledger, seconds)
         .faults();
@@ -75,17 +78,21 @@ fn runs_twice(changes: &[(Operation, &str)], seconds: &[u64]) -> bool {
 
 #[test]
 fn only_a_warning_of_that_very_change_excuses_a_second_run() {
-    assert!(!runs_twice(&[(ChangeScope, "[changed-scope]")], &[5, 15]));
-    assert!(!runs_twice(
+    assert!(!audit_objects(
+        &[(ChangeScope, "[changed-scope]")],
+        &[5, 15]
+    ));
+    assert!(!audit_objects(
         &[(ChangeKeyPrefix, "[changed-store]")],
         &[5, 15]
     ));
 
-    // No warning, the wrong one, one for a harmless change, and one for an earlier change.
-    assert!(runs_twice(&[(ChangeScope, "")], &[5, 15]));
-    assert!(runs_twice(&[(ChangeScope, "[changed-route]")], &[5, 15]));
-    assert!(runs_twice(&[(AddRoute, "[changed-scope]")], &[5, 15]));
-    assert!(runs_twice(
+    // The change has no warning, or the wrong one.
+    assert!(audit_objects(&[(ChangeScope, "")], &[5, 15]));
+    assert!(audit_objects(&[(ChangeScope, "[changed-route]")], &[5, 15]));
+    // The warning belongs to a harmless change: the only one, or an earlier one.
+    assert!(audit_objects(&[(AddRoute, "[changed-scope]")], &[5, 15]));
+    assert!(audit_objects(
         &[(AddRoute, "[changed-scope]"), (ChangeScope, "")],
         &[5, 25]
     ));
@@ -95,7 +102,8 @@ fn only_a_warning_of_that_very_change_excuses_a_second_run() {
 fn a_warning_excuses_one_more_run_of_the_keys_that_span_its_change() {
     let changes = [(ChangeScope, "[changed-scope]"), (AddRoute, "")];
 
-    assert!(!runs_twice(&changes, &[11, 12]));
+    // Both versions are live at these seconds, so the payment may run once under each.
+    assert!(!audit_objects(&changes, &[11, 12]));
     for seconds in [
         // Both before the change, both after it, and both after it around a harmless one.
         &[4, 5][..],
@@ -105,7 +113,7 @@ fn a_warning_excuses_one_more_run_of_the_keys_that_span_its_change() {
         &[5, 11, 12],
         &[5, 15, 25],
     ] {
-        assert!(runs_twice(&changes, seconds), "{seconds:?}");
+        assert!(audit_objects(&changes, seconds), "{seconds:?}");
     }
 }
 
@@ -115,12 +123,14 @@ fn a_rule_that_is_off_excuses_only_the_runs_until_it_is_enforced() {
     let warned = changes("[changed-coverage]");
 
     // The rule is not enforced from second 10 to 22.
-    assert!(!runs_twice(&warned, &[5, 14, 15]));
-    assert!(!runs_twice(&warned, &[15, 25]));
+    assert!(!audit_objects(&warned, &[5, 14, 15]));
+    assert!(!audit_objects(&warned, &[15, 25]));
 
-    assert!(runs_twice(&changes(""), &[5, 15]));
+    // Without the warning, the second run is a fault.
+    assert!(audit_objects(&changes(""), &[5, 15]));
+    // In each of these, two runs fall outside that time.
     for seconds in [&[4, 5][..], &[5, 25], &[5, 15, 25], &[24, 25]] {
-        assert!(runs_twice(&warned, seconds), "{seconds:?}");
+        assert!(audit_objects(&warned, seconds), "{seconds:?}");
     }
 }
 
@@ -131,6 +141,7 @@ fn no_warning_excuses_a_payment_at_a_service_that_no_live_version_gives_it() {
         history.runs(service, &[second]).faults()
     };
 
+    // The old route, to `Ledger`, is live until second 12. No route leads a guest to the others.
     assert_eq!(faults(Service::Ledger, 11), []);
     assert_eq!(faults(Service::Ledger, 15), [Fault::WrongService]);
     assert_eq!(faults(Service::Members, 11), [Fault::WrongService]);
@@ -146,11 +157,14 @@ fn each_final_answer_must_fit_the_runs() {
     assert_eq!(never_ran().answer(Some(403), 11).faults(), []);
 
     for (history, fault) in [
+        // The client is blocked or gives up before any run. `ran()` runs at second 4.
         (never_ran().answer(Some(424), 5), Fault::BlockedWithoutRun),
         (never_ran().answer(None, 5), Fault::BlockedWithoutRun),
         (ran().answer(Some(424), 3), Fault::BlockedWithoutRun),
+        // The payment has run, but its client never gets the response.
         (ran().answer(Some(424), 5), Fault::LostResponse),
         (never_ran().answer(Some(200), 5), Fault::SuccessWithoutRun),
+        // 403 is right only from second 10 on, and 404 never.
         (never_ran().answer(Some(403), 5), Fault::WrongStatus(403)),
         (never_ran().answer(Some(404), 11), Fault::WrongStatus(404)),
     ] {

@@ -3,7 +3,10 @@
 //! `idempotency verify` sends a curl command and its variations to a server, and reports on each
 //! check. `has` and `fails` assert a check's result and a part of its text. `ended(code, runs)`
 //! asserts the exit code, and how often the service ran. `COUNT` stands for the options that let
-//! `verify` read the service's counter.
+//! `verify` read the service's counter. Each new key that `verify` tries runs once, so `runs` grows
+//! with the checks that are made, and with each run that a flaw lets through.
+
+use std::net::SocketAddr;
 
 use serde_json::json;
 use testkit::cli::{Running, url};
@@ -15,6 +18,12 @@ use testkit::{Envoy, Reply, default_routes, rule_for, with_execution};
 use super::command;
 use super::rules::recipe;
 
+/// Lets `verify` send the key as a second caller.
+const OTHER_CALLER: &str = "--other-caller=x-account-id: bob";
+/// Skips the checks that need a slow service.
+const UNTIMED: &str = "--skip=hang-up,race";
+
+/// The scenarios share two Envoys, because each Envoy has all the rules.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
     let service = Service::start(command).await;
@@ -51,7 +60,6 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
     };
     // The two Envoys don't share their embedded stores.
     let (envoy, second) = tokio::join!(start(), start());
-    let at = |path| curl(envoy.addr(), path);
     for path in ["/good/slow", "/detached", "/releasing"] {
         service.slow(path);
     }
@@ -59,21 +67,29 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         .origin
         .respond("/good/fail", Reply::status(500))
         .respond("/retrying/fail", Reply::status(500));
-    let (bob, untimed) = ("--other-caller=x-account-id: bob", "--skip=hang-up,race");
 
-    // With all options, each check passes. But the rule is inline, which `--strict` counts against
-    // it.
-    let also = format!("--also=http://localhost:{}", envoy.addr().port());
+    assert_inline_rule_passes_all_but_strict(&service, envoy.addr());
+    assert_detached_rule_passes_strict(&service, envoy.addr());
+    assert_form_with_quoted_uuid_passes(&service, envoy.addr());
+    assert_flaws_are_found_with_each_evidence(&service, envoy.addr(), second.addr());
+    assert_release_after_hang_up_is_found(&service, envoy.addr());
+    assert_retries_by_envoy_are_found(&service, envoy.addr());
+}
+
+/// With all options, all 11 checks pass. The exit code still reports a finding, because `--strict`
+/// counts an inline rule against the set-up.
+fn assert_inline_rule_passes_all_but_strict(service: &Service, addr: SocketAddr) {
+    let also = format!("--also=http://localhost:{}", addr.port());
     let all = [
         "--distinct=/execution",
         "COUNT",
-        bob,
+        OTHER_CALLER,
         &also,
         "--failing",
-        &at("/good/fail"),
+        &curl(addr, "/good/fail"),
         "--strict",
     ];
-    let good = service.verify_timed(&at("/good/slow"), &all);
+    let good = service.verify_timed(&curl(addr, "/good/slow"), &all);
     good.has("hang-up", "pass", "counts against --strict")
         .ended(exit::FINDINGS, 6);
     assert_eq!(good.report["summary"]["pass"], 11);
@@ -81,10 +97,13 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         good.report["evidence"],
         json!(["distinct", "count", "marker"])
     );
+}
 
-    // A detached rule passes `--strict`.
+/// Without `--distinct` or the counter, the report notes that the replay header is its only
+/// evidence.
+fn assert_detached_rule_passes_strict(service: &Service, addr: SocketAddr) {
     let detached = service.verify_timed(
-        &format!("{} --http2-prior-knowledge", at("/detached")),
+        &format!("{} --http2-prior-knowledge", curl(addr, "/detached")),
         &["--strict"],
     );
     detached
@@ -97,49 +116,69 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
             .unwrap()
             .contains("Only the replay marker")
     );
+}
 
-    // The rule `values` wants a quoted UUID, and gets a form.
+/// The rule `values` demands a quoted UUID as the key, and compares bodies by their values.
+fn assert_form_with_quoted_uuid_passes(service: &Service, addr: SocketAddr) {
     let form = format!(
-        "curl http://{}/values -H 'x-account-id: a' -H 'Idempotency-Key: \"{}\"' -d amount=1",
-        envoy.addr(),
+        "curl http://{addr}/values -H 'x-account-id: a' -H 'Idempotency-Key: \"{}\"' -d amount=1",
         testkit::unique_key()
     );
     service
-        .verify(&form, &[untimed])
+        .verify(&form, &[UNTIMED])
         .has("other-body", "pass", "422")
         .ended(0, 2);
+}
 
-    // Each flaw is found with each kind of evidence: a value that differs in each run, the counter,
-    // or only the replay header.
+/// Four flaws: no filter, two stores, a fingerprint without the body, and one scope for all
+/// callers. The evidence of a run is a value that differs each time, the counter, or only the
+/// replay header.
+fn assert_flaws_are_found_with_each_evidence(
+    service: &Service,
+    addr: SocketAddr,
+    second: SocketAddr,
+) {
     for evidence in [&["--distinct=/execution"][..], &["COUNT"], &[]] {
         service
-            .verify(&at("/no-filter"), evidence)
+            .verify(&curl(addr, "/no-filter"), evidence)
             .fails("retry", "not in this route's chain")
             .has("race", "skipped", "stopped")
             .ended(exit::FINDINGS, 2);
-        let also = format!("--also=http://{}", second.addr());
+        let also = format!("--also=http://{second}");
         service
-            .verify(&at("/good"), &[evidence, &[&also]].concat())
+            .verify(&curl(addr, "/good"), &[evidence, &[&also]].concat())
             .fails("second-proxy", "each pod has its own store")
             .ended(exit::FINDINGS, 3);
         service
-            .verify(&at("/bodiless"), &[evidence, &[untimed]].concat())
+            .verify(&curl(addr, "/bodiless"), &[evidence, &[UNTIMED]].concat())
             .fails("other-body", "fingerprint.body: false")
             .ended(exit::FINDINGS, 2);
         service
-            .verify(&at("/shared"), &[evidence, &[untimed, bob]].concat())
+            .verify(
+                &curl(addr, "/shared"),
+                &[evidence, &[UNTIMED, OTHER_CALLER]].concat(),
+            )
             .fails("other-caller", "shared")
             .ended(exit::FINDINGS, 2);
     }
+}
 
-    // These flaws are checked with the counter.
+/// Under `on_unknown: release`, a payment whose client has hung up runs again.
+fn assert_release_after_hang_up_is_found(service: &Service, addr: SocketAddr) {
     service
-        .verify_timed(&at("/releasing"), &["COUNT"])
+        .verify_timed(&curl(addr, "/releasing"), &["COUNT"])
         .fails("hang-up", "on_unknown")
         .ended(exit::FINDINGS, 4);
-    let failing = at("/retrying/fail");
+}
+
+/// The route retries a 500 twice, so one failing request runs three times.
+fn assert_retries_by_envoy_are_found(service: &Service, addr: SocketAddr) {
+    let failing = curl(addr, "/retrying/fail");
     service
-        .verify(&at("/retrying"), &["COUNT", untimed, "--failing", &failing])
+        .verify(
+            &curl(addr, "/retrying"),
+            &["COUNT", UNTIMED, "--failing", &failing],
+        )
         .has("server-error", "fail", "retry_on: 5xx")
         .ended(exit::FINDINGS, 5);
     service

@@ -39,6 +39,7 @@ impl Call {
     }
 }
 
+/// The scenarios share one Envoy, which has a rule for each.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
     let service = Service::start(command).await;
@@ -65,16 +66,21 @@ async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
         .origin
         .respond("/good/Fail", Reply::trailers_only(13, "broken"));
     let call = Call::of(&frame(field(1, "amount=1")));
-    let at = |path| call.curl(envoy.addr(), path);
 
+    assert_protected_call_passes(&service, &call, envoy.addr());
+    assert_unprotected_calls_do_not_pass(&service, &call, envoy.addr());
+}
+
+/// With all options, nine checks pass. A refusal or failure is judged by its gRPC status.
+fn assert_protected_call_passes(service: &Service, call: &Call, addr: SocketAddr) {
     let all = [
         "--distinct=x-execution",
         "COUNT",
         "--other-caller=x-account-id: bob",
         "--failing",
-        &at("/good/Fail"),
+        &call.curl(addr, "/good/Fail"),
     ];
-    let good = service.verify_timed(&at("/good/Slow"), &all);
+    let good = service.verify_timed(&call.curl(addr, "/good/Slow"), &all);
     good.has("retry", "pass", "messages and trailers")
         .has("other-body", "pass", "INVALID_ARGUMENT")
         .has("other-query", "skipped", "no query")
@@ -86,6 +92,7 @@ async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
         good.report["evidence"],
         json!(["distinct", "count", "marker"])
     );
+    // gRPC demands this header of each call.
     assert!(
         service
             .origin
@@ -93,14 +100,16 @@ async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
             .iter()
             .all(|seen| seen.header("te") == Some("trailers"))
     );
+}
 
-    // Under `pass` the retry runs again, and under `reject` nothing runs.
+/// Under `grpc: pass` the retry runs again, and under `grpc: reject` nothing runs.
+fn assert_unprotected_calls_do_not_pass(service: &Service, call: &Call, addr: SocketAddr) {
     service
-        .verify(&at("/passing/Create"), &[])
+        .verify(&call.curl(addr, "/passing/Create"), &[])
         .fails("retry", "ran again")
         .ended(exit::FINDINGS, 2);
     service
-        .verify(&at("/refusing/Create"), &[])
+        .verify(&call.curl(addr, "/refusing/Create"), &[])
         .has("retry", "not-testable", "The rule needs")
         .ended(exit::FINDINGS, 0);
 }
@@ -164,6 +173,8 @@ async fn what_is_no_unary_call_is_not_sent() {
     let [good, bare, stream] = calls
         .each_ref()
         .map(|call| call.curl(server.addr(), "/shop.Payments/Create"));
+
+    // Each row has the curl command, a flag of `verify`, and the error.
     #[rustfmt::skip]
     let rows = [
         (bare, UNTIMED, "give one message behind its prefix"),

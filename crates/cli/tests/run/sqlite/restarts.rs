@@ -3,6 +3,7 @@
 //! controls.
 
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 
 use serde_json::json;
 use testkit::cli::disk::{DAY, Disk, Knob};
@@ -14,10 +15,16 @@ use testkit::{Origin, PATIENCE, Redis, Reply, Rng, eventually, new_payment, poll
 use super::refusals::{RUN, refused};
 use super::{Paid, contents, kill, stop};
 
+fn file_names(folder: &Path) -> Vec<String> {
+    contents(folder).into_keys().collect()
+}
+
+/// The checks after the replay share the restarted process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let folder = scratch.path().canonicalize().unwrap();
+    // `age` is how the output must describe the file.
     let start = async |age: &str| {
         let running = Running::start_with(
             &url(&origin),
@@ -42,10 +49,15 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
     let running = start("an existing").await;
     paid.assert_kept(&running, &origin).await;
 
-    // The file and its companions are private.
-    let names = || contents(&folder).into_keys().collect::<Vec<_>>();
+    assert_files_are_private(&folder);
+    assert_second_process_is_refused(&folder);
+    assert_stop_leaves_an_intact_file(running, &folder).await;
+}
+
+/// Only the owner may use the database, its lock file and the two files of SQLite's log.
+fn assert_files_are_private(folder: &Path) {
     assert_eq!(
-        names(),
+        file_names(folder),
         [
             "records.db",
             "records.db-lock",
@@ -53,18 +65,20 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
             "records.db-wal"
         ]
     );
-    for name in names() {
+    for name in file_names(folder) {
         assert_eq!(
             folder.join(&name).metadata().unwrap().mode() & 0o777,
             0o600,
             "{name}"
         );
     }
+}
 
-    // A second process is refused under each name of the file.
+/// A second process can't open the file by its path, by a symbolic link or by a hard link.
+fn assert_second_process_is_refused(folder: &Path) {
     let other = Scratch::new();
     std::os::unix::fs::symlink(folder.join("records.db"), other.path().join("link.db")).unwrap();
-    std::os::unix::fs::symlink(&folder, other.path().join("folder")).unwrap();
+    std::os::unix::fs::symlink(folder, other.path().join("folder")).unwrap();
     for spelling in [
         folder.join("records.db").to_str().unwrap(),
         "link.db",
@@ -82,15 +96,18 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
     std::fs::hard_link(folder.join("records.db"), other.path().join("hard.db")).unwrap();
     refused(other.path(), RUN, "hard.db", "it has a hard link");
     std::fs::remove_file(other.path().join("hard.db")).unwrap();
+}
 
-    // An orderly stop moves SQLite's log into the file, which is intact and has both payments.
+/// Adds a second payment and stops `run`. SQLite's log must then be merged into the file, which
+/// must have both responses.
+async fn assert_stop_leaves_an_intact_file(running: Running, folder: &Path) {
     Paid::at(&running, "/pay").await;
     stop(running).await;
-    assert_eq!(names(), ["records.db", "records.db-lock"]);
+    assert_eq!(file_names(folder), ["records.db", "records.db-lock"]);
     let file = rusqlite::Connection::open(folder.join("records.db")).unwrap();
-    let whole = "SELECT count(*), (SELECT * FROM pragma_integrity_check) FROM records WHERE length(response) > 0";
+    let count_and_integrity = "SELECT count(*), (SELECT * FROM pragma_integrity_check) FROM records WHERE length(response) > 0";
     assert_eq!(
-        file.query_row(whole, [], |row| row.try_into()),
+        file.query_row(count_and_integrity, [], |row| row.try_into()),
         Ok((2, "ok".to_owned()))
     );
 }
@@ -132,22 +149,17 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
         Paid::at(&running, "/large").await,
         Paid::at(&running, "/secret").await,
     ];
-    // The end of a large response doesn't wait for its record.
+    // A client can have all of a large response before it is stored. This replay shows that it is
+    // stored before the kill.
     paid[0].assert_kept(&running, &origin).await;
     let (key, slow) = new_payment("/slow");
     let _pending = running.begin(&origin, &slow).await;
     kill(running).await;
 
-    // No file has the response or the key in plain text.
-    for (name, bytes) in contents(&disk.path("")) {
-        let text = String::from_utf8_lossy(&bytes);
-        assert!(
-            !text.contains(SECRET) && !text.contains(&paid[1].key),
-            "{name}"
-        );
-    }
+    assert_no_file_contains(&disk.path(""), SECRET, &paid[1].key);
 
-    // By the time of day, every record has expired.
+    // The wall clock jumps far past the end of each record's life, which must not expire any. The
+    // killed payment gets 409 until its lease ends, and 424 from then on.
     disk.set(Knob::Seconds, 400 * DAY);
     let running = start().await;
     let after_the_lease = poll_until(PATIENCE, "the lease ends", async || {
@@ -163,10 +175,19 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
     }
 }
 
+/// The records are encrypted, so no file has a response or a key in plain text.
+fn assert_no_file_contains(folder: &Path, response: &str, key: &str) {
+    for (name, bytes) in contents(folder) {
+        let text = String::from_utf8_lossy(&bytes);
+        assert!(!text.contains(response) && !text.contains(key), "{name}");
+    }
+}
+
+/// The check of the limit uses the process that has started on the restored backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit() {
     let (origin, disk, scratch) = (Origin::start().await, Disk::new(), Scratch::new());
-    // These quotas leave it to the file to refuse.
+    // The quota of 1 GiB is far above `--store-limit`, so the file's limit is reached first.
     let config = json!({"store": {"redis": {"max_bytes": 1 << 30}}, "rules": [{"name": "all", "scope": "shared"}]});
     let (config, file) = (
         scratch.put("idempotency.json", &config.to_string()),
@@ -205,7 +226,17 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
         "it has a log again"
     );
 
-    // Large responses fill the file until it refuses.
+    assert_full_file_refuses_only_new_keys(running, &origin, &disk, &before).await;
+}
+
+/// Fills the file up to its limit of 1 MiB. A new key then gets 503 and doesn't run, while
+/// `earlier` is still replayed.
+async fn assert_full_file_refuses_only_new_keys(
+    running: Running,
+    origin: &Origin,
+    disk: &Disk,
+    earlier: &Paid,
+) {
     origin.respond("/large", Reply::ok(Rng::new(1).bytes(200_000)));
     eventually("a new key is refused", async || {
         let (key, request) = new_payment("/large");
@@ -220,13 +251,13 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
     running
         .wait_output("has reached its limit of 1048576 bytes: raise --store-limit")
         .await;
-    before.assert_kept(&running, &origin).await;
+    earlier.assert_kept(&running, origin).await;
     stop(running).await;
-    // The file stays below 2.5 MiB.
-    assert!(disk.file().metadata().unwrap().len() < 5 << 19);
+    // The file may exceed the limit, but stays below 2.5 MiB.
+    assert!(disk.file().metadata().unwrap().len() < 2560 * 1024);
 }
 
-/// `--store` also overrides the variable, so no file is created.
+/// `IDEMPOTENCY_STORE_URL` names a file, but `--store` overrides it, so no file is created.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_option_also_takes_the_url_of_redis() {
     let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());

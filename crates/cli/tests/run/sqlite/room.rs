@@ -1,4 +1,6 @@
-//! A limit counts what is in use, and one caller reaches its share before the others feel it.
+//! The size limit of the SQLite file. It counts only the pages in use, and one caller can't fill it
+//! for the others. `Paid::at` sends a new payment, and `assert_kept` checks that its retry is a
+//! replay.
 
 use rusqlite::Connection;
 use testkit::cli::{Running, after_script, url};
@@ -36,51 +38,54 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
         .await
         .assert_kept(&running, &origin)
         .await;
-    // The start lines name a limit that fits the volume.
+    // At its start, `run` prints the limit that it has chosen, which is below the volume's 16 MiB.
     running.wait_output("10 MiB").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_caller_gets_429_before_another_gets_503() {
-    // Each row has the service's reply, and the padding that lengthens the path and the key.
-    // A row of just over half a page takes a whole one, and a failed request keeps its labels.
-    for (reply, padding) in [
-        (Reply::ok(Rng::new(1).bytes(2000)), 0),
-        (Reply::status(500), 240),
-    ] {
-        let (origin, scratch) = (Origin::start().await, Scratch::new());
-        origin.respond("/flood", reply);
-        let running =
-            Running::init(scratch.path(), &url(&origin), &["--store-limit", "1MiB"]).await;
+    // A record of just over half a page of SQLite takes a whole page.
+    let wasteful_response = Reply::ok(Rng::new(1).bytes(2000));
+    assert_flood_leaves_room(wasteful_response, 0).await;
 
-        let flood = async |_| {
-            let (path, key) = (
-                format!("/flood/{}", "a".repeat(padding)),
-                unique_key() + &"b".repeat(padding / 2),
-            );
-            running
-                .ask(&Request::post(&path).key(key).account("flood"))
-                .await
-                .status
-        };
+    // A failed request stores no response, but its record keeps the long path and key as labels.
+    assert_flood_leaves_room(Reply::status(500), 240).await;
+}
 
-        // One caller floods the store until it gets 429 for its share. A full file would give 503.
-        loop {
-            let statuses = all_at_once((0..16).map(flood)).await;
-            assert!(
-                !statuses.contains(&503),
-                "after {} executions",
-                origin.requests().len()
-            );
-            if statuses.contains(&429) {
-                break;
-            }
-        }
+/// One caller sends payments that the service answers with `reply`. `padding` lengthens their paths
+/// and keys.
+async fn assert_flood_leaves_room(reply: Reply, padding: usize) {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    origin.respond("/flood", reply);
+    let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "1MiB"]).await;
 
-        // Another caller still has room.
-        Paid::at(&running, "/pay")
+    let flood = async |_| {
+        let (path, key) = (
+            format!("/flood/{}", "a".repeat(padding)),
+            unique_key() + &"b".repeat(padding / 2),
+        );
+        running
+            .ask(&Request::post(&path).key(key).account("flood"))
             .await
-            .assert_kept(&running, &origin)
-            .await;
+            .status
+    };
+
+    // One caller floods the store until it gets 429 for its share. A full file would give 503.
+    loop {
+        let statuses = all_at_once((0..16).map(flood)).await;
+        assert!(
+            !statuses.contains(&503),
+            "after {} executions",
+            origin.requests().len()
+        );
+        if statuses.contains(&429) {
+            break;
+        }
     }
+
+    // Another caller still has room.
+    Paid::at(&running, "/pay")
+        .await
+        .assert_kept(&running, &origin)
+        .await;
 }
