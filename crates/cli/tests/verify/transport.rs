@@ -50,7 +50,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
         )
     };
 
-    // The report names the protocol that was used.
+    // With the right authority, the request and its retry arrive over HTTP/2, on two connections.
     verify(&format!("--cacert {certificate}"))
         .fails("retry", "HTTP/2")
         .ended(exit::FINDINGS, 2);
@@ -60,6 +60,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
         seen[1].header("x-connection")
     );
 
+    // `-k` skips the check of the certificate, and the report names the other protocol.
     verify("-k --http1.1")
         .fails("retry", "HTTP/1.1")
         .ended(exit::FINDINGS, 2);

@@ -239,6 +239,8 @@ fn a_route_loses_its_mirror_if_a_filter_can_make_its_request_a_payment() {
 
         // The route is split, so that covered requests have one without the mirror.
         assert_eq!(routes(&inserted, FOR_CLIENTS).len(), 2, "{filter}");
+
+        // The route counts as one for the rule, although its path is not under `/payments/`.
         assert!(warnings(&bootstrap, json!({}), "[rule-unrouted]").is_empty());
     }
 }
@@ -249,6 +251,7 @@ fn allows(header: &str) -> Value {
     authorization(json!({"http_service": {"authorization_response": response}}))
 }
 
+/// A client could send another caller's `x-user`, unless a filter always overwrites that header.
 #[test]
 fn a_scope_is_safe_only_where_the_file_shows_what_sets_it() {
     const NOBODY: Option<&str> = Some("no filter sets x-user");

@@ -139,6 +139,8 @@ fn with_method_override() -> Value {
     bootstrap
 }
 
+/// The route for PUT gets covered requests, since the script makes a POST of them. It would run
+/// inline, which a rule with `on_unknown: release` forbids, unless the user vouches for the script.
 #[test]
 fn no_route_runs_inline_unnoticed_behind_a_script_that_changes_what_a_rule_matches() {
     let mut rule = detached();
@@ -164,6 +166,8 @@ fn a_log_with_a_filter_keeps_its_own_line_behind_a_fault() {
             "log_format": {"json_format": {"flags": "%RESPONSE_FLAGS%"}},
         },
     }]);
+
+    // The condition that skips the line reads `idempotency_executed`.
     let skips_line = |bootstrap: &Value| {
         protect(bootstrap, detached())
             .unwrap()

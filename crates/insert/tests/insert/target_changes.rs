@@ -1,4 +1,5 @@
-//! Behind a filter that may change the path and keep the route, a payment can be on any route.
+//! A filter in front of ours may rewrite a path to `/payments/` after Envoy has chosen the route. So
+//! `insert` must treat every route as covered, even the one for `/checkout` in these tests.
 //!
 //! `protect_vouching` adds a rule for `/payments/`, and takes the names for `--vouch-for`: unknown
 //! things that the user declares safe to detach. A pinned route has a copy in the execution
@@ -100,6 +101,8 @@ fn a_route_in_a_matcher_is_detached_if_the_user_vouches_for_the_filter() {
     }
 }
 
+/// The user vouches for the matcher but not for the filter. The execution listener would match the
+/// rewritten path and might choose another route, and `releasing` forbids running inline.
 #[test]
 fn a_route_in_a_matcher_neither_runs_inline_nor_is_chosen_again_unnoticed() {
     for filter in rewriting_filters() {

@@ -92,6 +92,9 @@ fn a_further_listener_gets_the_findings_of_the_first() {
     let report = format!("{MANAGER}/http_filters/0/typed_config/mutations");
 
     let mut cases = Cases::default();
+
+    // Each row has a mistake in the second listener or its cluster, and the findings. The last row
+    // empties `execution_report`, and each missing mutation is a finding of its own.
     #[rustfmt::skip]
     let rows = [
         (new(), &[][..]),

@@ -200,7 +200,9 @@ fn a_further_listener_is_quiet_if_it_finds_the_records() {
     }
 }
 
-/// Version 0.8.0 reports each change in front of the authentication as `changed-scope`.
+/// Version 0.8.0 reports each change in front of the authentication as `changed-scope`, so users'
+/// files allow that code in a comment. The comment must still accept such a warning, although its
+/// code is now `changed-key`. It accepts neither a change behind the authentication nor an error.
 #[test]
 fn a_released_comment_accepts_a_warning_under_its_exact_code_but_no_error() {
     let login = verifier(&json!({}));

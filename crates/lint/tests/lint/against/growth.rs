@@ -86,7 +86,7 @@ fn four_times_the_rules_take_four_times_the_work() {
 
         println!("{}: {few}, then {many}", matcher(0));
 
-        // The work may grow by a factor below 4.5.
+        // Linear work grows 4 times, and quadratic work 16 times. The bound is 9/2, or 4.5 times.
         assert!(2 * many < 9 * few);
     }
 }
