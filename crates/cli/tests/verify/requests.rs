@@ -8,20 +8,23 @@ use testkit::cli::{Cli, run};
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::verify::curl;
-use testkit::{Behaviour, Origin, Port, Reply, exit};
+use testkit::{Behaviour, Origin, Port, Reply, Seen, exit};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     let origin = Origin::start().await;
     let request = curl(origin.addr(), "/");
 
-    // Nobody confirms, the user declines, or it is a dry run.
+    // Nobody confirms, the user declines, or it is a dry run. The output states upper
+    // bounds on what the default checks would cause.
     run(&["verify", "--curl", &request]).expect(exit::UNCONFIRMED, "at most 35 executions");
     Cli::new(&["verify", "--curl", &request])
         .ask()
         .answer("no")
         .expect(exit::UNCONFIRMED, "not confirmed");
     run(&["verify", "--curl", &request, "--dry-run"]).expect(0, "up to 20 times");
+
+    assert_eq!(origin.requests().len(), 0);
 
     // Each row has an addition that makes the curl command doubtful, and words of the error.
     for (more, says) in [
@@ -37,7 +40,15 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         run(&["verify", "--yes", "--curl", &format!("{request} {more}")]).expect(exit::USAGE, says);
     }
 
-    // The error names the wrong flag. The other caller is wrong because it is the request's own.
+    assert_eq!(origin.requests().len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_sent_with_a_wrong_flag_and_the_error_names_it() {
+    let origin = Origin::start().await;
+    let request = curl(origin.addr(), "/");
+
+    // `--other-caller` is wrong because alice is the request's own caller.
     for wrong in [
         "--skip=retry",
         "--other-caller=x-account-id: alice",
@@ -45,11 +56,18 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         "--key-field=id",
         "--junit=/dev/null/x",
     ] {
-        run(&["verify", "--yes", "--curl", &request, wrong])
-            .expect(exit::USAGE, wrong.split('=').next().unwrap());
+        let (flag, _value) = wrong.split_once('=').unwrap();
+        run(&["verify", "--yes", "--curl", &request, wrong]).expect(exit::USAGE, flag);
     }
 
-    // The service's counter of executions can't be reached.
+    assert_eq!(origin.requests().len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_sent_if_the_counter_of_executions_is_unreachable() {
+    let origin = Origin::start().await;
+    let request = curl(origin.addr(), "/");
+
     let closed = Port::new();
     run(&[
         "verify",
@@ -60,8 +78,13 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
     ])
     .expect(exit::UNREACHABLE, "Nothing was sent");
     assert_eq!(origin.requests().len(), 0);
+}
 
-    // Only consent sends the request and its retry.
+#[tokio::test(flavor = "multi_thread")]
+async fn consent_sends_the_request_and_its_retry() {
+    let origin = Origin::start().await;
+    let request = curl(origin.addr(), "/");
+
     Cli::new(&["verify", "--curl", &request])
         .ask()
         .answer("yes")
@@ -88,85 +111,101 @@ async fn a_run_ends_if_the_service_is_down_silent_or_answers_with_too_much() {
     .expect(exit::UNREACHABLE, "checking retry")
     .expect(exit::UNREACHABLE, "--timeout");
 
-    origin.respond("/huge", Reply::ok(vec![b'a'; 9 << 20]));
+    let nine_mib = vec![b'a'; 9 << 20];
+    origin.respond("/huge", Reply::ok(nine_mib));
     run(&["verify", "--yes", "--curl", &curl(origin.addr(), "/huge")])
         .expect(exit::UNREACHABLE, "larger than 8 MiB");
 }
 
-/// `REAL` marks the user's own key, which a fresh one must replace.
+/// Verifies a curl command whose URL ends in `path_and_options`, and returns the last request that
+/// the origin saw. Asserts that this lacks the user's own key, which the tests write as `REAL`.
+async fn last_sent(path_and_options: &str, flags: &[&str]) -> Seen {
+    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let file = scratch.put(
+        "request",
+        &format!(
+            "curl -sSL \\\n http://{}{path_and_options}\n",
+            origin.addr()
+        ),
+    );
+    Cli::new(&[&["verify", "--yes"], flags].concat())
+        .env("IDEMPOTENCY_VERIFY_CURL", format!("@{file}"))
+        .run()
+        .expect(exit::FINDINGS, "ran again");
+
+    let seen = origin.requests().pop().unwrap();
+    let whole_request = format!(
+        "{seen:?}{:?}{}",
+        seen.header("idempotency-key"),
+        String::from_utf8_lossy(&seen.body)
+    );
+    assert!(!whole_request.contains("REAL"));
+    seen
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_request_is_sent_as_curl_sends_it_but_never_with_its_own_key() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-
-    // Verifies the request with this path and these options, and returns what the origin saw last.
-    let sent = |rest: &str, more: &[&str]| {
-        let file = scratch.put(
-            "request",
-            &format!("curl -sSL \\\n http://{}{rest}\n", origin.addr()),
-        );
-        Cli::new(&[&["verify", "--yes"], more].concat())
-            .env("IDEMPOTENCY_VERIFY_CURL", format!("@{file}"))
-            .run()
-            .expect(exit::FINDINGS, "ran again");
-
-        let seen = origin.requests().pop().unwrap();
-        assert!(
-            !format!(
-                "{seen:?}{:?}{}",
-                seen.header("idempotency-key"),
-                String::from_utf8_lossy(&seen.body)
-            )
-            .contains("REAL")
-        );
-        seen
-    };
-
-    // curl's options become headers and a body. The fresh key keeps the prefix and the quotes.
+    let scratch = Scratch::new();
     let body = scratch.put("body", "a=1\n");
-    let seen = sent(
+    let seen = last_sent(
         &format!(
             "/ -u a:b -b c=1 -b d=2 --compressed -d @{body} --data-urlencode 'e=&' -H 'Idempotency-Key: \"order-REAL\"'"
         ),
         &[],
-    );
+    )
+    .await;
+
+    // `YTpi` is `a:b` in Base64.
     let headers =
         ["authorization", "cookie", "accept-encoding"].map(|name| seen.header(name).unwrap());
     assert_eq!(
         (headers, &seen.body[..]),
         (["Basic YTpi", "c=1; d=2", "gzip"], &b"a=1&e=%26"[..])
     );
-    assert!(seen.key().unwrap().starts_with(b"\"order-") && seen.key().unwrap().ends_with(b"\""));
 
-    // The key is in another header, and a fresh one has 20 characters.
-    let seen = sent(
+    // The fresh key keeps the prefix and the quotes of the user's key.
+    assert!(seen.key().unwrap().starts_with(b"\"order-") && seen.key().unwrap().ends_with(b"\""));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_in_another_header_is_replaced_there() {
+    let seen = last_sent(
         "/ -XPOST -H 'request-id: REAL'",
         &["--key-header=Request-Id"],
-    );
+    )
+    .await;
+
+    // A fresh key has 20 characters, and no `Idempotency-Key` is added.
     assert_eq!(
         (seen.header("request-id").unwrap().len(), seen.key()),
         (20, None)
     );
+}
 
-    // The key is a field of JSON, whose other bytes stay as they are.
-    let seen = sent(
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_in_json_is_replaced_and_the_bytes_before_it_stay() {
+    let seen = last_sent(
         r#"/ --json '{"a":["\":",1.10], "b": {"idempotencyKey" : "REAL"}}'"#,
         &[],
-    );
+    )
+    .await;
+
     assert!(
         seen.body
             .starts_with(br#"{"a":["\":",1.10], "b": {"idempotencyKey" : ""#)
             && seen.key().is_none()
     );
-
-    // The key is a parameter of the query.
-    assert!(
-        sent("/?a=1\\&token=REAL -d x=1", &["--key-field=token"])
-            .path
-            .starts_with("/?a=1&token=")
-    );
 }
 
-/// Every secret has the word `sesame`. `/echo` repeats the request's, and `/pay` has its own.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_in_the_query_is_replaced_there() {
+    let seen = last_sent("/?a=1\\&token=REAL -d x=1", &["--key-field=token"]).await;
+
+    assert!(seen.path.starts_with("/?a=1&token="));
+}
+
+/// Every secret has the word `sesame`. `/echo` repeats the request's secrets in its response.
+/// `/pay` answers with secrets of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_credential_is_shown_even_if_the_server_repeats_it() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());

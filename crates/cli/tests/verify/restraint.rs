@@ -8,13 +8,17 @@
 
 use testkit::cli::run;
 use testkit::verify::{Run, Service, curl, mock};
-use testkit::{Behaviour, Reply, exit};
+use testkit::{Behaviour, Origin, Reply, exit};
 
 use super::command;
 
 /// The header by which the mock marks a replay.
 const MARKER: &str = "--replay-header=x-seen-before";
+/// Leaves out the checks that reuse a key for a changed request.
 const NO_CHANGES: &str = "--skip=other-body,other-query";
+
+/// Leaves out the two checks that depend on timing.
+const UNTIMED: &str = "--skip=hang-up,race";
 
 /// A run against a new mock.
 async fn verify(service: &Service, path: &str, more: &[&str]) -> Run {
@@ -53,6 +57,11 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
         .verify(&curl(service.origin.addr(), "/conflict"), &["COUNT"])
         .fails("retry", "ran again")
         .ended(exit::FINDINGS, 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_stops_if_a_marked_replay_has_another_body() {
+    let service = Service::start(command).await;
 
     // `/lying` runs a retry again, and marks it as a replay. `x-constant` is the same in all
     // responses, so it tells no executions apart.
@@ -64,14 +73,26 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
         .await
         .fails("retry", "another body")
         .ended(exit::FINDINGS, 2);
+}
 
-    // `/careless` does that only for a key that is too long.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_stops_if_a_malformed_key_runs_twice() {
+    let service = Service::start(command).await;
+
+    // `/careless` runs a retry again only if its key is too long. Those two executions follow the
+    // two of `retry` and `new-key`.
     verify(&service, "/careless", &[])
         .await
         .fails("malformed-key", "another body")
         .ended(exit::FINDINGS, 4);
+}
 
-    // `/doubling` runs a request twice if its key is missing or too long, or if it is bob's.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_stops_if_one_request_runs_twice() {
+    let service = Service::start(command).await;
+
+    // `/doubling` runs a request twice if its key is missing or too long, or if it is bob's. Those two
+    // executions follow the two of `retry` and `new-key`.
     for (check, skip) in [
         ("missing-key", "--skip=malformed-key"),
         ("malformed-key", "--skip=missing-key"),
@@ -91,13 +112,18 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn misleading_responses_decide_no_verdict() {
-    let (service, untimed) = (Service::start(command).await, "--skip=hang-up,race");
+    let service = Service::start(command).await;
 
     // `/leaking` runs a request whose key is too long, and then answers 400.
-    verify(&service, "/leaking", &["COUNT", untimed])
+    verify(&service, "/leaking", &["COUNT", UNTIMED])
         .await
         .fails("malformed-key", "but it ran")
         .ended(exit::FINDINGS, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn refusals_prove_nothing_if_a_new_key_is_refused_too() {
+    let service = Service::start(command).await;
 
     // `/single` refuses every key but the first, so its other refusals prove nothing.
     let single = verify(&service, "/single", &["--skip=race"]).await;
@@ -105,12 +131,17 @@ async fn misleading_responses_decide_no_verdict() {
         single.has(check, "not-testable", "new key");
     }
     single.ended(0, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_counter_overrules_a_header_that_differs_in_a_replay() {
+    let service = Service::start(command).await;
 
     // `/traced` gives even a replay a new `x-trace`.
     let traced = verify(
         &service,
         "/traced",
-        &["COUNT", "--distinct=x-trace", untimed],
+        &["COUNT", "--distinct=x-trace", UNTIMED],
     )
     .await;
     traced.has("retry", "pass", "").ended(0, 2);
@@ -126,8 +157,9 @@ async fn misleading_responses_decide_no_verdict() {
 async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     let service = Service::start(command).await;
 
-    // This path runs each retry again, and answers 409. The counter shows that at the first retry,
-    // and without it the number of retries is bounded.
+    // This path runs each retry again, and answers 409. Three executions precede the retries: those
+    // of `retry`, `new-key` and the hang-up. Without the counter, three retries are sent. With it, the
+    // run stops after the first.
     hang_up(&service, "/slow-conflicting", &[], "fail", "got 409")
         .await
         .ended(exit::FINDINGS, 6);
@@ -140,8 +172,13 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     )
     .await
     .ended(exit::FINDINGS, 4);
+}
 
-    // This path never runs the request whose client hangs up.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hang_up_is_not_testable_if_its_request_never_runs() {
+    let service = Service::start(command).await;
+
+    // This path never runs the request whose client hangs up. The third execution is its retry.
     hang_up(
         &service,
         "/slow-dropping",
@@ -151,8 +188,13 @@ async fn the_retry_after_a_hang_up_is_bounded_and_judged_by_what_ran() {
     )
     .await
     .ended(0, 3);
+}
 
-    // This path answers the retry with 424, which passes unless the run is strict.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_424_after_a_hang_up_passes_unless_the_run_is_strict() {
+    let service = Service::start(command).await;
+
+    // This path answers the retry with 424. The third execution is the request that hung up.
     hang_up(&service, "/slow-unknown", &[], "pass", "424")
         .await
         .ended(0, 3);
@@ -179,8 +221,14 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
     )
     .await
     .ended(0, 3);
+}
 
-    // This path runs each retry again, and answers 502, which alone proves no execution.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_counter_shows_that_a_retry_with_a_502_ran() {
+    let service = Service::start(command).await;
+
+    // This path runs each retry again, and answers 502. Three executions precede the retries. Without
+    // the counter, three retries are sent. With it, the run stops after the first.
     hang_up(&service, "/slow-broken", &[], "not-testable", "got 502")
         .await
         .ended(0, 6);
@@ -189,64 +237,86 @@ async fn the_retry_after_a_hang_up_goes_on_after_a_5xx() {
         .ended(exit::FINDINGS, 4);
 }
 
-/// `REAL` marks the user's own key. A run that sends fails at its first retry, after two executions.
+/// What `verify` does with a curl command for the unprotected origin.
+#[derive(Clone, Copy)]
+enum Outcome {
+    /// It sends the request and one retry, which runs again and ends the run.
+    Sent,
+    /// It only prints its plan, because of `--dry-run`.
+    Planned,
+    /// It refuses the command, and sends nothing.
+    Refused,
+}
+
+/// Runs `verify` with `flags` on a curl command with `options`, in which `REAL` marks the user's
+/// own key. Asserts the outcome, and that the output contains `says`.
+fn assert_run(origin: &Origin, options: &str, flags: &[&str], outcome: Outcome, says: &str) {
+    let (exit_code, executions) = match outcome {
+        Outcome::Sent => (exit::FINDINGS, 2),
+        Outcome::Planned => (0, 0),
+        Outcome::Refused => (exit::USAGE, 0),
+    };
+    let request = format!("curl http://{}/ {options}", origin.addr());
+    let before = origin.requests().len();
+
+    run(&[&["verify", "--yes", "--curl", &request], flags].concat()).expect(exit_code, says);
+
+    assert_eq!(origin.requests().len() - before, executions, "{options}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
-    let service = Service::start(command).await;
-    // `code` is the exit code, and `executions` is how many requests reach the service.
-    let assert_run = |rest: &str, more: &[&str], code, says: &str, executions| {
-        let (request, before) = (
-            format!("curl http://{}/ {rest}", service.origin.addr()),
-            service.origin.requests().len(),
-        );
-        run(&[&["verify", "--yes", "--curl", &request], more].concat()).expect(code, says);
-        assert_eq!(
-            service.origin.requests().len() - before,
-            executions,
-            "{rest}"
-        );
-    };
-    let last = || service.origin.requests().pop().unwrap();
+    let origin = Origin::start().await;
 
-    // The output says where the fresh key goes.
     assert_run(
+        &origin,
         "-d a=1 -H 'Idempotency-Token: REAL'",
         &[],
-        exit::FINDINGS,
+        Outcome::Sent,
         "replace the header idempotency-token",
-        2,
-    );
-    assert_eq!(
-        (
-            last().header("idempotency-token").unwrap().len(),
-            last().key().is_none()
-        ),
-        (20, true)
     );
 
-    // A field whose name only resembles that of a key stays as it is.
+    // A fresh key has 20 characters, and no `Idempotency-Key` is added.
+    let seen = origin.requests().pop().unwrap();
+    assert_eq!(seen.header("idempotency-token").unwrap().len(), 20);
+    assert!(seen.key().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_field_whose_name_only_resembles_that_of_a_key_stays() {
+    let origin = Origin::start().await;
+
     assert_run(
+        &origin,
         "-d idempotency_ttl=60",
         &[],
-        exit::FINDINGS,
+        Outcome::Sent,
         "The header idempotency-key is added",
-        2,
     );
-    assert_eq!(
-        (&last().body[..], last().key().is_some()),
-        (&b"idempotency_ttl=60"[..], true)
-    );
+
+    let seen = origin.requests().pop().unwrap();
+    assert_eq!(&seen.body[..], &b"idempotency_ttl=60"[..]);
+    assert!(seen.key().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dry_run_names_the_field_that_it_would_replace() {
+    let origin = Origin::start().await;
 
     assert_run(
+        &origin,
         "-d idempotency_key=REAL",
         &["--dry-run"],
-        0,
+        Outcome::Planned,
         "replace the field \"idempotency_key\"",
-        0,
     );
+}
 
-    // These may be keys, but are sent as they are.
-    for doubtful in [
+#[tokio::test(flavor = "multi_thread")]
+async fn a_possible_key_is_sent_with_a_warning_unless_the_user_names_the_keys_header() {
+    let origin = Origin::start().await;
+
+    for options in [
         "-d a=1 -H 'PayPal-Request-Id: REAL'",
         "-d a=1 -H 'X-GitHub-Delivery: REAL'",
         "-d a=1 --url-query requestId=REAL",
@@ -254,75 +324,88 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
         r#"--json '{"event_id":"REAL"}'"#,
         "-H 'content-type: text/xml' -d '<IdempotencyKey>REAL</IdempotencyKey>'",
     ] {
-        assert_run(doubtful, &[], exit::FINDINGS, "is sent as it is", 2);
+        assert_run(&origin, options, &[], Outcome::Sent, "is sent as it is");
         assert_run(
-            doubtful,
+            &origin,
+            options,
             &["--dry-run", "--key-header=Idempotency-Key"],
-            0,
+            Outcome::Planned,
             "No key was found",
-            0,
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_warning_names_the_possible_key() {
+    let origin = Origin::start().await;
 
     assert_run(
+        &origin,
         "-d a=1 -H 'Request-Id: REAL'",
         &["--key-header=request"],
-        exit::FINDINGS,
+        Outcome::Sent,
         "such as the header request-id,",
-        2,
     );
     assert_run(
+        &origin,
         r#"--json '{"id":7}'"#,
         &[],
-        exit::FINDINGS,
+        Outcome::Sent,
         "such as the field \"id\", is sent as it is",
-        2,
     );
     assert_run(
+        &origin,
         "-d a=1 -H 'X-Request-Id: trace'",
         &[],
-        exit::FINDINGS,
+        Outcome::Sent,
         "such as the header x-request-id,",
-        2,
     );
+}
 
-    // A nested `id` and an `order_id` are not taken for keys.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nested_id_and_an_order_id_are_not_taken_for_keys() {
+    let origin = Origin::start().await;
+
     assert_run(
+        &origin,
         r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#,
         &["--dry-run"],
-        0,
+        Outcome::Planned,
         "No key was found",
-        0,
     );
+}
 
-    // These are refused before anything is sent.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_is_refused_if_the_place_of_its_key_is_ambiguous() {
+    let origin = Origin::start().await;
+
     assert_run(
+        &origin,
         "-d a=1 -H 'Idempotency-Ref: REAL'",
         &[],
-        exit::USAGE,
+        Outcome::Refused,
         "may be a key",
-        0,
     );
     assert_run(
+        &origin,
         "-d idempotency_key=a -d token=REAL",
         &["--key-field=tok"],
-        exit::USAGE,
+        Outcome::Refused,
         "--key-field",
-        0,
     );
     assert_run(
+        &origin,
         r#"--json '{"id":"k1","payee":{"id":"acct_9"}}'"#,
         &["--key-field=id"],
-        exit::USAGE,
+        Outcome::Refused,
         "several fields",
-        0,
     );
     assert_run(
+        &origin,
         r#"--json '[{"idempotencyKey":"a"},{"idempotencyKey":"b"}]'"#,
         &[],
-        exit::USAGE,
+        Outcome::Refused,
         "several fields",
-        0,
     );
 }
 

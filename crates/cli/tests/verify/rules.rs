@@ -53,7 +53,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         let seen = service.origin.requests().pop().unwrap();
         let sent = format!(
             "{:?}{}",
-            ["ce-source", "ce-id"].map(|it| seen.header(it)),
+            ["ce-source", "ce-id"].map(|header| seen.header(header)),
             String::from_utf8_lossy(&seen.body)
         );
         assert!(
@@ -61,9 +61,15 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
             "{name}: {sent}"
         );
     }
+}
 
-    // Nothing is sent without a rule, or without the `id` that Stripe's rule reads.
-    let (stripe, before) = (recipe(&scratch, "stripe"), service.origin.requests().len());
+/// Stripe's rule covers `/webhooks/stripe` and reads the body's `id`, which this request lacks.
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_sent_without_a_rule_or_without_the_key_that_it_reads() {
+    let (service, scratch) = (Service::start(command).await, Scratch::new());
+    let stripe = recipe(&scratch, "stripe");
+
+    // Each row has a path, a flag, and words of the error.
     for (path, more, says) in [
         ("/other", "--yes", "no enforced rule"),
         ("/webhooks/stripe", "--yes", "no key that can be replaced"),
@@ -81,7 +87,14 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
         .expect(exit::USAGE, says);
     }
 
-    // Nor is anything sent if `--key-header` names a place that the rule doesn't read.
+    assert_eq!(service.origin.requests().len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_sent_if_key_header_names_a_place_that_the_rule_does_not_read() {
+    let (service, scratch) = (Service::start(command).await, Scratch::new());
+    let stripe = recipe(&scratch, "stripe");
+
     let event = format!(
         "curl http://{}/webhooks/stripe --json '{{\"id\":\"a\"}}'",
         service.origin.addr()
@@ -97,7 +110,7 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
     ])
     .expect(exit::USAGE, "would not get a fresh key");
 
-    assert_eq!(service.origin.requests().len(), before);
+    assert_eq!(service.origin.requests().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,8 +125,8 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         &json!({"store": {"shared_data": {}}, "rules": [rule]}).to_string(),
     );
 
-    // The replies go to the first request, its retry, a new key, and another body. The last one
-    // breaks the promise of a rule that leaves the body out of its fingerprint.
+    // The replies go to the first request, its retry, a new key, and the first key with another body.
+    // The last reply is wrong: this rule ignores the body, so it would not report a mismatch.
     let mismatch = Reply::status(422).header("x-idempotency-refusal", "mismatch");
     let replies = vec![
         Reply::ok("a"),
@@ -141,7 +154,7 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         .fails("other-body", "another rule")
         .ended(exit::FINDINGS, 4);
 
-    // The key is a UUID in quotes.
+    // The rule's `key` asks for a UUID, which has 36 characters, between two quotes.
     let seen = service.origin.requests().pop().unwrap();
     let key = seen.header("x-op").unwrap();
     assert_eq!((key.len(), key.trim_matches('"').len()), (38, 36));

@@ -66,7 +66,8 @@ fn it_ends_once_every_proxy_is_ready_twice_in_a_row() {
     let draining = READY.replace("chains_draining{} 0", "chains_draining{} 1");
     let early = Proxy::serve(200, &[READY]);
 
-    // The third poll interrupts the row, so only the fourth and the fifth make two in a row.
+    // This proxy is ready at the second poll, but not at the third. So the fourth and the fifth are
+    // the first two consecutive polls at which it is ready.
     let late = Proxy::serve(200, &["", READY, &draining, READY]);
 
     wait("60s", &[&early.address, &late.address]).expect(0, &late.address);
@@ -75,8 +76,8 @@ fn it_ends_once_every_proxy_is_ready_twice_in_a_row() {
 
 #[test]
 fn it_fails_while_a_listener_lacks_its_backstop() {
-    // `--backstop` takes a listener and the name in its backstop's metric. The proxy has only
-    // `first`.
+    // The backstop refuses covered requests while our filter is missing. `--backstop` takes
+    // a listener and the name in its backstop's metric. The proxy has only the metric of `first`.
     let body = format!("{READY}envoy_http_rbac_first_shadow_denied{{}} 0\n");
     let proxy = Proxy::serve(200, &[&body]);
     let http = "--backstop=default/eg/http=first";
@@ -89,7 +90,7 @@ fn it_fails_while_a_listener_lacks_its_backstop() {
 
 #[test]
 fn at_the_deadline_it_says_what_each_proxy_lacks() {
-    // The padding has 6 MiB.
+    // 6 MiB of comment lines exceed the limit of 4 MiB.
     let oversized = format!("{READY}{}", "#\n".repeat(3 << 20));
 
     // Each row has a text of `READY`, its replacement, and the reason that the command gives.
@@ -98,8 +99,8 @@ fn at_the_deadline_it_says_what_each_proxy_lacks() {
         ("idempotency_detached{} 0", "", "it has no metrics"),
         ("v8_active{} 3", "v8_active{} 0", "it runs no Wasm VM"),
         ("warming{} 0", "warming{} 1", "a listener is still"),
-        ("ners_draining{} 0", "ners_draining{} 1", "an earlier listener"),
-        ("ains_draining{} 0", "ains_draining{} 2", "an earlier filter chain"),
+        ("listeners_draining{} 0", "listeners_draining{} 1", "an earlier listener"),
+        ("chains_draining{} 0", "chains_draining{} 2", "an earlier filter chain"),
         ("listeners_warming", "other", "it lacks"),
         ("listeners_draining", "other", "it lacks"),
         ("chains_draining", "other", "it lacks"),
@@ -115,7 +116,8 @@ fn at_the_deadline_it_says_what_each_proxy_lacks() {
         "its statistics can't be read (status 503)",
     ));
 
-    // Each alone, so that one case can't fail the wait for another.
+    // Each faulty proxy gets its own run, together with a ready one. The runs are parallel, because
+    // each lasts until its timeout. `verify.waitSeconds` is the chart's setting for that timeout.
     let ready = Proxy::serve(200, &[READY]);
     std::thread::scope(|scope| {
         for (proxy, reason) in &cases {
@@ -131,7 +133,7 @@ fn at_the_deadline_it_says_what_each_proxy_lacks() {
 
 #[test]
 fn no_proxy_is_never_a_pass() {
-    // Without a port, the lookup fails before it asks a server.
+    // An address without a port resolves to no proxy, and needs no DNS server.
     wait("1s", &["127.0.0.1"]).expect(exit::FINDINGS, "no proxy was found");
     wait("1s", &[]).expect(exit::USAGE, "HOST:PORT");
 }
@@ -141,7 +143,7 @@ fn a_proxy_that_never_answers_is_never_a_pass() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
 
-    // Only a wait that outlasts a poll suspects the network.
+    // The command suggests a `NetworkPolicy` as the cause only if a poll had the time to time out.
     wait("100ms", &[&address]).expect(exit::FINDINGS, "no time for two polls");
     wait("8s", &[&address]).expect(exit::FINDINGS, "NetworkPolicy");
 }

@@ -1,5 +1,6 @@
 //! Where `insert` leaves the retry guard out, and that `validate` finds an edit which needs it.
 //!
+//! The guard is a Lua filter that keeps Envoy's own retries from sending a claimed request twice.
 //! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
 //! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
 //! `detached()`. A pinned route is a detached one, which has a copy in the execution listener.
@@ -21,19 +22,22 @@ type Edit = fn(&mut Value, usize);
 
 /// Edits after which a route's own policy no longer says alone what Envoy retries.
 const NEEDING_GUARD: [Edit; 7] = [
-    |file, listener| first_route(file, listener)["request_headers_to_add"] = asking(),
+    |file, listener| first_route(file, listener)["request_headers_to_add"] = retry_on_header(),
     |file, listener| {
         host(file, listener)["requestHeadersToRemove"] = json!(["X-ENVOY-MAX-RETRIES"])
     },
-    |file, listener| manager(file, listener)["route_config"]["request_headers_to_add"] = asking(),
     |file, listener| {
-        let cluster = json!({"name": "shop", "weight": 1, "request_headers_to_add": asking()});
+        manager(file, listener)["route_config"]["request_headers_to_add"] = retry_on_header()
+    },
+    |file, listener| {
+        let cluster =
+            json!({"name": "shop", "weight": 1, "request_headers_to_add": retry_on_header()});
         first_route(file, listener)["route"] =
             json!({"weighted_clusters": {"clusters": [cluster]}});
     },
-    // Only a path such as /static/../payments takes a claim there.
+    // A covered request can reach this route too, with a path such as /static/../payments.
     |file, listener| {
-        let route = json!({"match": {"prefix": "/static"}, "route": {"cluster": "shop"}, "request_headers_to_add": asking()});
+        let route = json!({"match": {"prefix": "/static"}, "route": {"cluster": "shop"}, "request_headers_to_add": retry_on_header()});
         host(file, listener)["routes"]
             .as_array_mut()
             .unwrap()
@@ -47,11 +51,12 @@ const NEEDING_GUARD: [Edit; 7] = [
             "retry_policy": {"retry_on": "5xx"},
         }});
     },
+    // This renames the `x-envoy-` headers that control retries.
     |file, _| file["header_prefix"] = json!("x-edge"),
 ];
 
 /// Headers to add, which ask Envoy's router to retry after a 5xx.
-fn asking() -> Value {
+fn retry_on_header() -> Value {
     json!([{"header": {"key": "X-Envoy-Retry-On", "value": "5xx"}}])
 }
 
@@ -104,7 +109,10 @@ fn all_that_can_touch_retries_keeps_the_guard_in_both_listeners() {
         let inserted = protect_vouching(&source, detached(), &vouched).unwrap();
         assert_eq!(guards(&inserted), [true, true], "edit {index}");
     }
+}
 
+#[test]
+fn a_rule_that_trusts_route_retries_keeps_the_guard_in_both_listeners() {
     let mut trusting = detached();
     trusting["trust_route_retries"] = json!(true);
     assert_eq!(
@@ -135,26 +143,35 @@ fn validate_finds_a_later_edit_that_needs_the_guard() {
             );
         }
     }
+}
 
-    // The route's copy gets its unsafe retries back.
+#[test]
+fn validate_finds_unsafe_retries_on_the_copy_of_a_route() {
     assert!(is_reported(
         |file| first_route(file, FOR_EXECUTIONS)["route"]["retry_policy"]["retry_on"] =
             json!("5xx")
     ));
+}
 
-    // The virtual host disables the filter that denies a claimed inline request its retries.
+/// The filter `idempotency_once` denies a claimed inline request its retries.
+#[test]
+fn validate_finds_a_host_that_disables_the_limit_of_one_attempt() {
     assert!(is_reported(
         |file| host(file, FOR_CLIENTS)["typed_per_filter_config"] =
             json!({"idempotency_once": {"disabled": true}})
     ));
+}
 
-    // The execution listener asks for retries before any filter runs.
+#[test]
+fn validate_finds_an_early_header_mutation_that_asks_for_retries() {
     assert!(is_reported(|file| {
         let early = &mut manager(file, FOR_EXECUTIONS)["early_header_mutation_extensions"][0];
-        early["typed_config"]["mutations"] = json!([{"append": asking()[0]}]);
+        early["typed_config"]["mutations"] = json!([{"append": retry_on_header()[0]}]);
     }));
+}
 
-    // The filter state that marks a claimed request gets another name.
+#[test]
+fn validate_finds_a_renamed_filter_state_for_claimed_requests() {
     assert!(is_reported(|file| {
         let other_state = file.to_string().replace("idempotency.claimed", "claimed");
         *file = serde_json::from_str(&other_state).unwrap();
@@ -163,6 +180,7 @@ fn validate_finds_a_later_edit_that_needs_the_guard() {
 
 #[test]
 fn a_pinned_route_retries_only_the_safe_part_of_its_policy() {
+    // Each row has the route's `retry_on`, and that of its copy in the execution listener.
     for (written, pinned) in [
         ("gateway-error", SAFE_CONDITIONS),
         ("retriable-4xx, connect-failure", "connect-failure"),
@@ -205,13 +223,13 @@ fn a_pinned_route_with_a_limit_keeps_no_retries_if_a_header_steers_them() {
         &json!({"retry_on": "5xx", "per_try_timeout": "1s"}),
         &http1(),
     );
-    first_route(&mut source, FOR_CLIENTS)["request_headers_to_add"] = asking();
+    first_route(&mut source, FOR_CLIENTS)["request_headers_to_add"] = retry_on_header();
 
     let inserted = protect(&source, detached()).unwrap();
 
     let pinned = &routes(&inserted, FOR_EXECUTIONS)[0]["route"];
 
-    // `asking()` could widen even a safe policy, so none is left.
+    // `retry_on_header()` could widen even a safe policy, so none is left.
     assert_eq!(pinned["retry_policy"]["num_retries"], 0);
 }
 

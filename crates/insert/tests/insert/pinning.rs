@@ -68,7 +68,7 @@ fn a_route_that_is_added_later_runs_inline_whatever_it_needs() {
 /// The context is what the listener for clients tells the execution listener about a request.
 #[test]
 fn a_client_must_not_be_able_to_send_the_context() {
-    // The edit removes the first filter, which `insert` has put in front of ours.
+    // The edit removes the first filter, with which `insert` keeps a client from sending the context.
     let errors = errors_after(|bootstrap| {
         manager(bootstrap, FOR_CLIENTS)["http_filters"]
             .as_array_mut()
@@ -79,6 +79,8 @@ fn a_client_must_not_be_able_to_send_the_context() {
     assert_eq!(errors, ["execute-context"]);
 }
 
+/// The execution listener takes the client's address from the listener for clients. The edit gives
+/// it a route that is the copy of no route.
 #[test]
 fn a_listener_that_trusts_the_clients_address_has_only_pinned_routes() {
     let errors = errors_after(|bootstrap| {
@@ -113,7 +115,6 @@ fn stale_after(change: impl FnOnce(&mut Value)) -> Vec<Severity> {
 #[test]
 fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
     let namespaces = format!("{ROUTE}/metadata/filter_metadata");
-    let router = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
     let stdout = "type.googleapis.com/envoy.extensions.access_loggers.stream.v3.StdoutAccessLog";
     assert_eq!(stale_after(|_| {}), []);
 
@@ -145,8 +146,13 @@ fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
             "{parent}/{name}: {stale:?}"
         );
     }
+}
 
-    // The router, which is the last filter, changes in the listener for clients.
+#[test]
+fn a_router_that_changes_only_in_the_listener_for_clients_gets_a_warning() {
+    let router = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
+
+    // The router is the last filter.
     let stale = stale_after(|bootstrap| {
         let filters = manager(bootstrap, FOR_CLIENTS)["http_filters"].as_array_mut();
         let settings = &mut filters.unwrap().last_mut().unwrap()["typed_config"];
@@ -154,8 +160,10 @@ fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
         settings["suppress_envoy_headers"] = json!(true);
     });
     assert_eq!(stale, [Severity::Warning]);
+}
 
-    // The execution listener has a filter that the listener for clients lacks.
+#[test]
+fn a_filter_that_only_the_execution_listener_has_gets_a_warning() {
     let stale = stale_after(|bootstrap| {
         let url =
             "type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation";
@@ -167,28 +175,28 @@ fn no_setting_that_the_execution_listener_reads_goes_stale_unnoticed() {
 }
 
 /// Settings that change what a request or its response is like, each with its place in a manager.
-fn treatments() -> Vec<(&'static str, &'static str, Value)> {
+fn message_edits() -> Vec<(&'static str, &'static str, Value)> {
     let added = json!([{"header": {"key": "x-role", "value": "guest"}}]);
 
-    let mut treatments = vec![
+    let mut message_edits = vec![
         (ACTION, "host_rewrite_literal", json!("other")),
         (ACTION, "append_x_forwarded_host", json!(true)),
         (TABLE, "most_specific_header_mutations_wins", json!(true)),
     ];
     for level in [ROUTE, HOST, TABLE] {
-        treatments.extend([
+        message_edits.extend([
             (level, "request_headers_to_remove", json!(["x-role"])),
             (level, "request_headers_to_add", added.clone()),
             (level, "response_headers_to_remove", json!(["x-role"])),
             (level, "response_headers_to_add", added.clone()),
         ]);
     }
-    treatments
+    message_edits
 }
 
 #[test]
 fn a_route_that_is_edited_on_both_sides_needs_a_new_id() {
-    for (parent, name, value) in treatments() {
+    for (parent, name, value) in message_edits() {
         let stale = stale_after(|bootstrap| {
             for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
                 manager(bootstrap, listener).pointer_mut(parent).unwrap()[name] = value.clone();
@@ -262,7 +270,7 @@ fn an_id_changes_with_all_that_the_execution_listener_does() {
     let per_route =
         json!({"@type": url("header_mutation.v3.HeaderMutationPerRoute"), "mutations": removal});
 
-    let mut edits = treatments();
+    let mut edits = message_edits();
     #[rustfmt::skip]
     edits.extend([
         (ROUTE, "metadata", json!({"filter_metadata": {"team": {"timeout": "1s"}}})),

@@ -1,6 +1,6 @@
 //! What `insert` does to routes that would send a covered request twice. Where the retry guard is
 //! not enough, it splits the route: a new one for covered requests comes first, and the original
-//! second.
+//! second. The guard is a Lua filter that stops Envoy's own retries of a claimed request.
 //!
 //! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
 //! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
@@ -30,6 +30,8 @@ fn a_route_whose_retries_the_guard_covers_stays_as_it_is() {
     let expected =
         json!({"match": {"prefix": "/"}, "route": {"cluster": "shop", "retry_policy": policy}});
     assert_eq!(routes(&inserted, FOR_CLIENTS), [expected]);
+
+    // The guard is an upstream filter.
     assert!(inserted.text.contains("upstream_http_filters"));
 }
 
@@ -49,6 +51,8 @@ fn a_limit_for_each_try_splits_the_route_of_an_enforced_rule_only() {
         &protect(&bootstrap, json!({"mode": "shadow"})).unwrap(),
         FOR_CLIENTS,
     );
+
+    // Under a shadow rule, only the original route exists.
     assert_eq!(shadow, enforced[1..]);
 }
 
@@ -120,25 +124,35 @@ fn only_covered_requests_lose_the_retry_of_a_reset_over_http2() {
     let bootstrap = shop(&json!({"retry_on": "5xx", "num_retries": 3}), &http2());
     let narrowed = json!({"retry_on": SAFE_CONDITIONS, "num_retries": 3});
 
-    // Under an inline rule, the route is split.
     let inline = routes(&protect(&bootstrap, json!({})).unwrap(), FOR_CLIENTS);
-    assert_eq!(inline[0]["route"]["retry_policy"], narrowed);
+
+    let (for_covered, original) = (&inline[0], &inline[1]);
+    assert_eq!(for_covered["route"]["retry_policy"], narrowed);
     assert_eq!(
-        inline[0]["match"]["headers"][1]["string_match"]["prefix"],
+        for_covered["match"]["headers"][1]["string_match"]["prefix"],
         "/payments/"
     );
-    assert!(has_only_safe_resets(&inline[0]) && !has_only_safe_resets(&inline[1]));
+    assert!(has_only_safe_resets(for_covered) && !has_only_safe_resets(original));
+}
 
-    // Under a detached rule, the original only gets the ID of its copy, which has the safe retries.
-    let pinned = protect(&bootstrap, detached()).unwrap();
-    let mut marked = inline[1].clone();
-    let id = &routes(&pinned, FOR_EXECUTIONS)[0]["match"]["headers"][0]["string_match"]["exact"];
+#[test]
+fn a_detached_route_over_http2_is_not_split_and_its_copy_has_the_safe_retries() {
+    let bootstrap = shop(&json!({"retry_on": "5xx", "num_retries": 3}), &http2());
+    let original = routes(&protect(&bootstrap, json!({})).unwrap(), FOR_CLIENTS).remove(1);
+
+    let inserted = protect(&bootstrap, detached()).unwrap();
+
+    // The original route only gains metadata with the ID that its copy matches.
+    let copy = &routes(&inserted, FOR_EXECUTIONS)[0];
+    let id = &copy["match"]["headers"][0]["string_match"]["exact"];
     let mark = json!({"execution": "detached", "route_id": id.as_str().unwrap()});
-    marked["metadata"] = json!({"filter_metadata": {"idempotency_execution": mark}});
-    assert_eq!(routes(&pinned, FOR_CLIENTS), [marked]);
+    let mut expected = original;
+    expected["metadata"] = json!({"filter_metadata": {"idempotency_execution": mark}});
+    assert_eq!(routes(&inserted, FOR_CLIENTS), [expected]);
+
     assert_eq!(
-        routes(&pinned, FOR_EXECUTIONS)[0]["route"]["retry_policy"],
-        narrowed
+        copy["route"]["retry_policy"],
+        json!({"retry_on": SAFE_CONDITIONS, "num_retries": 3})
     );
 }
 

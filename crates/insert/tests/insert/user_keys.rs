@@ -13,8 +13,7 @@ use crate::harness::{
 
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 
-/// Fields whose shape is checked, that are searched for at any depth, or that a detached request
-/// lacks.
+/// Names of Envoy's fields that `insert` looks for, and so might mistake a user's key for.
 const FIELDS: [&str; 12] = [
     "route",
     "match",
@@ -63,27 +62,36 @@ fn shop_with_key(key: &str) -> Value {
     file
 }
 
-/// What `--into` makes of the shop: the length of its file, its guards, its number of detached
-/// routes, and its numbers of changes and of warnings.
-fn outline(key: &str) -> (usize, [bool; 2], usize, [usize; 2]) {
+/// The measures of a protected file that a key of the user's must not affect.
+#[derive(Debug, PartialEq)]
+struct Outline {
+    lines: usize,
+    retry_guards: [bool; 2],
+    detached_routes: usize,
+    changes: usize,
+    warnings: usize,
+}
+
+/// Protects the shop with this key, and asserts that every value could be read.
+fn outline(key: &str) -> Outline {
     let inserted = protect(&shop_with_key(key), detached()).unwrap();
 
     let warnings = format!("{:?}", inserted.warnings);
     assert!(!warnings.contains("[unread-value]"), "{key}: {warnings}");
-    (
-        inserted.text.lines().count(),
-        guards(&inserted),
-        routes(&inserted, FOR_EXECUTIONS).len(),
-        [inserted.changes.len(), inserted.warnings.len()],
-    )
+    Outline {
+        lines: inserted.text.lines().count(),
+        retry_guards: guards(&inserted),
+        detached_routes: routes(&inserted, FOR_EXECUTIONS).len(),
+        changes: inserted.changes.len(),
+        warnings: inserted.warnings.len(),
+    }
 }
 
 #[test]
 fn a_key_with_the_name_of_a_field_changes_nothing() {
     // `team` is the name of no field.
     let expected = outline("team");
-    let (_, _, detached_routes, _) = expected;
-    assert_eq!(detached_routes, 1);
+    assert_eq!(expected.detached_routes, 1);
 
     for key in FIELDS {
         assert_eq!(outline(key), expected, "{key}");

@@ -36,21 +36,23 @@ fn patched(others: &str) -> String {
         + &others.replace("namespace: shop", "namespace: default")
 }
 
-#[test]
-fn a_route_without_hostnames_serves_those_of_its_listeners() {
-    const ANY: &[&str] = &["warning/rule-hosts has no hostnames"];
-    let mut cases = Cases::default();
-    let (own, other) = (
-        "{ name: a, hostname: pay.example }",
-        "{ name: b, hostname: www.example }",
-    );
+/// The finding for a route that serves every host.
+const ANY: &[&str] = &["warning/rule-hosts has no hostnames"];
 
-    for files in [
+/// The resources of both meshes, with a route without `hostnames` and a rule for `pay.example` only.
+fn with_rule_for_one_host() -> [String; 2] {
+    [
         envoy_gateway(),
         istio(ON_GATEWAY) + &route("pay", "eg", "/pay", ""),
-    ] {
-        // The rule covers one host, so the route must not serve any other.
-        let files = with_hosts(&files, "pay.example");
+    ]
+    .map(|files| with_hosts(&files, "pay.example"))
+}
+
+#[test]
+fn a_route_without_hostnames_serves_those_of_its_listeners() {
+    let mut cases = Cases::default();
+
+    for files in with_rule_for_one_host() {
         cases.add(&files, ANY);
         cases.add(
             edit(&files, "parentRefs:", "hostnames: []\n  parentRefs:"),
@@ -64,8 +66,13 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
             ),
             &[],
         );
+    }
 
-        // The Gateway's listeners may limit the hosts in the route's place.
+    // With the Gateway in the files, its listeners' hostnames limit those of the route.
+    let own = "{ name: a, hostname: pay.example }";
+    let other = "{ name: b, hostname: www.example }";
+
+    for files in with_rule_for_one_host() {
         cases.add(files.clone() + &gateway(HTTP), ANY);
         cases.add(files.clone() + &gateway(own), &[]);
         let both = files.clone() + &gateway(&format!("{own}, {other}"));
@@ -74,8 +81,15 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
             edit(&both, "[{ name: eg }]", "[{ name: eg, sectionName: a }]"),
             &[],
         );
+    }
+    cases.check();
+}
 
-        // A route that only redirects reaches no service.
+#[test]
+fn a_route_that_only_redirects_may_serve_any_host() {
+    let mut cases = Cases::default();
+
+    for files in with_rule_for_one_host() {
         cases.add(
             edit(
                 &files,
@@ -84,23 +98,30 @@ fn a_route_without_hostnames_serves_those_of_its_listeners() {
             ),
             &[],
         );
+    }
+    cases.check();
+}
 
-        // Another rule has no hosts, and helps only if it covers the route's path.
+#[test]
+fn a_second_rule_without_hosts_helps_only_if_it_covers_the_routes_path() {
+    let mut cases = Cases::default();
+
+    for files in with_rule_for_one_host() {
         let beside = |path: &str| {
             let rule = format!(
-                "{{ name: q, scope: shared, on_abandoned: retain, match: {{ path: {{ prefix: {path} }} }} }}"
+                "{{ name: q, scope: [{{ header: a }}], on_abandoned: retain, match: {{ path: {{ prefix: {path} }} }} }}"
             );
-            edit(
-                &files,
-                "retain }]",
-                &format!("retain }}, {}]", rule.replace("shared", "[{ header: a }]")),
-            )
+            edit(&files, "retain }]", &format!("retain }}, {rule}]"))
         };
         cases.add(beside("/cart"), ANY);
         cases.add(beside("/pay"), &[]);
     }
 
     cases.check();
+}
+
+#[test]
+fn without_routes_the_report_says_that_they_may_serve_more_hosts() {
     validate(&with_hosts(&istio(INGRESS), "pay.example")).expect(0, "more hosts than the rules");
 }
 
@@ -198,66 +219,116 @@ fn merged_gateways_take_neither_their_own_settings_nor_their_own_patches() {
     cases.check();
 }
 
+/// The shipped file, with its route and a Gateway that has these listeners.
+fn with_listeners(listeners: &str) -> String {
+    patched(&(gateway(listeners) + &route("payments", "eg", "/payments", "")))
+}
+
 #[test]
 fn each_listener_of_the_filter_needs_its_patches() {
-    let pay = route("payments", "eg", "/payments", "");
-    let with = |listeners: &str| patched(&(gateway(listeners) + &pay));
-    let (two, mut cases) = (format!("{HTTP}, {HTTPS}"), Cases::default());
+    let mut cases = Cases::default();
+
+    let two = format!("{HTTP}, {HTTPS}");
 
     // The shipped patches reach only the listener `http`.
-    cases.add(with(HTTP), &[]);
+    cases.add(with_listeners(HTTP), &[]);
     cases.add(
-        with(&HTTP.replace("http", "web")),
+        with_listeners(&HTTP.replace("http", "web")),
         &["error/patch-target name: default/eg/web"],
     );
-    cases.add(with(&two), &["error/patch-target default/eg/https"]);
+    cases.add(
+        with_listeners(&two),
+        &["error/patch-target default/eg/https"],
+    );
     cases.add(
         patched(&gateway(&two)),
         &["warning/patch-target route is not in these files"],
     );
 
-    // The route attaches only to that listener.
+    cases.check();
+}
+
+#[test]
+fn a_listener_that_the_route_does_not_attach_to_needs_no_patches() {
+    let two = format!("{HTTP}, {HTTPS}");
+    let mut cases = Cases::default();
+
     cases.add(
         edit(
-            &with(&two),
+            &with_listeners(&two),
             "[{ name: eg }]",
             "[{ name: eg, sectionName: http }]",
         ),
         &[],
     );
     cases.add(
-        edit(&with(&two), "[{ name: eg }]", "[{ name: eg, port: 80 }]"),
+        edit(
+            &with_listeners(&two),
+            "[{ name: eg }]",
+            "[{ name: eg, port: 80 }]",
+        ),
         &[],
     );
 
-    // A TCP listener has no HTTP filters.
+    cases.check();
+}
+
+#[test]
+fn a_tcp_listener_needs_no_patches() {
+    let mut cases = Cases::default();
+
     cases.add(
-        with(&format!(
+        with_listeners(&format!(
             "{HTTP}, {{ name: db, port: 5432, protocol: TCP }}"
         )),
         &[],
     );
 
-    // Listeners on one port become one in Envoy, under the name of the first.
+    cases.check();
+}
+
+#[test]
+fn listeners_on_one_port_are_patched_under_the_name_of_the_first() {
+    let mut cases = Cases::default();
+
     let on_same_port = "{ name: other, port: 80, protocol: HTTP, hostname: a.test }";
-    cases.add(with(&format!("{HTTP}, {on_same_port}")), &[]);
+    cases.add(with_listeners(&format!("{HTTP}, {on_same_port}")), &[]);
     cases.add(
-        with(&format!("{on_same_port}, {HTTP}")),
+        with_listeners(&format!("{on_same_port}, {HTTP}")),
         &["error/patch-target default/eg/other"; 2],
     );
 
-    // A patch may name a listener by its port, but the name must be right.
-    cases.add(with(HTTP).replace("default/eg/http", "tcp-80"), &[]);
+    cases.check();
+}
+
+#[test]
+fn a_patch_must_name_its_listener_rightly_by_port_or_by_name() {
+    let mut cases = Cases::default();
+
     cases.add(
-        with(HTTP).replace("default/eg/http", "tcp-8080"),
+        with_listeners(HTTP).replace("default/eg/http", "tcp-80"),
+        &[],
+    );
+    cases.add(
+        with_listeners(HTTP).replace("default/eg/http", "tcp-8080"),
         &["error/patch-target tcp-80 "],
     );
     cases.add(
-        edit(&with(HTTP), "name: default/eg/http", "name: default/eg/htp"),
+        edit(
+            &with_listeners(HTTP),
+            "name: default/eg/http",
+            "name: default/eg/htp",
+        ),
         &["error/patch-target stop_iteration"],
     );
 
-    // A policy on one listener needs the Gateway to have it.
+    cases.check();
+}
+
+#[test]
+fn a_policy_on_one_listener_needs_the_gateway_to_have_it() {
+    let mut cases = Cases::default();
+
     let section = edit(
         &envoy_gateway(),
         ON_ROUTE,
@@ -283,20 +354,27 @@ fn a_set_with_a_mistyped_kind_or_only_a_reader_fails() {
     .expect(exit::FINDINGS, "write kind: WasmPlugin");
     validate(&format!("{reader}{}", edit(filter, "spec:", "Spec:")))
         .expect(exit::FINDINGS, "error[no-filter]");
+}
 
-    // A kind that looks like a misspelling is an error, and a real one that no check reads is not.
+#[test]
+fn a_misspelled_kind_is_an_error_and_a_real_one_that_no_check_reads_is_not() {
+    let pair = istio(INGRESS);
+
     validate(&(pair.clone() + &resource("VirtualServices", "v", "")))
         .expect(exit::FINDINGS, "error[unknown-kind]");
     validate(&(pair.clone() + &resource("Ｇａｔｅｗａｙ", "g", "")))
         .expect(exit::FINDINGS, "in ASCII letters");
     validate(
-        &(pair.clone()
-            + &resource("XBackendTrafficPolicy", "x", "")
-            + &resource("TCPRoute", "t", "")),
+        &(pair + &resource("XBackendTrafficPolicy", "x", "") + &resource("TCPRoute", "t", "")),
     )
     .expect(0, "ok");
+}
 
-    // The reader may have a file of its own.
+#[test]
+fn the_body_reader_may_have_a_file_of_its_own() {
+    let pair = istio(INGRESS);
+    let (reader, filter) = pair.split_at(pair.rfind("---").unwrap());
+
     let scratch = Scratch::new();
     Check::new([scratch.put("r.yaml", reader), scratch.put("f.yaml", filter)])
         .run()
@@ -333,7 +411,10 @@ fn a_field_that_no_check_reads_is_named_as_not_checked() {
             "{what}: {report}"
         );
     }
+}
 
+#[test]
+fn the_valid_resources_have_no_unchecked_field() {
     for text in [envoy_gateway(), istio(INGRESS)] {
         assert!(!validate(&text).expect(0, "ok").out.contains("of the kind"));
     }

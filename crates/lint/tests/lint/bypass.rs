@@ -60,7 +60,13 @@ fn a_route_outside_the_policys_targets_is_named() {
         cases.add(protected_route() + &other, findings);
     }
 
-    // The rule covers no GET, and a policy on the Gateway covers every route.
+    cases.check();
+}
+
+#[test]
+fn a_catch_all_route_is_no_bypass_if_it_takes_only_get_or_the_policy_targets_the_gateway() {
+    let mut cases = Cases::default();
+
     let catch_all = route("other", "eg", "/", TO_PAY);
     let only_reads = edit(&catch_all, "{ path:", "{ method: GET, path:");
     cases.add(protected_route() + &only_reads, &[]);
@@ -68,6 +74,13 @@ fn a_route_outside_the_policys_targets_is_named() {
         edit(&protected_route(), ON_ROUTE, ON_GATEWAY) + &catch_all,
         &[],
     );
+
+    cases.check();
+}
+
+#[test]
+fn a_grpc_route_outside_the_policys_targets_is_named() {
+    let mut cases = Cases::default();
 
     let calls = format!("parentRefs: [{{ name: eg }}]\nrules: [{{ {TO_PAY} }}]");
     cases.add(
@@ -161,7 +174,7 @@ fn on_istio_another_host_or_gateway_is_named() {
         cases.add(files.clone() + &others, findings);
     }
 
-    // A sidecar sits behind all hosts and gateways.
+    // A filter in the service's sidecar sees the requests of every host and gateway.
     cases.add(istio(SIDECAR) + &pay + &www(&catch_all), &[]);
     cases.check();
 }
@@ -183,14 +196,17 @@ fn the_charts_entry_of_allow_warnings_allows_it() {
         .expect(0, "");
 }
 
+const API: &[&str] = &["warning/bypassed may rewrite /api to a covered path"];
+const API_PAY: &[&str] = &["warning/bypassed may rewrite /api/pay to a covered path"];
+
+/// The `filters` of a route or a backend that rewrite the path with this setting.
+fn url_rewrite(path: &str) -> String {
+    format!("filters: [{{ type: URLRewrite, urlRewrite: {{ path: {{ {path} }} }} }}]")
+}
+
 #[test]
 fn a_rewrite_into_a_covered_path_is_named() {
-    const API: &[&str] = &["warning/bypassed may rewrite /api to a covered path"];
-    const API_PAY: &[&str] = &["warning/bypassed may rewrite /api/pay to a covered path"];
     let files = edit(&protected_route(), ON_ROUTE, ON_GATEWAY);
-    let filters = |path: &str| {
-        format!("filters: [{{ type: URLRewrite, urlRewrite: {{ path: {{ {path} }} }} }}]")
-    };
     let mut cases = Cases::default();
 
     // Each row has a route's prefix, its rewrite, and the findings. The filter sees the path before
@@ -204,15 +220,22 @@ fn a_rewrite_into_a_covered_path_is_named() {
         ("/pay/v1", "replacePrefixMatch: /pay", &[]),
         ("/pay", "replacePrefixMatch: /", &[]),
     ] {
-        let settings = format!("{TO_PAY}, {}", filters(path));
+        let settings = format!("{TO_PAY}, {}", url_rewrite(path));
         cases.add(
             files.clone() + &route("api", "eg", prefix, &settings),
             findings,
         );
     }
 
-    // A backend may have the rewrite.
-    let to_pay = filters("replacePrefixMatch: /pay");
+    cases.check();
+}
+
+#[test]
+fn a_backends_rewrite_is_named_only_for_the_protected_service_and_a_covered_method() {
+    let files = edit(&protected_route(), ON_ROUTE, ON_GATEWAY);
+    let mut cases = Cases::default();
+
+    let to_pay = url_rewrite("replacePrefixMatch: /pay");
     let on_backend = route(
         "api",
         "eg",
@@ -234,7 +257,14 @@ fn a_rewrite_into_a_covered_path_is_named() {
         &[],
     );
 
-    // Envoy Gateway rewrites by a regex in a resource of its own.
+    cases.check();
+}
+
+#[test]
+fn a_regex_rewrite_in_an_http_route_filter_is_named() {
+    let files = edit(&protected_route(), ON_ROUTE, ON_GATEWAY);
+    let mut cases = Cases::default();
+
     let extension = format!(
         "{TO_PAY}, filters: [{{ type: ExtensionRef, extensionRef: {{ kind: HTTPRouteFilter, name: f }} }}]"
     );
@@ -250,7 +280,14 @@ fn a_rewrite_into_a_covered_path_is_named() {
         );
     }
 
-    // Istio's gateway has the same gap, but a sidecar sees the rewritten path.
+    cases.check();
+}
+
+/// The filter sees the path before the rewrite on a gateway, and after it in a sidecar.
+#[test]
+fn on_istio_a_rewrite_is_named_for_a_gateway_but_not_for_a_sidecar() {
+    let mut cases = Cases::default();
+
     for (rewrite, findings) in [
         ("uri: /pay", API),
         ("uri: /", API_PAY),

@@ -41,7 +41,9 @@ fn delegate(routes: &str) -> String {
 fn a_delegates_routes_stand_in_its_parents_place_and_inherit_its_conditions() {
     let rewrite = format!("rewrite: {{ uri: /pay }}, {SAFE}");
     let always_unsafe = format!("{{ {UNSAFE} }}");
-    let before_unsafe = at("/pay", DELEGATE) + &always_unsafe;
+    let delegate_then_unsafe = at("/pay", DELEGATE) + &always_unsafe;
+
+    // A safe route with two matches: the prefix `/pay`, and `other`.
     let pay_or =
         |other| format!("{{ match: [{{ uri: {{ prefix: /pay }} }}, {{ {other} }}], {SAFE} }}");
 
@@ -56,18 +58,18 @@ fn a_delegates_routes_stand_in_its_parents_place_and_inherit_its_conditions() {
         (on("GET", DELEGATE), at("/api", &rewrite), &[]),
         (at("/api", DELEGATE), on("POST", &rewrite), &["warning/bypassed may rewrite /api to"]),
         (at("/pay", SAFE) + &at("/", DELEGATE), at("/", UNSAFE), SHADOWED),
-        (before_unsafe.clone(), format!("{{ {SAFE} }}"), SHADOWED),
-        (before_unsafe.clone(), at("/pay/old", SAFE), RETRIES),
+        (delegate_then_unsafe.clone(), format!("{{ {SAFE} }}"), SHADOWED),
+        (delegate_then_unsafe.clone(), at("/pay/old", SAFE), RETRIES),
         // Istio drops a route that is wider than its parent.
-        (before_unsafe.clone(), at("/", SAFE), RETRIES),
+        (delegate_then_unsafe.clone(), at("/", SAFE), RETRIES),
         (at("/pay", DELEGATE), at("/", UNSAFE), &[]),
-        // One condition that conflicts takes the whole route with it.
-        (before_unsafe.clone(), pay_or("uri: { prefix: /refunds }"), RETRIES),
-        (before_unsafe.clone(), pay_or("uri: { prefix: /Pay }"), RETRIES),
-        (before_unsafe.clone(), pay_or("uri: { regex: /pay/.* }"), RETRIES),
-        (before_unsafe.clone(), pay_or("ignoreUriCase: true"), RETRIES),
-        (before_unsafe, pay_or("uri: { exact: /pay/a }, port: 80"), SHADOWED),
-        // The files lack the root.
+        // Istio drops the whole route if one of its matches conflicts with the parent's.
+        (delegate_then_unsafe.clone(), pay_or("uri: { prefix: /refunds }"), RETRIES),
+        (delegate_then_unsafe.clone(), pay_or("uri: { prefix: /Pay }"), RETRIES),
+        (delegate_then_unsafe.clone(), pay_or("uri: { regex: /pay/.* }"), RETRIES),
+        (delegate_then_unsafe.clone(), pay_or("ignoreUriCase: true"), RETRIES),
+        (delegate_then_unsafe, pay_or("uri: { exact: /pay/a }, port: 80"), SHADOWED),
+        // No root delegates to `d`, so its routes are checked on their own.
         (at("/pay", SAFE), at("/pay", UNSAFE), RETRIES),
         (at("/pay", SAFE), at("/api", &rewrite), &["warning/bypassed may rewrite /api to"]),
     ];
@@ -111,6 +113,7 @@ fn a_delegates_route_inherits_the_retries_and_the_rewrite_that_it_lacks() {
     cases.check();
 }
 
+/// The files have a root without its delegate, or a delegate without its root.
 #[test]
 fn half_a_delegation_says_nothing_about_other_routes() {
     let pay = |action| root("d", "pay.example", &at("/pay", action));

@@ -52,8 +52,8 @@ fn blocks(page: &str) -> Vec<String> {
     blocks
 }
 
-/// A file of `run` with what the command would add to it: a store and, for a detached rule, the
-/// cluster and a timeout. Any other text stays as it is.
+/// Completes a configuration for `idempotency run` with what that command would add: a store and,
+/// for a detached rule, the cluster and a timeout. Any other text stays as it is.
 fn completed(text: &str) -> String {
     let has = |member: &str| text.lines().any(|line| line.starts_with(member));
     let is_of_run = has("run:") && has("rules:");
@@ -72,17 +72,28 @@ fn completed(text: &str) -> String {
         .collect()
 }
 
-#[test]
-fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
-    let scratch = Scratch::new();
+/// A shipped file, or a block of a page.
+struct Source {
+    /// The path of the shipped file or of the page.
+    name: String,
+    text: String,
+    /// The file that `validate` reads.
+    file: String,
+}
+
+/// All shipped YAML files, and the blocks of all pages, which it writes to `scratch`.
+fn sources(scratch: &Scratch) -> Vec<Source> {
     let name = |path: &Path| path.to_str().unwrap().to_owned();
-    // Each source has its name, its text, and the file to check.
-    let mut sources: Vec<(String, String, String)> = vec![];
+    let mut sources = vec![];
     for path in ["envoy", "deploy/envoy.yaml"]
         .map(|path| files(path, "yaml"))
         .concat()
     {
-        sources.push((name(&path), read(&path), name(&path)));
+        sources.push(Source {
+            name: name(&path),
+            text: read(&path),
+            file: name(&path),
+        });
     }
     for path in ["docs", "README.md"].map(|path| files(path, "md")).concat() {
         for (number, text) in blocks(&read(&path)).into_iter().enumerate() {
@@ -90,14 +101,43 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
                 &format!("{}-{number}", name(&path).replace('/', "-")),
                 &completed(&text),
             );
-            sources.push((name(&path), text, file));
+            sources.push(Source {
+                name: name(&path),
+                text,
+                file,
+            });
         }
     }
 
-    // The search has found the files and the blocks.
+    sources
+}
+
+/// The codes that `EXPECTED` lists for this source. An unlisted one has no findings, unless it is a
+/// fragment without the filter.
+fn expected_codes(source: &Source) -> BTreeSet<&str> {
+    let listed = EXPECTED
+        .iter()
+        .find(|(name, words, _)| *name == source.name && source.text.contains(words));
+    let is_fragment = !["rules", "kind: ", ".Wasm"]
+        .iter()
+        .any(|mark| source.text.contains(mark));
+
+    match listed {
+        Some((.., codes)) => codes.iter().copied().collect(),
+        None if is_fragment => BTreeSet::from(["no-filter"]),
+        None => BTreeSet::new(),
+    }
+}
+
+#[test]
+fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
+    let scratch = Scratch::new();
+    let sources = sources(&scratch);
+
+    // This rough lower bound keeps a search that finds nothing from passing.
     assert!(sources.len() > 35, "{}", sources.len());
 
-    let check = Check::new(sources.iter().map(|(.., file)| file));
+    let check = Check::new(sources.iter().map(|source| &source.file));
     let ended = check
         .separately()
         .strict()
@@ -108,7 +148,7 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
         .json();
 
     let mut wrong = vec![];
-    for (index, (source, text, _)) in sources.iter().enumerate() {
+    for (index, source) in sources.iter().enumerate() {
         let findings = ended["files"][index]["findings"]
             .as_array()
             .unwrap_or_else(|| panic!("{ended:#}"));
@@ -117,20 +157,8 @@ fn every_yaml_that_is_shipped_or_shown_passes_or_has_its_finding_listed() {
             .map(|finding| finding["code"].as_str().unwrap())
             .collect();
 
-        // A page may show a fragment without the filter.
-        let is_fragment = !["rules", "kind: ", ".Wasm"]
-            .iter()
-            .any(|mark| text.contains(mark));
-        let listed = EXPECTED
-            .iter()
-            .find(|(page, words, _)| page == source && text.contains(words));
-        let expected = listed.map_or(
-            if is_fragment { &["no-filter"][..] } else { &[] },
-            |(.., codes)| codes,
-        );
-
-        if codes != expected.iter().copied().collect() {
-            wrong.push(format!("{source}:\n{text}\n{findings:#?}"));
+        if codes != expected_codes(source) {
+            wrong.push(format!("{}:\n{}\n{findings:#?}", source.name, source.text));
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The bootstrap has detached rules, one route for `/`, and two connection managers with the same
 //! routes: `MAIN` for clients, and `EXECUTION` in the execution listener. There, a request has its
-//! headers and its body, but neither its client's connection nor what earlier filters have noted. A
+//! headers and its body, but neither its client's connection nor the metadata of earlier filters. A
 //! case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of
 //! the finding's message, advice or line.
 
@@ -15,6 +15,7 @@ use crate::read;
 
 const MAIN: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
 const EXECUTION: &str = "/static_resources/listeners/1/filter_chains/0/filters/0/typed_config";
+const LIMIT: &str = "local_ratelimit.v3.LocalRateLimit";
 /// The finding for a setting of which `validate` doesn't know whether it works when detached.
 const UNKNOWN: &str = "warning/execute-context not known to work the same";
 
@@ -97,6 +98,11 @@ impl From<Bootstrap> for String {
     }
 }
 
+/// The unchanged bootstrap, which has no findings.
+fn plain() -> Bootstrap {
+    Bootstrap::new()
+}
+
 /// A route's setting that adds `x-user` with this value.
 fn header(value: &str) -> String {
     format!("request_headers_to_add: [{{ header: {{ key: x-user, value: '{value}' }} }}]")
@@ -104,7 +110,7 @@ fn header(value: &str) -> String {
 
 #[test]
 fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
-    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+    let mut cases = Cases::default();
     // These values come from what the execution listener lacks.
     for value in [
         "%DYNAMIC_METADATA(envoy.filters.http.jwt_authn:payload:sub)%",
@@ -121,7 +127,13 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         );
     }
 
-    // These come from the request, the route or the upstream, which it has.
+    cases.check();
+}
+
+#[test]
+fn a_header_from_the_request_the_route_or_the_upstream_is_no_finding() {
+    let mut cases = Cases::default();
+
     for value in [
         "%REQ(x-verified)%",
         "%METADATA(ROUTE:own:tenant)%",
@@ -132,6 +144,13 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         cases.add(plain().route(&header(value)), &[]);
     }
 
+    cases.check();
+}
+
+#[test]
+fn a_table_or_a_host_that_reads_earlier_metadata_is_an_error() {
+    let mut cases = Cases::default();
+
     let claim = header("%DYNAMIC_METADATA(own:user)%");
     for level in ["/route_config", "/route_config/virtual_hosts/0"] {
         cases.add(
@@ -139,6 +158,13 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
             &["error/execute-context own:user"],
         );
     }
+
+    cases.check();
+}
+
+#[test]
+fn a_match_or_a_hash_that_reads_the_connection_or_earlier_metadata_is_an_error() {
+    let mut cases = Cases::default();
 
     #[rustfmt::skip]
     let rows = [
@@ -151,7 +177,14 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         cases.add(plain().route(yaml), &[finding]);
     }
 
-    // A route matters only if a rule covers its path, in any spelling.
+    cases.check();
+}
+
+#[test]
+fn a_route_matters_only_if_a_rule_covers_its_path_in_any_spelling() {
+    let claim = header("%DYNAMIC_METADATA(own:user)%");
+    let mut cases = Cases::default();
+
     let other = |prefix: &str| {
         format!("{{ match: {{ prefix: {prefix} }}, route: {{ cluster: payments }}, {claim} }}")
     };
@@ -164,7 +197,14 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         &["error/execute-context own:user"],
     );
 
-    // The execution listener can have its own.
+    cases.check();
+}
+
+#[test]
+fn metadata_that_the_execution_listener_writes_itself_gets_only_a_warning() {
+    let claim = header("%DYNAMIC_METADATA(own:user)%");
+    let mut cases = Cases::default();
+
     let writer = "metadata: [{ metadata_namespace: own }]";
     cases.add(
         plain()
@@ -173,7 +213,15 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
         &[UNKNOWN],
     );
 
-    // Only the execution listener's removal hits a header that a filter in front may have set.
+    cases.check();
+}
+
+#[test]
+fn an_internal_only_header_is_an_error_only_in_the_execution_listener() {
+    let mut cases = Cases::default();
+
+    // Envoy removes such a header before any filter runs. In the execution listener, that also
+    // removes a value that a filter of `MAIN` has set.
     let internal = "internal_only_headers: [x-user]";
     cases.add(plain().merge(&[MAIN], "/route_config", internal), &[]);
     cases.add(
@@ -185,9 +233,7 @@ fn a_route_that_reads_the_connection_or_earlier_metadata_is_an_error() {
 
 #[test]
 fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_error() {
-    const LIMIT: &str = "local_ratelimit.v3.LocalRateLimit";
-    const JWT: &str = "jwt_authn.v3.JwtAuthentication";
-    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+    let mut cases = Cases::default();
     let lua = |call: &str| {
         format!(
             "default_source_code: {{ inline_string: 'function envoy_on_request(h) h{call} end' }}"
@@ -207,13 +253,35 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         cases.add(plain().filter(&[MAIN, EXECUTION], 1, kind, &yaml), findings);
     }
 
+    // These clusters need the client's connection.
+    cases.add(
+        plain().cluster("type: ORIGINAL_DST"),
+        &["error/execute-context ORIGINAL_DST"],
+    );
+    cases.add(
+        plain().cluster("connection_pool_per_downstream_connection: true"),
+        &["error/execute-context connection_pool"],
+    );
+    cases.check();
+}
+
+#[test]
+fn a_filter_behind_ours_that_only_the_listener_for_clients_has_is_an_error() {
+    let mut cases = Cases::default();
+
     // A detached request never meets a later filter of the listener for clients.
     cases.add(
         plain().filter(&[MAIN], 1, LIMIT, "stat_prefix: all"),
         &["error/execute-filters skips it"],
     );
 
-    // A route's rate limits matter only with a filter that reads them.
+    cases.check();
+}
+
+#[test]
+fn rate_limits_of_a_route_matter_only_with_a_filter_that_reads_them() {
+    let mut cases = Cases::default();
+
     let by_address = "route: { rate_limits: [{ actions: [{ remote_address: {} }] }] }";
     cases.add(plain().route(by_address), &[]);
     cases.add(
@@ -223,9 +291,24 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         &["error/execute-context remote_address", UNKNOWN],
     );
 
+    cases.check();
+}
+
+#[test]
+fn a_filter_in_front_that_chooses_the_upstream_host_is_an_error() {
+    let mut cases = Cases::default();
+
     // A filter in front can't tell the other listener's router which host to use.
     let session = plain().filter(&[MAIN], 0, "stateful_session.v3.StatefulSession", "{}");
     cases.add(session, &["error/execute-context tells the router"]);
+
+    cases.check();
+}
+
+#[test]
+fn a_route_that_matches_a_header_from_a_token_needs_clear_route_cache() {
+    const JWT: &str = "jwt_authn.v3.JwtAuthentication";
+    let mut cases = Cases::default();
 
     // The execution listener chooses by the new header. `MAIN` does so only with
     // `clear_route_cache`.
@@ -242,21 +325,12 @@ fn a_filter_or_a_cluster_that_needs_what_the_execution_listener_lacks_is_an_erro
         &[],
     );
 
-    // These clusters need the client's connection.
-    cases.add(
-        plain().cluster("type: ORIGINAL_DST"),
-        &["error/execute-context ORIGINAL_DST"],
-    );
-    cases.add(
-        plain().cluster("connection_pool_per_downstream_connection: true"),
-        &["error/execute-context connection_pool"],
-    );
     cases.check();
 }
 
 #[test]
 fn the_execution_listener_must_pass_on_the_header_about_the_clients_certificate() {
-    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+    let mut cases = Cases::default();
 
     let certificates = plain().merge(&[MAIN], "", "forward_client_cert_details: SANITIZE_SET");
     cases.add(certificates.clone(), &[]);
@@ -272,7 +346,7 @@ fn the_execution_listener_must_pass_on_the_header_about_the_clients_certificate(
 fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
     const MUTATION: &str = "header_mutation.v3.HeaderMutation";
     const ANOTHER: &[&str] = &["error/execute-context another one"];
-    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+    let mut cases = Cases::default();
 
     // A filter in front removes `x-tenant` after `MAIN` has chosen its route.
     let removes = "mutations: { request_mutations: [{ remove_on_match: { key_matcher: { prefix: x-ten } } }] }";
@@ -311,7 +385,7 @@ fn a_route_that_the_execution_listener_may_choose_otherwise_is_an_error() {
 
 #[test]
 fn a_second_choice_of_the_route_must_not_get_past_an_authorization() {
-    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+    let mut cases = Cases::default();
 
     // An internal redirect or a second random choice can get past what RBAC has checked.
     let guarded = || plain().filter(&[MAIN], 0, "rbac.v3.RBAC", "{}");
@@ -336,7 +410,7 @@ fn a_second_choice_of_the_route_must_not_get_past_an_authorization() {
 
 #[test]
 fn mistakes_are_found_in_scoped_routes() {
-    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+    let mut cases = Cases::default();
 
     let scoped = |manager: &mut Value| {
         let table = json!({"virtual_hosts": manager.as_object_mut().unwrap().remove("route_config").unwrap()["virtual_hosts"]});
@@ -352,20 +426,22 @@ fn mistakes_are_found_in_scoped_routes() {
     cases.check();
 }
 
+/// The bootstrap with this filter in front of ours, in the listener for clients.
+fn in_front(kind: &str, yaml: &str) -> Bootstrap {
+    plain().filter(&[MAIN], 0, kind, yaml)
+}
+
+/// The settings of a Lua filter that runs this code for each request.
+fn script(code: &str) -> String {
+    format!("default_source_code: {{ inline_string: 'function envoy_on_request(h) {code} end' }}")
+}
+
 #[test]
 fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_state() {
     let mut cases = Cases::default();
-    let plain = Bootstrap::new;
-    let in_front = |kind: &str, yaml: &str| plain().filter(&[MAIN], 0, kind, yaml);
-    let script = |code: &str| {
-        format!(
-            "default_source_code: {{ inline_string: 'function envoy_on_request(h) {code} end' }}"
-        )
-    };
     let preserve_case =
         "http_protocol_options: { header_key_format: { stateful_formatter: { name: case } } }";
 
-    // These are known to be lost.
     cases.add(
         in_front("ip_tagging.v3.IPTagging", "{}"),
         &["error/execute-context client's address"],
@@ -387,7 +463,13 @@ fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_
         &["error/execute-context setUpstreamOverrideHost"],
     );
 
-    // These work: the script runs in front of the filter, and a cookie without `ttl` is only read.
+    cases.check();
+}
+
+#[test]
+fn a_script_in_front_may_read_the_connection_and_a_hash_may_read_a_cookie() {
+    let mut cases = Cases::default();
+
     cases.add(
         in_front(
             "lua.v3.Lua",
@@ -400,7 +482,13 @@ fn a_listener_that_chooses_again_loses_what_depends_on_the_address_or_on_hidden_
         &[],
     );
 
-    // Of these, `validate` can't tell.
+    cases.check();
+}
+
+#[test]
+fn a_setting_that_validate_cannot_judge_gets_a_warning() {
+    let mut cases = Cases::default();
+
     cases.add(
         in_front("lua.v3.Lua", &script("h:newInEnvoy()")),
         &[UNKNOWN],
@@ -457,7 +545,13 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
         &["warning/cluster-header behind a balancer"],
     );
 
-    // Another `header_prefix` matters only if a client can count as internal.
+    cases.check();
+}
+
+#[test]
+fn another_header_prefix_matters_only_if_a_client_can_count_as_internal() {
+    let mut cases = Cases::default();
+
     let prefixed = Bootstrap::new().merge(&[""], "", "header_prefix: x-own");
     cases.add(prefixed.clone(), &[]);
     cases.add(
@@ -469,24 +563,24 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
 
 #[test]
 fn routes_that_differ_for_a_detached_request_are_an_error() {
-    let (mut cases, plain) = (Cases::default(), Bootstrap::new);
+    let mut cases = Cases::default();
     let denies = |prefix: &str| {
         format!("{{ match: {{ prefix: {prefix} }}, direct_response: {{ status: 403 }} }}")
     };
 
     // A second listener for clients may differ only where no rule covers the request.
-    cases.add(plain().second_listener(|it| it), &[]);
+    cases.add(plain().second_listener(|copy| copy), &[]);
     cases.add(
-        plain().second_listener(|it| it.first_route(&[MAIN], &denies("/admin"))),
+        plain().second_listener(|copy| copy.first_route(&[MAIN], &denies("/admin"))),
         &[],
     );
     cases.add(
-        plain().second_listener(|it| it.first_route(&[MAIN], &denies("/pay"))),
+        plain().second_listener(|copy| copy.first_route(&[MAIN], &denies("/pay"))),
         &["error/execute-routes public"],
     );
 
-    let other_host = |it: Bootstrap| {
-        it.merge(
+    let other_host = |copy: Bootstrap| {
+        copy.merge(
             &[MAIN],
             "/route_config/virtual_hosts/0",
             "domains: [shop.test]",
@@ -497,7 +591,13 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         &["error/execute-routes public"],
     );
 
-    // `MAIN` may differ in names and timeouts, but not in what it does to the request.
+    cases.check();
+}
+
+#[test]
+fn the_listener_for_clients_may_differ_in_names_and_timeouts_but_not_in_headers() {
+    let mut cases = Cases::default();
+
     let route = "/route_config/virtual_hosts/0/routes/0";
     cases.add(
         plain().merge(&[MAIN], route, "request_headers_to_remove: [x-user]"),
@@ -515,7 +615,14 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         &[],
     );
 
-    // Retries count in the execution listener alone, too.
+    cases.check();
+}
+
+#[test]
+fn retries_in_the_execution_listener_alone_are_an_error() {
+    let route = "/route_config/virtual_hosts/0/routes/0";
+    let mut cases = Cases::default();
+
     cases.add(
         plain().merge(
             &[EXECUTION],
@@ -525,7 +632,13 @@ fn routes_that_differ_for_a_detached_request_are_an_error() {
         &["error/route-retries"],
     );
 
-    // Tables from a control plane can't be compared.
+    cases.check();
+}
+
+#[test]
+fn tables_from_a_control_plane_cannot_be_compared() {
+    let mut cases = Cases::default();
+
     let from_server = |manager: &mut Value| {
         manager.as_object_mut().unwrap().remove("route_config");
         manager["rds"] = value_of("{ route_config_name: public, config_source: { ads: {} } }");

@@ -14,7 +14,7 @@ fn validate(name: &str, text: impl AsRef<str>) -> Checked {
     Check::new([Scratch::new().put(name, text.as_ref())]).run()
 }
 
-/// An Envoy filter with this `configuration`, which begins in line 8.
+/// An Envoy filter whose `configuration` has this Protobuf type and this value.
 fn envoy_filter(kind: &str, value: &str) -> String {
     format!(
         "name: idempotency\ntyped_config:\n \"@type\": a/b.Wasm\n config:\n  configuration:\n   \
@@ -25,33 +25,44 @@ fn envoy_filter(kind: &str, value: &str) -> String {
     )
 }
 
+/// A plugin configuration whose one rule has these settings.
+fn plugin(settings: &str) -> String {
+    format!("store: {{ shared_data: {{}} }}\nrules:\n- {{ scope: [{{ header: a }}], {settings} }}")
+}
+
+/// Validates a rule with these settings in an Envoy filter, which Envoy reads.
+fn in_envoy(settings: &str) -> Checked {
+    validate("envoy.yaml", envoy_filter("Struct", &plugin(settings)))
+}
+
+/// Validates a rule with these settings in Istio's `WasmPlugin`, which kubectl reads.
+fn in_istio(settings: &str) -> Checked {
+    let plugin = indented(&plugin(&format!("fingerprint: {{ body: no }}, {settings}")));
+    validate(
+        "istio.yaml",
+        format!("kind: WasmPlugin\nspec:\n  phase: STATS\n  pluginConfig:\n{plugin}"),
+    )
+}
+
+/// Both read a bare `off`, `on` or `yes` as a boolean. `mode` takes `false` for `off`.
 #[test]
 fn yaml_for_the_filter_itself_is_judged_as_envoy_and_kubectl_send_it() {
-    let plugin = |more: &str| {
-        format!("store: {{ shared_data: {{}} }}\nrules:\n- {{ scope: [{{ header: a }}], {more} }}")
-    };
-    let in_envoy = |more: &str| validate("envoy.yaml", envoy_filter("Struct", &plugin(more)));
-    let in_istio = |more: &str| {
-        let plugin = indented(&plugin(&format!("fingerprint: {{ body: no }}, {more}")));
-        validate(
-            "istio.yaml",
-            format!("kind: WasmPlugin\nspec:\n  phase: STATS\n  pluginConfig:\n{plugin}"),
-        )
-    };
-
-    // Both read a bare `off`, `on` or `yes` as a boolean.
-    for read in [&in_envoy as &dyn Fn(&str) -> Checked, &in_istio] {
+    for read in [in_envoy, in_istio] {
         read("name: a, mode: off").expect(0, ", rule a");
         read("name: a, mode: on").expect(exit::FINDINGS, "YAML reads on and yes as true");
         read("name: off").expect(exit::FINDINGS, "put it in quotes");
         read("name: 'off', trust_route_retries: yes").expect(0, ", rule off");
     }
+}
 
-    // Only kubectl reads `1e6` as a number.
+#[test]
+fn only_kubectl_reads_an_exponent_as_a_number() {
     in_envoy("name: a, max_request_body_bytes: 1e6").expect(exit::FINDINGS, "got \"1e6\"");
     in_istio("name: a, max_request_body_bytes: 1e6").expect(0, "");
+}
 
-    // A string value and a `.json` file must be JSON.
+#[test]
+fn a_string_value_and_a_json_file_must_be_json() {
     validate("envoy.yaml", envoy_filter("StringValue", YAML))
         .expect(exit::FINDINGS, "this is YAML");
     validate("plugin.json", YAML).expect(exit::FINDINGS, "this is YAML");
@@ -104,12 +115,15 @@ fn the_own_members_of_a_plugin_configuration_win_over_merged_ones() {
         let text = format!("store: {{ shared_data: {{}} }}\nrules:\n- {rule}\n");
         validate("plugin.yaml", text).expect(0, &format!("ok, rule {name}"));
     }
+}
 
-    // Without a merge, a second `name` is a mistake.
+#[test]
+fn a_repeated_member_without_a_merge_is_refused() {
     validate("plugin.yaml", format!("{YAML}    name: other\n"))
         .expect(exit::USAGE, "line 10: duplicated key");
 }
 
+/// `namespace` must be a string, so only `!!str` is valid for it.
 #[test]
 fn a_tagged_value_keeps_its_type() {
     for value in ["!!int 5", "!!bool true", "!!float 1.5"] {

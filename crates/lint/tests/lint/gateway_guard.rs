@@ -1,4 +1,5 @@
 //! A gateway's retries are no finding where the files show that they can't resend a claimed request.
+//! The retry guard is a Lua filter that stops Envoy from sending such a request a second time.
 //!
 //! `istio` and `envoy_gateway` build a gateway that detaches `/pay`, with an execution listener for
 //! each route table. Its retries are safe if each of these has the retry guard, and the metadata
@@ -132,7 +133,14 @@ fn what_the_guard_cannot_cover_on_istio_remains() {
         cases.add(gateway.clone() + &virtual_service(settings), findings);
     }
 
-    // A patch gives clusters their own upstream filters. That counts if it may reach the service's.
+    cases.check();
+}
+
+#[test]
+fn on_istio_own_upstream_filters_count_if_their_patch_may_reach_the_service() {
+    let gateway = istio(TABLES);
+    let mut cases = Cases::default();
+
     for (selected, findings) in [
         ("service: pay.shop.svc.cluster.local", CLUSTER_FILTERS),
         ("portNumber: 80", CLUSTER_FILTERS),
@@ -168,10 +176,14 @@ fn the_retries_of_a_waypoint_behind_the_gateway_remain() {
     cases.check();
 }
 
+/// The route `pay`, for `/pay` on the Gateway `eg`, with these settings.
+fn pay(settings: &str) -> String {
+    route("pay", "eg", "/pay", settings)
+}
+
 #[test]
 fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
     let gateway = envoy_gateway(TABLES);
-    let pay = |settings: &str| route("pay", "eg", "/pay", settings);
 
     // Admission control and injected credentials give a route's cluster its own upstream filters.
     let admission = resource(
@@ -200,7 +212,14 @@ fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
         cases.add(gateway.clone() + &routes, findings);
     }
 
-    // The route's own policy replaces that of the Gateway.
+    cases.check();
+}
+
+#[test]
+fn a_routes_own_traffic_policy_replaces_that_of_the_gateway() {
+    let gateway = envoy_gateway(TABLES);
+    let mut cases = Cases::default();
+
     let own_policy = resource(
         "BackendTrafficPolicy",
         "own",
@@ -211,6 +230,14 @@ fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
         on_route + &own_policy + &traffic_policy("admissionControl: {}"),
         &[],
     );
+
+    cases.check();
+}
+
+#[test]
+fn on_envoy_gateway_a_patch_of_a_cluster_counts_by_its_field() {
+    let gateway = envoy_gateway(TABLES);
+    let mut cases = Cases::default();
 
     // Each row has the field of a cluster that a patch adds, and the findings.
     #[rustfmt::skip]
@@ -225,7 +252,8 @@ fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
         );
         let files = gateway.clone() + &pay("retry: {}");
 
-        // Where patches are in use, one is expected to set the failure policy of both plugins.
+        // Once the files have a patch, `validate` also warns that none sets the failure policy. It does
+        // so for the filter and for the body reader.
         let findings = [findings, &["warning/failure-policy"; 2]].concat();
         cases.add(
             files + &resource("EnvoyPatchPolicy", "own", &patch),
@@ -236,9 +264,10 @@ fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
     cases.check();
 }
 
+const SETS: &[&str] = &["error/route-retries sets an x-envoy-* header"];
+
 #[test]
 fn a_header_for_retries_is_reported_with_and_without_the_guard() {
-    const SETS: &[&str] = &["error/route-retries sets an x-envoy-* header"];
     let modifier = |change: &str| {
         format!(
             "filters: [{{ type: RequestHeaderModifier, requestHeaderModifier: {{ {change} }} }}]"
@@ -266,7 +295,13 @@ fn a_header_for_retries_is_reported_with_and_without_the_guard() {
         }
     }
 
-    // In Istio, a route or its destination may set the header.
+    cases.check();
+}
+
+#[test]
+fn on_istio_a_header_for_retries_is_reported_on_a_route_and_on_its_destination() {
+    let mut cases = Cases::default();
+
     let headers = "headers: { request: { set: { x-envoy-retry-on: 5xx } } }";
     let on_route = virtual_service(&format!("retries: {{ attempts: 0 }}, {headers}"));
     let on_destination = edit(

@@ -59,87 +59,156 @@ fn found(covers: &Value, matcher: &Value) -> Option<String> {
     Some(finding["message"].as_str().unwrap().to_owned())
 }
 
+fn skip_path(condition: Value) -> Value {
+    skip_if(when(":path", condition))
+}
+
+fn not(predicate: Value) -> Value {
+    json!({"not_matcher": predicate})
+}
+
+fn both(one: Value, two: Value) -> Value {
+    json!({"and_matcher": {"predicate": [one, two]}})
+}
+
+fn any(one: Value, two: Value) -> Value {
+    json!({"or_matcher": {"predicate": [one, two]}})
+}
+
+fn regex(regex: &str) -> Value {
+    json!({"safe_regex": {"regex": regex}})
+}
+
+fn prefix(text: &str) -> Value {
+    json!({"prefix": text})
+}
+
+fn in_any_case(text: &str) -> Value {
+    json!({"prefix": text, "ignore_case": true})
+}
+
+fn is_post() -> Value {
+    when(":method", json!({"exact": "POST"}))
+}
+
+/// The predicate that the path has no dot segment, escape or doubled slash.
+fn plain() -> Value {
+    when(":path", regex(r"(/[\w-][\w.-]*)*/?(\?.*)?"))
+}
+
+/// Each row has a matcher, and whether it is reported in front of a rule that matches `covers`.
+#[track_caller]
+fn assert_reported(covers: &Value, rows: &[(Value, bool)]) {
+    for (matcher, is_reported) in rows {
+        let message = found(covers, matcher);
+        assert_eq!(
+            message.is_some(),
+            *is_reported,
+            "{covers} {matcher:#} {message:?}"
+        );
+    }
+}
+
+/// The rule covers every path, and methods in any case.
 #[test]
 fn a_matcher_may_skip_only_what_no_rule_covers() {
-    let path = |condition: Value| skip_if(when(":path", condition));
-    let not = |predicate: Value| json!({"not_matcher": predicate});
-    let both = |one: Value, two: Value| json!({"and_matcher": {"predicate": [one, two]}});
-    let any = |one: Value, two: Value| json!({"or_matcher": {"predicate": [one, two]}});
-    let regex = |regex: &str| json!({"safe_regex": {"regex": regex}});
-
-    // A plain path has no dot segment, escape or doubled slash.
-    let plain = || when(":path", regex(r"(/[\w-][\w.-]*)*/?(\?.*)?"));
-
-    let covers_all = json!({});
-    let covers_pay = json!({"path": {"prefix": "/pay"}});
-    let covers_one = json!({"path": {"exact": "/pay"}});
-    let covers_some = json!({"path": {"regex": "/v[0-9]+/pay(/.*)?"}});
-    let is_post = || when(":method", json!({"exact": "POST"}));
-    let prefix = |text: &str| json!({"prefix": text});
-    let in_any_case = |text: &str| json!({"prefix": text, "ignore_case": true});
-
-    // Each row has what the rule covers, the matcher, and whether it skips a covered request.
+    // Each row has a matcher, and whether it skips a covered request.
     #[rustfmt::skip]
     let rows = [
-        (&covers_all, map("exact_match_map", ":method", json!({"GET": skip(), "HEAD": skip()})), false),
-        (&covers_all, map("exact_match_map", ":method", json!({"GET": skip(), "POST": skip()})), true),
-        (&covers_all, map("exact_match_map", ":method", json!({"POST": {"matcher": path(prefix("/x"))}})), true),
-        (&covers_all, skip_if(not(when(":method", regex("(?i)POST|PATCH")))), false),
-        (&covers_all, skip_if(not(when(":method", regex("POST|PATCH")))), true),
-        (&covers_all, skip_if(not(is_post())), true),
-        (&covers_all, path(json!({"exact": "/healthz"})), true),
-        (&covers_pay, path(json!({"exact": "/healthz"})), false),
-        // A service may read /static/../pay as /pay, and so does the filter.
-        (&covers_pay, path(prefix("/static/")), true),
-        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/static/")))), false),
-        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/p")))), true),
-        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/payments/")))), true),
-        (&covers_pay, skip_if(both(plain(), when(":path", prefix("/Pay")))), true),
-        (&covers_pay, skip_if(both(plain(), not(when(":path", prefix("/pay"))))), true),
-        (&covers_pay, skip_if(both(plain(), not(when(":path", in_any_case("/pay"))))), false),
-        (&covers_pay, skip_if(not(when(":path", in_any_case("/pay")))), true),
-        (&covers_pay, path(json!({"exact": "/pay%2Fx"})), true),
-        (&covers_pay, path(json!({"exact": "/%70ay"})), true),
-        (&covers_pay, path(json!({"exact": "//pay"})), true),
-        (&covers_pay, path(json!({"exact": "/;a/pay"})), true),
-        (&covers_pay, path(json!({"exact": "/x\\..\\pay"})), true),
-        (&covers_pay, path(json!({"contains": "/../"})), true),
-        (&covers_pay, path(json!({"exact": "/caf\u{e9}"})), true),
-        (&covers_pay, path(json!({"suffix": "/health"})), true),
-        (&covers_one, path(json!({"exact": "/pay/x"})), false),
-        (&covers_one, path(json!({"exact": "/pay/"})), true),
-        // The query belongs to the header, and not to the rule's path.
-        (&covers_one, path(json!({"exact": "/pay?dry-run"})), true),
-        (&covers_one, path(json!({"exact": "/x?a=%2F"})), false),
-        (&covers_one, path(regex("/[a-z]+[?&]preview=1")), true),
-        (&covers_one, skip_if(both(plain(), not(when(":path", regex("(?i)/pay/?"))))), true),
-        // No request has a fragment.
-        (&covers_one, path(json!({"exact": "/pay#top"})), false),
-        (&covers_some, skip_if(both(plain(), when(":path", prefix("/v1/payments")))), false),
-        (&covers_some, skip_if(both(plain(), when(":path", prefix("/v12/pay/1")))), true),
-        (&covers_some, skip_if(both(plain(), not(when(":path", in_any_case("/v"))))), false),
-        (&covers_some, skip_if(both(plain(), not(when(":path", in_any_case("/v1"))))), true),
-        (&covers_pay, map("prefix_match_map", ":path", json!({"/": skip()})), true),
-        (&covers_pay, map("exact_match_map", ":path", json!({"/static": skip(), "/pal": skip()})), false),
-        (&covers_pay, map("exact_match_map", ":path", json!({"/pay": skip()})), true),
-        (&covers_pay, skip_if(any(is_post(), when(":path", json!({"exact": "/x"})))), true),
-        // An undecidable condition may be true.
-        (&covers_pay, skip_if(when("x-internal", json!({"exact": "1"}))), true),
-        (&covers_pay, skip_if(both(when("x-internal", json!({"exact": "1"})), when(":path", json!({"exact": "/x"})))), false),
+        (map("exact_match_map", ":method", json!({"GET": skip(), "HEAD": skip()})), false),
+        (map("exact_match_map", ":method", json!({"GET": skip(), "POST": skip()})), true),
+        (map("exact_match_map", ":method", json!({"POST": {"matcher": skip_path(prefix("/x"))}})), true),
+        (skip_if(not(when(":method", regex("(?i)POST|PATCH")))), false),
+        (skip_if(not(when(":method", regex("POST|PATCH")))), true),
+        (skip_if(not(is_post())), true),
+        (skip_path(json!({"exact": "/healthz"})), true),
     ];
 
-    for (covers, matcher, skips) in rows {
-        let found = found(covers, &matcher);
-        assert_eq!(found.is_some(), skips, "{covers} {matcher:#} {found:?}");
-    }
+    assert_reported(&json!({}), &rows);
+}
 
-    // The message gives an example, or says that another spelling is the cause.
-    let message = found(&covers_one, &path(json!({"exact": "/pay?dry-run"}))).unwrap();
+#[test]
+fn a_matcher_may_skip_no_spelling_of_a_covered_prefix() {
+    // Each row has a matcher, and whether it skips a covered request.
+    #[rustfmt::skip]
+    let rows = [
+        (skip_path(json!({"exact": "/healthz"})), false),
+        // A service may read /static/../pay as /pay, and so does the filter.
+        (skip_path(prefix("/static/")), true),
+        (skip_if(both(plain(), when(":path", prefix("/static/")))), false),
+        (skip_if(both(plain(), when(":path", prefix("/p")))), true),
+        (skip_if(both(plain(), when(":path", prefix("/payments/")))), true),
+        (skip_if(both(plain(), when(":path", prefix("/Pay")))), true),
+        (skip_if(both(plain(), not(when(":path", prefix("/pay"))))), true),
+        (skip_if(both(plain(), not(when(":path", in_any_case("/pay"))))), false),
+        (skip_if(not(when(":path", in_any_case("/pay")))), true),
+        (skip_path(json!({"exact": "/pay%2Fx"})), true),
+        (skip_path(json!({"exact": "/%70ay"})), true),
+        (skip_path(json!({"exact": "//pay"})), true),
+        (skip_path(json!({"exact": "/;a/pay"})), true),
+        (skip_path(json!({"exact": "/x\\..\\pay"})), true),
+        (skip_path(json!({"contains": "/../"})), true),
+        (skip_path(json!({"exact": "/caf\u{e9}"})), true),
+        (skip_path(json!({"suffix": "/health"})), true),
+        (map("prefix_match_map", ":path", json!({"/": skip()})), true),
+        (map("exact_match_map", ":path", json!({"/static": skip(), "/pal": skip()})), false),
+        (map("exact_match_map", ":path", json!({"/pay": skip()})), true),
+        (skip_if(any(is_post(), when(":path", json!({"exact": "/x"})))), true),
+        // A client may send any other header, so a condition on one may be true.
+        (skip_if(when("x-internal", json!({"exact": "1"}))), true),
+        (skip_if(both(when("x-internal", json!({"exact": "1"})), when(":path", json!({"exact": "/x"})))), false),
+    ];
+
+    assert_reported(&json!({"path": {"prefix": "/pay"}}), &rows);
+}
+
+#[test]
+fn a_matcher_may_skip_no_spelling_of_a_covered_exact_path() {
+    // Each row has a matcher, and whether it skips a covered request.
+    #[rustfmt::skip]
+    let rows = [
+        (skip_path(json!({"exact": "/pay/x"})), false),
+        (skip_path(json!({"exact": "/pay/"})), true),
+        // The query belongs to the header, and not to the rule's path.
+        (skip_path(json!({"exact": "/pay?dry-run"})), true),
+        (skip_path(json!({"exact": "/x?a=%2F"})), false),
+        (skip_path(regex("/[a-z]+[?&]preview=1")), true),
+        (skip_if(both(plain(), not(when(":path", regex("(?i)/pay/?"))))), true),
+        // No request has a fragment.
+        (skip_path(json!({"exact": "/pay#top"})), false),
+    ];
+
+    assert_reported(&json!({"path": {"exact": "/pay"}}), &rows);
+}
+
+#[test]
+fn a_matcher_may_skip_no_path_of_a_covered_regex() {
+    // Each row has a matcher, and whether it skips a covered request.
+    #[rustfmt::skip]
+    let rows = [
+        (skip_if(both(plain(), when(":path", prefix("/v1/payments")))), false),
+        (skip_if(both(plain(), when(":path", prefix("/v12/pay/1")))), true),
+        (skip_if(both(plain(), not(when(":path", in_any_case("/v"))))), false),
+        (skip_if(both(plain(), not(when(":path", in_any_case("/v1"))))), true),
+    ];
+
+    assert_reported(&json!({"path": {"regex": "/v[0-9]+/pay(/.*)?"}}), &rows);
+}
+
+#[test]
+fn the_message_gives_an_example_of_a_skipped_request() {
+    let covers_one = json!({"path": {"exact": "/pay"}});
+    let message = found(&covers_one, &skip_path(json!({"exact": "/pay?dry-run"}))).unwrap();
     assert!(
         message.contains("POST /pay?dry-run, which rule p covers"),
         "{message}"
     );
-    let message = found(&covers_pay, &path(prefix("/static/"))).unwrap();
+}
+
+#[test]
+fn the_message_says_if_another_spelling_is_the_cause() {
+    let covers_pay = json!({"path": {"prefix": "/pay"}});
+    let message = found(&covers_pay, &skip_path(prefix("/static/"))).unwrap();
     assert!(
         message.contains("a service may read as one that rule p covers"),
         "{message}"

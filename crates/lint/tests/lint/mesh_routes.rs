@@ -27,13 +27,17 @@ fn virtual_service(host: &str, gateways: &str, condition: &str) -> String {
     resource("VirtualService", "v", &spec)
 }
 
+/// Three Gateways. Only `public` is known to select the pods that have the filter.
+fn gateways() -> String {
+    let gateway = |name, pods: &str| resource("Gateway", name, &format!("selector: {{ {pods} }}"));
+    gateway("public", "istio: ingressgateway")
+        + &gateway("out", "istio: egressgateway")
+        + &gateway("edge", "app: edge")
+}
+
 #[test]
 fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
     let (ingress, mut cases) = (with_hosts(&istio(INGRESS), "pay.example"), Cases::default());
-    let gateway = |name, pods: &str| resource("Gateway", name, &format!("selector: {{ {pods} }}"));
-    let gateways = gateway("public", "istio: ingressgateway")
-        + &gateway("out", "istio: egressgateway")
-        + &gateway("edge", "app: edge");
 
     // Each row has the host, the gateways and the condition of a retrying route, and the findings.
     #[rustfmt::skip]
@@ -50,13 +54,20 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
     ];
     for (host, names, condition, findings) in rows {
         cases.add(
-            ingress.clone() + &gateways + &virtual_service(host, names, condition),
+            ingress.clone() + &gateways() + &virtual_service(host, names, condition),
             findings,
         );
     }
 
-    // The labels of the ingress gateway's pods tell whether `edge` selects them.
-    let on_edge = ingress.clone() + &gateways + &virtual_service("pay.example", "edge", "");
+    cases.check();
+}
+
+#[test]
+fn the_labels_of_the_filters_pods_show_whether_a_gateway_selects_them() {
+    let ingress = with_hosts(&istio(INGRESS), "pay.example");
+    let mut cases = Cases::default();
+
+    let on_edge = ingress + &gateways() + &virtual_service("pay.example", "edge", "");
     cases.add(
         on_edge.clone() + &deployment("in", "istio: ingressgateway", 1),
         &[],
@@ -66,10 +77,17 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         RETRIES,
     );
 
-    // An earlier route without retries takes the rule's path.
+    cases.check();
+}
+
+#[test]
+fn an_earlier_route_without_retries_may_take_the_covered_paths() {
+    let ingress = with_hosts(&istio(INGRESS), "pay.example");
+    let mut cases = Cases::default();
+
     let first =
         "http: [{ match: [{ uri: { prefix: /pay } }], route: [], retries: { attempts: 0 } }, ";
-    let behind = ingress.clone()
+    let behind = ingress
         + &edit(
             &virtual_service("pay.example", "public", ""),
             "http: [",
@@ -86,7 +104,14 @@ fn a_virtual_service_counts_by_its_gateways_hosts_and_paths() {
         RETRIES,
     );
 
-    // A delegate has the hosts of its root.
+    cases.check();
+}
+
+#[test]
+fn a_delegate_has_the_hosts_of_its_root() {
+    let ingress = with_hosts(&istio(INGRESS), "pay.example");
+    let mut cases = Cases::default();
+
     for (host, findings) in [("pay.example", RETRIES), ("www.example", &[])] {
         let root =
             format!("hosts: [{host}]\ngateways: [public]\nhttp: [{{ delegate: {{ name: d }} }}]");
@@ -123,19 +148,27 @@ fn a_virtual_service_counts_at_the_waypoint_of_its_service_and_not_in_envoy_gate
 
 #[test]
 fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
+    assert_http_routes_count_where_the_filter_sees_them();
+    assert_traffic_policies_count_where_they_apply();
+}
+
+fn assert_http_routes_count_where_the_filter_sees_them() {
     const RETRY: &str = "retry: { attempts: 2 }";
-    let (own, mut cases) = (envoy_gateway(), Cases::default());
-    let (wide, in_istio) = (edit(&own, ON_ROUTE, ON_GATEWAY), istio(ON_GATEWAY));
+    let (filter_on_route, mut cases) = (envoy_gateway(), Cases::default());
+    let (filter_on_gateway, in_istio) = (
+        edit(&filter_on_route, ON_ROUTE, ON_GATEWAY),
+        istio(ON_GATEWAY),
+    );
 
     // A filter on one route sees no other route. One on the Gateway sees all of that Gateway's.
-    cases.add(own.clone() + &route("old", "eg", "/pay", RETRY), &[]);
+    cases.add(filter_on_route + &route("old", "eg", "/pay", RETRY), &[]);
     for (gateway, prefix, findings) in [
         ("eg", "/pay/old", RETRIES),
         ("eg", "/cart", &[]),
         ("inner", "/pay", &[]),
     ] {
         cases.add(
-            wide.clone() + &route("old", gateway, prefix, RETRY),
+            filter_on_gateway.clone() + &route("old", gateway, prefix, RETRY),
             findings,
         );
         cases.add(
@@ -143,6 +176,17 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
             findings,
         );
     }
+
+    cases.check();
+}
+
+fn assert_traffic_policies_count_where_they_apply() {
+    let filter_on_route = envoy_gateway();
+    let (filter_on_gateway, in_istio) = (
+        edit(&filter_on_route, ON_ROUTE, ON_GATEWAY),
+        istio(ON_GATEWAY),
+    );
+    let mut cases = Cases::default();
 
     let traffic = |name, target: &str, count: u32| {
         resource(
@@ -154,16 +198,22 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
     let on_cart = traffic("c", "targetRefs: [{ kind: HTTPRoute, name: cart }]", 2);
 
     // A policy's retries count where it applies, and a route's own replaces the Gateway's.
-    cases.add(own.clone() + &traffic("r", ON_ROUTE, 2), RETRIES);
     cases.add(
-        own.clone() + &traffic("g", ON_GATEWAY, 2) + &traffic("r", ON_ROUTE, 0),
+        filter_on_route.clone() + &traffic("r", ON_ROUTE, 2),
+        RETRIES,
+    );
+    cases.add(
+        filter_on_route.clone() + &traffic("g", ON_GATEWAY, 2) + &traffic("r", ON_ROUTE, 0),
         &[],
     );
-    cases.add(own + &on_cart, &[]);
+    cases.add(filter_on_route + &on_cart, &[]);
 
     // Only the route `cart` itself shows that it takes no covered path.
-    cases.add(wide.clone() + &on_cart, MAYBE);
-    cases.add(wide + &on_cart + &route("cart", "eg", "/cart", ""), &[]);
+    cases.add(filter_on_gateway.clone() + &on_cart, MAYBE);
+    cases.add(
+        filter_on_gateway + &on_cart + &route("cart", "eg", "/cart", ""),
+        &[],
+    );
 
     // Istio reads no `BackendTrafficPolicy`.
     cases.add(in_istio + &traffic("g", ON_GATEWAY, 2), &[]);
@@ -172,10 +222,9 @@ fn an_http_route_or_a_traffic_policy_counts_by_its_attachment_and_paths() {
 
 /// A filter on the Gateway `eg`, with a rule for each prefix.
 fn with_rules(prefixes: &[&str], more: &str) -> String {
-    let rules = prefixes
-        .iter()
-        .enumerate()
-        .map(|(at, it)| format!("{{ name: r{at}, match: {{ path: {{ prefix: {it} }} }} }}"));
+    let rules = prefixes.iter().enumerate().map(|(at, prefix)| {
+        format!("{{ name: r{at}, match: {{ path: {{ prefix: {prefix} }} }} }}")
+    });
     let defaults = "scope: [{ header: a }], on_abandoned: retain, fingerprint: { body: false, headers: [content-digest] }";
     let rules = rules.collect::<Vec<_>>().join(", ");
     let configuration = format!(
@@ -217,6 +266,8 @@ fn a_path_prefix_takes_whole_segments_from_a_catch_all() {
     }
 }
 
+/// A patch that adds retries to all routes is an error. One for named routes or hosts may miss the
+/// covered ones, so it is a warning.
 #[test]
 fn a_patch_of_routes_is_in_doubt_only_if_it_names_them() {
     for (host, finding) in [

@@ -83,6 +83,7 @@ fn other_resources_and_settings_show_that_istio_never_inserts_a_plugin() {
         &[],
     );
 
+    // Istio's own Gateway resource shows whether the plugin's pods are a gateway.
     let on_edge =
         istio("selector: { matchLabels: { app: edge, version: v1 } }\nmatch: [{ mode: SERVER }]");
     cases.add(
@@ -94,17 +95,24 @@ fn other_resources_and_settings_show_that_istio_never_inserts_a_plugin() {
         &[],
     );
 
-    // The context `WAYPOINT` is a mistake only in a patch of the filter's own.
+    // A network plugin is never an HTTP filter.
+    cases.add(
+        istio("type: NETWORK"),
+        &["error/not-inserted type: NETWORK"],
+    );
+    cases.check();
+}
+
+#[test]
+fn the_context_waypoint_is_a_mistake_only_in_a_patch_for_the_filter() {
+    let mut cases = Cases::default();
+
     let foreign = resource(
         "EnvoyFilter",
         "e",
         "configPatches: [{ match: { context: WAYPOINT } }]",
     );
     cases.add(istio("") + &foreign, &[]);
-    cases.add(
-        istio("type: NETWORK"),
-        &["error/not-inserted type: NETWORK"],
-    );
 
     let waypoint = edit(
         &read("envoy/istio/envoyfilter-embedded.yaml"),
@@ -118,6 +126,7 @@ fn other_resources_and_settings_show_that_istio_never_inserts_a_plugin() {
 /// A window of HTTP/2 must hold a request's body. Istio applies the highest priority last.
 #[test]
 fn only_the_last_window_of_the_filters_workloads_counts() {
+    const LARGE_WINDOW: u32 = 2 * 1024 * 1024;
     const SMALL: &[&str] = &["error/buffer-limit 65536"];
     let window = |app: &str, priority: i32, size: u32| {
         let value = format!(
@@ -136,9 +145,9 @@ fn only_the_last_window_of_the_filters_workloads_counts() {
     let small = filter.clone() + &window("pay", 1, 65_536);
     cases.add(&small, SMALL);
     cases.add(filter + &window("shop", 1, 65_536), &[]);
-    cases.add(small.clone() + &window("pay", 2, 2 << 20), &[]);
-    cases.add(small.clone() + &window("pay", 0, 2 << 20), SMALL);
-    cases.add(small + &window("shop", 2, 2 << 20), SMALL);
+    cases.add(small.clone() + &window("pay", 2, LARGE_WINDOW), &[]);
+    cases.add(small.clone() + &window("pay", 0, LARGE_WINDOW), SMALL);
+    cases.add(small + &window("shop", 2, LARGE_WINDOW), SMALL);
     cases.check();
 }
 
@@ -194,25 +203,29 @@ fn retries_are_judged_by_the_defaults_of_each_mesh() {
         );
     }
 
-    // No advice is to switch the retries off with `attempts: 0`.
+    // No finding may advise the user to set `attempts: 0`.
     assert!(!cases.check().contains("attempts: 0"));
+}
+
+/// The resources with `on_abandoned: takeover` in place of `retain`.
+fn takeover(text: &str) -> String {
+    edit(text, "retain", "takeover")
+}
+
+/// A Deployment whose Istio proxies drain for this time.
+fn pods(time: &str) -> String {
+    let annotations = format!("{{ proxy.istio.io/config: \"terminationDrainDuration: {time}\" }}");
+    resource(
+        "Deployment",
+        "d",
+        &format!("template: {{ metadata: {{ annotations: {annotations} }} }}"),
+    )
 }
 
 /// A rollout cuts running requests off, and under `takeover` their retries run again.
 #[test]
 fn a_mesh_needs_retain_or_a_drain_time() {
     let mut cases = Cases::default();
-    let takeover = |text: &str| edit(text, "retain", "takeover");
-    let pods = |time: &str| {
-        let annotations =
-            format!("{{ proxy.istio.io/config: \"terminationDrainDuration: {time}\" }}");
-        resource(
-            "Deployment",
-            "d",
-            &format!("template: {{ metadata: {{ annotations: {annotations} }} }}"),
-        )
-    };
-    let slow = resource("HTTPRoute", "pay", "rules: [{ timeouts: { request: 2m } }]");
 
     cases.add(
         takeover(&istio("")),
@@ -231,7 +244,23 @@ fn a_mesh_needs_retain_or_a_drain_time() {
         &["warning/rollout too short"],
     );
 
-    // The drain must outlast the route's timeout, and a detached rule's `execute_timeout`.
+    cases.add(
+        takeover(&envoy_gateway()),
+        &["warning/rollout drainTimeout"],
+    );
+    cases.add(
+        takeover(&envoy_gateway())
+            + &resource("EnvoyProxy", "e", "shutdown: { drainTimeout: 90s }"),
+        &[],
+    );
+    cases.check();
+}
+
+#[test]
+fn the_drain_must_outlast_the_routes_timeout_and_the_execute_timeout() {
+    let mut cases = Cases::default();
+
+    let slow = resource("HTTPRoute", "pay", "rules: [{ timeouts: { request: 2m } }]");
     cases.add(
         takeover(&istio("")) + &pods("1m30s") + &slow,
         &["warning/rollout too short"],
@@ -246,20 +275,16 @@ fn a_mesh_needs_retain_or_a_drain_time() {
         ],
     );
 
-    cases.add(
-        takeover(&envoy_gateway()),
-        &["warning/rollout drainTimeout"],
-    );
-    cases.add(
-        takeover(&envoy_gateway())
-            + &resource("EnvoyProxy", "e", "shutdown: { drainTimeout: 90s }"),
-        &[],
-    );
     cases.check();
 }
 
 #[test]
 fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_the_host() {
+    assert_the_cluster_has_istios_outbound_name();
+    assert_the_token_comes_from_the_pod_and_is_never_shown();
+}
+
+fn assert_the_cluster_has_istios_outbound_name() {
     let mut cases = Cases::default();
     let right = with_redis(&istio(""), OUTBOUND, "service: {}");
     cases.add(&right, &[]);
@@ -278,7 +303,33 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         );
     }
 
-    // A way to Redis without the store service gets only a warning, whatever its cluster's name.
+    cases.check();
+}
+
+fn assert_the_token_comes_from_the_pod_and_is_never_shown() {
+    let mut cases = Cases::default();
+
+    for (variable, findings) in [
+        ("name: TOKEN, valueFrom: HOST", &[][..]),
+        ("name: OTHER, valueFrom: HOST", &["error/environment TOKEN"]),
+        (
+            "name: TOKEN, value: s3cret",
+            &["error/store-service-token value: s3cret"],
+        ),
+    ] {
+        let text = istio(&format!("vmConfig: {{ env: [{{ {variable} }}] }}"));
+        cases.add(
+            with_redis(&text, OUTBOUND, "service: { token_env: TOKEN }"),
+            findings,
+        );
+    }
+    assert!(!cases.check().contains("s3cret"));
+}
+
+#[test]
+fn in_istio_a_way_to_redis_without_the_store_service_gets_only_a_warning() {
+    let mut cases = Cases::default();
+
     cases.add(
         with_redis(
             &istio(""),
@@ -292,7 +343,14 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         &["warning/redis-cluster store.redis.service"],
     );
 
-    // The Service must have the port, and declare HTTP/2 on it.
+    cases.check();
+}
+
+#[test]
+fn in_istio_the_store_service_must_have_the_port_and_declare_http2_on_it() {
+    let right = with_redis(&istio(""), OUTBOUND, "service: {}");
+    let mut cases = Cases::default();
+
     cases.add(
         right.clone() + &service("port: 9000, name: grpc-store"),
         &[],
@@ -310,22 +368,7 @@ fn in_istio_the_store_service_is_an_outbound_cluster_and_its_token_comes_from_th
         &["error/redis-cluster 9001"],
     );
 
-    // The token must come from the pod's environment, and a written one is never shown.
-    for (variable, findings) in [
-        ("name: TOKEN, valueFrom: HOST", &[][..]),
-        ("name: OTHER, valueFrom: HOST", &["error/environment TOKEN"]),
-        (
-            "name: TOKEN, value: s3cret",
-            &["error/store-service-token value: s3cret"],
-        ),
-    ] {
-        let text = istio(&format!("vmConfig: {{ env: [{{ {variable} }}] }}"));
-        cases.add(
-            with_redis(&text, OUTBOUND, "service: { token_env: TOKEN }"),
-            findings,
-        );
-    }
-    assert!(!cases.check().contains("s3cret"));
+    cases.check();
 }
 
 #[test]

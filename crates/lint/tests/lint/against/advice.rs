@@ -4,7 +4,7 @@
 //!
 //! A `Memory` is the clock and the embedded store, which outlive each `Proxy`. The usual request is
 //! `POST /pay` from `x-account-id: alice`. A row such as `(&new, 2)` has a configuration, and how
-//! often the payment runs under it.
+//! often the payment runs under it. "A TTL" is the default `record_ttl` of 24 hours.
 
 use std::time::Duration;
 
@@ -173,7 +173,7 @@ impl Shop {
         self.pay_and_retry()
     }
 
-    /// Accepts no new payment for the TTL, until whose end the clients retry.
+    /// Lets a TTL pass without new payments. The clients retry a minute before its end, and then stop.
     #[track_caller]
     fn pause(&mut self) -> &mut Self {
         self.memory.pass(TTL.saturating_sub(MINUTE));
@@ -186,7 +186,7 @@ impl Shop {
 
     /// Lets the TTL pass, with a payment at its end.
     #[track_caller]
-    fn wait(&mut self) -> &mut Self {
+    fn wait_a_ttl(&mut self) -> &mut Self {
         self.pause().pay_and_retry()
     }
 
@@ -300,7 +300,7 @@ fn a_key_moves_to_another_header_while_both_are_listed() {
     Shop::open(&old, with_header)
         .change(&both)
         .change_clients(with_other_header)
-        .wait()
+        .wait_a_ttl()
         .change_with_allow(&new);
 }
 
@@ -375,12 +375,16 @@ fn no_record_outlives_the_advised_pause() {
         assert!(advice.contains("stopped retrying, at most 24h"), "{advice}");
     }
 
-    // After the pause, even the old configuration runs the first key again.
-    let mut shop = Shop::open(&old, with_header);
-    shop.pause().memory.pass(MINUTE);
-    assert_eq!(send(&shop.memory, &old, &with_header("key-1")), RAN);
+    assert_the_pause_outlasts_the_records(&old);
+}
 
-    // Another store is as empty as a new process.
+fn assert_the_pause_outlasts_the_records(old: &Value) {
+    // After the pause, even the old configuration runs the first key again.
+    let mut shop = Shop::open(old, with_header);
+    shop.pause().memory.pass(MINUTE);
+    assert_eq!(send(&shop.memory, old, &with_header("key-1")), RAN);
+
+    // The memory of a second process stands for a new, empty store.
     shop.memory = Memory::of_process(2);
     shop.change_with_allow(&with(json!({ "scope": "shared" })));
 }
@@ -401,7 +405,7 @@ fn a_fingerprint_changes_by_way_of_previous() {
             json!({ "previous": [{ "body": value }] }),
         ))
         .change(&both)
-        .wait()
+        .wait_a_ttl()
         .change(&new);
 }
 
@@ -418,7 +422,7 @@ fn protect_and_its_hash_key_go_a_ttl_after_seal_with() {
 
         Shop::open(&old, with_header)
             .change(&protected(&["a"], None, "HASH"))
-            .wait()
+            .wait_a_ttl()
             .change(&new);
     }
 }
@@ -431,7 +435,7 @@ fn an_encryption_key_stays_for_the_ttl() {
 
     Shop::open(&old, with_header)
         .change(&protected(&["a", "b"], Some("b"), "HASH"))
-        .wait()
+        .wait_a_ttl()
         .change(&new);
 }
 
@@ -470,7 +474,7 @@ fn clients_change_a_ttl_before_a_limit() {
 
         Shop::open(&old, client)
             .change_clients(with_header)
-            .wait()
+            .wait_a_ttl()
             .change(&new);
     }
 }
@@ -488,7 +492,7 @@ fn clients_change_a_ttl_before_a_second_source_gets_a_valid_key() {
 
     Shop::open(&old, client)
         .change_clients(with_header)
-        .wait()
+        .wait_a_ttl()
         .change(&new);
 }
 
@@ -635,7 +639,8 @@ fn an_old_key_stays_refused_with_uuid7_and_not_before() {
     }
 
     // Each row has the retry's configuration, its delay in minutes, and the executions. After 90
-    // minutes the record has expired, so only the key's age can stop the retry.
+    // minutes the record has expired, so only the key's age can stop the retry. After 180 more,
+    // the key is too old even for the new `record_ttl`.
     for (config, minutes, executions) in [
         (&new, 90, 2),
         (&advised, 90, 1),
@@ -645,7 +650,7 @@ fn an_old_key_stays_refused_with_uuid7_and_not_before() {
     ] {
         let memory = Memory::default();
         memory.pass(Duration::from_millis(START - memory.now().as_millis()));
-        // A table admits no key that is older than itself.
+        // Starting a proxy creates the table. It must exist first, since it refuses keys older than itself.
         Proxy::new(&memory, &old);
 
         memory.pass(MINUTE * 10);

@@ -131,6 +131,7 @@ fn store_services_whose_addresses_only_overlap_may_have_other_records() {
         file.to_string()
     };
 
+    // The numbers are the ports of the store services. Only their order may change.
     let old = file(&[1, 2]);
     for ports in [&[1][..], &[2, 3], &[1, 2, 3]] {
         let report = compare(&old, &file(ports));
@@ -141,6 +142,11 @@ fn store_services_whose_addresses_only_overlap_may_have_other_records() {
 
 #[test]
 fn the_native_table_can_grow_and_a_key_counts_by_its_value() {
+    assert_the_native_table_can_grow();
+    assert_a_hash_key_counts_by_its_value_and_not_by_its_variable();
+}
+
+fn assert_the_native_table_can_grow() {
     let native = |records: u32| {
         let mut config = plugin();
         config["store"]["shared_data"]["max_records"] = json!(records);
@@ -152,13 +158,15 @@ fn the_native_table_can_grow_and_a_key_counts_by_its_value() {
         json!({ "http_filters": [{ "name": "a", "typed_config": settings }] }).to_string()
     };
 
-    // The native table keeps its records as it grows, but has none of the Wasm module's.
+    // The native table keeps its records as it grows. It has none of the Wasm module's.
     assert_eq!(summary(&compare(&native(1000), &native(9000))), "");
     assert_eq!(
         summary(&compare(&dump(&[loaded("a", &plugin())]), &native(131_072))),
         "error changed-store"
     );
+}
 
+fn assert_a_hash_key_counts_by_its_value_and_not_by_its_variable() {
     // A dump whose VM has this hash key in this variable.
     let sealed = |variable: &str, key: &str| {
         let mut config = plugin();

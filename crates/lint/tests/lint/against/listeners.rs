@@ -139,15 +139,15 @@ fn a_changed_filter_is_named_once_unless_it_is_known_not_to_matter() {
     let cors = filter("cors", "Cors", json!({}));
     let rbac = filter("rbac", "RBAC", json!({}));
 
-    let known = "may give a request another scope: then retries of earlier ones run again";
+    let other_scope = "may give a request another scope: then retries of earlier ones run again";
 
     // Each row has the old filters, the new ones, the finding, and words of its message.
     #[rustfmt::skip]
     let rows: [(&[&Value], &[&Value], &str, &str); 13] = [
-        (&[&by_subject, &copy], &[&by_email, &copy], SCOPE, &format!("of jwt_authn {known}")),
-        (&[&by_subject, &copy], &[&copy, &by_subject], SCOPE, &format!("jwt_authn, sets-x-account {known}")),
+        (&[&by_subject, &copy], &[&by_email, &copy], SCOPE, &format!("of jwt_authn {other_scope}")),
+        (&[&by_subject, &copy], &[&copy, &by_subject], SCOPE, &format!("jwt_authn, sets-x-account {other_scope}")),
         (&[&by_subject, &copy], &[&copy], SCOPE, "jwt_authn"),
-        (&[&script("x-a")], &[&script("x-b")], SCOPE, known),
+        (&[&script("x-a")], &[&script("x-b")], SCOPE, other_scope),
         (&[&from_state], &[&metadata, &from_state], SCOPE, "don't show"),
         (&[&server("a")], &[&server("b")], SCOPE, "don't show whether a request keeps its scope after the change of ext_authz,"),
         (&[&server("a")], &[&sets("x-tenant", "1"), &server("a")], SCOPE, "sets-x-tenant"),
@@ -273,30 +273,22 @@ fn a_filter_of_the_connection_is_named_unless_it_is_known_not_to_matter() {
     let address = with_scope(json!({ "header": "x-forwarded-for" }));
     let server_name = with_scope(json!({ "property": ["connection", "requested_server_name"] }));
 
-    // Each row has a rule, the layer and the type of an added filter, and the finding.
-    for (rule, layer, package, kind, expected) in [
+    // Each row has a rule, the layer, the package and the type of an added filter, and the finding. A
+    // known filter counts only if it sets what the rule's scope reads.
+    #[rustfmt::skip]
+    let rows = [
         (&account, "network", "wasm", "Wasm", SCOPE),
         (&state, "network", "set_filter_state", "Config", SCOPE),
         (&account, "network", "set_filter_state", "Config", ""),
         (&state, "network", "connection_limit", "ConnectionLimit", ""),
         (&account, "listener", "unknown", "Config", SCOPE),
-        (
-            &address,
-            "listener",
-            "proxy_protocol",
-            "ProxyProtocol",
-            SCOPE,
-        ),
+        (&address, "listener", "proxy_protocol", "ProxyProtocol", SCOPE),
         (&account, "listener", "proxy_protocol", "ProxyProtocol", ""),
-        (
-            &server_name,
-            "listener",
-            "tls_inspector",
-            "TlsInspector",
-            SCOPE,
-        ),
+        (&server_name, "listener", "tls_inspector", "TlsInspector", SCOPE),
         (&account, "listener", "tls_inspector", "TlsInspector", ""),
-    ] {
+    ];
+
+    for (rule, layer, package, kind, expected) in rows {
         let url = format!("{EXTENSIONS}.filters.{layer}.{package}.v3.{kind}");
         let entry = json!({ "name": package, "typed_config": { "@type": url } });
         let file = || behind(rule, layer, &entry);

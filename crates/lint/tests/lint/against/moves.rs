@@ -34,8 +34,8 @@ fn two_hosts(domain: &str, other_route: &Value) -> Value {
     ] })
 }
 
-/// A bootstrap with this table. Its filter `sets-x-other` is the one that routes make set the
-/// account.
+/// A bootstrap with this route table, and a header mutation filter that a route can configure to
+/// set `x-account`.
 fn file(table: &Value) -> Value {
     let settings = json!({ "route_config": table });
     bootstrap(&by_account(), &[&sets("x-other", "1")], &settings)
@@ -131,9 +131,12 @@ fn chain(network: Option<&str>, prefix: &str) -> Value {
     chain
 }
 
+fn listener(chains: &[&Value]) -> Value {
+    json!({ "static_resources": { "listeners": [{ "name": "ingress", "filter_chains": chains }] } })
+}
+
 #[test]
 fn filter_chains_are_paired_by_their_conditions() {
-    let listener = |chains: &[&Value]| json!({ "static_resources": { "listeners": [{ "name": "ingress", "filter_chains": chains }] } });
     let public = chain(None, "a");
     let office = chain(Some("127.1.0.0"), "b");
     let like_public = chain(Some("127.1.0.0"), "a");
@@ -153,8 +156,14 @@ fn filter_chains_are_paired_by_their_conditions() {
     for (old, new, expected) in rows {
         assert_found(listener(old), listener(new), expected, "clients may move");
     }
+}
 
+#[test]
+fn a_chain_that_gets_another_network_may_change_the_scope_of_its_clients() {
+    let public = chain(None, "a");
+    let office = chain(Some("127.1.0.0"), "b");
     let moved_office = chain(Some("127.2.0.0"), "b");
+
     let edit = (
         listener(&[&public, &office]),
         listener(&[&public, &moved_office]),

@@ -66,9 +66,8 @@ impl Dice {
     }
 }
 
-#[test]
-fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
-    // The samples have each path of `Dice::rule` in several spellings, and paths beside them.
+/// Requests for each path of `Dice::rule` in several spellings, and for paths that no rule names.
+fn samples() -> Vec<Sample> {
     let paths = "/ /x /a /A /a/ /A/ /ax /Ax /a/x /A/x /a/b /A/b /a/B /a/b/ /A/b/ /A/B/ /a/bx /A/bx /a/Bx /b/b /B/b /a/1 /A/1 /a/1/";
     let mut samples = Vec::new();
     for host in ["other", "a.test", "a.test:81", "b.test", "c.test"] {
@@ -80,17 +79,36 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
             );
         }
     }
+    samples
+}
 
-    // Each pair has three random rules, before and after one edit.
+/// 120 configurations of three random rules, each before and after one random edit.
+fn random_edits() -> Vec<(Value, Value)> {
     let mut dice = Dice(1);
-    let pairs: Vec<_> = (0..120)
+    (0..120)
         .map(|_| {
             let old = ["a", "b", "c"].map(|name| dice.rule(name));
             let mut new = old.to_vec();
             dice.change(&mut new);
             (config(&old), config(&new))
         })
-        .collect();
+        .collect()
+}
+
+/// The request at the end of a message: `(such as POST a.test/a)`, or `POST /a` for any host.
+fn example_in(message: &str) -> Option<Sample> {
+    let (_, example) = message.strip_suffix(')')?.split_once("(such as ")?;
+    let (method, target) = example.split_once(' ').unwrap();
+    let (host, path) = target.split_at(target.find('/').unwrap());
+    let host = if host.is_empty() { "other" } else { host };
+
+    Some(Sample::new(method, host, path, "k"))
+}
+
+/// The request that a finding gives as its example must be harmed too.
+#[test]
+fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
+    let (samples, pairs) = (samples(), random_edits());
 
     let mut harmful = 0;
     for ((old, new), report) in pairs.iter().zip(compare_each(&pairs)) {
@@ -105,30 +123,18 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
         );
         harmful += usize::from(is_harmful);
 
-        // The request that a finding gives as its example must really be harmed.
         for finding in findings(&report) {
             let message = finding["message"].as_str().unwrap();
-            let Some((_, example)) = message
-                .strip_suffix(')')
-                .and_then(|it| it.split_once("(such as "))
-            else {
-                assert!(
+            match example_in(message) {
+                Some(sample) => {
+                    assert!(sample.is_harmed(&before, &after), "{old}\n{new}\n{message}")
+                }
+                // Only this finding has no example.
+                None => assert!(
                     message.starts_with("if a route names the rule"),
                     "{message}"
-                );
-                continue;
-            };
-
-            // An example reads `POST a.test/a`, or `POST /a` for any host.
-            let (method, target) = example.split_once(' ').unwrap();
-            let (host, path) = target.split_at(target.find('/').unwrap());
-            let sample = Sample::new(
-                method,
-                if host.is_empty() { "other" } else { host },
-                path,
-                "k",
-            );
-            assert!(sample.is_harmed(&before, &after), "{old}\n{new}\n{message}");
+                ),
+            }
         }
     }
 
@@ -138,6 +144,7 @@ fn a_change_of_the_rules_is_an_error_exactly_if_a_retry_loses_its_record() {
     );
 }
 
+/// `/A` belongs to `rest` while `a` is off. It then moves to `a`, which has another namespace.
 #[test]
 fn a_rule_that_is_switched_on_takes_other_spellings_from_the_rules_below() {
     let rules = |mode: &str| {
@@ -153,6 +160,7 @@ fn a_rule_that_is_switched_on_takes_other_spellings_from_the_rules_below() {
     );
 }
 
+/// `/a/` belongs to `later` at first. Without that rule it moves to `a`, which has another namespace.
 #[test]
 fn a_spelling_that_a_regex_yields_moves_when_the_later_rule_goes() {
     let first = json!({ "name": "a", "match": { "path": { "regex": "^/a$" } }, "namespace": "a" });
@@ -185,7 +193,8 @@ fn a_later_rule_takes_the_escaped_paths_of_a_regex() {
         };
         let old = config(std::slice::from_ref(&first));
 
-        // The move harms only if the later rule is in shadow mode, since both share their records.
+        // Both rules use the same records, so an enforced later rule still finds them. In shadow mode
+        // it lets the retry run.
         let pairs = ["shadow", "enforce"].map(|mode| (old.clone(), with_later(mode)));
         let reports = compare_each(&pairs);
 

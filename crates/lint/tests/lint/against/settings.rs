@@ -4,25 +4,26 @@
 //! A row has the old settings, the new ones, and the finding as `SEVERITY CODE`, or `""` for none.
 //! `{}` is the base: the embedded store, and one rule with the scope `x-a`.
 
-use std::collections::BTreeMap;
-
 use idempotency::config::{Setting, settings};
 use serde_json::{Value, json};
 
 use super::truth::{Sample, load};
 use super::{compare_each, summary};
 
-/// Old settings, new settings, and the findings.
-type Case = (Value, Value, String);
+#[derive(Clone)]
+struct Case {
+    old: Value,
+    new: Value,
+    /// The finding, or `""` for none.
+    expected: String,
+}
 
 /// Reads rows of old settings, new settings and findings. `whole` makes a configuration of each.
 fn cases(table: Value, whole: impl Fn(&Value) -> Value) -> Vec<Case> {
-    let case = |row: &Value| {
-        (
-            whole(&row[0]),
-            whole(&row[1]),
-            row[2].as_str().unwrap().to_owned(),
-        )
+    let case = |row: &Value| Case {
+        old: whole(&row[0]),
+        new: whole(&row[1]),
+        expected: row[2].as_str().unwrap().to_owned(),
     };
     table.as_array().unwrap().iter().map(case).collect()
 }
@@ -256,16 +257,7 @@ fn record_cases() -> Vec<Case> {
     // This one only decrypts.
     let opening =
         json!({ "protect": { "keys": [{ "id": "a", "env": "a" }], "hash_key_env": "H" } });
-    let statuses = settings()
-        .into_iter()
-        .find(|setting| setting.name == "statuses")
-        .unwrap();
-    let statuses: BTreeMap<_, _> = statuses
-        .kind
-        .settings()
-        .iter()
-        .map(|status| (status.name, 499))
-        .collect();
+    let statuses = each_member("statuses", &json!(499));
 
     let others = json!([
         [{}, sealed, ""],
@@ -358,7 +350,11 @@ fn release_cases() -> Vec<Case> {
             (&in_rule, &by_default, ""),
             (&in_rule, &retaining, ""),
         ] {
-            cases.push((old.clone(), new.clone(), expected.to_owned()));
+            cases.push(Case {
+                old: old.clone(),
+                new: new.clone(),
+                expected: expected.to_owned(),
+            });
         }
     }
 
@@ -368,9 +364,9 @@ fn release_cases() -> Vec<Case> {
 fn assert_findings(cases: &[Case]) {
     let pairs: Vec<_> = cases
         .iter()
-        .map(|(old, new, _)| (old.clone(), new.clone()))
+        .map(|case| (case.old.clone(), case.new.clone()))
         .collect();
-    for ((old, new, expected), report) in cases.iter().zip(compare_each(&pairs)) {
+    for (Case { old, new, expected }, report) in cases.iter().zip(compare_each(&pairs)) {
         assert_eq!(report["filters"][0]["valid"], true, "{report:#}");
         assert_eq!(summary(&report), *expected, "{old}\n{new}\n{report:#}");
     }
@@ -383,7 +379,7 @@ fn a_setting_gives_a_finding_exactly_if_a_retry_loses_its_record() {
     let cases = request_cases();
 
     // The filter's own code confirms each row: two requests show whether a retry is harmed.
-    for (old, new, expected) in &cases {
+    for Case { old, new, expected } in &cases {
         let is_harmful = samples
             .iter()
             .any(|sample| sample.is_harmed(&load(old), &load(new)));
@@ -461,7 +457,7 @@ fn every_setting_is_changed_by_a_case() {
     while let Some((path, setting)) = open.pop() {
         if cases
             .iter()
-            .all(|(old, new, _)| values(old, &path) == values(new, &path))
+            .all(|case| values(&case.old, &path) == values(&case.new, &path))
         {
             missing.push(path.join("."));
         }

@@ -65,15 +65,19 @@ fn the_checks_of_a_token_count_if_a_request_can_fail_them_and_pass() {
         (any_of(&[&login, &or_missing]), ""),
         (json!({ "requires_all": { "requirements": [login, named("browser")] } }), ""),
     ];
-    let checks = [
-        json!({ "audiences": ["app"] }),
-        json!({ "local_jwks": { "inline_string": "new keys" } }),
+
+    // Each pair has a change of the checks, and settings that both files have. With
+    // `filter_state_rules`, the comparison can't tell which requirement a request meets.
+    let changes = [
+        (json!({ "audiences": ["app"] }), json!({})),
+        (
+            json!({ "local_jwks": { "inline_string": "new keys" } }),
+            json!({ "filter_state_rules": { "name": "a" } }),
+        ),
     ];
-    // With the second, the comparison can't tell which requirement a request meets.
-    let bases = [json!({}), json!({ "filter_state_rules": { "name": "a" } })];
 
     for (requirement, expected) in rows {
-        for (check, base) in checks.iter().zip(&bases) {
+        for (check, base) in &changes {
             let mut patch = base.clone();
             patch["providers"] = json!({ "login": check });
 
