@@ -3,7 +3,7 @@
 //!
 //! `fixture` returns what a release has stored, and records it only if its file is missing.
 //! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
-//! today's build too. It returns their number, whose lower bound catches an incomplete fixture.
+//! today's build too. It returns their number.
 
 use std::convert::identity;
 use std::net::SocketAddr;
@@ -148,7 +148,8 @@ async fn observe_in_redis(setup: &Setup, build: Build, records: &str) -> Facts {
     envoy
         .wait_metric("shadow.failed_replies", 1, PATIENCE)
         .await;
-    // An old key gets 424 without a record too, but then this counts it.
+    // An old key would get 424 without a record too, and this metric would count that. So 0 shows
+    // that the 424 came from the release's record.
     assert_eq!(envoy.metric("retained.forgotten").await, 0);
 
     eventually("the ring goes on behind its entries", async || {

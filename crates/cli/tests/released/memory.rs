@@ -56,7 +56,8 @@ fn open(cas: &FakeCas, namespace: &str) -> Result<Table, OpenError> {
     SharedDataStore::open(cas.another_worker(), namespace, &settings, [9; 16])
 }
 
-/// Claims record `number` with the key and the fingerprint that the release gave it.
+/// Claims record `number` for `owner`. The release filled the key with the byte `number`, and the
+/// fingerprint with `number + 100`.
 fn claim(table: &mut Table, number: u8, owner: u8) -> ClaimReply {
     let terms = ClaimTerms {
         owner: Owner::from_bytes([owner; 16]),
@@ -73,7 +74,8 @@ fn claim(table: &mut Table, number: u8, owner: u8) -> ClaimReply {
     table.claim(&claim, NOW).unwrap()
 }
 
-/// Why a failed record has failed, as the release has stored it.
+/// Why a failed record has failed. Modulo 12, the failed ones are 2, 3, 8 and 9. 0.1.0 didn't store
+/// the status, and the reason `Forgotten` exists since 0.6.0.
 fn stored_reason(version: &str, number: u8) -> Reason {
     match number % 12 {
         2 | 8 if version == "0.1.0" => Reason::Status(0),
@@ -83,7 +85,8 @@ fn stored_reason(version: &str, number: u8) -> Reason {
     }
 }
 
-/// Asserts what a retry finds.
+/// Asserts that a retry finds the record as the header of this file describes it. A completed one
+/// has the status 201 and, unless it is a tombstone, 10 × `number` bytes of the value `number`.
 fn assert_whole(table: &mut Table, number: u8, version: &str) {
     let reply = claim(table, number, 1);
     let own = Fingerprint::from_bytes([number + 100; 32]);
@@ -192,7 +195,7 @@ async fn open_whole(version: &'static str) -> Table {
     table
 }
 
-/// To take that table for an empty one would run its requests again.
+/// Today's build can't read that table. If it took it for an empty one, its requests would run again.
 #[tokio::test]
 async fn the_table_of_0_1_0_is_refused_and_its_outbox_opens_whole() {
     let cas = shared_data("0.1.0").await;
@@ -201,8 +204,8 @@ async fn the_table_of_0_1_0_is_refused_and_its_outbox_opens_whole() {
         Err(OpenError::Unreadable { .. })
     ));
 
-    // A new namespace has an empty table. The outbox's writes need the claims of their owners,
-    // which the release derived as `!number`.
+    // A new namespace has an empty table. A write from the outbox needs a claim of the same owner,
+    // so the test makes those claims. The release's owner of each record is `!number`.
     let mut table = open(&cas, "new").unwrap();
     for number in IN_OUTBOX {
         assert_eq!(

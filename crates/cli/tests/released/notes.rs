@@ -5,7 +5,7 @@
 //! their instance has ended, and which a warning repeats.
 //!
 //! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
-//! today's build too. It returns their number, whose lower bound catches an incomplete fixture.
+//! today's build too. It returns their number.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -37,7 +37,7 @@ struct Site {
     folder: TempDir,
 }
 
-/// A note has only the digest of the constant.
+/// The scope of both recorded configurations. A note has only a digest of its constant.
 fn recorded_scope() -> Value {
     json!([{"header": "x-account-id"}, {"constant": "shop"}])
 }
@@ -130,7 +130,7 @@ impl Site {
         note.to_string()
     }
 
-    /// Starts with another scope, which each recorded configuration must be warned of.
+    /// Starts with a *slip*, a changed scope. `run` must warn once for each recorded configuration.
     async fn observe_slip(&self, build: Build, store: &str, upstream: &Origin) -> Facts {
         self.configure("slip", &json!([{"header": "x-account-id"}]));
         let mut run = self.start(build, store, upstream).await;

@@ -28,7 +28,7 @@ const CASES: [&str; 6] = [
     "abandoned",
 ];
 
-/// It takes several parts, and can't be compressed.
+/// A body that the store gets in several writes, and that can't be compressed.
 fn large_body() -> Vec<u8> {
     Rng::new(1).bytes(70_000)
 }
@@ -126,7 +126,7 @@ impl Site {
         barrier.wait_arrived(1, PATIENCE).await;
         run.process.kill();
 
-        // An orderly stop moves SQLite's log into the file.
+        // The second start waits for the lease to end. Its orderly stop moves SQLite's log into the file.
         let (mut run, addr) = self.run(build, &origin).await;
         eventually("the lease ends", async || {
             send(addr, &request("abandoned")).await.status == 424

@@ -87,7 +87,7 @@ fn codes(build: Build) -> String {
     let codes = table
         .lines()
         .filter_map(|line| line.split_once(before)?.1.strip_suffix(after));
-    // A finding of this code is allowed by the name of its setting.
+    // `--allow` doesn't take the code `config`: such a finding is allowed by the name of its setting.
     codes
         .filter(|code| *code != "config")
         .map(|code| format!("{code}\n"))

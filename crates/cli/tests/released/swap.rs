@@ -10,7 +10,8 @@ use crate::build::{Build, VERSIONS, start_linked};
 
 const H1: Protocol = Protocol::Http1;
 
-/// Envoy keeps a VM whose code stays the same, as it does right after a release. So the module gets an empty custom section.
+/// An Envoy with the module of this release, to which an empty Wasm section named `release` is added.
+/// Right after a release, today's module has the same bytes, and Envoy would not replace the VM.
 fn with_module_of(version: &'static str) -> envoy::Builder {
     let module = Build::Released(version).module();
     let (copy, path) = (

@@ -18,7 +18,7 @@ fn summed() -> Reply {
     Reply::status(201).chunk("paid").trailer("x-sum", "7")
 }
 
-/// A store error must not let the retry through either.
+/// With `on_store_error: allow`, a release must still not run a request whose record it can't read.
 fn permissive_plugin() -> Value {
     let mut plugin = default_plugin();
     plugin["on_store_error"] = json!("allow");

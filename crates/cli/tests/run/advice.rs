@@ -84,7 +84,7 @@ rules:
         );
     }
 
-    // The advice comes once, and no credential is printed.
+    // Two responses have set a cookie, but that advice comes once. No credential is printed.
     wait_for_lines(&running).await;
     assert_eq!(
         (
@@ -95,8 +95,7 @@ rules:
     );
 }
 
-/// Two things that a browser sees: the `server` header is the service's, also in a replay, and a
-/// refused request from another origin gets advice on CORS, once.
+/// The two checks, both about what a browser sees, share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_services() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -130,7 +129,8 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     for _ in 0..2 {
         assert_eq!(running.ask(&from("https://shop.test")).await.status, 400);
     }
-    // Two payments, two requests without advice, the one of `wait_for_lines`, and these two.
+    // Seven lines: the earlier payment and its replay, the two requests without advice, the one of
+    // `wait_for_lines`, and these two.
     eventually("each request has its line", async || {
         running.events("request").len() == 7
     })
@@ -192,7 +192,8 @@ async fn a_service_that_dies_in_its_response_is_not_blamed_for_invalid_http() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_that_is_not_trusted_gets_one_line() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
-    // Tests have only loopback, so this Envoy takes it for a stranger.
+    // By default `run` trusts loopback, the only address of a test. So this wrapper of Envoy
+    // replaces loopback with another network in the generated configuration.
     let script = format!(
         "#!/bin/sh\n[ \"$1\" = --version ] || sed -i 's/127\\.0\\.0\\.0/192.0.2.0/' \"$TMPDIR\"/*/*.yaml\nexec '{}' \"$@\"\n",
         binary().display()
@@ -205,7 +206,8 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
     })
     .await;
 
-    // A client that sends the mark of `run` itself is not taken for a proxy.
+    // `run` marks a request from an untrusted proxy with this header. A client that sends the
+    // header itself must not cause the advice.
     running
         .ask(
             &new_payment("/pay")

@@ -245,7 +245,7 @@ async fn keys_that_a_server_gives_later_are_used() {
     .await;
 }
 
-/// The access tokens of Cognito and Clerk.
+/// The access tokens of Cognito and Clerk have no audience. They name a client, in `client_id` or `azp`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());

@@ -84,7 +84,7 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
     eventually("the chart has a replay", async || {
         let retry = running.ask(&refund).await;
         assert_eq!((retry.status, retry.text().as_str()), (201, "refunded"));
-        // Samples are seconds apart, and each page scans Redis.
+        // The pause spares Redis, which each page scans: the chart changes only every few seconds.
         tokio::time::sleep(Duration::from_millis(200)).await;
         let chart = operator.get("/").await.part("traffic");
         chart.contains("replays: ") && !chart.contains("replays: 0")

@@ -98,7 +98,7 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     let neighbour = other.start(&json!({ "namespace": "other" })).await;
     assert_eq!(warnings_at_stop(neighbour).await, "");
 
-    // The second start still warns: the first has not made the slip the accepted configuration.
+    // A start with the slip gets the warning, and so does the next one.
     for _ in 0..2 {
         let said = warnings_at_stop(shop.start(&slip).await).await;
         assert!(
@@ -179,7 +179,8 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
     let shop = Service::new(&format!("redis://{}", cluster.addrs()[0])).await;
     let prefix = json!({ "key_prefix": "shop:" });
 
-    // Only the reload enforces the rule, and the kill leaves no time to write the note at the stop.
+    // The rule starts in shadow mode, and a reload enforces it. `run` is then killed, so only the
+    // reload can have written the enforced rule into the note.
     shop.write(&json!({ "mode": "shadow" }), &prefix);
     let mut running = Running::from_command(shop.command()).await;
     shop.write(&json!({}), &prefix);
@@ -205,7 +206,7 @@ async fn on_a_cluster_the_note_follows_a_reload_and_outlasts_a_kill_and_its_pref
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_refuses_the_note_only_causes_a_warning() {
     let redis = Redis::start().await;
-    // Only the names of records, which end in a hexadecimal digit.
+    // The user may access only keys that end in a hexadecimal digit: the records, but not the note.
     set_rights(&redis, "+@all ~idem:*[0-9a-f]").await;
     let shop = Service::new(&format!("redis://shop@{}", redis.addr())).await;
 
@@ -227,7 +228,8 @@ async fn a_rule_that_was_off_at_the_start_is_compared_when_a_reload_enforces_it(
     assert!(running.ask(&new_payment("/pay").1).await.ran());
     assert_eq!(warnings_at_stop(running).await, "");
 
-    // The namespace differs from that of the first start, whose record is still there.
+    // The second start has the rule off. A reload enforces it with another namespace than that of
+    // the first start, whose record is still there.
     let running = shop.start(&json!({ "mode": "off" })).await;
     running.wait_output("no longer enforced").await;
     shop.write(&json!({ "namespace": "new" }), &json!({ "format": "hash" }));

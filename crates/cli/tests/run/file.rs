@@ -131,8 +131,8 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
         );
     }
 
-    // The store has no record `ab`, hence the exit code 1.
-    // These have all their arguments, so the broken file is not read.
+    // These have all their arguments, so the broken file is not read. The exit code 1 only says
+    // that the store has no record `ab`.
     for (line, code) in [
         ("list", 0),
         ("inspect ab", 1),
@@ -151,7 +151,8 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
     run("run --scope shared").expect(exit::USAGE, "--upstream: missing");
     run("run --inline").expect(exit::USAGE, "--scope is missing");
 
-    // Only root can give a file away, but every user finds one of root's.
+    // A file of another user is refused. Root can make one with `chown`. Any other user gets a
+    // link to a file that root owns.
     if std::os::unix::fs::chown(&file, Some(NOBODY), None).is_err() {
         std::fs::remove_file(&file).unwrap();
         std::os::unix::fs::symlink("/etc/passwd", &file).unwrap();

@@ -18,7 +18,7 @@ rules:
 ";
 const NAME: &str = "x-operation-key";
 
-/// The last request had the key under the new name alone, and no other has had it.
+/// The last request had the key under `NAME` and no other name, and no earlier request had it.
 fn assert_renamed(origin: &Origin, key: &str) {
     let seen = origin.requests().pop().unwrap();
     assert_eq!(seen.header_lines(NAME), [key.as_bytes()], "{}", seen.path);
@@ -48,7 +48,7 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
     let store = scratch.path().join("records.db");
     let options = ["--config", &file, "--store", store.to_str().unwrap()];
 
-    // A payment from before the option is still replayed with it.
+    // A payment is made without the option, and is still replayed with it.
     let mut running = Running::start(&url(&origin), &options).await;
     let (earlier_key, earlier) = new_payment("/detached");
     let first = running.ask(&earlier).await;
@@ -87,7 +87,7 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
         assert_renamed(&origin, &key);
     }
 
-    // A header that is only a source of the key stays beside the new one.
+    // The last request was the webhook. A header under `key.from` is copied, so it arrives too.
     let hook = origin.requests().pop().unwrap();
     assert_eq!(hook.header("webhook-id"), hook.header(NAME));
 

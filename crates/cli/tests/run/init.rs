@@ -8,7 +8,7 @@ use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 
-/// The part of a limit that a caller may use if it is alone.
+/// One caller may fill only this part of the embedded store. The rest is kept for other callers.
 const SHARE_OF_ONE_CALLER: f64 = 0.75;
 
 #[test]
@@ -161,7 +161,7 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
         .expect(0, "--labels method,path,key,caller adds them");
     assert!(!written().contains("caller]"));
 
-    // The subject of a token is none.
+    // The subject of a token is no secret, so it becomes a label.
     let tokens = init(&format!(
         "{settle} jwt:sub --jwks http://127.0.0.1:1/keys --jwt-issuer a --jwt-audience b"
     ));

@@ -1,5 +1,6 @@
-//! `run` reuses its connections to the execution listener. If one closed as a request arrives, a
-//! key that never ran would be blocked.
+//! `run` reuses its connections to the execution listener, through which a detached request reaches
+//! the service. If such a connection closed just as a request was sent on it, the request would
+//! count as failed although it never ran, and its retries would get 424.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -45,14 +46,14 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
         .await;
     }
 
-    // These are admitted before the stop, and executed during it.
+    // Each late client sends its head before the stop and its body during it, so it runs during it.
     let mut late: Vec<_> = (0..CLIENTS)
         .map(|_| (shop.connect(&running), unique_key()))
         .collect();
     for (client, key) in &mut late {
         client.send_head(key);
     }
-    // This one keeps Envoy alive until its counters have been read.
+    // This one sends its body last, which keeps Envoy alive until its counters have been read.
     let (mut last, last_key) = late.pop().unwrap();
     wait_for_payments(&running).await;
     running.signal(libc::SIGTERM);
@@ -96,7 +97,7 @@ async fn no_payment_waits_behind_a_call_whose_204_has_not_ended() {
     let reply = Reply::status(204).no_content_length().wait(&Barrier::new());
     origin.respond("/shop.Payments/Pay", reply);
 
-    // One connection, so that one worker gets both.
+    // Both requests use one connection, so that one worker of Envoy gets both.
     let mut client = testkit::Client::connect(running.addr, Protocol::Http2).await;
     let (call_key, call) = new_call("/shop.Payments/Pay");
     let (key, payment) = new_payment("/pay");
@@ -127,7 +128,8 @@ impl Shop {
         shop
     }
 
-    /// Each version has another filter, other routes in both listeners, and another certificate.
+    /// Each version has the other certificate and a new `execute_timeout`, which changes both the
+    /// filter's configuration and Envoy's routes.
     fn write(&self, version: usize) {
         let tls = &self.certificates[version % 2];
         let rules = format!(

@@ -16,7 +16,7 @@ pub struct Payment {
 }
 
 impl Payment {
-    /// Its key has this time.
+    /// A payment whose key says that it was made at this time.
     pub fn at(time: SystemTime) -> Self {
         let millis = time.duration_since(UNIX_EPOCH).unwrap().as_millis();
         // A UUIDv7 begins with 48 bits of milliseconds.
@@ -39,7 +39,7 @@ impl Payment {
         origin.executions_of(&self.key)
     }
 
-    /// The second answer comes from the record.
+    /// It gets 424 twice: first for the age of its key, and then from the record of that refusal.
     pub async fn assert_forgotten(&self, running: &Running) {
         for _ in 0..2 {
             let answer = self.send(running).await;

@@ -49,8 +49,8 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
     assert_eq!(running.events("warning"), [] as [Value; 0]);
 }
 
-/// The service, the output, the 424 and `inspect` have the same id, be it Envoy's or that of a
-/// proxy in front.
+/// The service, the output, the 424 and `inspect` show the same request id. Envoy makes that id,
+/// unless a proxy in front has sent one.
 async fn assert_a_failure_has_one_id(running: &Running, origin: &Origin, scratch: &Scratch) {
     origin.respond("/fails", Reply::status(500));
     for of_proxy in [None, Some("proxy-7")] {
@@ -107,7 +107,8 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
         .wait_output("--execute-timeout doesn't apply to rules that have an execute_timeout")
         .await;
 
-    // The service holds four requests, and each client gets 504 after a second.
+    // The service holds four requests, and each client gets 504 after a second. `slow` has the rule
+    // `rest`, so it may run for 10 minutes. `own` may run for the 3 s of its own rule.
     let barrier = origin.hold("/held");
     let [(key, slow), (own_key, own), (inline_key, inline)] =
         ["/held/slow", "/held/own", "/held/inline"].map(new_payment);
@@ -124,7 +125,7 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
     );
     assert_eq!([of_inline.status, of_uncovered.status], [504; 2]);
 
-    // The inline request has ended with that, and `own` ends after its 3 s. Only `slow` goes on.
+    // The inline request has failed at its 504, and `own` fails after its 3 s. Only `slow` goes on.
     for ended in [&inline, &own] {
         assert_eq!(
             final_answer(&running, ended).await.kind(),

@@ -11,7 +11,8 @@ use testkit::exit;
 use testkit::scratch::Scratch;
 use testkit::{Port, RedisServer};
 
-/// Runs the command without an Envoy, and with defaults for the options that are not given.
+/// Runs the command without an Envoy, with this `REDIS_PASSWORD`. It adds `--upstream`, `--listen`
+/// and `--scope` unless the arguments have them, and no `--scope` beside `--config`.
 fn run(arguments: &[&str], password: &str) -> Ended {
     let upstream = Port::new();
     let upstream = format!("http://{}", upstream.addr());
@@ -119,7 +120,7 @@ fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
         )
     };
 
-    // Each right is taken away in turn.
+    // Each right is taken away in turn. `~idem:*` gives access to the keys with that prefix.
     let all = "+set +getrange +setrange +strlen";
     for right in all.split(' ') {
         let others = format!("~idem:* {all} {}", right.replace('+', "-"));

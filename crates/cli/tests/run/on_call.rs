@@ -1,4 +1,4 @@
-//! The slips of a person on call run no payment again.
+//! An operator's mistakes with `resolve` and `forget` never make a payment run again by accident.
 //!
 //! Each test runs the file of `init`, with its records in `records.db`. The `instance` of a 424
 //! names its record.
@@ -148,8 +148,7 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
     let [name, owner] = ["redis_key", "owner"].map(|member| record[member].as_str().unwrap());
     run(&["forget", name, "--yes"]);
 
-    // The test asks as a worker does: the record's owner learns of no loss, and only a stranger
-    // gets `Stale`.
+    // The test sends that probe itself, as the record's owner and as another owner.
     let mut store = Location::File(scratch.path().join("records.db"))
         .connect(PATIENCE)
         .unwrap();
@@ -169,7 +168,7 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
         [row::Reply::Applied, row::Reply::Stale]
     );
 
-    // To everyone else the record is gone.
+    // For `list` and for a retry, the record is gone.
     assert_eq!(run(&["list", "--json"]).out, "");
     assert!(running.ask(&payment).await.ran() && origin.executions_of(&key) == 2);
 }

@@ -17,7 +17,8 @@ use testkit::{
     new_payment, send_once,
 };
 
-/// The protocol that the server chooses, if it has this certificate.
+/// Makes a TLS handshake that trusts only the certificate of `tls`. Returns the protocol that the
+/// server chooses, or `None` if the handshake fails.
 fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
     let mut roots = RootCertStore::empty();
     roots
@@ -89,7 +90,7 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     running.wait_output("stays in use: chain.pem: line ").await;
     run_in(scratch.path(), &["validate"]).expect(exit::FINDINGS, "a line break is missing");
 
-    // A second certificate that is well framed but invalid gets as far as Envoy.
+    // The second certificate has valid PEM markers but invalid content, which only Envoy notices.
     scratch.put(
         "chain.pem",
         &format!("{whole}-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"),

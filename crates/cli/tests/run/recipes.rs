@@ -14,7 +14,7 @@ use testkit::files::files;
 use testkit::scratch::Scratch;
 use testkit::{Origin, Request};
 
-/// The part of a limit that a caller may use if it is alone.
+/// One caller may fill only this part of the embedded store. The rest is kept for other callers.
 const SHARE_OF_ONE_CALLER: f64 = 0.75;
 
 /// The arguments of `init -` with these options.
@@ -72,8 +72,8 @@ fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
 
 #[test]
 fn the_store_has_room_for_the_recipes_own_time() {
-    // By default the store has room for one day at 10 keys per second, which 30 days must share.
-    // `--rate 2` gives 2 × 86,400 a day.
+    // By default the store has room for 10 keys per second for a day: 864,000 keys. If records live
+    // for 30 days, a thirtieth of them may be new each day. `--rate 2` gives 2 × 86,400 a day.
     for (options, keys_per_day) in [
         ("--recipe checkout", 864_000),
         ("--recipe checkout --record-ttl 30d", 28_800),
@@ -159,7 +159,7 @@ fn the_inline_rule_of_a_webhook_differs_only_in_its_execution() {
     }
 }
 
-/// Under `retain`, a crash would lose an event.
+/// A webhook must not inherit `retain`: after a crash its event would be refused, and so be lost.
 #[test]
 fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_them() {
     const DEFAULTS: &str = "defaults: { on_abandoned: retain, on_failure: retain, on_unknown: retain, execution: detached, \

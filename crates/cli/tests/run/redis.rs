@@ -274,7 +274,7 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     barrier.open();
     let first = pending.finish().await.unwrap();
 
-    // The command looks at the gauges ten times a second.
+    // The command checks ten times a second whether it may end, so 3 s show that it waits.
     let early = tokio::time::timeout(Duration::from_secs(3), running.exit_code()).await;
     assert!(early.is_err(), "it has stopped without Redis");
 

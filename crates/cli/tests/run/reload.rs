@@ -8,7 +8,7 @@ use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
 use testkit::{Client, Origin, PATIENCE, Protocol, Request, new_payment, poll_until, refusal};
 
-/// It has no `store`, `execute_cluster` or `execute_timeout`, which the command provides.
+/// The file at the start. The command adds `store`, `execute_cluster` and `execute_timeout`.
 const FIRST: &str = "\
 defaults: { scope: [{ header: x-account-id }], execution: detached, in_flight: wait }
 rules:
@@ -48,7 +48,8 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
                 .ran()
     );
 
-    // Each configuration, also one that comes back, is replaced while an execution of its own has no client.
+    // The rule `refund` is added, removed and added again. Before each reload a payment begins,
+    // which the service holds and whose client leaves.
     let second = format!("{FIRST}- {{ name: refund, execute_timeout: 45s }}\n");
     let barrier = origin.hold("/pay/slow");
     let mut left = Vec::new();
@@ -76,7 +77,7 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         Some("44900")
     );
 
-    // The way back to `FIRST` has got a warning.
+    // The second reload, which removed the rule `refund`, has printed a warning.
     running
         .wait_output("rule refund: it is no longer enforced")
         .await;

@@ -163,7 +163,7 @@ async fn assert_suggested_request_works(start_lines: &str, running: &Running, or
     assert_eq!(origin.executions_of("order-1"), 1);
 }
 
-/// Envoy's files are private and valid.
+/// Only its owner can open the folder of Envoy's files, and `validate` accepts `envoy.yaml`.
 fn assert_files_are_private_and_valid(running: &Running) {
     let folder = running.folder().unwrap();
     assert_eq!(
@@ -173,7 +173,8 @@ fn assert_files_are_private_and_valid(running: &Running) {
     run(&[
         "validate",
         "--strict",
-        // Kept connections are safe only while `run` owns the process, which no file shows.
+        // `run` keeps its connections to the service open. That is safe only because `run`
+        // controls the Envoy process, which `validate` can't see in the file.
         "--allow=execute-http2",
         "--allow=scope-forgeable",
         folder.join("envoy.yaml").to_str().unwrap(),

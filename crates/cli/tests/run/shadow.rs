@@ -27,7 +27,8 @@ async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added
     scratch.put("idempotency.yaml", &(options + RULES));
     let running = Running::start_in(scratch.path()).await;
 
-    // The first answer takes longer than the `timeout` of 1 s, which must not apply.
+    // The service answers 409 first, and 201 to each retry. The 409 takes longer than the
+    // `timeout` of 1 s, which must not apply in shadow mode.
     let conflict = Reply::status(409).after(Duration::from_millis(1500));
     let success = Reply::status(201).after(Duration::from_millis(300));
     origin.on("/pay", Behaviour::Sequence(vec![conflict, success]));

@@ -15,7 +15,7 @@ use testkit::scratch::Scratch;
 use testkit::{Origin, Port, Process, Protocol, Request, eventually, new_payment, send_once};
 
 const RULES: &str = "rules: [{ name: pay, scope: shared, match: { path: { prefix: /pay } } }]";
-/// Works for as long as the file `busy` exists, which the end of a test removes too.
+/// A shell script that uses the CPU until the file `busy` is removed, at the latest with the folder.
 const SPIN: &str = ": > busy; while [ -e busy ]; do :; done";
 const DAY: u64 = 86_400;
 
@@ -90,7 +90,7 @@ impl Site {
         eventually("the work begins", async || busy.exists()).await;
     }
 
-    /// Lets the command wait for a day, by its own report, and then ends the work.
+    /// Sets the clock ahead until the command reports that it has waited for a day, and ends `SPIN`.
     async fn work_for_a_day(&self, process: &Process) {
         self.skip_until("the first report", || {
             let output = process.output();
@@ -111,7 +111,7 @@ impl Site {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_lasts_as_long_as_envoy_works_also_behind_a_script() {
-    // The script becomes Envoy after its work, or has both as children.
+    // The first script replaces itself with Envoy after its work. The second runs both as children.
     for script in [
         format!("{SPIN}; exec \"$ENVOY\" \"$@\""),
         format!("({SPIN}); \"$ENVOY\" \"$@\""),
@@ -161,7 +161,7 @@ async fn a_slow_start_is_also_reported_as_text() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_fails_if_envoy_is_stopped_or_only_answers_polls() {
     // An Envoy that has the admin interface which the command polls, and never gets a listener.
-    // Both scripts create the file `answers`.
+    // It creates the file `answers` once it runs, and so does the script that stops itself.
     let only_admin = r#"exec "$ENVOY" --disable-hot-restart --admin-address-path answers \
         --config-yaml "admin: { address: { pipe: { path: '${2%/*}/admin.sock' } } }""#;
 
@@ -192,13 +192,15 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     let group = envoy.file_name().unwrap().to_str().unwrap();
     let group: i32 = group.parse().unwrap();
 
-    // A stopped Envoy would give no answer either, but each poll of it takes two real seconds.
+    // `mute` hides the admin socket, so that the command gets no answer from Envoy. Stopping Envoy
+    // would do that too, but each poll would then take two real seconds.
     let socket = running.folder().unwrap().join("admin.sock");
     let hidden = socket.with_extension("hidden");
     let mute = || fs::rename(&socket, &hidden).unwrap();
     let unmute = || fs::rename(&hidden, &socket).unwrap();
 
-    // A process of Envoy's group does the work.
+    // Envoy doesn't answer, but a process of its group works. So the change, which extends the rule
+    // to `/refund`, waits for a day.
     mute();
     let mut work = Command::new("sh")
         .args(["-c", SPIN])
@@ -217,7 +219,7 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     let (key, refund) = new_payment("/refund");
     let first = running.ask(&refund).await;
 
-    // Now nothing works, so the next change fails.
+    // Envoy doesn't answer and no process works, so the next change fails.
     mute();
     site.scratch.put("idempotency.yaml", RULES);
     site.skip_until("the change fails", || {

@@ -1,7 +1,7 @@
-//! A primary with a synchronous standby.
+//! `run` on a PostgreSQL primary whose commits wait for a synchronous standby.
 //!
-//! The shop is one `run`. `assert_refuses_new_keys` expects 503 and no execution. `assert_resumes`
-//! expects that the refused keys run once, and that all earlier payments are replayed.
+//! A `Shop` is one `run` with its service. `assert_refuses_new_keys` expects 503 and no execution.
+//! `assert_resumes` expects that the refused keys run once, and that earlier payments are replayed.
 
 use testkit::cli::run;
 use testkit::{Postgres, new_payment};

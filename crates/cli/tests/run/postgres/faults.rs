@@ -36,7 +36,7 @@ fn end_fault(postgres: &Postgres) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_fault_gives_503_and_loses_nothing() {
-    // With these, a commit that the store didn't make synchronous would be in memory at the kill.
+    // With these settings, the kill would lose each commit that the store doesn't make synchronous.
     let mut postgres = Postgres::start_with(&["synchronous_commit=off", "wal_writer_delay=10s"]);
     postgres.sql(FAKE_CLOCK);
     let mut shop = Shop::open(&postgres.url()).await;
@@ -156,7 +156,8 @@ async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
 
 /// The server's clock jumps while a payment runs, and neither its lease nor any record ends.
 async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
-    // It forbids updates of a table without a primary key.
+    // A publication of all tables forbids updates of a table without a primary key or a replica
+    // identity. The store must be able to correct its clock in such a database.
     postgres.sql(
         "ALTER TABLE fake.jump REPLICA IDENTITY FULL; CREATE PUBLICATION everything FOR ALL TABLES",
     );
@@ -219,8 +220,7 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
     ];
     let mut running = Running::start(&url(&origin), &options).await;
 
-    // Three risks arise: no log, no vacuum, and 2 MB of rows that an old snapshot keeps, under a
-    // limit of 1 MiB.
+    // The table loses its log and its autovacuum, and an open transaction keeps an old snapshot.
     postgres.sql("ALTER TABLE idempotency_v1.records SET UNLOGGED, SET (autovacuum_enabled = off)");
     let _snapshot = postgres.hold("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1");
     postgres.sql(

@@ -17,8 +17,10 @@ use testkit::postgres::program;
 use testkit::scratch::Scratch;
 use testkit::{PATIENCE, Postgres, Tls, process};
 
-/// As in PostgreSQL's manual: `own` is self-signed, and `old` is signed by `root` as X.509 version 1.
-/// `other` is a stranger's with the same name, and `signed` is `old` with a `subjectAltName`.
+/// Makes four certificates for `db.test`, with the commands of PostgreSQL's manual:
+/// - `own` and `other` are self-signed, each with a key of its own.
+/// - `old` is signed by the CA `root`, and has no extensions, which makes it X.509 version 1.
+/// - `signed` is like `old`, but has a `subjectAltName`.
 const CERTIFICATES: &str = r#"
 new() { name=$1; subject=$2; shift 2; openssl req -new -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout "$name.key" -subj "/CN=$subject" "$@"; }
 new own db.test -x509 -out own.crt
@@ -76,7 +78,7 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
     let at =
         |host: &str, options: &str| format!("{host}:{port}/postgres?hostaddr=127.0.0.1&{options}");
     let with = |options: &str| at("127.0.0.1", options);
-    // OpenSSL 3.2 no longer makes version 1.
+    // The command can't verify a certificate of version 1, but OpenSSL 3.2 no longer makes one.
     let of_old = if is_version_1(&scratch) {
         Differ("openssl x509 -req")
     } else {
@@ -175,7 +177,8 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
 
-    // Before version 16, `psql` takes `system` for a file, and then verifies nothing under `require`.
+    // This URL is not compared: before version 16, `psql` takes `system` for a file's name, and
+    // verifies nothing. The command verifies against the machine's CAs, which lack `root`.
     let system = format!(
         "postgres://postgres@{}",
         at("db.test", "sslmode=require&sslrootcert=system")
@@ -259,14 +262,16 @@ fn a_socket_needs_no_tls_and_an_unsupported_key_is_named() {
         list(&format!("{socket}&hostaddr=127.0.0.1"), &[]).expect(exit::UNREACHABLE, "TLS");
     }
 
-    // `psql` encrypts under `prefer`, so it is no reason to go on without TLS.
+    // The command doesn't support the server's P-521 key. Even under `prefer` it must not go on
+    // without TLS, because `psql` would encrypt that connection.
     for mode in ["require", "prefer"] {
         list(&format!("{}?sslmode={mode}", postgres.url()), &[])
             .expect(exit::UNREACHABLE, "such as P-521");
     }
 }
 
-/// An error repeats the database's name, and `certificates` must not make it look like one of TLS.
+/// An error repeats the database's name. The name `certificates` must not make the command take it
+/// for an error of TLS, after which `prefer` would connect without TLS.
 #[test]
 fn the_name_of_a_database_does_not_make_prefer_give_up_tls() {
     let mut postgres = serve_with(&Tls::new("IP:127.0.0.1"), &[]);
@@ -301,7 +306,8 @@ fn the_name_of_a_database_is_not_taken_for_a_closed_connection() {
     assert!(!ended.err.contains("PostgreSQL 17"), "{ended:?}");
 }
 
-/// PostgreSQL 17 demands the protocol's name, and an older server closes the connection.
+/// With `sslnegotiation=direct`, PostgreSQL 17 demands the protocol name `postgresql` in the TLS
+/// hello. The mock reads that hello and closes the connection, as an older server does.
 #[test]
 fn a_direct_handshake_names_its_protocol_and_the_version_that_it_needs() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

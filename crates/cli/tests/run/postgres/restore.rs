@@ -16,7 +16,7 @@ use testkit::{Origin, Postgres, eventually, process};
 use super::shop::Shop;
 use crate::run::key_age::{Payment, start};
 
-/// The command of the manual that begins so, for this server.
+/// The command `name` as docs/deploy/sql.md shows it, with this server and this backup file.
 fn of_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Command {
     let manual = read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/deploy/sql.md"))
         .replace("\\\n", "");

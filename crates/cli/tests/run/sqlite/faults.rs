@@ -86,7 +86,8 @@ impl Site {
         };
 
         let began = std::time::Instant::now();
-        // The engine tries again several times in that time.
+        // The fault lasts for more than a second. The store tries again several times meanwhile,
+        // and must still warn only once.
         eventually(says, async || {
             assert_eq!(running.ask(&request).await.status, 503, "{says}");
             tokio::time::sleep(A_WHILE / 3).await;
@@ -126,7 +127,7 @@ impl Site {
         self.assert_all_kept().await;
     }
 
-    /// The claim comes before the execution, and the result before the response.
+    /// The claim is flushed before the service runs, and the result before the client is answered.
     async fn assert_replies_follow_the_flush(&mut self) {
         let Self {
             running,

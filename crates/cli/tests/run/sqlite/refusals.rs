@@ -1,4 +1,4 @@
-//! No slip gives an empty store, and a file that can't be served is left as it is.
+//! A wrong `--store` never creates an empty store, and a file that can't be served is left as it is.
 //!
 //! A *slip* is a mistake in the value of `--store`. If `run` created a new file for it, all retries
 //! would run again. Each test ends at a refusal, with the exit code 2.
@@ -140,8 +140,8 @@ fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
     // The one file is the configuration.
     assert_eq!(contents(scratch.path()).len(), 1);
 
-    // A file of such a name that exists already is still used.
-    // This refusal tells that the file was chosen.
+    // A file of such a name that exists already is still used. Here it is empty, so the refusal
+    // "is empty" shows that `run` has opened it.
     for (value, file) in [
         ("<no value>", "<no value>"),
         ("!ENV DATABASE_URL", "DATABASE_URL"),
