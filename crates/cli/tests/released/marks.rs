@@ -21,6 +21,8 @@ use crate::{dump, serving};
 /// The part of `VERSIONS` from 0.6.0 on.
 const SINCE_0_6_0: std::ops::RangeFrom<usize> = 5..;
 
+/// Each release has more facts than this. A fixture with fewer is incomplete.
+const TOO_FEW_FACTS: usize = 50;
 /// A UUIDv7 of 2022, which is older than any store's memory.
 const OLD_KEY: &str = "017f22e2-79b0-7cc3-98c4-dc0c0c07398f";
 /// The path and the key of each request. The first segment of a path is the name of its rule.
@@ -152,7 +154,7 @@ async fn observe_in_redis(setup: &Setup, build: Build, records: &str) -> Facts {
     // that the 424 came from the release's record.
     assert_eq!(envoy.metric("retained.forgotten").await, 0);
 
-    eventually("the ring goes on behind its entries", async || {
+    eventually("the build adds entries to the release's ring", async || {
         count_ring_entries(setup).await > released_entries
     })
     .await;
@@ -167,7 +169,7 @@ async fn assert_marks_open(name: &str, change: fn(Value) -> Value) {
         let records = fixture(version, name, record).await;
 
         let observe = async |build| observe_in_redis(&setup, build, &records).await;
-        assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > 50);
+        assert!(assert_kept(version, &format!("{name}-read"), &[], observe).await > TOO_FEW_FACTS);
     }
 }
 
@@ -219,6 +221,6 @@ async fn marked_rows_are_read_as_the_release_read_them() {
             serving::stop(&mut run.process, "run", &mut facts).await;
             facts
         };
-        assert!(assert_kept(version, "marks-sqlite-read", &[], observe).await > 50);
+        assert!(assert_kept(version, "marks-sqlite-read", &[], observe).await > TOO_FEW_FACTS);
     }
 }

@@ -31,6 +31,9 @@ const IN_TABLE: std::ops::Range<u8> = 0..24;
 /// The records that are in flight in the table, and whose ends wait in the outbox.
 const IN_OUTBOX: std::ops::Range<u8> = 24..36;
 
+/// The owner of a retry, who has claimed none of the records before.
+const NEW_OWNER: u8 = 1;
+
 type Table = SharedDataStore<FakeCas>;
 
 /// Envoy's shared data as the release has left it.
@@ -88,7 +91,7 @@ fn stored_reason(version: &str, number: u8) -> Reason {
 /// Asserts that a retry finds the record as the header of this file describes it. A completed one
 /// has the status 201 and, unless it is a tombstone, 10 × `number` bytes of the value `number`.
 fn assert_whole(table: &mut Table, number: u8, version: &str) {
-    let reply = claim(table, number, 1);
+    let reply = claim(table, number, NEW_OWNER);
     let own = Fingerprint::from_bytes([number + 100; 32]);
 
     // A released key is claimed anew, so the reply has no earlier fingerprint.
@@ -170,7 +173,7 @@ async fn open_whole_with_trailers(version: &'static str) {
     let mut table = open_whole(version).await;
     // The release gave trailers to every second completed record that has a body.
     for number in [6, 18, 30] {
-        let ClaimReply::Completed { response, .. } = claim(&mut table, number, 1) else {
+        let ClaimReply::Completed { response, .. } = claim(&mut table, number, NEW_OWNER) else {
             panic!("{number}")
         };
         assert_eq!(
@@ -186,7 +189,10 @@ async fn open_whole(version: &'static str) -> Table {
     IN_TABLE.for_each(|number| assert_whole(&mut table, number, version));
     for number in IN_OUTBOX {
         assert!(
-            matches!(claim(&mut table, number, 1), ClaimReply::InFlight { .. }),
+            matches!(
+                claim(&mut table, number, NEW_OWNER),
+                ClaimReply::InFlight { .. }
+            ),
             "record {number}"
         );
     }

@@ -24,6 +24,8 @@ use crate::{dump, serving};
 /// The part of `VERSIONS` from 0.7.0 on.
 const SINCE_0_7_0: std::ops::RangeFrom<usize> = 6..;
 
+/// Each release has more facts than this. A fixture with fewer is incomplete.
+const TOO_FEW_FACTS: usize = 10;
 /// The rule of each recorded configuration, and the key of its payment.
 const RULES: [&str; 2] = ["stopped", "killed"];
 const CONFIG_FILE: &str = "plugin.json";
@@ -210,7 +212,7 @@ async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
             let store = format!("redis://{}", redis.addr());
             site.observe_shared(build, &store).await
         };
-        assert!(assert_kept(version, "notes-read", &[], observe).await > 10);
+        assert!(assert_kept(version, "notes-read", &[], observe).await > TOO_FEW_FACTS);
     }
 }
 
@@ -232,7 +234,7 @@ async fn the_configurations_in_a_file_warn_of_a_change_as_they_did_in_the_releas
             facts.extend(site.observe_restart(build, SQLITE_FILE).await);
             facts
         };
-        assert!(assert_kept(version, "notes-sqlite-read", &[], observe).await > 10);
+        assert!(assert_kept(version, "notes-sqlite-read", &[], observe).await > TOO_FEW_FACTS);
     }
 }
 
@@ -273,7 +275,9 @@ mod postgres {
                 adopt_note(&server, &site);
                 site.observe_shared(build, &server.url()).await
             };
-            assert!(assert_kept(version, "notes-postgres-read", &[], observe).await > 10);
+            assert!(
+                assert_kept(version, "notes-postgres-read", &[], observe).await > TOO_FEW_FACTS
+            );
         }
     }
 }

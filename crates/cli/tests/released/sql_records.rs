@@ -18,15 +18,12 @@ use crate::fixture::{Facts, assert_kept, command, fixture_file};
 use crate::records::{EXACT, request};
 use crate::{dump, serving};
 
-/// Each is the path and the key of a request, and says what its record holds.
-const CASES: [&str; 6] = [
-    "completed",
-    "large",
-    "status",
-    "resolved",
-    "released",
-    "abandoned",
-];
+/// Each is the path and the key of a request, and says what its record holds. These requests end.
+const ENDED: [&str; 5] = ["completed", "large", "status", "resolved", "released"];
+/// `run` is killed during this request.
+const ABANDONED: &str = "abandoned";
+/// Each release has more facts than this about its records. A fixture with fewer is incomplete.
+const TOO_FEW_FACTS: usize = 100;
 
 /// A body that the store gets in several writes, and that can't be compressed.
 fn large_body() -> Vec<u8> {
@@ -100,9 +97,8 @@ impl Site {
             .respond("/status", Reply::status(500).chunk("no ledger"))
             .respond("/resolved", Reply::status(500));
 
-        // All cases but the last, `abandoned`, run to their end.
         let (mut run, addr) = self.run(build, &origin).await;
-        for case in &CASES[..5] {
+        for case in ENDED {
             send(addr, &request(case)).await;
         }
         // The replay shows that all parts of the large response are stored.
@@ -120,7 +116,7 @@ impl Site {
         let barrier = origin.hold("/abandoned");
         let _pending = Client::connect(addr, Protocol::Http1)
             .await
-            .start(&request("abandoned"))
+            .start(&request(ABANDONED))
             .await
             .unwrap();
         barrier.wait_arrived(1, PATIENCE).await;
@@ -129,7 +125,7 @@ impl Site {
         // The second start waits for the lease to end. Its orderly stop moves SQLite's log into the file.
         let (mut run, addr) = self.run(build, &origin).await;
         eventually("the lease ends", async || {
-            send(addr, &request("abandoned")).await.status == 424
+            send(addr, &request(ABANDONED)).await.status == 424
         })
         .await;
         serving::stop(&mut run.process, "run", &mut Facts::new()).await;
@@ -140,34 +136,7 @@ impl Site {
         let origin = Origin::start().await;
         let (mut run, addr) = self.run(build, &origin).await;
         let mut facts = Facts::new();
-        for case in CASES {
-            let retry = poll_until(PATIENCE, "an answer but in-flight", async || {
-                Some(send(addr, &request(case)).await).filter(|retry| retry.status != 409)
-            })
-            .await;
-            let other = send(addr, &request(case).body("amount=2")).await;
-            // Only the released key has no record, so only its retry runs.
-            assert_eq!(
-                origin.executions_of(case),
-                usize::from(case == "released"),
-                "{case}: {retry:?}"
-            );
-            facts.insert(format!(
-                "{case}: a retry gets {:?}, and another request {:?}",
-                retry.kind(),
-                other.kind()
-            ));
-            match case {
-                "completed" => {
-                    assert_eq!(
-                        (&*retry.text(), retry.header("location")),
-                        ("paid", Some("/pay/7"))
-                    )
-                }
-                "large" => assert!(retry.body == large_body()),
-                _ => {}
-            }
-        }
+        describe_retries(addr, &origin, &mut facts).await;
 
         // In a file from another boot, the commands' clock may lag a second behind that of `run`.
         eventually("the commands see that the lease has ended", async || {
@@ -192,6 +161,38 @@ impl Site {
         }
         serving::stop(&mut run.process, "run", &mut facts).await;
         facts
+    }
+}
+
+/// Adds what a retry of each case gets, and what a request with its key and another body gets.
+async fn describe_retries(addr: SocketAddr, origin: &Origin, facts: &mut Facts) {
+    for case in ENDED.into_iter().chain([ABANDONED]) {
+        let retry = poll_until(PATIENCE, "an answer other than 409", async || {
+            Some(send(addr, &request(case)).await).filter(|retry| retry.status != 409)
+        })
+        .await;
+        let other = send(addr, &request(case).body("amount=2")).await;
+        // Only the released key has no record, so only its retry runs.
+        assert_eq!(
+            origin.executions_of(case),
+            usize::from(case == "released"),
+            "{case}: {retry:?}"
+        );
+        facts.insert(format!(
+            "{case}: a retry gets {:?}, and another request {:?}",
+            retry.kind(),
+            other.kind()
+        ));
+        match case {
+            "completed" => {
+                assert_eq!(
+                    (&*retry.text(), retry.header("location")),
+                    ("paid", Some("/pay/7"))
+                )
+            }
+            "large" => assert!(retry.body == large_body()),
+            _ => {}
+        }
     }
 }
 
@@ -233,7 +234,7 @@ async fn assert_file_opens(version: &'static str) {
         dump::restore_sqlite(&released, &site.folder.path().join(FILE));
         site.observe(build).await
     };
-    assert!(assert_kept(version, "sqlite-read", &[], observe).await > 100);
+    assert!(assert_kept(version, "sqlite-read", &[], observe).await > TOO_FEW_FACTS);
 }
 
 mod postgres {
@@ -280,6 +281,6 @@ mod postgres {
             server.sql(REVIVE);
             Site::new(version, &server.url()).await.observe(build).await
         };
-        assert!(assert_kept(version, "postgres-read", &[], observe).await > 100);
+        assert!(assert_kept(version, "postgres-read", &[], observe).await > TOO_FEW_FACTS);
     }
 }

@@ -3,7 +3,10 @@
 //! `assert_kept` checks that each *fact*, a line that `observe` wrote about a release, holds for
 //! today's build too. It returns their number, whose lower bound catches an incomplete fixture.
 
+use std::path::Path;
+
 use serde_json::json;
+use testkit::cli::Running;
 use testkit::files::read;
 use testkit::*;
 
@@ -162,60 +165,16 @@ async fn run_verify_and_the_console_print_the_released_members() {
         )
         .await;
         let listening = run.process.wait_event("listening").await;
-        let url = listening["url"].as_str().unwrap();
-        let addr = run.addr;
 
-        // A payment fails, and an operator resolves it in the console, which prints an audit line.
-        let (key, failing) = new_payment("/pay/fail");
-        send_once(addr, Protocol::Http1, &failing).await.unwrap();
-        let refused = send_once(addr, Protocol::Http1, &failing).await.unwrap();
-        assert_eq!(
-            (refused.kind(), origin.executions_of(&key)),
-            (refusal(424, "failed"), 1)
-        );
-
-        let operator = Operator::sign_in(listening["console"].as_str().unwrap()).await;
-        let record = operator.find(&refused.text()).await;
-        operator
-            .change(
-                &record,
-                &[("action", "resolve"), ("status", "201"), ("body", "paid")],
-            )
-            .await;
-        run.process.wait_event("audit").await;
-
-        // A gRPC call has further members.
-        send_once(
-            addr,
-            Protocol::Http2,
-            &grpc::new_call("/shop.Payments/Create").1,
-        )
-        .await
-        .unwrap();
-        run.process
-            .wait_object("a call", |object| object["grpc_status"].is_string())
-            .await;
-
-        let curl = format!("curl {url}/pay -H idempotency-key:1 -H x-account-id:alice -d amount=1");
-        let verify = prepared(
+        resolve_a_failed_payment(&run, &origin, listening["console"].as_str().unwrap()).await;
+        send_a_grpc_call(&run).await;
+        describe_verify(
             build,
             folder,
-            &format!("verify --json --yes --skip hang-up,race --curl '{curl}'"),
-        );
-        let report = tokio::process::Command::from(verify)
-            .output()
-            .await
-            .unwrap();
-        facts.insert(format!(
-            "verify: exit code {}",
-            report.status.code().unwrap()
-        ));
-        describe(
-            "verify: ",
-            &serde_json::from_slice(&report.stdout).unwrap(),
-            &[],
+            listening["url"].as_str().unwrap(),
             &mut facts,
-        );
+        )
+        .await;
 
         // Another scope is refused as a reload. Shadow mode is accepted with a warning.
         rules(&RULES.replace("x-account-id", "x-tenant"));
@@ -248,6 +207,61 @@ async fn run_verify_and_the_console_print_the_released_members() {
     for version in &VERSIONS[SINCE_0_3_0] {
         assert!(assert_kept(version, "output-run", &[], observe).await > 50);
     }
+}
+
+/// A payment fails, and an operator resolves it in the console, which prints an audit line.
+async fn resolve_a_failed_payment(run: &Running, origin: &Origin, console_url: &str) {
+    let addr = run.addr;
+    let (key, failing) = new_payment("/pay/fail");
+    send_once(addr, Protocol::Http1, &failing).await.unwrap();
+    let refused = send_once(addr, Protocol::Http1, &failing).await.unwrap();
+    assert_eq!(
+        (refused.kind(), origin.executions_of(&key)),
+        (refusal(424, "failed"), 1)
+    );
+
+    let operator = Operator::sign_in(console_url).await;
+    let record = operator.find(&refused.text()).await;
+    operator
+        .change(
+            &record,
+            &[("action", "resolve"), ("status", "201"), ("body", "paid")],
+        )
+        .await;
+    run.process.wait_event("audit").await;
+}
+
+/// The line of a gRPC call has members that the line of an HTTP request lacks.
+async fn send_a_grpc_call(run: &Running) {
+    let (_, call) = grpc::new_call("/shop.Payments/Create");
+    send_once(run.addr, Protocol::Http2, &call).await.unwrap();
+    run.process
+        .wait_object("a call", |object| object["grpc_status"].is_string())
+        .await;
+}
+
+/// Runs `verify` against `url`, and adds its exit code and the members of its report.
+async fn describe_verify(build: Build, folder: &Path, url: &str, facts: &mut Facts) {
+    let curl = format!("curl {url}/pay -H idempotency-key:1 -H x-account-id:alice -d amount=1");
+    let verify = prepared(
+        build,
+        folder,
+        &format!("verify --json --yes --skip hang-up,race --curl '{curl}'"),
+    );
+    let report = tokio::process::Command::from(verify)
+        .output()
+        .await
+        .unwrap();
+    facts.insert(format!(
+        "verify: exit code {}",
+        report.status.code().unwrap()
+    ));
+    describe(
+        "verify: ",
+        &serde_json::from_slice(&report.stdout).unwrap(),
+        &[],
+        facts,
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,6 +18,7 @@ fn with_module_of(version: &'static str) -> envoy::Builder {
         module.with_extension(unique_key()),
         module.with_extension("marked.wasm"),
     );
+    // Tests run in parallel, so the file is written under a unique name and then renamed.
     std::fs::write(
         &copy,
         [&std::fs::read(module).unwrap()[..], b"\0\x08\x07release"].concat(),
@@ -69,6 +70,7 @@ async fn the_embedded_table_of_0_8_0_survives_the_swap() {
     assert_table_survives_the_swap("0.8.0").await;
 }
 
+/// Starts Envoy with the release, lets it write records, and swaps to today's module.
 async fn assert_table_survives_the_swap(version: &'static str) {
     // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's usual timeout.
     let routes =
@@ -90,16 +92,16 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     }
     let (failed_key, failed) = new_payment("/fail");
     assert_eq!(ask(&envoy, H1, &failed).await.status, 500);
-    let running = HeldRequest::start(&envoy, &origin, H1, "/pay").await;
+    let in_flight = HeldRequest::start(&envoy, &origin, H1, "/pay").await;
 
     // Today's module finds each of those records in its state.
     swap(&mut envoy).await.unwrap();
     assert_eq!(
-        ask(&envoy, H1, &running.request).await.kind(),
+        ask(&envoy, H1, &in_flight.request).await.kind(),
         refusal(409, "in-flight")
     );
 
-    let (_, request, response) = running.finish().await;
+    let (_, request, response) = in_flight.finish().await;
     completed.push((response, request));
     for (response, request) in &completed {
         assert_replayed(&envoy, &origin, H1, request, response).await;
@@ -172,61 +174,72 @@ fn with_old_link(
 /// shared data, and today's module writes it to Redis.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_a_release_owes_is_made_after_the_swap() {
-    for (version, size) in VERSIONS
-        .into_iter()
-        .flat_map(|version| [(version, 200), (version, 200_000)])
-    {
-        println!("{size} B with version {version}");
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let relay = Relay::to(redis.addr()).await;
-        let link_module = tempfile::NamedTempFile::new().unwrap();
-        std::fs::copy(Build::Released(version).module(), &link_module).unwrap();
-        let builder = with_module_of(version).plugin(on_redis(default_plugin(), Pace::STEADY));
-        let builder = match version {
-            "0.1.0" => with_old_link(builder, link_module.path(), relay.addr(), &origin),
-            _ => linked(builder, relay.addr(), Pace::STEADY),
-        };
-        let mut envoy = builder.origin_addr(origin.addr()).start().await;
-
-        // The relay is cut while the service works, so the result stays in the outbox.
-        let barrier = Barrier::new();
-        origin.respond(
-            "/pay",
-            Reply::status(201).wait(&barrier).chunk(vec![b'x'; size]),
-        );
-        let (_, request) = new_payment("/pay");
-        let outage = async {
-            barrier.wait_arrived(1, PATIENCE).await;
-            relay.cut();
-            barrier.open();
-        };
-        let (response, ()) = tokio::join!(ask(&envoy, H1, &request), outage);
-        envoy.wait_metric("outbox", 1, PATIENCE).await;
-
-        // The link of 0.1.0 loads the module too, so it must be swapped as well.
-        if version == "0.1.0" {
-            std::fs::copy(Build::Today.module(), &link_module).unwrap();
-            envoy.replace_link().await;
+    for version in VERSIONS {
+        for body_bytes in [200, 200_000] {
+            println!("{body_bytes} B with version {version}");
+            assert_owed_write_is_made(version, body_bytes).await;
         }
-        swap(&mut envoy).await.unwrap();
-        envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
-
-        // Redis is back.
-        relay.lead_to(redis.addr());
-        eventually("a replay", async || {
-            ask(&envoy, H1, &request).await.is_replay()
-        })
-        .await;
-        assert_replayed(&envoy, &origin, H1, &request, &response).await;
     }
 }
 
+/// Envoy reaches Redis through a relay, which is cut from before the response until after the swap.
+async fn assert_owed_write_is_made(version: &'static str, body_bytes: usize) {
+    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let relay = Relay::to(redis.addr()).await;
+    let link_module = tempfile::NamedTempFile::new().unwrap();
+    std::fs::copy(Build::Released(version).module(), &link_module).unwrap();
+    let builder = with_module_of(version).plugin(on_redis(default_plugin(), Pace::STEADY));
+    let builder = match version {
+        "0.1.0" => with_old_link(builder, link_module.path(), relay.addr(), &origin),
+        _ => linked(builder, relay.addr(), Pace::STEADY),
+    };
+    let mut envoy = builder.origin_addr(origin.addr()).start().await;
+
+    // The relay is cut while the service works, so the result stays in the outbox.
+    let barrier = Barrier::new();
+    origin.respond(
+        "/pay",
+        Reply::status(201)
+            .wait(&barrier)
+            .chunk(vec![b'x'; body_bytes]),
+    );
+    let (_, request) = new_payment("/pay");
+    let outage = async {
+        barrier.wait_arrived(1, PATIENCE).await;
+        relay.cut();
+        barrier.open();
+    };
+    let (response, ()) = tokio::join!(ask(&envoy, H1, &request), outage);
+    envoy.wait_metric("outbox", 1, PATIENCE).await;
+
+    // The link of 0.1.0 loads the module too, so it must be swapped as well.
+    if version == "0.1.0" {
+        std::fs::copy(Build::Today.module(), &link_module).unwrap();
+        envoy.replace_link().await;
+    }
+    swap(&mut envoy).await.unwrap();
+    envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
+
+    // Redis is back.
+    relay.lead_to(redis.addr());
+    eventually("a replay", async || {
+        ask(&envoy, H1, &request).await.is_replay()
+    })
+    .await;
+    assert_replayed(&envoy, &origin, H1, &request, &response).await;
+}
+
+/// Each release has shipped example files for Envoy. They must still work with today's module.
 #[tokio::test(flavor = "multi_thread")]
 async fn todays_module_runs_in_the_released_files() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     origin.respond("/large", Reply::ok(vec![b'x'; 200_000]));
-    let bootstrap = |version, file| Build::Released(version).bootstrap(file, Build::Today, &origin);
 
+    assert_files_without_redis_work(&origin).await;
+    assert_files_for_redis_work(&origin, &redis).await;
+}
+
+async fn assert_files_without_redis_work(origin: &Origin) {
     for (version, file) in [
         ("0.1.0", "envoy/embedded.yaml"),
         ("0.2.0", "envoy/embedded.yaml"),
@@ -253,19 +266,21 @@ async fn todays_module_runs_in_the_released_files() {
         ("0.8.0", "envoy/detached.yaml"),
     ] {
         println!("{file} of {version}");
-        let envoy = Envoy::shipped(bootstrap(version, file))
-            .native(false)
-            .start()
-            .await;
-        assert_runs_once(&envoy, &origin, "/pay").await;
+        let bootstrap = Build::Released(version).bootstrap(file, Build::Today, origin);
+        let envoy = Envoy::shipped(bootstrap).native(false).start().await;
+        assert_runs_once(&envoy, origin, "/pay").await;
     }
+}
 
+async fn assert_files_for_redis_work(origin: &Origin, redis: &Redis) {
     for version in VERSIONS {
         println!("envoy/redis.yaml of {version}");
-        let linked = bootstrap(version, "envoy/redis.yaml");
+        let linked = Build::Released(version).bootstrap("envoy/redis.yaml", Build::Today, origin);
         let envoy = start_linked(linked, &default_plugin(), Pace::PATIENT, redis.addr()).await;
-        assert_runs_once(&envoy, &origin, "/pay").await;
-        // The client can have a large response before Redis has all its parts.
+        assert_runs_once(&envoy, origin, "/pay").await;
+
+        // Redis gets a large response in several writes, which may end after the client has it. So
+        // the retry is repeated until the record is complete.
         let (key, request) = new_payment("/large");
         let response = ask(&envoy, H1, &request).await;
         let (retry, _) = ask_until_decided(&envoy, H1, &request).await;

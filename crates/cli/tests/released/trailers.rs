@@ -25,6 +25,7 @@ fn permissive_plugin() -> Value {
     plugin
 }
 
+/// The retry is a replay, and has the trailer.
 async fn assert_replayed_whole(envoy: &Envoy, request: &Request) {
     let (replay, _) = ask_until_decided(envoy, H2, request).await;
     assert_eq!(
@@ -155,27 +156,30 @@ async fn a_release_writes_a_spilled_response_whole() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_version_since_0_3_0_replays_the_trailers_of_the_other() {
-    let plugins = [default_plugin(), sealing(default_plugin())];
-    for (version, plugin) in VERSIONS[SINCE_0_3_0]
-        .iter()
-        .flat_map(|version| plugins.iter().map(move |plugin| (version, plugin)))
-    {
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let start = |build| {
-            start_linked(
-                with_http2(build, &origin),
-                plugin,
-                Pace::PATIENT,
-                redis.addr(),
-            )
-        };
-        let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
-        origin.respond("/pay", summed());
-        for (first, other) in [(&released, &today), (&today, &released)] {
-            let (key, request) = new_payment("/pay");
-            assert_eq!(ask(first, H2, &request).await.status, 201);
-            assert_replayed_whole(other, &request).await;
-            assert_eq!(origin.executions_of(&key), 1);
+    for version in &VERSIONS[SINCE_0_3_0] {
+        for plugin in [default_plugin(), sealing(default_plugin())] {
+            assert_each_replays_the_other(version, &plugin).await;
         }
+    }
+}
+
+/// The release and today's build share one Redis. Each replays a payment that the other has run.
+async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
+    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let start = |build| {
+        start_linked(
+            with_http2(build, &origin),
+            plugin,
+            Pace::PATIENT,
+            redis.addr(),
+        )
+    };
+    let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
+    origin.respond("/pay", summed());
+    for (first, other) in [(&released, &today), (&today, &released)] {
+        let (key, request) = new_payment("/pay");
+        assert_eq!(ask(first, H2, &request).await.status, 201);
+        assert_replayed_whole(other, &request).await;
+        assert_eq!(origin.executions_of(&key), 1);
     }
 }

@@ -21,6 +21,47 @@ async fn wait_for_lines(running: &Running) {
     running.wait_output("/last").await;
 }
 
+/// A request, and what `run` must report about its scope.
+struct ScopeCase {
+    path: &'static str,
+    authorization: &'static str,
+    /// A part of the advice, or nothing if the case expects none.
+    advice: &'static str,
+    /// The metric `scope_unstable` after this case and all earlier ones.
+    unstable_so_far: u32,
+}
+
+/// Sends a payment and its retry, and checks the advice and the metric.
+async fn assert_scope_case(running: &Running, origin: &Origin, case: ScopeCase) {
+    let ScopeCase {
+        path,
+        authorization,
+        advice,
+        unstable_so_far,
+    } = case;
+    let (key, request) = new_payment(path);
+    let request = request
+        .header("cookie", "session=s3cret")
+        .header("authorization", authorization)
+        .header("traceparent", "1");
+
+    let first = running.ask(&request).await;
+    assert!(
+        running.ask(&request).await.replays(&first) && origin.executions_of(&key) == 1,
+        "{first:?}"
+    );
+
+    running.wait_output(advice).await;
+    let metrics = running.probe("/metrics").await.text();
+    let line = metrics
+        .lines()
+        .find(|line| line.starts_with("idempotency_scope_unstable"));
+    assert!(
+        line.is_some_and(|line| line.ends_with(&format!(" {unstable_so_far}"))),
+        "{path}: {line:?}"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scope_that_changes_with_each_request_gets_a_warning_and_a_metric() {
     const RULES: &str = "\
@@ -50,38 +91,17 @@ rules:
     ];
     let running = Running::start(&url(&origin), &options).await;
 
-    // Each row has a path, credentials, the advice, and the metric's count so far.
     #[rustfmt::skip]
-    let rows = [
-        ("/form/steady", "", "which its replay will lack", 0),
-        ("/api", "Bearer s3cret", "", 0),
-        ("/form/laravel", "", "gives the scope's cookie a new value", 1),
-        ("/api", "AWS4-HMAC-SHA256 Credential=a, Signature=s3cret", "sign each request anew", 2),
-        ("/traced", "", "new in each token or request", 3),
+    let cases = [
+        // The cookie stays the same, so the only advice is that a replay lacks `Set-Cookie`.
+        ScopeCase { path: "/form/steady", authorization: "", advice: "which its replay will lack", unstable_so_far: 0 },
+        ScopeCase { path: "/api", authorization: "Bearer s3cret", advice: "", unstable_so_far: 0 },
+        ScopeCase { path: "/form/laravel", authorization: "", advice: "gives the scope's cookie a new value", unstable_so_far: 1 },
+        ScopeCase { path: "/api", authorization: "AWS4-HMAC-SHA256 Credential=a, Signature=s3cret", advice: "sign each request anew", unstable_so_far: 2 },
+        ScopeCase { path: "/traced", authorization: "", advice: "new in each token or request", unstable_so_far: 3 },
     ];
-
-    for (path, credentials, says, count) in rows {
-        let (key, request) = new_payment(path);
-        let request = request
-            .header("cookie", "session=s3cret")
-            .header("authorization", credentials)
-            .header("traceparent", "1");
-
-        let first = running.ask(&request).await;
-        assert!(
-            running.ask(&request).await.replays(&first) && origin.executions_of(&key) == 1,
-            "{first:?}"
-        );
-
-        running.wait_output(says).await;
-        let metrics = running.probe("/metrics").await.text();
-        let line = metrics
-            .lines()
-            .find(|line| line.starts_with("idempotency_scope_unstable"));
-        assert!(
-            line.is_some_and(|line| line.ends_with(&format!(" {count}"))),
-            "{path}: {line:?}"
-        );
+    for case in cases {
+        assert_scope_case(&running, &origin, case).await;
     }
 
     // Two responses have set a cookie, but that advice comes once. No credential is printed.
@@ -102,6 +122,12 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     origin.respond("/pay", Reply::ok("").header("server", "gunicorn"));
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
 
+    assert_server_header_is_the_services(&running, &origin).await;
+    assert_cors_advice_comes_once(&running).await;
+}
+
+/// An uncovered request, a payment and its replay all have the service's `server` header.
+async fn assert_server_header_is_the_services(running: &Running, origin: &Origin) {
     let (key, payment) = new_payment("/pay");
     for request in [&Request::get("/pay"), &payment, &payment] {
         assert_eq!(
@@ -111,7 +137,10 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
         );
     }
     assert_eq!(origin.executions_of(&key), 1);
+}
 
+/// A page of another origin can't read a refusal without CORS headers, so `run` advises on `cors`.
+async fn assert_cors_advice_comes_once(running: &Running) {
     // Neither a page of the same origin nor a navigation gets the advice.
     let from = |page: &str| {
         Request::post("/pay")
@@ -122,8 +151,8 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     running
         .ask(&from("https://shop.test").header("sec-fetch-mode", "navigate"))
         .await;
-    wait_for_lines(&running).await;
-    assert_eq!(times_printed(&running, "cors: { origins"), 0);
+    wait_for_lines(running).await;
+    assert_eq!(times_printed(running, "cors: { origins"), 0);
 
     // These lack a key, so they are refused.
     for _ in 0..2 {
@@ -136,7 +165,7 @@ async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_servi
     })
     .await;
     running.wait_output("cors: { origins").await;
-    assert_eq!(times_printed(&running, "cors: { origins"), 1);
+    assert_eq!(times_printed(running, "cors: { origins"), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,6 @@
 //! Callers that `run` knows by a verified token, or by a cookie.
+//!
+//! `Issuer::bearer` makes a valid token for `alice`, with the given claims changed.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,18 +11,13 @@ use serde_json::{Value, json};
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
 use testkit::{
-    Origin, Port, Protocol, Reply, Request, deep_merge, eventually, new_payment, refusal, send_once,
+    Origin, Port, Protocol, Reply, Request, Response, deep_merge, eventually, new_payment, refusal,
+    send_once,
 };
 
-/// The options for tokens of `Issuer`. The last two are the audience.
-const CLAIMS: [&str; 6] = [
-    "--scope",
-    "jwt:sub",
-    "--jwt-issuer",
-    "https://issuer.test",
-    "--jwt-audience",
-    "shop",
-];
+/// The options for tokens of `Issuer`.
+const TOKENS: [&str; 4] = ["--scope", "jwt:sub", "--jwt-issuer", "https://issuer.test"];
+const AUDIENCE: [&str; 2] = ["--jwt-audience", "shop"];
 
 /// Signs tokens with a key of its own.
 struct Issuer(EcdsaKeyPair);
@@ -72,13 +69,15 @@ fn authorized(request: &Request, credentials: &str) -> Request {
     request.clone().header("authorization", credentials)
 }
 
+/// The checks share one `run`, whose rule covers `/pay/` and lets a request without a key run.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without_a_valid_one() {
     let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
     // The file has a byte order mark and a Windows line break, which must not matter.
     scratch.put("keys.json", &format!("\u{feff}{}\r\n", issuer.key_set()));
     let options = [
-        &CLAIMS[..],
+        &TOKENS[..],
+        &AUDIENCE,
         &["--jwks", "keys.json", "--path", "/pay/", "--optional-key"],
     ]
     .concat();
@@ -89,55 +88,85 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     let first = running.ask(&authorized(&payment, &token)).await;
     assert_eq!(origin.requests()[0].header("authorization"), Some(&*token));
 
-    // Neither a new token, nor the case of the scheme, nor another `x-account-id` changes the
-    // caller.
+    assert_a_new_token_gets_the_replay(&running, &issuer, &payment, &first).await;
+    assert_only_a_small_clock_skew_is_allowed(&running, &issuer, &payment, &first).await;
+
+    let of_another_signer = Issuer::new().bearer(&json!({}));
+    let invalid_tokens = invalid_tokens(&issuer, &token, &of_another_signer);
+    assert_no_path_passes_without_a_token(&running, &key, &token, &invalid_tokens).await;
+    assert_eq!(origin.requests().len(), 1);
+
+    // Bob's payment runs although it has Alice's key, and so does a request without a key.
+    let of_bob = authorized(&payment, &issuer.bearer(&json!({ "sub": "bob" })));
+    assert!(running.ask(&of_bob).await.ran());
+    let keyless = authorized(&Request::post("/pay/x"), &token);
+    assert!(running.ask(&keyless).await.ran());
+
+    assert_uncovered_requests_need_no_token(&running, &origin, &of_another_signer).await;
+    assert_output_has_the_reason_but_no_token(&running, &token).await;
+}
+
+/// Neither a new token, nor the case of `Bearer`, nor another `x-account-id` changes the caller.
+async fn assert_a_new_token_gets_the_replay(
+    running: &Running,
+    issuer: &Issuer,
+    payment: &Request,
+    first: &Response,
+) {
     let renewed = issuer
         .bearer(&json!({ "exp": now() + 900 }))
         .replace("Bearer", "bearer");
-    assert!(
-        running
-            .ask(&authorized(&payment, &renewed).account("bob"))
-            .await
-            .replays(&first)
-    );
+    let retry = authorized(payment, &renewed).account("bob");
+    assert!(running.ask(&retry).await.replays(first));
+}
 
-    // A token that becomes valid in seconds is accepted, but not one that does in ten minutes.
-    assert!(
-        running
-            .ask(&authorized(
-                &payment,
-                &issuer.bearer(&json!({ "nbf": now() + 10 }))
-            ))
-            .await
-            .replays(&first)
-    );
-    let early = running
-        .ask(&authorized(
-            &payment,
-            &issuer.bearer(&json!({ "nbf": now() + 600 })),
-        ))
-        .await;
+/// A token whose `nbf` (not before) is 10 s ahead is accepted, but not one that is 10 minutes ahead.
+async fn assert_only_a_small_clock_skew_is_allowed(
+    running: &Running,
+    issuer: &Issuer,
+    payment: &Request,
+    first: &Response,
+) {
+    let valid_in =
+        |seconds: u64| authorized(payment, &issuer.bearer(&json!({ "nbf": now() + seconds })));
+    assert!(running.ask(&valid_in(10)).await.replays(first));
+
+    let early = running.ask(&valid_in(600)).await;
     assert!(
         early.text().contains("Jwt not yet valid"),
         "{}",
         early.text()
     );
+}
 
-    let payload = token.split('.').nth(1).unwrap();
-    // In turn: another signer, expired, another issuer, another audience, no subject, no signature,
-    // and no token.
-    let invalid_tokens = [
-        Issuer::new().bearer(&json!({})),
+/// The encoded claims of a token, which are the second of its three parts.
+fn payload_of(token: &str) -> &str {
+    token.split('.').nth(1).unwrap()
+}
+
+fn invalid_tokens(issuer: &Issuer, valid: &str, of_another_signer: &str) -> Vec<String> {
+    let payload = payload_of(valid);
+    let unsigned = format!("Bearer {}.{payload}.", BASE64.encode(r#"{"alg":"none"}"#));
+    vec![
+        of_another_signer.to_owned(),
         issuer.bearer(&json!({ "exp": now() - 60 })),
         issuer.bearer(&json!({ "iss": "https://other.test" })),
         issuer.bearer(&json!({ "aud": "other" })),
         issuer.bearer(&json!({ "sub": "" })),
-        format!("Bearer {}.{payload}.", BASE64.encode(r#"{"alg":"none"}"#)),
+        unsigned,
         "Basic YWxpY2U6".to_owned(),
-    ];
-    let in_query = format!("/pay/x?access_token={}", &token["Bearer ".len()..]);
+    ]
+}
 
-    // No spelling of the path, with a key or without, lets a request pass without a valid token.
+/// Each spelling of the covered path gets 401, with a key and without. Neither a valid token in the
+/// query nor a header `sub` can stand in for a valid `Authorization` header.
+async fn assert_no_path_passes_without_a_token(
+    running: &Running,
+    key: &str,
+    valid_token: &str,
+    invalid_tokens: &[String],
+) {
+    let in_query = format!("/pay/x?access_token={}", &valid_token["Bearer ".len()..]);
     for path in [
         "/pay/x",
         "//pay/x",
@@ -147,63 +176,52 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
         "/%70ay;a/x",
         &in_query,
     ] {
-        for request in [
-            Request::post(path).key(&key).body("amount=1"),
-            Request::post(path),
-        ] {
-            for request in invalid_tokens
-                .iter()
-                .map(|token| authorized(&request, token))
-                .chain([request.clone().header("sub", "alice")])
-            {
-                let response = running.ask(&request).await;
-                assert_eq!(
-                    (response.kind(), response.header("www-authenticate")),
-                    (refusal(401, "invalid-scope"), Some("Bearer")),
-                    "{request:?}"
-                );
+        let with_key = Request::post(path).key(key).body("amount=1");
+        for request in [with_key, Request::post(path)] {
+            for token in invalid_tokens {
+                assert_unauthorized(running, &authorized(&request, token)).await;
             }
+            assert_unauthorized(running, &request.header("sub", "alice")).await;
         }
     }
-    assert_eq!(origin.requests().len(), 1);
+}
 
-    // Another caller has keys of its own, and a request without a key runs.
-    assert!(
-        running
-            .ask(&authorized(
-                &payment,
-                &issuer.bearer(&json!({ "sub": "bob" }))
-            ))
-            .await
-            .ran()
+async fn assert_unauthorized(running: &Running, request: &Request) {
+    let response = running.ask(request).await;
+    assert_eq!(
+        (response.kind(), response.header("www-authenticate")),
+        (refusal(401, "invalid-scope"), Some("Bearer")),
+        "{request:?}"
     );
-    assert!(
-        running
-            .ask(&authorized(&Request::post("/pay/x"), &token))
-            .await
-            .ran()
-    );
+}
 
-    // A request that no rule covers needs no token, and a wrong one reaches the service as it is.
+/// A request that no rule covers needs no token, and an invalid one reaches the service as it is.
+async fn assert_uncovered_requests_need_no_token(
+    running: &Running,
+    origin: &Origin,
+    invalid_token: &str,
+) {
     for uncovered in [
         Request::get("/pay/x"),
         Request::post("/login"),
-        authorized(&Request::post("/login"), &invalid_tokens[0]),
+        authorized(&Request::post("/login"), invalid_token),
     ] {
         assert!(running.ask(&uncovered).await.ran(), "{uncovered:?}");
     }
     assert_eq!(
         origin.requests().last().unwrap().header("authorization"),
-        Some(&*invalid_tokens[0])
+        Some(invalid_token)
     );
+}
 
-    // The output names the reason of a refusal, but has no token.
+/// One of `invalid_tokens` has expired, and the line of its request says so.
+async fn assert_output_has_the_reason_but_no_token(running: &Running, token: &str) {
     let says_why = |event: &Value| event["token_failure"] == "Jwt is expired";
     eventually("the reason is printed", async || {
         running.events("request").iter().any(says_why)
     })
     .await;
-    assert!(running.events("warning").is_empty() && !running.output().contains(payload));
+    assert!(running.events("warning").is_empty() && !running.output().contains(payload_of(token)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,7 +230,8 @@ async fn keys_that_a_server_gives_later_are_used() {
     // Nothing listens on this port yet.
     let keys = format!("http://{}/.well-known/jwks.json?v=1", port.addr());
     let options = [
-        &CLAIMS[..],
+        &TOKENS[..],
+        &AUDIENCE,
         &["--jwks", &keys, "--admin-listen", "0", "--json"],
     ]
     .concat();
@@ -262,7 +281,7 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     let running = Running::init(
         scratch.path(),
         &url(&origin),
-        &[&CLAIMS[..4], &clients].concat(),
+        &[&TOKENS[..], &clients].concat(),
     )
     .await;
 
@@ -274,11 +293,12 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
             .await
     };
 
-    // No client, another client in `client_id`, which counts before `azp`, and a list in place of a
-    // name.
     for claims in [
+        // The token names no client.
         json!({}),
+        // `client_id` takes precedence over `azp`.
         json!({"client_id": "other", "azp": "web"}),
+        // A list is no client's name.
         json!({"azp": ["web"]}),
     ] {
         assert_eq!(
@@ -346,6 +366,8 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
 
     // Another session is another caller.
     assert!(ask(Protocol::Http1, &["koa:sess=other"]).await.ran());
+
+    // The output has no session, and no warning about the buffer that `--max-body` needs.
     assert!(
         !running.output().contains("s3cret") && !running.output().contains("per_connection_buffer")
     );

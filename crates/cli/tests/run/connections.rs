@@ -23,6 +23,7 @@ async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
     // `run` keeps 256 files for itself, and counts two for each client: (456 - 256) / 2 = 100.
     let running =
         Running::from_command(after_script(scratch.path(), "ulimit -n 456", &arguments)).await;
+    // 120 idle connections are more than that limit.
     let idle: Vec<_> = (0..120)
         .map(|_| TcpStream::connect(running.addr).unwrap())
         .collect();
@@ -58,10 +59,18 @@ async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
     let secure = Running::start(&url(&origin), &options).await;
     let mut silent = TcpStream::connect(secure.addr).unwrap();
 
-    // The second has a client that sends half a head. A stop that waited for it would take 10
-    // minutes.
+    assert_half_a_head_does_not_hold_up_a_stop(&origin).await;
+
+    // Reading 0 bytes means that the first instance has closed the silent connection.
+    silent.set_read_timeout(Some(PATIENCE)).unwrap();
+    assert_eq!(silent.read(&mut [0]).map_err(|error| error.kind()), Ok(0));
+}
+
+/// A second `run` has a client that sends half a request line. A stop that waited for that client
+/// would take the 10 minutes of `--timeout`.
+async fn assert_half_a_head_does_not_hold_up_a_stop(origin: &Origin) {
     let mut running =
-        Running::start(&url(&origin), &["--scope", "shared", "--timeout", "10m"]).await;
+        Running::start(&url(origin), &["--scope", "shared", "--timeout", "10m"]).await;
     let mut slow = TcpStream::connect(running.addr).unwrap();
     slow.write_all(b"GET / HT").unwrap();
     assert!(running.ask(&Request::get("/")).await.ran());
@@ -70,8 +79,4 @@ async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
         (running.exit_code().await, origin.requests().len()),
         (Some(0), 1)
     );
-
-    // The first instance has closed the silent connection.
-    silent.set_read_timeout(Some(PATIENCE)).unwrap();
-    assert_eq!(silent.read(&mut [0]).map_err(|error| error.kind()), Ok(0));
 }

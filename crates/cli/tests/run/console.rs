@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
-use testkit::{Operator, Origin, Redis, Reply, eventually, new_payment, refusal};
+use testkit::{Operator, Origin, Redis, Reply, Request, eventually, new_payment, refusal};
 
 const FIRST: &str = "\
 store: { redis: { key_prefix: 'shop:', timeout: 8s } }
@@ -33,20 +33,7 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
     let operator =
         Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
 
-    // The rule `refund` comes with a reload, with a `record_ttl` of 2 days. The edit to 9 days is
-    // refused, because it also changes the scope.
-    // Envoy has the rule neither at its start, nor as the file has it in the end.
-    let second = format!("{FIRST}- {{ name: refund, record_ttl: 2d }}\n");
-    std::fs::write(&file, &second).unwrap();
-    running.wait_output("reloaded").await;
-    std::fs::write(
-        &file,
-        second
-            .replace("2d", "9d")
-            .replace("x-account-id", "x-tenant"),
-    )
-    .unwrap();
-    running.wait_output("reload_failed").await;
+    add_a_rule_and_then_spoil_the_file(&running, &file).await;
 
     let (key, refund) = new_payment("/refund");
     assert_eq!(running.ask(&refund).await.status, 500);
@@ -65,24 +52,52 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
     operator.change(&record, &answer).await.expect(200, "Done");
 
     // The audit line names the rule.
-    let [audit] = <[_; 1]>::try_from(running.events("audit")).expect("the line precedes the page");
+    let [audit] = <[_; 1]>::try_from(running.events("audit"))
+        .expect("one audit line is printed before the console answers");
     assert_eq!(
         [&audit["by"], &audit["note"], &audit["rule"]],
         ["ada", "booked", "refund"]
     );
 
-    // The record lives for the 2 days that Envoy runs with, 172,800 s, less an hour at most.
-    let seconds: u32 = redis
-        .ask(&["TTL", audit["redis_key"].as_str().unwrap()])
-        .await
-        .trim()
-        .parse()
-        .unwrap();
-    assert!((169_200..=172_800).contains(&seconds), "{seconds}");
+    assert_record_lives_for_two_days(&redis, audit["redis_key"].as_str().unwrap()).await;
+    assert_retries_are_replayed_and_charted(&running, &operator, &refund).await;
+    assert_eq!(origin.executions_of(&key), 1);
 
-    // Retries get the operator's answer, and the console's chart counts them.
+    running.signal(libc::SIGINT);
+    assert_eq!(running.exit_code().await, Some(0));
+}
+
+/// A reload adds the rule `refund`, with a `record_ttl` of 2 days. The next edit, to 9 days, is
+/// refused because it also changes the scope. So the rule that Envoy runs with is neither in the
+/// file of the start nor in the present one.
+async fn add_a_rule_and_then_spoil_the_file(running: &Running, file: &str) {
+    let second = format!("{FIRST}- {{ name: refund, record_ttl: 2d }}\n");
+    std::fs::write(file, &second).unwrap();
+    running.wait_output("reloaded").await;
+    std::fs::write(
+        file,
+        second
+            .replace("2d", "9d")
+            .replace("x-account-id", "x-tenant"),
+    )
+    .unwrap();
+    running.wait_output("reload_failed").await;
+}
+
+/// Two days are 172,800 s. Up to an hour of them may have passed.
+async fn assert_record_lives_for_two_days(redis: &Redis, redis_key: &str) {
+    let seconds: u32 = redis.ask(&["TTL", redis_key]).await.trim().parse().unwrap();
+    assert!((169_200..=172_800).contains(&seconds), "{seconds}");
+}
+
+/// Retries get the operator's answer, and the console's chart counts them.
+async fn assert_retries_are_replayed_and_charted(
+    running: &Running,
+    operator: &Operator,
+    refund: &Request,
+) {
     eventually("the chart has a replay", async || {
-        let retry = running.ask(&refund).await;
+        let retry = running.ask(refund).await;
         assert_eq!((retry.status, retry.text().as_str()), (201, "refunded"));
         // The pause spares Redis, which each page scans: the chart changes only every few seconds.
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -90,8 +105,4 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
         chart.contains("replays: ") && !chart.contains("replays: 0")
     })
     .await;
-    assert_eq!(origin.executions_of(&key), 1);
-
-    running.signal(libc::SIGINT);
-    assert_eq!(running.exit_code().await, Some(0));
 }

@@ -89,12 +89,14 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     let (key, payment) = new_payment("/pay");
     let slip = json!({ "scope": [{ "header": "x-account-id" }] });
 
+    // As a reload, the slip is refused.
     let running = shop.start(&json!({})).await;
     let first = running.ask(&payment).await;
     shop.write(&slip, &json!({ "format": "hash" }));
     running.wait_output("reload_failed").await;
     assert_eq!(warnings_at_stop(running).await, "");
 
+    // A start of the other service gets no warning.
     let neighbour = other.start(&json!({ "namespace": "other" })).await;
     assert_eq!(warnings_at_stop(neighbour).await, "");
 
@@ -145,7 +147,10 @@ async fn a_slip_is_named_on_redis_with_the_rights_of_the_filter_alone() {
     // Records live for 24 hours by default.
     let seconds = redis.ask(&["TTL", "idem:run-configurations"]).await;
     let hours = seconds.parse::<u64>().unwrap() / 3600;
-    assert_eq!(hours, 24, "it outlasts the records, and no more");
+    assert_eq!(
+        hours, 24,
+        "the note should live about as long as the records"
+    );
 
     // `list` needs more rights than the filter.
     set_rights(&redis, "+@all ~idem:*").await;

@@ -26,6 +26,7 @@ fn start(folder: &Path, arguments: &[&str]) -> Ended {
         .run()
 }
 
+/// The checks share one `run`, which was started with the file of `init`.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
@@ -35,6 +36,18 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
         &["--redis", &redis.addr().to_string()],
     )
     .await;
+
+    assert_record_commands_need_no_flag(&running, &origin, &scratch).await;
+    assert_boundary_may_differ(&running, &origin).await;
+    assert_options_of_run_are_not_reloaded(&running, &scratch).await;
+}
+
+/// Lets a payment fail. Each command then finds the store and the rule in the folder's file.
+async fn assert_record_commands_need_no_flag(
+    running: &Running,
+    origin: &Origin,
+    scratch: &Scratch,
+) {
     let run = |arguments: &[&str]| run_in(scratch.path(), arguments);
 
     origin.respond("/pay", Reply::status(500));
@@ -44,7 +57,6 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
     assert_eq!(failed.kind(), refusal(424, "failed"));
     let instance = failed.json()["instance"].as_str().unwrap().to_owned();
 
-    // Each record command finds the store and the rule in the folder's file.
     assert!(run(&["list"]).expect(0, "failed").err.contains(USING));
     run(&["inspect", "--key", &key, "--scope", "x-account-id=alice"]).expect(0, "failed");
     run(&["resolve", &instance, "--status", "201", "--yes"]).expect(0, USING);
@@ -56,10 +68,9 @@ async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
         (201, 1)
     );
     run(&["forget", &instance, "--dry-run"]).expect(0, "completed");
+}
 
-    assert_boundary_may_differ(&running, &origin).await;
-
-    // An option under `run` can't be reloaded.
+async fn assert_options_of_run_are_not_reloaded(running: &Running, scratch: &Scratch) {
     let file = scratch.path().join("idempotency.yaml");
     std::fs::write(
         &file,
@@ -121,10 +132,12 @@ fn the_file_is_looked_for_only_where_an_argument_is_missing() {
         &format!("run: {{ upstream: 7 }}\n{RULES}"),
     );
     for line in incomplete {
-        let ended = run(line).expect(
-            if line == "validate" { 1 } else { 2 },
-            "run.upstream: expected HOST:PORT",
-        );
+        let code = if line == "validate" {
+            exit::FINDINGS
+        } else {
+            exit::USAGE
+        };
+        let ended = run(line).expect(code, "run.upstream: expected HOST:PORT");
         assert!(
             ended.err.contains(USING) && !ended.out.contains(USING),
             "{ended:?}"
@@ -230,6 +243,7 @@ fn explain_names_the_key_after_the_store() {
             .as_str()
             .unwrap()
             .to_owned();
+        // The labels of `explain` are padded to 13 columns.
         explain("").expect(0, &format!("{label:<13} {key}"));
     }
 }
@@ -345,7 +359,6 @@ fn validate_and_run_find_the_same_mistakes() {
     }
 }
 
-/// The *snippet* is what `envoy-snippet` prints for an Envoy of the user's own.
 #[test]
 fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     let scratch = Scratch::new();
@@ -363,8 +376,16 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         "{yaml}"
     );
 
-    // The snippet can't use an SQLite file by itself, and has no options of `run`.
     run("validate --strict").expect(0, "ok, rules api, api.2, default");
+
+    assert_snippet_leaves_out_the_options_of_run(&scratch);
+    assert_no_password_of_the_environment_is_written();
+}
+
+/// The *snippet* is what `envoy-snippet` prints for an Envoy of the user's own. Such an Envoy can't
+/// open an SQLite file, so it needs `--store-service`.
+fn assert_snippet_leaves_out_the_options_of_run(scratch: &Scratch) {
+    let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
     run("envoy-snippet idempotency.yaml")
         .expect(exit::USAGE, "`serve-store --store`")
         .expect(exit::USAGE, "add --store-service");
@@ -377,23 +398,21 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         scratch.put("envoy.yaml", &whole)
     ))
     .expect(0, "ok, rules");
+}
 
-    // A file in another folder still names the certificate of the folder where `init` ran.
+#[test]
+fn a_file_in_another_folder_names_the_certificate_of_the_folder_where_init_ran() {
+    let scratch = Scratch::new();
+    let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
+
     std::fs::create_dir(scratch.path().join("sub")).unwrap();
     run("init sub/a.yaml --upstream 127.0.0.1:8080 --tls-cert chain --tls-key key")
         .expect(0, "run --config sub/a.yaml");
+    // The certificate doesn't exist, so the finding shows where it was looked for.
     run("validate sub/a.yaml").expect(
         exit::FINDINGS,
         &format!("{}/chain", scratch.path().canonicalize().unwrap().display()),
     );
-
-    assert_options_combine_with_recipes(&scratch);
-
-    assert_wrong_options_are_refused(&scratch);
-
-    run("init - --listen 80").expect(exit::USAGE, "--upstream: missing");
-
-    assert_no_password_of_the_environment_is_written();
 }
 
 /// Runs `init -`, which prints the file instead of writing it.
@@ -402,8 +421,9 @@ fn print_init(scratch: &Scratch, options: &str) -> Ended {
     run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>())
 }
 
-/// Options combine with recipes.
-fn assert_options_combine_with_recipes(scratch: &Scratch) {
+#[test]
+fn options_of_init_combine_with_recipes() {
+    let scratch = &Scratch::new();
     print_init(scratch, "--recipe stripe --path /hooks/s")
         .expect(0, r#"path: { prefix: "/hooks/s" } }"#)
         .expect(0, "on_abandoned: takeover");
@@ -415,8 +435,9 @@ fn assert_options_combine_with_recipes(scratch: &Scratch) {
         .expect(0, r#"timeout: "2m""#);
 }
 
-/// Wrong options are refused.
-fn assert_wrong_options_are_refused(scratch: &Scratch) {
+#[test]
+fn wrong_options_of_init_are_refused() {
+    let scratch = &Scratch::new();
     for (options, mistake) in [
         (
             "--recipe stripe --recipe github --path /hooks",
@@ -439,9 +460,11 @@ fn assert_wrong_options_are_refused(scratch: &Scratch) {
                 .contains("sesame")
         );
     }
+
+    run_in(scratch.path(), &["init", "-", "--listen", "80"])
+        .expect(exit::USAGE, "--upstream: missing");
 }
 
-/// A password in the environment doesn't get into the file.
 fn assert_no_password_of_the_environment_is_written() {
     let ended = Cli::new(&["init", "-", "--upstream", "127.0.0.1:8080"])
         .env("IDEMPOTENCY_REDIS_URL", "redis://:sesame@127.0.0.1")
@@ -450,13 +473,15 @@ fn assert_no_password_of_the_environment_is_written() {
     assert!(!ended.expect(0, "records.db").out.contains("sesame"));
 }
 
+/// What the command prints for these arguments.
+fn help(line: &str) -> String {
+    run_in(".".as_ref(), &line.split(' ').collect::<Vec<_>>())
+        .expect(0, "")
+        .out
+}
+
 #[test]
 fn the_help_leads_with_what_most_people_need() {
-    let help = |line: &str| {
-        run_in(".".as_ref(), &line.split(' ').collect::<Vec<_>>())
-            .expect(0, "")
-            .out
-    };
     for subcommand in ["run", "init", "list", "resolve", "validate", "serve-store"] {
         let help = help(&format!("{subcommand} --help"));
         // The long options before the examples, in their order.
@@ -475,13 +500,15 @@ fn the_help_leads_with_what_most_people_need() {
             "{flags:?}"
         );
     }
+}
 
-    // Completion offers `--sentinel` only where it works.
+#[test]
+fn completion_offers_sentinel_only_where_it_works() {
     let completions = help("completions fish");
     let offers = |name: &str| {
-        completions
-            .lines()
-            .any(|it| it.contains(&format!("subcommand {name}\"")) && it.contains("-l sentinel"))
+        completions.lines().any(|line| {
+            line.contains(&format!("subcommand {name}\"")) && line.contains("-l sentinel")
+        })
     };
     assert!(offers("list") && !offers("run"));
 }

@@ -41,6 +41,7 @@ fn with_forgeries(request: Request) -> Request {
         .header("x-idempotency-key", "forged")
 }
 
+/// `run` starts once without the option. All checks share the second start, which has it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_same() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -60,7 +61,14 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
     assert!(first.ran() && running.ask(&earlier).await.replays(&first));
     assert_eq!(origin.executions_of(&earlier_key), 1);
 
-    // The header is renamed on each way to the service, for HTTP and for gRPC.
+    assert_each_way_renames_the_key(&running, &origin).await;
+    assert_keys_from_other_headers_are_renamed(&running, &origin).await;
+    assert_a_forged_header_without_a_key_is_removed(&running, &origin).await;
+    assert_a_new_key_header_is_not_reloaded(&running, &scratch).await;
+}
+
+/// The header is renamed under each kind of rule and under none, for HTTP and for gRPC.
+async fn assert_each_way_renames_the_key(running: &Running, origin: &Origin) {
     for path in ["/inline", "/detached", "/shadow", "/uncovered"] {
         let (key, payment) = new_payment(path);
         let payment = with_forgeries(payment);
@@ -68,15 +76,17 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
         if ["/inline", "/detached"].contains(&path) {
             assert!(running.ask(&payment).await.replays(&first), "{path}");
         }
-        assert_renamed(&origin, &key);
+        assert_renamed(origin, &key);
 
         let (key, call) = new_call(&format!("{path}.Payments/Pay"));
         let answer = send_once(running.addr, Protocol::Http2, &with_forgeries(call)).await;
         assert_eq!(answer.unwrap().grpc_status(), Some(0), "{path}");
-        assert_renamed(&origin, &key);
+        assert_renamed(origin, &key);
     }
+}
 
-    // These rules read the key from another header. An `Idempotency-Key` beside it is ambiguous.
+/// These rules read the key from another header. An `Idempotency-Key` beside it gets 400.
+async fn assert_keys_from_other_headers_are_renamed(running: &Running, origin: &Origin) {
     for (path, header) in [("/own", "x-order-key"), ("/hook", "webhook-id")] {
         let key = unique_key();
         let request = with_forgeries(Request::post(path).header(header, &key));
@@ -84,20 +94,22 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
         let ambiguous = running.ask(&request.clone().key("forged")).await;
         assert_eq!(ambiguous.status, 400, "{path}");
         assert_eq!(running.ask(&request).await.status, 200, "{path}");
-        assert_renamed(&origin, &key);
+        assert_renamed(origin, &key);
     }
 
     // The last request was the webhook. A header under `key.from` is copied, so it arrives too.
     let hook = origin.requests().pop().unwrap();
     assert_eq!(hook.header("webhook-id"), hook.header(NAME));
+}
 
-    // Without a key, the client's own header of the new name is removed.
+async fn assert_a_forged_header_without_a_key_is_removed(running: &Running, origin: &Origin) {
     running
         .ask(&Request::post("/uncovered").header(NAME, "forged"))
         .await;
     assert_eq!(origin.requests().pop().unwrap().header(NAME), None);
+}
 
-    // A rule with a further header for the key can't be reloaded.
+async fn assert_a_new_key_header_is_not_reloaded(running: &Running, scratch: &Scratch) {
     scratch.put(
         "rules.yaml",
         &format!("{RULES}- {{ name: new, header: x-new }}"),
@@ -107,9 +119,11 @@ async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_s
         .await;
 }
 
+/// Prints a configuration instead of writing it.
+const INIT: [&str; 4] = ["init", "-", "--upstream", "http://127.0.0.1:1"];
+
 #[test]
 fn a_name_that_would_not_help_or_would_do_harm_is_refused() {
-    let init = ["init", "-", "--upstream", "http://127.0.0.1:1"];
     for (name, why) in [
         ("X-Idempotency-Key", "a proxy in Go resends"),
         ("x-IDEMPOTENCY-key", "a proxy in Go resends"),
@@ -122,12 +136,14 @@ fn a_name_that_would_not_help_or_would_do_harm_is_refused() {
         ("x-envoy-retry-on", "a meaning of its own"),
         ("X-Account-Id", "rule default reads the header x-account-id"),
     ] {
-        run(&[&init[..], &["--forward-key-as", name]].concat()).expect(exit::USAGE, why);
+        run(&[&INIT[..], &["--forward-key-as", name]].concat()).expect(exit::USAGE, why);
     }
+}
 
-    // `validate` finds such mistakes in a file too.
+#[test]
+fn validate_refuses_a_harmful_name_and_an_execution_that_cannot_rename() {
     let scratch = Scratch::new();
-    let yaml = run(&[&init[..], &["--forward-key-as", "X-Operation-Key"]].concat()).out;
+    let yaml = run(&[&INIT[..], &["--forward-key-as", "X-Operation-Key"]].concat()).out;
     let validate = |yaml: &str| {
         scratch.put("idempotency.yaml", yaml);
         run_in(

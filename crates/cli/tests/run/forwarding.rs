@@ -26,43 +26,57 @@ rules:
 - { name: peer, match: { path: { prefix: /peer } }, scope: [{ header: x-envoy-external-address }] }
 ";
 
-/// What the service sees of a request on each way to it. The client also tries to steer Envoy.
-async fn seen_on_each_way(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<Seen> {
-    let steering = [
-        ("x-envoy-retry-on", "5xx"),
-        ("x-envoy-upstream-stream-duration-ms", "1"),
-        ("x-envoy-internal", "true"),
-        ("x-envoy-external-address", "10.0.0.1"),
-        ("x-idempotency-forwarded-for", "10.0.0.1"),
-        ("x-idempotency-forwarded-proto", "forged"),
-    ];
+/// Headers by which a client could steer Envoy or the filter. No value of them may reach the service.
+const STEERING: [(&str, &str); 6] = [
+    ("x-envoy-retry-on", "5xx"),
+    ("x-envoy-upstream-stream-duration-ms", "1"),
+    ("x-envoy-internal", "true"),
+    ("x-envoy-external-address", "10.0.0.1"),
+    ("x-idempotency-forwarded-for", "10.0.0.1"),
+    ("x-idempotency-forwarded-proto", "forged"),
+];
 
+fn with_headers(mut request: Request, headers: &[(&str, &str)]) -> Request {
+    for (name, value) in headers {
+        request = request.header(name, value);
+    }
+    request
+}
+
+/// Sends a payment with `sent` and `STEERING` on each way to the service: uncovered, and with each
+/// kind of execution. Returns the four requests as the service saw them.
+async fn seen_on_each_way(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<Seen> {
     let mut all = Vec::new();
     for path in ["/uncovered", "/inline", "/detached", "/direct"] {
         let (key, request) = new_payment(path);
-        let request = sent
-            .iter()
-            .chain(&steering)
-            .fold(request, |to, (name, value)| to.header(name, value));
+        let request = with_headers(with_headers(request, sent), &STEERING);
         assert!(
             running.ask(&request).await.ran() && origin.executions_of(&key) == 1,
             "{path}"
         );
 
         let seen = origin.requests().pop().unwrap();
-        // All of those are removed, and Envoy sets `x-envoy-external-address` to its real peer.
-        for (name, _) in steering {
-            assert_eq!(
-                seen.header(name),
-                name.ends_with("address").then_some("127.0.0.1"),
-                "{path} {name}"
-            );
-        }
+        assert_steering_is_removed(&seen);
         all.push(seen);
     }
     all
 }
 
+/// Envoy sets `x-envoy-external-address` to its real peer, and removes the rest of `STEERING`.
+fn assert_steering_is_removed(seen: &Seen) {
+    for (name, _) in STEERING {
+        let expected = (name == "x-envoy-external-address").then_some("127.0.0.1");
+        assert_eq!(seen.header(name), expected, "{} {name}", seen.path);
+    }
+}
+
+/// The service is told that the client is Envoy's own peer: loopback, over plain HTTP.
+fn assert_client_is_the_peer(seen: &Seen) {
+    assert_eq!(seen.header("x-forwarded-for"), Some("127.0.0.1"));
+    assert_eq!(seen.header("x-forwarded-proto"), Some("http"));
+}
+
+/// The checks share one `run`. Its `--trusted-proxy` lists other addresses, and loopback stays trusted.
 #[tokio::test(flavor = "multi_thread")]
 async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_that() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -74,13 +88,20 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
     ];
     let running = Running::start(&url(&origin), &arguments).await;
 
-    // The peer is appended to `x-forwarded-for`, and the other headers arrive unchanged.
-    for seen in seen_on_each_way(&origin, &running, &SENT).await {
+    assert_headers_of_a_proxy_arrive(&origin, &running).await;
+    assert_without_a_proxy_the_peer_is_the_client(&origin, &running).await;
+    assert_a_retry_through_a_proxy_is_replayed(&origin, &running).await;
+}
+
+/// The peer is appended to `x-forwarded-for`, and the other headers arrive unchanged.
+async fn assert_headers_of_a_proxy_arrive(origin: &Origin, running: &Running) {
+    let [_forwarded_for, unchanged @ ..] = SENT;
+    for seen in seen_on_each_way(origin, running, &SENT).await {
         assert_eq!(
             seen.header_lines("x-forwarded-for"),
             [b"203.0.113.7, 10.0.0.1,127.0.0.1"]
         );
-        for (name, value) in &SENT[1..] {
+        for (name, value) in unchanged {
             assert_eq!(
                 seen.header_lines(name),
                 [value.as_bytes()],
@@ -89,25 +110,21 @@ async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_
             );
         }
     }
+}
 
-    // Without a proxy in front, the service learns of Envoy's own peer.
-    for seen in seen_on_each_way(&origin, &running, &[]).await {
-        assert_eq!(
-            [
-                seen.header("x-forwarded-for"),
-                seen.header("x-forwarded-proto")
-            ],
-            [Some("127.0.0.1"), Some("http")]
-        );
+async fn assert_without_a_proxy_the_peer_is_the_client(origin: &Origin, running: &Running) {
+    for seen in seen_on_each_way(origin, running, &[]).await {
+        assert_client_is_the_peer(&seen);
     }
+}
 
-    // The retry comes through a proxy, and still gets the replay.
+/// The scope of the rule `peer` is the address of Envoy's peer, which `SENT` must not change.
+async fn assert_a_retry_through_a_proxy_is_replayed(origin: &Origin, running: &Running) {
     let key = unique_key();
     let plain = Request::post("/peer").authority("shop.test:443").key(&key);
     let first = running.ask(&plain).await;
-    let forwarded = SENT
-        .iter()
-        .fold(plain, |to, (name, value)| to.header(name, value));
+
+    let forwarded = with_headers(plain, &SENT);
     assert!(running.ask(&forwarded).await.replays(&first) && origin.executions_of(&key) == 1);
 }
 
@@ -125,32 +142,23 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
     )
     .await;
 
-    for seen in seen_on_each_way(
-        &origin,
-        &running,
-        &[&SENT[..], &[("x_forwarded_for", "10.0.0.1")]].concat(),
-    )
-    .await
-    {
-        assert_eq!(
-            [
-                seen.header("x-forwarded-for"),
-                seen.header("x-forwarded-proto")
-            ],
-            [Some("127.0.0.1"), Some("http")]
-        );
-
+    let sent = [&SENT[..], &[("x_forwarded_for", "10.0.0.1")]].concat();
+    for seen in seen_on_each_way(&origin, &running, &sent).await {
+        // Envoy replaces `x-forwarded-for`, `x-forwarded-proto` and `x-request-id`.
+        assert_client_is_the_peer(&seen);
         assert!(
             seen.header("x-request-id")
                 .is_some_and(|id| id != "request-7")
         );
-        // Envoy has replaced the three headers above. The other four are removed, and so is the
-        // spelling with underscores.
-        for name in SENT[2..6]
-            .iter()
-            .map(|(name, _)| *name)
-            .chain(["x_forwarded_for"])
-        {
+
+        // It removes the other headers.
+        for name in [
+            "x-forwarded-host",
+            "x-forwarded-client-cert",
+            "forwarded",
+            "x-real-ip",
+            "x_forwarded_for",
+        ] {
             assert_eq!(seen.header(name), None, "{} {name}", seen.path);
         }
     }

@@ -3,7 +3,7 @@
 //! `init -` prints the file instead of writing it, and `expect(code, text)` asserts the exit code
 //! and a part of the output. Without `--upstream`, the file has the embedded store.
 
-use testkit::cli::{run, run_in};
+use testkit::cli::{Ended, run, run_in};
 use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
@@ -70,8 +70,11 @@ fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
             "{filter}"
         );
     }
+}
 
-    // For a day, 145 keys per second with their reserve just fit the largest table, of 2²⁴ records.
+#[test]
+fn a_rate_or_a_record_ttl_that_the_store_cannot_have_is_refused() {
+    // The largest table has 2²⁴ records. 145 keys per second × 86,400 s / 0.75 just fit.
     run(&["init", "-", "--rate", "146"]).expect(exit::USAGE, "shorten --record-ttl");
     run(&["init", "-", "--record-ttl", "1s"]).expect(exit::USAGE, "record_ttl");
 }
@@ -104,8 +107,11 @@ fn a_failure_is_kept_as_long_as_a_response() {
         ])
         .expect(exit::FINDINGS, "its retry then runs again");
     }
+}
 
-    // So does a file in which only `record_ttl` was raised.
+#[test]
+fn raising_only_record_ttl_gets_a_warning() {
+    let scratch = Scratch::new();
     let edited = run(&["init", "-"])
         .out
         .replace("record_ttl: 24h", "record_ttl: 30d");
@@ -188,12 +194,14 @@ fn a_file_is_only_replaced_on_request() {
     );
 }
 
+/// The Envoy bootstrap that `envoy-snippet` prints for this configuration.
+fn snippet(scratch: &Scratch, yaml: &str) -> Ended {
+    run(&["envoy-snippet", &scratch.put("own.yaml", yaml), "--whole"]).expect(0, "")
+}
+
 #[test]
 fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
     let scratch = Scratch::new();
-    let snippet = |yaml: &str| {
-        run(&["envoy-snippet", &scratch.put("own.yaml", yaml), "--whole"]).expect(0, "")
-    };
 
     // A detached route ends just before `execute_timeout`, which is 30 s by default. An inline one
     // gets `--timeout`, but at least Envoy's default of 15 s.
@@ -205,7 +213,8 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
         (&["--inline", "--timeout=2m"], "120s"),
         (&["--inline", "--timeout=5s"], "15s"),
     ] {
-        let whole = snippet(&run(&[&["init", "-"], options].concat()).expect(0, "").out).out;
+        let yaml = run(&[&["init", "-"], options].concat()).expect(0, "").out;
+        let whole = snippet(&scratch, &yaml).out;
         let timeouts: Vec<_> = whole
             .lines()
             .filter_map(|line| line.trim().strip_prefix("timeout: "))
@@ -225,13 +234,17 @@ fn the_routes_of_the_bootstrap_allow_the_time_that_the_file_says() {
         .expect(0, "ok, rule");
     }
 
+    // The snippet without `--whole` names the default limit too.
     let usual = scratch.put("usual.yaml", &run(&["init", "-"]).out);
     run(&["envoy-snippet", &usual]).expect(0, " timeout: 29.9s");
+}
 
-    // A rule that needs longer than the others gets advice.
+#[test]
+fn a_rule_that_needs_longer_than_the_others_gets_advice_on_its_route() {
+    let scratch = Scratch::new();
     let slow =
         "rules:\n- { name: slow, match: { path: { prefix: /slow } }, execute_timeout: 2m }\n";
-    snippet(&run(&["init", "-"]).out.replace("rules:\n", slow))
+    snippet(&scratch, &run(&["init", "-"]).out.replace("rules:\n", slow))
         .expect(0, "give rule slow a route of its own");
 }
 

@@ -27,6 +27,7 @@ const REQUESTS: &str = "cluster.idempotency-execute.upstream_rq_total";
 const CONNECTIONS: &str = "cluster.idempotency-execute.upstream_cx_total";
 const CLOSED: &str = "cluster.idempotency-execute.upstream_cx_destroy";
 
+/// Eight clients pay without a pause, while `run` reloads, renews its certificate and stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
     let shop = Shop::new().await;
@@ -36,15 +37,7 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
         .map(|client| spawn_blocking(|| client.pay_until_refused()))
         .collect();
 
-    // While the clients pay, the rules and the certificate change twice.
-    for version in 1..=2 {
-        wait_for_payments(&running).await;
-        shop.write(version);
-        eventually("the rules and the certificate are new", async || {
-            ["reloaded", "renewed"].map(|name| running.events(name).len()) == [version; 2]
-        })
-        .await;
-    }
+    change_rules_and_certificate_twice(&shop, &running).await;
 
     // Each late client sends its head before the stop and its body during it, so it runs during it.
     let mut late: Vec<_> = (0..CLIENTS)
@@ -77,14 +70,30 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
     keys.push(last_key);
     assert_eq!(running.exit_code().await, Some(0));
 
-    // No refused key is blocked: each succeeds after the restart.
-    let running = shop.start().await;
-    let mut client = shop.connect(&running);
-    for key in &refused {
-        assert_eq!(client.pay(key).unwrap(), 200);
-    }
+    assert_refused_keys_run_after_a_restart(&shop, &refused).await;
     for key in &keys {
         assert_eq!(shop.origin.executions_of(key), 1);
+    }
+}
+
+/// Payments pass before each change.
+async fn change_rules_and_certificate_twice(shop: &Shop, running: &Running) {
+    for version in 1..=2 {
+        wait_for_payments(running).await;
+        shop.write(version);
+        eventually("the rules and the certificate are new", async || {
+            ["reloaded", "renewed"].map(|name| running.events(name).len()) == [version; 2]
+        })
+        .await;
+    }
+}
+
+/// No key that was refused at the stop is blocked.
+async fn assert_refused_keys_run_after_a_restart(shop: &Shop, refused: &[String]) {
+    let running = shop.start().await;
+    let mut client = shop.connect(&running);
+    for key in refused {
+        assert_eq!(client.pay(key).unwrap(), 200);
     }
 }
 
@@ -226,7 +235,8 @@ impl Client {
             .lines()
             .find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         self.0.read_exact(&mut vec![0; length.unwrap_or(0)])?;
-        Ok(head.split(' ').nth(1).unwrap().parse().unwrap())
+        let status = head.split(' ').nth(1).unwrap();
+        Ok(status.parse().unwrap())
     }
 }
 
@@ -246,5 +256,6 @@ async fn stat(running: &Running, name: &str) -> u64 {
         .unwrap()
         .text();
 
+    // The line is `NAME: VALUE`.
     line.rsplit(' ').next().unwrap().trim().parse().unwrap()
 }

@@ -72,6 +72,9 @@ async fn only_a_key_of_the_present_runs() {
         old.assert_forgotten(&running).await;
         assert!(fresh.send(&running).await.ran());
         assert_eq!(future.send(&running).await.status, 400);
-        assert_eq!(payments.map(|it| it.executions(&origin)), [0, 1, 0]);
+        assert_eq!(
+            payments.map(|payment| payment.executions(&origin)),
+            [0, 1, 0]
+        );
     }
 }

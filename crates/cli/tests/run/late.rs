@@ -10,12 +10,19 @@ use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{Origin, PATIENCE, Reply, Request, Response, new_payment, poll_until, refusal};
 
+/// The two checks share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_one_id_everywhere() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let running = Running::init(scratch.path(), &url(&origin), &["--timeout=1s"]).await;
 
-    // The client gets 504 after a second, while the payment goes on.
+    assert_a_slow_payment_is_replayed(&running, &origin, &scratch).await;
+    assert_a_failure_has_one_id(&running, &origin, &scratch).await;
+    assert_eq!(running.events("warning"), [] as [Value; 0]);
+}
+
+/// The client gets 504 after the `--timeout` of 1 s. The payment goes on, and a retry gets its result.
+async fn assert_a_slow_payment_is_replayed(running: &Running, origin: &Origin, scratch: &Scratch) {
     let barrier = origin.hold("/slow");
     let (key, slow) = new_payment("/slow");
     let late = running.ask(&slow).await;
@@ -23,16 +30,14 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
         (late.kind(), late.header("x-should-retry")),
         (refusal(504, "in-flight"), Some("true"))
     );
-    let line = line_of(
-        &running,
-        origin.requests()[0].header("x-request-id").unwrap(),
-    )
-    .await;
+    let seen = origin.requests().remove(0);
+    let line = line_of(running, seen.header("x-request-id").unwrap()).await;
     assert!(
         line["status"] == 504 && line["outcome"] == "executing",
         "{line}"
     );
-    // Shorter limits are for later requests.
+
+    // A reload shortens `execute_timeout`. The running payment keeps the limit that it began with.
     let file = scratch.path().join("idempotency.yaml");
     std::fs::write(
         &file,
@@ -41,12 +46,10 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
     .unwrap();
     running.wait_output("reloaded").await;
     assert_eq!(running.ask(&slow).await.kind(), refusal(409, "in-flight"));
-    barrier.open();
-    assert!(final_answer(&running, &slow).await.is_replay());
-    assert_eq!(origin.executions_of(&key), 1);
 
-    assert_a_failure_has_one_id(&running, &origin, &scratch).await;
-    assert_eq!(running.events("warning"), [] as [Value; 0]);
+    barrier.open();
+    assert!(final_answer(running, &slow).await.is_replay());
+    assert_eq!(origin.executions_of(&key), 1);
 }
 
 /// The service, the output, the 424 and `inspect` show the same request id. Envoy makes that id,
@@ -55,19 +58,17 @@ async fn assert_a_failure_has_one_id(running: &Running, origin: &Origin, scratch
     origin.respond("/fails", Reply::status(500));
     for of_proxy in [None, Some("proxy-7")] {
         let (key, request) = new_payment("/fails");
-        let first = of_proxy.iter().fold(request.clone(), |request, id| {
-            request.header("x-request-id", id)
-        });
+        let first = match of_proxy {
+            Some(id) => request.clone().header("x-request-id", id),
+            None => request.clone(),
+        };
         assert_eq!(running.ask(&first).await.status, 500);
-        let id = origin
-            .requests()
-            .last()
-            .unwrap()
-            .header("x-request-id")
-            .unwrap()
-            .to_owned();
+
+        let seen = origin.requests().pop().unwrap();
+        let id = seen.header("x-request-id").unwrap().to_owned();
         assert!(of_proxy.is_none_or(|sent| sent == id), "{id}");
         assert_eq!(line_of(running, &id).await["status"], 500);
+
         let refused = running.ask(&request).await;
         assert_eq!(
             (refused.status, &refused.json()["request_id"]),
@@ -132,6 +133,27 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
             refusal(424, "failed")
         );
     }
+    wait_for_line_of_slow_request(&running, &origin, &key).await;
+
+    // The stop says that it waits for `slow`, for more than the 600 s of `--execute-timeout`.
+    running.signal(libc::SIGTERM);
+    running.wait_output(" s at most").await;
+    let seconds = announced_wait_in_seconds(&running.output());
+    assert!(seconds > 600, "{seconds}");
+    barrier.open();
+    assert_eq!(running.exit_code().await, Some(0));
+
+    // The next start finds the result that the stop has waited for.
+    let running = Running::start(&url(&origin), &options).await;
+    assert!(running.ask(&slow).await.is_replay());
+    assert_eq!(
+        [key, own_key, inline_key].map(|key| origin.executions_of(&key)),
+        [1; 3]
+    );
+}
+
+/// The line says that the request with this key goes on, and has the id that the service saw.
+async fn wait_for_line_of_slow_request(running: &Running, origin: &Origin, key: &str) {
     running
         .wait_output(
             "POST /held/slow 504 executing (the request goes on, and a retry with its key gets the result)",
@@ -148,33 +170,19 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
             seen.header("x-request-id").unwrap()
         ))
         .await;
+}
 
-    // The stop says that it waits for `slow`, for more than the 600 s of `--execute-timeout`.
-    running.signal(libc::SIGTERM);
-    running.wait_output(" s at most").await;
-    let output = running.output();
-    let (seconds, _) = output
-        .split_once("1 execution: ")
-        .unwrap()
-        .1
-        .split_once(' ')
-        .unwrap();
-    assert!(seconds.parse::<u32>().unwrap() > 600, "{seconds}");
-    barrier.open();
-    assert_eq!(running.exit_code().await, Some(0));
-
-    let running = Running::start(&url(&origin), &options).await;
-    assert!(running.ask(&slow).await.is_replay());
-    assert_eq!(
-        [key, own_key, inline_key].map(|key| origin.executions_of(&key)),
-        [1; 3]
-    );
+/// The number N in a stop's line "… 1 execution: N s at most".
+fn announced_wait_in_seconds(output: &str) -> u32 {
+    let (_, rest) = output.split_once("1 execution: ").unwrap();
+    let (seconds, _) = rest.split_once(' ').unwrap();
+    seconds.parse().unwrap()
 }
 
 /// The first answer to a retry that is not 409.
 async fn final_answer(running: &Running, request: &Request) -> Response {
     poll_until(PATIENCE, "the claim ends", async || {
-        Some(running.ask(request).await).filter(|it| it.status != 409)
+        Some(running.ask(request).await).filter(|answer| answer.status != 409)
     })
     .await
 }

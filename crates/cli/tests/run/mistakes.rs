@@ -87,8 +87,13 @@ fn each_mistake_gets_one_line_without_a_secret() {
         );
         assert!(!ended.err.contains("sesame"), "{ended:?}");
     }
+}
 
-    // With `--json`, the line is one event.
+#[test]
+fn with_json_a_mistake_is_one_event() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let busy = listener.local_addr().unwrap().to_string();
+
     let failed = run(&["--json", "--listen", &busy], "")
         .expect(exit::USAGE, "already in use")
         .lines();
@@ -178,7 +183,7 @@ fn a_filter_that_envoy_rejects_ends_the_start_with_the_reason() {
     let ended = ended.expect(exit::USAGE, "Envoy did not load the filter");
     assert!(
         !ended.err.contains("1.36"),
-        "the version is not to blame: {ended:?}"
+        "the message blames the version of Envoy: {ended:?}"
     );
     assert!(
         ended.err.contains("KEY") && !ended.err.contains("sesame"),

@@ -23,55 +23,75 @@ async fn failed(running: &Running, path: &str) -> (String, Request, String) {
     )
 }
 
+/// The checks share one `run`, and the first three share one failed payment.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     origin.respond("/orders", Reply::status(500));
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
-    let run = |arguments: &[&str]| run_in(scratch.path(), arguments);
     let (key, payment, instance) = failed(&running, "/orders/A-1042/pay").await;
 
-    // `--find` takes the order's number from the path, but not a part of it.
-    for (clue, count) in [("A-1042", 1), ("path=A-1042", 1), ("A-104", 0)] {
-        let listed = run(&["list", "--json", "--find", clue]);
-        assert_eq!(listed.out.matches("redis_key").count(), count, "{listed:?}");
-    }
+    assert_find_needs_the_whole_order_number(&scratch);
+    assert_a_short_number_names_no_record(&scratch);
+    assert_a_typo_needs_replace(&scratch, &instance);
 
-    // A short number could be the beginning of any record's name, so it is refused.
-    for command in [&["resolve", "--release"][..], &["forget"]] {
-        run(&[command, &["3418", "--yes"]].concat())
-            .expect(exit::USAGE, "may be an order's number");
-    }
-
-    // The operator resolves with a body that lacks its last brace, and only `--replace` corrects
-    // that.
-    let resolve =
-        |more: &[&str]| run(&[&["resolve", &instance, "--status=201", "--yes"], more].concat());
-    resolve(&["--replace"]).expect(exit::REFUSED, "it has no resolution to replace");
-    resolve(&["--data", r#"{"id": "pay-1"#]).expect(0, "it is no valid JSON");
-    assert!(
-        !resolve(&[])
-            .expect(exit::REFUSED, "`resolve --replace` corrects")
-            .err
-            .contains("forget")
-    );
-    resolve(&["--replace", "--data", r#"{"id": "pay-1"}"#, "--by", "ann"]).expect(0, "Replaced");
-
+    // The retry gets the corrected body.
     let retry = running.ask(&payment).await;
     assert_eq!(
         (retry.status, &*retry.text(), origin.executions_of(&key)),
         (201, r#"{"id": "pay-1"}"#, 1)
     );
-    let resolved = run(&["inspect", "--json", &instance]).json()["resolved"].take();
+
+    // The record names the author of the correction, and still knows its original failure.
+    let resolved =
+        run_in(scratch.path(), &["inspect", "--json", &instance]).json()["resolved"].take();
     assert_eq!(
         [&resolved["by"], &resolved["from"]],
         ["ann", "failed status"]
     );
 
-    // Only a resolution can be replaced.
+    assert_a_response_of_the_service_is_not_replaced(&running, &scratch).await;
+}
+
+/// The store has one record, whose path is `/orders/A-1042/pay`.
+fn assert_find_needs_the_whole_order_number(scratch: &Scratch) {
+    for (clue, count) in [("A-1042", 1), ("path=A-1042", 1), ("A-104", 0)] {
+        let listed = run_in(scratch.path(), &["list", "--json", "--find", clue]);
+        assert_eq!(listed.out.matches("redis_key").count(), count, "{listed:?}");
+    }
+}
+
+/// An order's number such as 3418 could also be the beginning of an unrelated record's name.
+fn assert_a_short_number_names_no_record(scratch: &Scratch) {
+    for command in [&["resolve", "--release"][..], &["forget"]] {
+        run_in(scratch.path(), &[command, &["3418", "--yes"]].concat())
+            .expect(exit::USAGE, "may be an order's number");
+    }
+}
+
+/// The operator resolves the failed record with a body that lacks its last brace, and corrects it.
+fn assert_a_typo_needs_replace(scratch: &Scratch, instance: &str) {
+    let resolve = |more: &[&str]| {
+        let command = ["resolve", instance, "--status=201", "--yes"];
+        run_in(scratch.path(), &[&command[..], more].concat())
+    };
+    resolve(&["--replace"]).expect(exit::REFUSED, "it has no resolution to replace");
+
+    // The typo is stored, with a warning.
+    resolve(&["--data", r#"{"id": "pay-1"#]).expect(0, "it is no valid JSON");
+
+    // The refusal must not suggest `forget`, which would let the payment run again.
+    let refused = resolve(&[]).expect(exit::REFUSED, "`resolve --replace` corrects");
+    assert!(!refused.err.contains("forget"));
+
+    resolve(&["--replace", "--data", r#"{"id": "pay-1"}"#, "--by", "ann"]).expect(0, "Replaced");
+}
+
+async fn assert_a_response_of_the_service_is_not_replaced(running: &Running, scratch: &Scratch) {
     let (key, paid) = new_payment("/pay");
     let first = running.ask(&paid).await;
     assert!(running.ask(&paid).await.replays(&first));
+
     let own = [
         "resolve",
         "--key",
@@ -82,7 +102,18 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
         "--status=201",
         "--yes",
     ];
-    run(&own).expect(exit::REFUSED, "it has the service's own response");
+    run_in(scratch.path(), &own).expect(exit::REFUSED, "it has the service's own response");
+}
+
+/// A way to write the list of names that `forget -` reads.
+struct ListCase {
+    /// The text before the first name.
+    before: &'static str,
+    /// The text between two names.
+    between: &'static str,
+    exit_code: i32,
+    /// How often each payment has run after a retry: twice if its record was forgotten.
+    executions: usize,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -91,42 +122,48 @@ async fn a_list_is_changed_whole_or_not_at_all() {
     origin.respond("/pay", Reply::status(500));
     let running = Running::init(scratch.path(), &url(&origin), &[]).await;
 
-    // Each row has the text before the first name, the separator, and the exit code.
-    for (before, between, code) in [
-        ("", " ", 0),
-        ("", "\r", 0),
-        ("\u{feff}", "\r\n", 0),
-        ("", " and ", 2),
-        ("", ", ", 2),
-    ] {
-        let failures = [
-            failed(&running, "/pay").await,
-            failed(&running, "/pay").await,
-        ];
-
-        // The second record is named twice, by its short ID.
-        let [(_, _, first), (_, _, second)] = &failures;
-        let short_id = &second.rsplit('/').next().unwrap()[..8];
-        let names = [before, first.as_str(), between, short_id, between, short_id].concat();
-        Cli::new(&["forget", "-", "--yes"])
-            .input(names.as_bytes())
-            .current_dir(scratch.path())
-            .run()
-            .expect(code, "");
-
-        // Either both records are forgotten and run again, or neither.
-        for (key, payment, _) in &failures {
-            running.ask(payment).await;
-            assert_eq!(
-                origin.executions_of(key),
-                if code == 0 { 2 } else { 1 },
-                "{between:?}"
-            );
-        }
+    #[rustfmt::skip]
+    let cases = [
+        ListCase { before: "", between: " ", exit_code: 0, executions: 2 },
+        ListCase { before: "", between: "\r", exit_code: 0, executions: 2 },
+        // A file from Windows, with a byte order mark.
+        ListCase { before: "\u{feff}", between: "\r\n", exit_code: 0, executions: 2 },
+        ListCase { before: "", between: " and ", exit_code: 2, executions: 1 },
+        ListCase { before: "", between: ", ", exit_code: 2, executions: 1 },
+    ];
+    for case in cases {
+        assert_list_case(&running, &origin, &scratch, case).await;
     }
 }
 
-/// Each worker asks for a record of its own now and then, and counts a loss if it gets `Stale`.
+/// Lets two payments fail, gives their records to `forget -` in one list, and retries both.
+async fn assert_list_case(running: &Running, origin: &Origin, scratch: &Scratch, case: ListCase) {
+    let ListCase {
+        before,
+        between,
+        exit_code,
+        executions,
+    } = case;
+    let failures = [failed(running, "/pay").await, failed(running, "/pay").await];
+
+    // The second record is named twice, by its short ID: the first 8 digits of its name.
+    let [(_, _, first), (_, _, second)] = &failures;
+    let short_id = &second.rsplit('/').next().unwrap()[..8];
+    let names = [before, first.as_str(), between, short_id, between, short_id].concat();
+    Cli::new(&["forget", "-", "--yes"])
+        .input(names.as_bytes())
+        .current_dir(scratch.path())
+        .run()
+        .expect(exit_code, "");
+
+    for (key, payment, _) in &failures {
+        running.ask(payment).await;
+        assert_eq!(origin.executions_of(key), executions, "{between:?}");
+    }
+}
+
+/// To notice a store that loses records, a worker now and then probes a record that it wrote. The
+/// reply `Stale` counts as a loss, so the owner of a forgotten record must get `Applied`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -163,10 +200,9 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
     };
 
     let owner = u128::from_str_radix(owner, 16).unwrap();
-    assert_eq!(
-        [probe(owner), probe(!owner)],
-        [row::Reply::Applied, row::Reply::Stale]
-    );
+    let another_owner = !owner;
+    assert_eq!(probe(owner), row::Reply::Applied);
+    assert_eq!(probe(another_owner), row::Reply::Stale);
 
     // For `list` and for a retry, the record is gone.
     assert_eq!(run(&["list", "--json"]).out, "");

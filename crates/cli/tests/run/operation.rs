@@ -40,6 +40,7 @@ fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
     connection.alpn_protocol().map(<[u8]>::to_vec)
 }
 
+/// The stages share one `run`, which watches `chain.pem` and `key.pem`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -81,7 +82,17 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     assert!(handshake(running.addr, &old).is_none());
     running.wait_output("renewed").await;
 
-    // As `cat` joins them if the first file lacks its last line break.
+    assert_broken_chains_are_not_served(&running, &scratch, &old, &new).await;
+}
+
+/// `run` serves `new` already, and keeps it when `chain.pem` gets a broken second certificate.
+async fn assert_broken_chains_are_not_served(
+    running: &Running,
+    scratch: &Scratch,
+    old: &Tls,
+    new: &Tls,
+) {
+    // The line break between the two certificates is missing, which `run` itself notices.
     let whole = read(new.certificate());
     scratch.put(
         "chain.pem",
@@ -101,6 +112,7 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     assert!(running.events("renewed").len() == 1 && handshake(running.addr, &new).is_some());
 }
 
+/// The four checks share one `run`, and the third one stops it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
     let origin = Origin::start().await;
@@ -114,11 +126,19 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
         "--json",
     ];
     let mut running = Running::start(&url(&origin), &arguments).await;
+
+    assert_admin_interface_is_hidden(&running).await;
+    assert_metrics_count_only_covered_requests(&running, &origin).await;
+    assert_alive_but_not_ready_during_a_stop(&mut running, &origin).await;
+    assert_repeated_requests_got_one_note(&running);
+}
+
+/// The port of the probes serves no path of Envoy's admin interface.
+async fn assert_admin_interface_is_hidden(running: &Running) {
     let probes = running.probes();
     let probe =
         async |request: Request| send_once(probes, Protocol::Http1, &request).await.unwrap();
 
-    // The port of the probes leads to nothing of Envoy's admin interface.
     for (path, status) in [
         ("/healthz", 200),
         ("/readyz", 200),
@@ -129,8 +149,11 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
         assert_eq!(probe(Request::get(path)).await.status, status, "{path}");
     }
     assert_eq!(probe(Request::post("/quitquitquit")).await.status, 405);
+}
 
-    // Three uncovered requests and three buffered streams, whose lines are checked at the end.
+/// Sends three uncovered requests to `/login`, and three covered ones to `/pay/events`, whose
+/// response is an event stream. The metric counts the covered three.
+async fn assert_metrics_count_only_covered_requests(running: &Running, origin: &Origin) {
     origin.respond(
         "/pay/events",
         Reply::ok("data: 1\n\n").header("content-type", "text/event-stream; charset=utf-8"),
@@ -144,39 +167,42 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
         );
         assert!(running.ask(&new_payment("/pay/events").1).await.ran());
     }
-    let metrics = probe(Request::get("/metrics")).await.text();
+
+    let metrics = running.probe("/metrics").await.text();
     assert!(
         metrics
             .lines()
             .any(|line| line.starts_with("idempotency_executed") && line.ends_with(" 3")),
         "{metrics}"
     );
+}
 
-    // While the stop waits for an execution without a client, `run` is alive but not ready.
+/// The stop waits for an execution whose client has left. Meanwhile only `/readyz` fails.
+async fn assert_alive_but_not_ready_during_a_stop(running: &mut Running, origin: &Origin) {
     let (barrier, (key, slow)) = (origin.hold("/pay/slow"), new_payment("/pay/slow"));
-    running.begin(&origin, &slow).await.abort();
+    running.begin(origin, &slow).await.abort();
+
     running.signal(libc::SIGTERM);
     eventually("the execution is named", async || {
         running
             .events("waiting")
             .iter()
-            .any(|it| it["executions"] == 1)
+            .any(|event| event["executions"] == 1)
     })
     .await;
-    assert_eq!(
-        [
-            probe(Request::get("/healthz")).await.status,
-            probe(Request::get("/readyz")).await.status
-        ],
-        [200, 503]
-    );
+    assert_eq!(running.probe("/healthz").await.status, 200);
+    assert_eq!(running.probe("/readyz").await.status, 503);
+
     barrier.open();
     assert_eq!(
         (running.exit_code().await, origin.executions_of(&key)),
         (Some(0), 1)
     );
+}
 
-    // Each path has got one line, without its query.
+/// `/login` and `/pay/events` were requested three times each. Each has one note, without the query.
+/// `more` counts the notes that were left out since the previous one, so the first note has 0.
+fn assert_repeated_requests_got_one_note(running: &Running) {
     for (event, path) in [("uncovered", "/login"), ("buffered_stream", "/pay/events")] {
         assert_eq!(
             running.events(event),
@@ -225,7 +251,7 @@ async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
     // The WebSocket and the events are the two streams, and the download is the one request.
     running.signal(libc::SIGTERM);
     let waiting = json!({ "event": "waiting", "executions": 0, "unstored": 0, "releases": 0, "requests": 1, "streams": 2 });
-    eventually("the streams are told from the download", async || {
+    eventually("the stop counts two streams and one request", async || {
         running.events("waiting").contains(&waiting)
     })
     .await;

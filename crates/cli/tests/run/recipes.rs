@@ -25,10 +25,13 @@ fn init(options: &str) -> Vec<&str> {
         .collect()
 }
 
+fn recipe_names() -> BTreeSet<String> {
+    recipe::all().map(|recipe| recipe.name.to_owned()).collect()
+}
+
 #[test]
-fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
-    let scratch = Scratch::new();
-    let names: BTreeSet<String> = recipe::all().map(|recipe| recipe.name.to_owned()).collect();
+fn each_file_in_the_folder_of_recipes_is_a_recipe() {
+    let names = recipe_names();
     let on_disk = files("crates/envoy-config/recipes", "yaml");
     assert_eq!(
         names,
@@ -37,6 +40,12 @@ fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
             .map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned())
             .collect()
     );
+}
+
+#[test]
+fn every_recipe_is_short_and_valid_alone_and_with_the_others() {
+    let scratch = Scratch::new();
+    let names = recipe_names();
 
     // The help and the completions name each recipe.
     let offers = [
@@ -233,7 +242,7 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
     assert_eq!(origin.requests().len(), 2);
     assert!(
         !running.output().contains("warning"),
-        "the comments allow them all"
+        "the file's own comments should allow each finding, so that `run` warns of none"
     );
 }
 
@@ -251,6 +260,7 @@ async fn run_protects_the_form_that_it_suggests() {
     running
         .wait_output("-d 'txn_id=order-1' -d 'payment_status=order-1' -d 'verify_sign=order-1'")
         .await;
+    // The start lines say that an abandoned request runs again, as a webhook needs.
     assert!(
         running.output().contains("runs it again\n"),
         "`retain` would lose events: {}",

@@ -24,6 +24,7 @@ fn sustained_keys_per_second(running: &Running) -> f64 {
         .unwrap()
 }
 
+/// `run` starts twice on one Redis, and each start ends with Ctrl-C.
 #[tokio::test(flavor = "multi_thread")]
 async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
@@ -45,12 +46,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     };
 
     let mut running = start().await;
-    // A compact record counts as 1,450 bytes and lives for a day: 2 GiB / 1,450 / 86,400 = 17.1.
-    let rate = sustained_keys_per_second(&running);
-    assert!(
-        (17.0..18.0).contains(&rate),
-        "2 GiB hold a day of {rate} keys per second"
-    );
+    assert_capacity_is_that_of_compact_records(&running);
 
     // At the stop, one running request has a client, one has lost it, and a connection is idle.
     let (waiting_barrier, left_barrier) = (origin.hold("/waiting"), origin.hold("/left"));
@@ -92,6 +88,15 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     );
 
     assert_second_ctrl_c_does_not_wait(restarted, &origin).await;
+}
+
+/// A compact record counts as 1,450 bytes and lives for a day: 2 GiB / 1,450 / 86,400 = 17.1.
+fn assert_capacity_is_that_of_compact_records(running: &Running) {
+    let rate = sustained_keys_per_second(running);
+    assert!(
+        (17.0..18.0).contains(&rate),
+        "2 GiB hold a day of {rate} keys per second"
+    );
 }
 
 /// No record is a hash, and there are strings. The name of a record ends in a hexadecimal digit.
@@ -184,6 +189,7 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
     assert_eq!(origin.executions_of(&key), 1);
 }
 
+/// The checks share one `run` and one cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_of_a_cluster_is_enough() {
     let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
@@ -208,7 +214,25 @@ async fn one_node_of_a_cluster_is_enough() {
         .wait_output("or loses the store for longer than lock_ttl")
         .await;
 
-    // Twenty keys are enough to reach each shard.
+    assert_payments_run_once(&running, &origin).await;
+
+    // The console counts the records of all shards.
+    running
+        .console()
+        .await
+        .overview()
+        .await
+        .expect(200, "20 completed");
+
+    assert_connect_timeout_is_not_that_of_a_local_redis(&running);
+
+    // The first `SHARDS` nodes are the primaries. Each of them has got records.
+    let keys_by_node = cluster.keys().await;
+    assert!(keys_by_node[..SHARDS].iter().all(|keys| *keys > 0));
+}
+
+/// Sends twenty payments with their retries, which are enough to reach each shard.
+async fn assert_payments_run_once(running: &Running, origin: &Origin) {
     for number in 0..20 {
         let key = format!("order-{number}");
         let request = Request::payment(&key);
@@ -219,25 +243,15 @@ async fn one_node_of_a_cluster_is_enough() {
         );
         assert_eq!(origin.executions_of(&key), 1);
     }
+}
 
-    // The console counts the records of all shards.
-    running
-        .console()
-        .await
-        .overview()
-        .await
-        .expect(200, "20 completed");
-
-    // Envoy's cluster for Redis doesn't have the short time limit that suits a local one.
+/// A local Redis gets 0.1 s to connect, which is too short for the remote nodes of a cluster.
+fn assert_connect_timeout_is_not_that_of_a_local_redis(running: &Running) {
     let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
     assert!(
         !bootstrap.contains("connect_timeout: 0.1s"),
         "a remote node needs longer"
     );
-
-    // The nodes begin with the primary of each shard, and each of those has records.
-    let keys_by_node = cluster.keys().await;
-    assert!(keys_by_node[..SHARDS].iter().all(|keys| *keys > 0));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,13 +25,23 @@ async fn event_after(running: &Running, event: &str, change: impl FnOnce()) -> V
     .await
 }
 
+/// Changes the file, and expects that the reload fails with an error that contains `reason`.
+async fn assert_reload_fails(running: &Running, reason: &str, change: impl FnOnce()) {
+    let failed = event_after(running, "reload_failed", change).await;
+    assert!(
+        failed["error"].as_str().unwrap().contains(reason),
+        "{failed}"
+    );
+}
+
+/// One `run` goes through good and bad reloads. A completed payment and three running ones must
+/// survive them all.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothing() {
     let (origin, scratch) = (Origin::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);
     let mut running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
-    // The file is changed in place, or by a rename.
-    let write = |text: &str| std::fs::write(&file, text).unwrap();
+    // An atomic change of the file, by a rename.
     let replace = |text: &str| std::fs::rename(scratch.put("draft", text), &file).unwrap();
 
     // At first no rule covers `/refund`, so it needs no key. This connection stays open through all
@@ -39,14 +49,9 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     let mut connection = Client::connect(running.addr, Protocol::Http1).await;
     let (done_key, done) = new_payment("/pay");
     let first = connection.send(&done).await.unwrap();
-    assert!(
-        first.ran()
-            && connection
-                .send(&Request::post("/refund"))
-                .await
-                .unwrap()
-                .ran()
-    );
+    assert!(first.ran());
+    let uncovered = connection.send(&Request::post("/refund")).await.unwrap();
+    assert!(uncovered.ran());
 
     // The rule `refund` is added, removed and added again. Before each reload a payment begins,
     // which the service holds and whose client leaves.
@@ -66,57 +71,15 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         "an open connection has the new rule"
     );
 
-    // The route has the new rule's time limit too: 45 s, less 100 ms.
-    assert!(running.ask(&new_payment("/refund").1).await.ran());
-    assert_eq!(
-        origin
-            .requests()
-            .last()
-            .unwrap()
-            .header("x-envoy-expected-rq-timeout-ms"),
-        Some("44900")
-    );
+    assert_refund_has_its_time_limit(&running, &origin).await;
 
     // The second reload, which removed the rule `refund`, has printed a warning.
     running
         .wait_output("rule refund: it is no longer enforced")
         .await;
 
-    // Each of these files is refused, and so is a missing one.
-    #[rustfmt::skip]
-    let rows = [
-        (second.replace("in_flight", "in_fligth"), "line 1: defaults.in_fligth: unknown field"),
-        (second.replace("x-account-id", "x-tenant"), "rule pay would get another scope"),
-        (second[..40].to_owned(), "idempotency.yaml"),
-        (format!("{second}store: {{ shared_data: {{}} }}"), "max_records would lose the records"),
-        (format!("{second}store: {{ redis: {{}} }}"), "add --redis URL"),
-        (second.replace("45s", "45s, max_request_body_bytes: 4000000"), "restart the command"),
-    ];
-    for (text, reason) in rows {
-        let failed = event_after(&running, "reload_failed", || write(&text)).await;
-        assert!(
-            failed["error"].as_str().unwrap().contains(reason),
-            "{failed}"
-        );
-    }
-    event_after(&running, "reload_failed", || {
-        std::fs::remove_file(&file).unwrap()
-    })
-    .await;
-
-    // Only Envoy can notice that its module is gone.
-    let module = running.folder().unwrap().join("idempotency.wasm");
-    std::fs::rename(&module, module.with_extension("away")).unwrap();
-    let failed = event_after(&running, "reload_failed", || write(FIRST)).await;
-    assert!(
-        failed["error"]
-            .as_str()
-            .unwrap()
-            .contains("Envoy rejected it"),
-        "{failed}"
-    );
-    std::fs::rename(module.with_extension("away"), &module).unwrap();
-    assert_eq!(running.ask(&Request::post("/refund")).await.status, 400);
+    assert_wrong_files_are_refused(&running, &file, &second).await;
+    assert_a_rejection_by_envoy_keeps_the_rules(&running, &file).await;
 
     // All records and executions have survived.
     barrier.open();
@@ -127,18 +90,66 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     assert!(running.ask(&done).await.replays(&first));
     assert_eq!(origin.executions_of(&done_key), 1);
 
-    let is_about_a_rule =
-        |warning: &Value| warning["message"].as_str().unwrap().starts_with("rule ");
-    assert!(
-        running.events("warning").iter().all(is_about_a_rule),
-        "Envoy's log adds no noise"
-    );
+    assert_all_warnings_are_about_rules(&running);
 
     // A stop removes the folder with Envoy's files.
     running.signal(libc::SIGQUIT);
     assert_eq!(
         (running.exit_code().await, running.folder()),
         (Some(0), None)
+    );
+}
+
+/// Envoy's route has the `execute_timeout` of the rule `refund`: 45 s, less 100 ms.
+async fn assert_refund_has_its_time_limit(running: &Running, origin: &Origin) {
+    assert!(running.ask(&new_payment("/refund").1).await.ran());
+    let seen = origin.requests().pop().unwrap();
+    assert_eq!(seen.header("x-envoy-expected-rq-timeout-ms"), Some("44900"));
+}
+
+/// Wrong edits of the text `valid` are refused, and so is a missing file.
+async fn assert_wrong_files_are_refused(running: &Running, file: &str, valid: &str) {
+    // The text ends inside the braces of its first line.
+    let truncated = valid[..40].to_owned();
+    #[rustfmt::skip]
+    let rows = [
+        (valid.replace("in_flight", "in_fligth"), "line 1: defaults.in_fligth: unknown field"),
+        (valid.replace("x-account-id", "x-tenant"), "rule pay would get another scope"),
+        (truncated, "idempotency.yaml"),
+        (format!("{valid}store: {{ shared_data: {{}} }}"), "max_records would lose the records"),
+        (format!("{valid}store: {{ redis: {{}} }}"), "add --redis URL"),
+        (valid.replace("45s", "45s, max_request_body_bytes: 4000000"), "restart the command"),
+    ];
+    for (text, reason) in rows {
+        assert_reload_fails(running, reason, || std::fs::write(file, &text).unwrap()).await;
+    }
+
+    event_after(running, "reload_failed", || {
+        std::fs::remove_file(file).unwrap()
+    })
+    .await;
+}
+
+/// The file is valid, but Envoy rejects the reload because the filter's module is missing.
+async fn assert_a_rejection_by_envoy_keeps_the_rules(running: &Running, file: &str) {
+    let module = running.folder().unwrap().join("idempotency.wasm");
+    std::fs::rename(&module, module.with_extension("away")).unwrap();
+    assert_reload_fails(running, "Envoy rejected it", || {
+        std::fs::write(file, FIRST).unwrap()
+    })
+    .await;
+    std::fs::rename(module.with_extension("away"), &module).unwrap();
+
+    // `FIRST` has no rule for `/refund`, so this demand for a key comes from the previous rules.
+    assert_eq!(running.ask(&Request::post("/refund")).await.status, 400);
+}
+
+fn assert_all_warnings_are_about_rules(running: &Running) {
+    let is_about_a_rule =
+        |warning: &Value| warning["message"].as_str().unwrap().starts_with("rule ");
+    assert!(
+        running.events("warning").iter().all(is_about_a_rule),
+        "a warning is not about a rule"
     );
 }
 
@@ -167,12 +178,10 @@ async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
             "would lose the records",
         ),
     ] {
-        let failed = event_after(&running, "reload_failed", || write(&text)).await;
-        assert!(
-            failed["error"].as_str().unwrap().contains(reason),
-            "{failed}"
-        );
+        assert_reload_fails(&running, reason, || write(&text)).await;
     }
+
+    // With its original settings, the rule finds its record again.
     event_after(&running, "reloaded", || write(FIRST)).await;
     assert!(running.ask(&payment).await.replays(&first));
     assert_eq!(origin.executions_of(&key), 1);

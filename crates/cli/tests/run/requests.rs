@@ -17,6 +17,7 @@ use testkit::{
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
+/// The script `stripe_client.py` creates one charge with Stripe's SDK, and prints its id.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
     let sdk = testkit::provided::tool("stripe");
@@ -40,6 +41,13 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
         (Some("ch_1"), 1)
     );
 
+    wait_for_lines_of_replay_and_timeout(&running).await;
+    assert_store_has_the_default_capacity(&running);
+    assert_output_is_json_without_the_api_key(&running);
+}
+
+/// The line of a request whose client gave up has no status.
+async fn wait_for_lines_of_replay_and_timeout(running: &Running) {
     let is_replay = |request: &Value| request["outcome"] == "replayed" && request["status"] == 200;
     eventually("the replay is reported", async || {
         running.events("request").iter().any(is_replay)
@@ -50,16 +58,16 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
         running.events("request").iter().any(has_timed_out)
     })
     .await;
+}
 
-    // The store has room for the default of 10 keys per second.
-    assert!(
-        running.events("listening")[0]["sustained_keys_per_second"]
-            .as_f64()
-            .unwrap()
-            >= 10.0
-    );
+/// By default, the store has room for 10 new keys per second.
+fn assert_store_has_the_default_capacity(running: &Running) {
+    let listening = &running.events("listening")[0];
+    assert!(listening["sustained_keys_per_second"].as_f64().unwrap() >= 10.0);
+}
 
-    // Each line is JSON, and none has the SDK's API key.
+/// The SDK's API key begins with `sk_test`.
+fn assert_output_is_json_without_the_api_key(running: &Running) {
     assert!(
         running
             .output()
@@ -68,6 +76,7 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
     );
 }
 
+/// The checks share one `run`, and the last one kills it.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     let origin = Origin::start().await;
@@ -84,18 +93,30 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     }
 
     assert_suggested_request_works(&start_lines, &running, &origin).await;
+    let key = assert_a_request_outlives_its_client(&running, &origin).await;
+    assert_uncovered_requests_and_upgrades_pass(&running, &origin).await;
+    assert_a_covered_request_needs_a_key(&running).await;
+    assert_request_lines_hide_private_data(&running, &start_lines, &key).await;
+    assert_files_are_private_and_valid(&running);
+    assert_a_second_instance_is_refused_the_port(&running, &upstream);
+    assert_envoy_ends_with_a_killed_command(&mut running).await;
+}
 
-    // A request whose client leaves runs to its end.
+/// A payment whose client leaves runs to its end, and is replayed. Returns its key.
+async fn assert_a_request_outlives_its_client(running: &Running, origin: &Origin) -> String {
     let barrier = origin.hold("/slow");
     let (key, slow) = new_payment("/slow?card=4242");
-    running.begin(&origin, &slow).await.abort();
+    running.begin(origin, &slow).await.abort();
     running.wait_output("the client left").await;
     barrier.open();
     assert!(running.ask(&slow).await.is_replay());
     assert_eq!(origin.executions_of(&key), 1);
+    key
+}
 
-    // Uncovered requests and upgrades pass, and a covered request needs a key.
+async fn assert_uncovered_requests_and_upgrades_pass(running: &Running, origin: &Origin) {
     assert!(running.ask(&Request::get("/uncovered")).await.ran());
+
     let socket = Request::get("/socket")
         .header("connection", "upgrade")
         .header("upgrade", "websocket");
@@ -104,6 +125,9 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
         origin.requests().last().unwrap().header("upgrade"),
         Some("websocket")
     );
+}
+
+async fn assert_a_covered_request_needs_a_key(running: &Running) {
     assert_eq!(
         running.ask(&Request::post("/keyless")).await.kind(),
         refusal(400, "missing-key")
@@ -111,32 +135,35 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
     running
         .wait_output("POST /keyless 400 refused.missing-key")
         .await;
+}
+
+/// The lines after the start show nothing of the payment to `/slow`: not its key, its query
+/// (`card`), its caller (`alice`) or its body (`amount`). None is a warning or about `/uncovered`.
+async fn assert_request_lines_hide_private_data(running: &Running, start_lines: &str, key: &str) {
     running.wait_output("POST /slow 200 replayed").await;
 
-    // The lines about requests have no key, query, caller or body, and none is about an uncovered
-    // one.
     let output = running.output();
-    let lines = output.strip_prefix(&start_lines).unwrap();
-    for hidden in [&key, "card", "alice", "amount", "/uncovered", "warning"] {
+    let lines = output.strip_prefix(start_lines).unwrap();
+    for hidden in [key, "card", "alice", "amount", "/uncovered", "warning"] {
         assert!(!lines.contains(hidden), "{hidden}");
     }
+}
 
-    assert_files_are_private_and_valid(&running);
-
-    // A second instance can't have the port.
+fn assert_a_second_instance_is_refused_the_port(running: &Running, upstream: &str) {
     let busy = running.addr.to_string();
     run(&[
         "run",
         "--upstream",
-        &upstream,
+        upstream,
         "--scope",
         "shared",
         "--listen",
         &busy,
     ])
     .expect(exit::USAGE, "already in use");
+}
 
-    // Envoy ends even if the command is killed.
+async fn assert_envoy_ends_with_a_killed_command(running: &mut Running) {
     let envoy = running.envoy();
     running.signal(libc::SIGKILL);
     assert_eq!(running.exit_code().await, None);
@@ -145,13 +172,11 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
 
 /// The start lines suggest a curl command, with the key `order-1`. Its request must work.
 async fn assert_suggested_request_works(start_lines: &str, running: &Running, origin: &Origin) {
-    let words = shlex::split(
-        start_lines
-            .lines()
-            .find(|line| line.trim_start().starts_with("curl"))
-            .unwrap(),
-    )
-    .unwrap();
+    let curl = start_lines
+        .lines()
+        .find(|line| line.trim_start().starts_with("curl"))
+        .unwrap();
+    let words = shlex::split(curl).unwrap();
     let headers = words.iter().filter_map(|word| word.split_once(": "));
     let shown = headers.fold(
         Request::post("/").without("x-account-id"),
@@ -199,19 +224,7 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
         "key",
     ];
     let running = Running::start(&port.addr().to_string(), &arguments).await;
-    running
-        .wait_output("start the service, or correct --upstream")
-        .await;
-    for note in [
-        "on_abandoned is retain",
-        "execution is inline",
-        "admin interface is at http://127.0.0.1:",
-    ] {
-        assert!(running.output().contains(note), "{note}");
-    }
-    running
-        .wait_output("--labels has no effect while the records are in memory: add --store")
-        .await;
+    assert_start_lines_describe_the_options(&running).await;
 
     // The service is not there yet, so the key is released.
     let (key, stream) = new_payment("/stream");
@@ -249,6 +262,23 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
         ),
         (1, 1)
     );
+}
+
+/// `run` warns that the service is not there, and has a line on each of its further options.
+async fn assert_start_lines_describe_the_options(running: &Running) {
+    running
+        .wait_output("start the service, or correct --upstream")
+        .await;
+    for note in [
+        "on_abandoned is retain",
+        "execution is inline",
+        "admin interface is at http://127.0.0.1:",
+    ] {
+        assert!(running.output().contains(note), "{note}");
+    }
+    running
+        .wait_output("--labels has no effect while the records are in memory: add --store")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,7 +34,9 @@ async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added
     origin.on("/pay", Behaviour::Sequence(vec![conflict, success]));
     let (key, payment) = new_payment("/pay");
     assert_eq!(running.ask(&payment).await.status, 409);
-    // The record is written behind the response, so an early retry still finds it in flight.
+
+    // The record is written after the response, so an early retry finds it still in flight and is
+    // not compared with the first answer.
     let mut tries = 1;
     eventually("a retry is compared", async || {
         assert_eq!(running.ask(&payment).await.status, 201);
@@ -44,6 +46,11 @@ async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added
     .await;
     assert_eq!(origin.executions_of(&key), tries);
 
+    assert_log_names_the_first_status(&running).await;
+}
+
+/// `run` gives advice, and the retry's line names the 409 and the record of the first request.
+async fn assert_log_names_the_first_status(running: &Running) {
     running.wait_output("status 409. If such a request").await;
     let requests = running.events("request");
     assert_eq!(requests[0]["outcome"], "shadow.executed");
@@ -91,29 +98,38 @@ async fn assert_needs_no_decision(store: &str, rules: &str) {
     std::fs::write(&file, rules.replace("shadow", "enforce")).unwrap();
     running.wait_output("reloaded").await;
 
-    // The record is not among those that need a decision, and neither `resolve` nor the console
-    // takes one.
-    let open = run(&[&["list", "--state", "failed,abandoned"], &place[..]].concat());
+    let name = assert_listed_only_as_a_shadow_record(&place);
+    assert_resolve_refuses(&name, &place);
+    assert_console_offers_only_forget(&running, &name).await;
+
+    // The record doesn't block its key either: the retry runs again.
+    assert_eq!(running.ask(&payment).await.status, 500);
+    assert_eq!(origin.executions_of(&key), 2);
+    run(&[&["forget", name.as_str(), "--yes"], &place[..]].concat()).expect(0, "forgotten");
+}
+
+/// `place` has the arguments that lead to the store. Returns the name of its one record.
+fn assert_listed_only_as_a_shadow_record(place: &[&str]) -> String {
+    let open = run(&[&["list", "--state", "failed,abandoned"][..], place].concat());
     assert_eq!(open.expect(0, "").lines(), [] as [Value; 0]);
-    let shadows = run(&[&["list", "--state", "shadow"], &place[..]].concat());
+    let shadows = run(&[&["list", "--state", "shadow"][..], place].concat());
     let [record] = <[_; 1]>::try_from(shadows.expect(0, "").lines()).unwrap();
     assert_eq!(record["rule"], "pay");
     assert_eq!(record["trace_id"], Value::Null);
+    record["redis_key"].as_str().unwrap().to_owned()
+}
 
-    let name = record["redis_key"].as_str().unwrap();
+fn assert_resolve_refuses(name: &str, place: &[&str]) {
     for decision in ["--status=201", "--release"] {
-        run(&[&["resolve", name, decision, "--yes"], &place[..]].concat())
+        run(&[&["resolve", name, decision, "--yes"][..], place].concat())
             .expect(exit::REFUSED, "a record of shadow mode");
     }
+}
 
+async fn assert_console_offers_only_forget(running: &Running, name: &str) {
     let console = &running.events("listening")[0]["console"];
     let operator = Operator::sign_in(console.as_str().unwrap()).await;
     let digits = name.trim_start_matches("idem:");
     let page = operator.get(&format!("/records/{digits}")).await;
     assert_eq!(page.expect(200, "Shadow mode").actions(), ["forget"]);
-
-    // It doesn't block its key either: the retry runs again.
-    assert_eq!(running.ask(&payment).await.status, 500);
-    assert_eq!(origin.executions_of(&key), 2);
-    run(&[&["forget", name, "--yes"], &place[..]].concat()).expect(0, "forgotten");
 }

@@ -116,34 +116,39 @@ async fn a_start_lasts_as_long_as_envoy_works_also_behind_a_script() {
         format!("{SPIN}; exec \"$ENVOY\" \"$@\""),
         format!("({SPIN}); \"$ENVOY\" \"$@\""),
     ] {
-        let site = Site::new(&script).await;
-        let (clients, probes) = (Port::new(), Port::new());
-        let mut process = site.start(&[
-            "--json",
-            &format!("--listen={}", clients.addr()),
-            &format!("--admin-listen={}", probes.addr()),
-        ]);
-        let ask = async |port: &Port, request: &Request| {
-            let response = send_once(port.addr(), Protocol::Http1, request).await;
-            response.unwrap()
-        };
-
-        site.wait_until_busy().await;
-        assert_eq!(ask(&probes, &Request::get("/healthz")).await.status, 200);
-        assert_eq!(ask(&probes, &Request::get("/readyz")).await.status, 503);
-
-        site.work_for_a_day(&process).await;
-        process.wait_event("listening").await;
-        assert_eq!(ask(&probes, &Request::get("/readyz")).await.status, 200);
-
-        let (key, payment) = new_payment("/pay");
-        let first = ask(&clients, &payment).await;
-        assert!(ask(&clients, &payment).await.replays(&first));
-        assert_eq!(site.origin.executions_of(&key), 1);
-
-        process.terminate();
-        assert_eq!(process.exit_code().await, Some(0));
+        assert_start_outlasts_a_day_of_work(&script).await;
     }
+}
+
+/// While `script` works, the command is alive but not ready. Afterwards it protects payments.
+async fn assert_start_outlasts_a_day_of_work(script: &str) {
+    let site = Site::new(script).await;
+    let (clients, probes) = (Port::new(), Port::new());
+    let mut process = site.start(&[
+        "--json",
+        &format!("--listen={}", clients.addr()),
+        &format!("--admin-listen={}", probes.addr()),
+    ]);
+    let ask = async |port: &Port, request: &Request| {
+        let response = send_once(port.addr(), Protocol::Http1, request).await;
+        response.unwrap()
+    };
+
+    site.wait_until_busy().await;
+    assert_eq!(ask(&probes, &Request::get("/healthz")).await.status, 200);
+    assert_eq!(ask(&probes, &Request::get("/readyz")).await.status, 503);
+
+    site.work_for_a_day(&process).await;
+    process.wait_event("listening").await;
+    assert_eq!(ask(&probes, &Request::get("/readyz")).await.status, 200);
+
+    let (key, payment) = new_payment("/pay");
+    let first = ask(&clients, &payment).await;
+    assert!(ask(&clients, &payment).await.replays(&first));
+    assert_eq!(site.origin.executions_of(&key), 1);
+
+    process.terminate();
+    assert_eq!(process.exit_code().await, Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -227,6 +232,7 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     })
     .await;
 
+    // The previous rule still covers `/refund`.
     unmute();
     assert!(running.ask(&refund).await.replays(&first));
     assert_eq!(site.origin.executions_of(&key), 1);

@@ -11,12 +11,44 @@ use super::shop::Shop;
 /// The server's processes whose commit waits for the standby.
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
+/// The stages share one primary, one standby and one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     let mut primary = Postgres::start();
     let mut standby = primary.standby();
 
-    // A standby alone is refused at the start.
+    assert_a_standby_alone_is_refused(&standby);
+
+    // With these settings of its role, a session neither waits for the standby nor gets warnings.
+    // The store must override both.
+    primary.sql("ALTER ROLE postgres SET client_min_messages = error; ALTER ROLE postgres SET synchronous_commit = local");
+    primary.set("synchronous_standby_names", "*");
+    // With both in the URL, `run` finds the primary.
+    let mut shop = Shop::open(&format!(
+        "postgres://postgres@{},{}/postgres",
+        standby.addr(),
+        primary.addr()
+    ))
+    .await;
+
+    assert_a_paused_standby_stops_new_keys(&mut shop, &primary, &standby).await;
+
+    // The standby is down, and a session cancels each wait for it.
+    standby.kill();
+    let _canceller = primary.hold(&format!(
+        "DO $$ BEGIN LOOP PERFORM pg_stat_clear_snapshot(), pg_sleep(0.02); PERFORM pg_cancel_backend(pid) {WAITING}; END LOOP; END $$"
+    ));
+    assert_an_unconfirmed_claim_does_not_run(&mut shop).await;
+
+    // The primary dies. Service resumes only once the standby is promoted, and nothing is lost.
+    primary.kill();
+    standby.restart();
+    shop.assert_refuses_new_keys().await;
+    standby.sql("SELECT pg_promote()");
+    shop.assert_resumes().await;
+}
+
+fn assert_a_standby_alone_is_refused(standby: &Postgres) {
     let start = [
         "run",
         "--upstream=http://127.0.0.1:1",
@@ -29,19 +61,14 @@ async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
         ended.code != 0 && ended.err.contains("it is a standby"),
         "{ended:?}"
     );
+}
 
-    // The store's own transactions must wait for the standby, and hear of a cancelled wait, whatever the role has set.
-    primary.sql("ALTER ROLE postgres SET client_min_messages = error; ALTER ROLE postgres SET synchronous_commit = local");
-    primary.set("synchronous_standby_names", "*");
-    // With both in the URL, `run` finds the primary.
-    let mut shop = Shop::open(&format!(
-        "postgres://postgres@{},{}/postgres",
-        standby.addr(),
-        primary.addr()
-    ))
-    .await;
-
-    // The store gives up on a commit after some seconds, but the server's process goes on waiting.
+/// The store gives up on a commit after some seconds, but the server's process goes on waiting.
+async fn assert_a_paused_standby_stops_new_keys(
+    shop: &mut Shop,
+    primary: &Postgres,
+    standby: &Postgres,
+) {
     standby.pause();
     shop.assert_refuses_new_keys().await;
     shop.running
@@ -50,24 +77,17 @@ async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     shop.assert_refuses_new_keys().await;
     // The second refusal has not left a second process waiting.
     assert_eq!(primary.sql(&format!("SELECT count(*) {WAITING}")), "1");
+
     standby.resume();
     shop.assert_resumes().await;
+}
 
-    // A cancelled wait makes the commit succeed with a warning.
-    standby.kill();
-    let _canceller = primary.hold(&format!(
-        "DO $$ BEGIN LOOP PERFORM pg_stat_clear_snapshot(), pg_sleep(0.02); PERFORM pg_cancel_backend(pid) {WAITING}; END LOOP; END $$"
-    ));
+/// After a cancelled wait, PostgreSQL reports the commit as a success with a warning. The standby
+/// may lack that claim, so neither the request nor its retry may run.
+async fn assert_an_unconfirmed_claim_does_not_run(shop: &mut Shop) {
     let (_, request) = new_payment("/pay");
     shop.assert_refuses(request.clone()).await;
     shop.running.wait_output("a standby may lack it").await;
     assert!([409, 503].contains(&shop.running.ask(&request).await.status));
     assert_eq!(shop.executions(&request), 0);
-
-    // The primary dies. Service resumes only once the standby is promoted, and nothing is lost.
-    primary.kill();
-    standby.restart();
-    shop.assert_refuses_new_keys().await;
-    standby.sql("SELECT pg_promote()");
-    shop.assert_resumes().await;
 }

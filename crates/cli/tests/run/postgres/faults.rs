@@ -34,6 +34,7 @@ fn end_fault(postgres: &Postgres) {
     postgres.sql("DROP FUNCTION public.fault CASCADE");
 }
 
+/// The faults share one PostgreSQL and one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_fault_gives_503_and_loses_nothing() {
     // With these settings, the kill would lose each commit that the store doesn't make synchronous.
@@ -186,7 +187,7 @@ async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
         let first = pending.finish().await.unwrap();
         assert!(
             !duplicate.finish().await.unwrap().ran(),
-            "the lease goes on"
+            "the jump has ended the lease, and the duplicate has run"
         );
         shop.assert_replayed(&request, &first).await;
     }
@@ -205,6 +206,7 @@ async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
     shop.assert_resumes().await;
 }
 
+/// The two checks share one PostgreSQL and one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead_store() {
     let (mut postgres, origin) = (Postgres::start(), Origin::start().await);
@@ -223,6 +225,12 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
     // The table loses its log and its autovacuum, and an open transaction keeps an old snapshot.
     postgres.sql("ALTER TABLE idempotency_v1.records SET UNLOGGED, SET (autovacuum_enabled = off)");
     let _snapshot = postgres.hold("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1");
+    assert_risks_get_warnings(&running, &postgres).await;
+    assert_a_stop_does_not_wait_for_a_dead_store(&mut running, &mut postgres, &origin).await;
+}
+
+/// The table is unlogged and has no autovacuum already. Now it gets 2 MB, under a limit of 1 MiB.
+async fn assert_risks_get_warnings(running: &Running, postgres: &Postgres) {
     postgres.sql(
         "INSERT INTO idempotency_v1.records (key, version, expires, head, response)
         SELECT int4send(n), 0, 0, repeat('a', 1000)::bytea, '' FROM generate_series(1, 2000) AS n",
@@ -230,8 +238,15 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
     for risk in ["is unlogged", "has autovacuum off", "far beyond the limit"] {
         running.wait_output(risk).await;
     }
+}
 
-    // A claim gets no answer, and then the server dies.
+/// A claim gets no answer, and then the server dies. That request never reached the service, so
+/// the stop has nothing to wait for or to warn of.
+async fn assert_a_stop_does_not_wait_for_a_dead_store(
+    running: &mut Running,
+    postgres: &mut Postgres,
+    origin: &Origin,
+) {
     postgres.pause();
     assert_eq!(running.ask(&new_payment("/pay").1).await.status, 503);
     postgres.kill();
@@ -249,25 +264,33 @@ async fn it_works_through_pgbouncer_in_transaction_mode() {
     let pooler = PgBouncer::start(&postgres);
     let mut shop = Shop::open(&pooler.url()).await;
 
+    assert_a_large_response_is_replayed(&mut shop).await;
+    assert_one_of_five_duplicates_runs(&shop).await;
+
+    // The store also recovers from a crash of the server behind the pooler.
+    postgres.kill();
+    shop.assert_refuses_new_keys().await;
+    postgres.restart();
+    shop.assert_resumes().await;
+}
+
+async fn assert_a_large_response_is_replayed(shop: &mut Shop) {
     shop.origin
         .respond("/large", Reply::ok(Rng::new(1).bytes(250_000)));
     shop.pay(new_payment("/large").1).await;
+}
 
-    // Of five duplicates at once, one runs.
+/// The race is repeated with ten keys.
+async fn assert_one_of_five_duplicates_runs(shop: &Shop) {
     for _ in 0..10 {
         let (_, request) = new_payment("/pay");
         let answers = all_at_once((0..5).map(|_| shop.decided(&request))).await;
         assert_eq!(
             (
-                answers.iter().filter(|it| it.ran()).count(),
+                answers.iter().filter(|answer| answer.ran()).count(),
                 shop.executions(&request)
             ),
             (1, 1)
         );
     }
-
-    postgres.kill();
-    shop.assert_refuses_new_keys().await;
-    postgres.restart();
-    shop.assert_resumes().await;
 }

@@ -42,6 +42,7 @@ enum Both {
     Differ(&'static str),
 }
 
+/// Whether this machine's OpenSSL has made `old` as X.509 version 1.
 fn is_version_1(scratch: &Scratch) -> bool {
     let text = process::run(
         Command::new("openssl")
@@ -49,6 +50,39 @@ fn is_version_1(scratch: &Scratch) -> bool {
             .arg(scratch.path().join("old.crt")),
     );
     text.contains("Version: 1 ")
+}
+
+/// Restarts the server with the certificate `name`, and with this highest version of TLS.
+fn restart_with(postgres: &mut Postgres, scratch: &Scratch, name: &str, version: &str) {
+    for kind in ["crt", "key"] {
+        postgres.put(
+            &format!("server.{kind}"),
+            &read(scratch.path().join(format!("{name}.{kind}"))),
+        );
+    }
+    postgres.put(
+        "postgresql.auto.conf",
+        &format!("ssl = on\nssl_max_protocol_version = 'TLSv{version}'\n"),
+    );
+    postgres.restart();
+}
+
+/// Gives the URL to `psql` and to the command. Returns their errors unless they do as `both` says.
+fn mismatch(scratch: &Scratch, url: &str, both: Both) -> Option<String> {
+    use Both::{Connect, Differ, Refuse};
+    let psql = program("psql", scratch.path())
+        .env("HOME", scratch.path())
+        .args(["-Xc", "", url])
+        .output()
+        .unwrap();
+    let own = run_in(scratch.path(), &["list", "--store", url]);
+
+    let is_right = match both {
+        Connect => psql.status.success() && own.code == 0,
+        Refuse => !psql.status.success() && own.code != 0,
+        Differ(says) => psql.status.success() && own.code != 0 && own.err.contains(says),
+    };
+    (!is_right).then(|| format!("{} {}", String::from_utf8_lossy(&psql.stderr), own.err))
 }
 
 #[test]
@@ -133,45 +167,18 @@ fn urls_and_certificates_mean_what_they_do_to_psql() {
     ];
 
     let mut wrong = Vec::new();
-    // The server restarts with each certificate and highest version of TLS.
     for (name, version, rows) in [
         ("own", "1.3", of_own),
         ("old", "1.3", of_version_1.clone()),
         ("old", "1.2", of_version_1),
         ("signed", "1.3", of_signed),
     ] {
-        for kind in ["crt", "key"] {
-            postgres.put(
-                &format!("server.{kind}"),
-                &read(scratch.path().join(format!("{name}.{kind}"))),
-            );
-        }
-        postgres.put(
-            "postgresql.auto.conf",
-            &format!("ssl = on\nssl_max_protocol_version = 'TLSv{version}'\n"),
-        );
-        postgres.restart();
+        restart_with(&mut postgres, &scratch, name, version);
 
         for (rest, both) in rows {
             let url = format!("postgres://postgres@{rest}");
-            let psql = program("psql", scratch.path())
-                .env("HOME", scratch.path())
-                .args(["-Xc", "", &url])
-                .output()
-                .unwrap();
-            let own = run_in(scratch.path(), &["list", "--store", &url]);
-
-            let is_right = match both {
-                Connect => psql.status.success() && own.code == 0,
-                Refuse => !psql.status.success() && own.code != 0,
-                Differ(says) => psql.status.success() && own.code != 0 && own.err.contains(says),
-            };
-            if !is_right {
-                wrong.push(format!(
-                    "{name}, TLS {version}, {rest}: {} {}",
-                    String::from_utf8_lossy(&psql.stderr),
-                    own.err
-                ));
+            if let Some(errors) = mismatch(&scratch, &url, both) {
+                wrong.push(format!("{name}, TLS {version}, {rest}: {errors}"));
             }
         }
     }

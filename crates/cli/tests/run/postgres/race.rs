@@ -12,7 +12,8 @@ use testkit::{
 
 const KEYS: usize = 10_000;
 const CRASHES: usize = 3;
-const CLIENTS: usize = 64;
+/// Each pair has one client for each instance.
+const CLIENT_PAIRS: usize = 64;
 
 /// Retries until the answer is neither 503 nor 409.
 /// Counts each 503 in `refusals`.
@@ -28,6 +29,15 @@ async fn decided(client: &mut Client, request: &Request, refusals: &Cell<usize>)
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_secs(1));
     }
+}
+
+/// How often the service has run each key.
+fn executions_by_key(origin: &Origin) -> HashMap<Vec<u8>, usize> {
+    let mut runs = HashMap::<Vec<u8>, usize>::new();
+    for seen in origin.requests() {
+        *runs.entry(seen.key().unwrap().to_vec()).or_default() += 1;
+    }
+    runs
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,12 +81,9 @@ async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
         }
         postgres
     };
-    let (_, _postgres) = tokio::join!(all_at_once((0..CLIENTS).map(|_| race())), crashes);
+    let (_, _postgres) = tokio::join!(all_at_once((0..CLIENT_PAIRS).map(|_| race())), crashes);
 
-    let mut runs = HashMap::<Vec<u8>, usize>::new();
-    for seen in origin.requests() {
-        *runs.entry(seen.key().unwrap().to_vec()).or_default() += 1;
-    }
+    let runs = executions_by_key(&origin);
     println!(
         "{} keys, {} executions, {} answers with 503",
         runs.len(),
@@ -84,5 +91,8 @@ async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
         refusals.get()
     );
     assert_eq!((runs.len(), runs.values().max()), (KEYS, Some(&1)));
-    assert!(refusals.get() >= CRASHES, "the crashes were not felt");
+    assert!(
+        refusals.get() >= CRASHES,
+        "fewer answers with 503 than crashes"
+    );
 }

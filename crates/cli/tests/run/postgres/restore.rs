@@ -45,23 +45,35 @@ fn dump_in(scratch: &Scratch) -> String {
     scratch.path().join("backup.dump").display().to_string()
 }
 
+/// One backup is restored twice under one `run`: section by section, and with the manual's command.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     let (postgres, scratch) = (Postgres::start(), Scratch::new());
     let dump = dump_in(&scratch);
     let mut shop = Shop::open(&postgres.url()).await;
-    let (request, first) = shop.first_payment().clone();
     process::run(&mut of_manual("pg_dump", &postgres, &dump));
 
-    // A plain restore makes the table, fills it, and only then gives it its primary key.
+    assert_each_section_of_a_restore_is_safe(&mut shop, &postgres, &dump).await;
+    assert_the_restore_of_the_manual_is_safe(&shop, &postgres, &dump).await;
+}
+
+/// `pre-data` makes the tables, `data` fills them, and only `post-data` adds the primary key.
+/// Until then, requests get 503.
+async fn assert_each_section_of_a_restore_is_safe(
+    shop: &mut Shop,
+    postgres: &Postgres,
+    dump: &str,
+) {
+    let request = shop.first_payment().0.clone();
     let restore = |section: &str| {
         let mut command = program("pg_restore", "/".as_ref());
-        process::run(command.args(["--section", section, "--dbname", &postgres.url(), &dump]));
+        process::run(command.args(["--section", section, "--dbname", &postgres.url(), dump]));
     };
     postgres.sql("DROP SCHEMA idempotency_v1 CASCADE");
     restore("pre-data");
-    // The clock gets a row for a moment, so that only the missing primary key keeps the store from
-    // serving.
+
+    // The empty table `clock` would cause a 503 by itself. It gets a row for a moment, so that
+    // this 503 is caused by the missing primary key alone.
     postgres.sql("INSERT INTO idempotency_v1.clock VALUES (0)");
     eventually("the table is found without its key", async || {
         assert_eq!(
@@ -75,13 +87,17 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     })
     .await;
     postgres.sql("DELETE FROM idempotency_v1.clock");
+
     restore("data");
     shop.assert_refuses_new_keys().await;
     restore("post-data");
     shop.assert_resumes().await;
+}
 
-    // The manual's restore runs while the payment is retried.
-    let mut whole = of_manual("pg_restore", &postgres, &dump).spawn().unwrap();
+/// The first payment is retried again and again while the restore runs, and never runs again.
+async fn assert_the_restore_of_the_manual_is_safe(shop: &Shop, postgres: &Postgres, dump: &str) {
+    let (request, first) = shop.first_payment().clone();
+    let mut whole = of_manual("pg_restore", postgres, dump).spawn().unwrap();
     eventually("the restore ends", async || {
         assert!(!shop.running.ask(&request).await.ran());
         whole
@@ -152,11 +168,15 @@ async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
     assert!(unguarded.send(&running).await.ran());
     drop(running);
 
+    // With `not_before`, the other key that the backup lacks gets 424.
     let not_before = humantime::format_rfc3339_seconds(now).to_string();
     let key = json!({"format": "uuid7", "not_before": not_before});
     let running = start(&origin, &scratch, &postgres.url(), key).await;
     assert!(saved.send(&running).await.replays(&first));
     lost.assert_forgotten(&running).await;
     assert!(fresh.send(&running).await.ran());
-    assert_eq!(payments.map(|it| it.executions(&origin)), [1, 1, 2, 1]);
+    assert_eq!(saved.executions(&origin), 1);
+    assert_eq!(lost.executions(&origin), 1);
+    assert_eq!(unguarded.executions(&origin), 2);
+    assert_eq!(fresh.executions(&origin), 1);
 }

@@ -26,6 +26,7 @@ fn assert_refused(store: &str, says: &str) -> Ended {
     ended
 }
 
+/// The checks share one PostgreSQL.
 #[test]
 fn a_server_that_it_cannot_use_is_named_with_the_reason() {
     let mut postgres = Postgres::start();
@@ -37,18 +38,30 @@ fn a_server_that_it_cannot_use_is_named_with_the_reason() {
     );
     postgres.sql("CREATE USER shop PASSWORD 's3cret'; CREATE SCHEMA idempotency_v2");
     postgres.restart();
-    let addr = postgres.addr();
 
+    assert_a_newer_schema_is_refused_and_left_alone(&postgres);
+    assert_refused(
+        &postgres.url_of("other"),
+        "database \"other\" does not exist",
+    );
+    assert_wrong_and_misplaced_passwords_are_refused(&postgres);
+    assert_a_demand_for_tls_is_not_dropped(&postgres);
+
+    postgres.kill();
+    assert_refused(&postgres.url(), "Connection refused");
+}
+
+fn assert_a_newer_schema_is_refused_and_left_alone(postgres: &Postgres) {
     assert_refused(&postgres.url(), "a newer version of idempotency");
     assert_eq!(
         postgres.sql("SELECT nspname FROM pg_namespace WHERE nspname LIKE 'idem%'"),
         "idempotency_v2"
     );
+}
 
-    assert_refused(
-        &postgres.url_of("other"),
-        "database \"other\" does not exist",
-    );
+/// The password in `PGPASSWORD` is wrong, and a password in the URL is never accepted.
+fn assert_wrong_and_misplaced_passwords_are_refused(postgres: &Postgres) {
+    let addr = postgres.addr();
     assert_refused(
         &format!("postgres://shop@{addr}/postgres"),
         "check the user, and PGPASSWORD",
@@ -61,20 +74,24 @@ fn a_server_that_it_cannot_use_is_named_with_the_reason() {
         &format!("postgres://shop@{addr}/postgres?password=s3cret"),
         "put it into PGPASSWORD",
     );
+    // A URL with an unknown option is invalid, and the message must not show its password either.
     assert_refused(
         &format!("postgres://shop:s3cret@{addr}/postgres?colour=red"),
         "expected postgres://",
     );
+}
+
+fn assert_a_demand_for_tls_is_not_dropped(postgres: &Postgres) {
     assert_refused(
         &format!("{}?sslmode=require", postgres.url()),
         "does not support TLS",
     );
-    // A name that is not known to be loopback demands TLS; `hostaddr` spares its lookup.
-    let port = addr.port();
+
+    // TLS is the default for a host that is not known to be loopback. With `hostaddr`, the name
+    // `db.test` needs no DNS lookup.
+    let port = postgres.addr().port();
     assert_refused(
         &format!("postgres://postgres@db.test:{port}/postgres?hostaddr=127.0.0.1"),
         "does not support TLS",
     );
-    postgres.kill();
-    assert_refused(&postgres.url(), "Connection refused");
 }

@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use testkit::cli::disk::{DAY, Disk, Knob, STALL};
@@ -54,14 +55,12 @@ impl Site {
         }
     }
 
+    /// Kills `run`, starts it again on the same disk, and retries each payment.
     async fn assert_all_survive_a_kill(self) {
         kill(self.running).await;
-        Self {
-            paid: self.paid,
-            ..Self::start(self.origin, self.disk).await
-        }
-        .assert_all_kept()
-        .await;
+        let mut restarted = Self::start(self.origin, self.disk).await;
+        restarted.paid = self.paid;
+        restarted.assert_all_kept().await;
     }
 
     /// Checks a fault that has begun, and the time after `end`.
@@ -95,6 +94,7 @@ impl Site {
         })
         .await;
 
+        // An earlier payment is refused or replayed, but never runs again.
         let retry = running.ask(&paid[0].request).await;
         assert!(
             retry.status == 503 || retry.replays(&paid[0].response),
@@ -172,6 +172,7 @@ impl Site {
     }
 }
 
+/// The faults share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
     let mut site = Site::start(Origin::start().await, Disk::new()).await;
@@ -187,74 +188,99 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
         (Knob::Flush, libc::EIO, "its disk fails"),
         (Knob::Flush, STALL, "is a flush or a standby stalled?"),
     ] {
-        // A request that is running keeps its result for the end of the fault.
-        let path = format!("/running/{value}/");
-        let ((key, request), barrier) = (new_payment(&path), site.origin.hold(&path));
-        let pending = site.running.begin(&site.origin, &request).await;
-
-        site.disk.set(knob, value);
-        barrier.open();
-        let response = pending.finish().await.unwrap();
-        site.outage(says, |disk| disk.set(knob, 0)).await;
-
-        eventually("the result is stored", async || {
-            site.running.ask(&request).await.is_replay()
-        })
-        .await;
-        site.paid.push(Paid {
-            key,
-            request,
-            response,
-        });
+        assert_disk_fault_loses_nothing(&mut site, knob, value, says).await;
     }
+    assert_jumps_of_the_clock_lose_nothing(&mut site).await;
+    site.assert_all_survive_a_kill().await;
+}
 
-    // The clock jumps ahead, back, and to the right time.
+/// The fault begins while a payment runs. Its result must be stored once the fault has ended.
+async fn assert_disk_fault_loses_nothing(site: &mut Site, knob: Knob, value: i32, says: &str) {
+    let path = format!("/running/{value}/");
+    let ((key, request), barrier) = (new_payment(&path), site.origin.hold(&path));
+    let pending = site.running.begin(&site.origin, &request).await;
+
+    site.disk.set(knob, value);
+    barrier.open();
+    let response = pending.finish().await.unwrap();
+    site.outage(says, |disk| disk.set(knob, 0)).await;
+
+    eventually("the result is stored", async || {
+        site.running.ask(&request).await.is_replay()
+    })
+    .await;
+    site.paid.push(Paid {
+        key,
+        request,
+        response,
+    });
+}
+
+/// The clock jumps ahead, back, and to the right time.
+async fn assert_jumps_of_the_clock_lose_nothing(site: &mut Site) {
     for days in [400, -400, 0] {
         site.disk.set(Knob::Seconds, days * DAY);
         site.assert_all_kept().await;
         site.paid.push(Paid::at(&site.running, "/pay").await);
     }
-
-    site.assert_all_survive_a_kill().await;
 }
 
+/// The faults share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_in_trouble_gives_503_and_loses_nothing() {
     let mut site = Site::start(Origin::start().await, Disk::new()).await;
-    let [file, aside, backup] =
-        ["records.db", "aside.db", "backup.db"].map(|name| site.disk.path(name));
+    // This backup lacks all payments but the first.
+    let backup = site.disk.path("backup.db");
     site.disk
         .connect()
         .execute("VACUUM INTO ?", [backup.to_str()])
         .unwrap();
-    let put_back = |_: &Disk| fs::rename(&aside, &file).unwrap();
 
-    // A lock doesn't prevent replays.
+    another_program_locks_the_file(&mut site).await;
+    the_file_is_moved_away(&mut site).await;
+    a_backup_is_renamed_over_the_file(&mut site, &backup).await;
+    the_file_is_emptied_or_overwritten(&mut site, &backup).await;
+    pages_of_the_file_are_zeroed(&mut site).await;
+    the_log_is_deleted(&mut site).await;
+    site.assert_all_survive_a_kill().await;
+}
+
+/// A lock stops new keys, but not replays.
+async fn another_program_locks_the_file(site: &mut Site) {
     let lock = site.disk.lock();
     site.assert_all_kept().await;
     site.outage("another program has locked it", |_| drop(lock))
         .await;
+}
 
-    // The file is moved away.
+/// `run` must not create a new, empty file in its place.
+async fn the_file_is_moved_away(site: &mut Site) {
+    let [file, aside] = ["records.db", "aside.db"].map(|name| site.disk.path(name));
     fs::rename(&file, &aside).unwrap();
-    site.outage("it was deleted or moved", |disk| {
+    site.outage("it was deleted or moved", |_| {
         assert!(!file.exists());
-        put_back(disk);
+        fs::rename(&aside, &file).unwrap();
     })
     .await;
+}
 
-    // A backup is renamed over it.
+/// `run` must not write to the backup.
+async fn a_backup_is_renamed_over_the_file(site: &mut Site, backup: &Path) {
+    let [file, aside] = ["records.db", "aside.db"].map(|name| site.disk.path(name));
     fs::hard_link(&file, &aside).unwrap();
-    fs::copy(&backup, site.disk.path("copy.db")).unwrap();
+    fs::copy(backup, site.disk.path("copy.db")).unwrap();
     fs::rename(site.disk.path("copy.db"), &file).unwrap();
-    site.outage("another file has taken its place", |disk| {
-        assert!(fs::read(&file).unwrap() == fs::read(&backup).unwrap());
-        put_back(disk);
+    site.outage("another file has taken its place", |_| {
+        assert!(fs::read(&file).unwrap() == fs::read(backup).unwrap());
+        fs::rename(&aside, &file).unwrap();
     })
     .await;
+}
 
-    // It is emptied, or a backup is written into it.
-    for other in [Vec::new(), fs::read(&backup).unwrap()] {
+/// `run` must leave the foreign content as it is.
+async fn the_file_is_emptied_or_overwritten(site: &mut Site, backup: &Path) {
+    let file = site.disk.path("records.db");
+    for other in [Vec::new(), fs::read(backup).unwrap()] {
         let whole = fs::read(&file).unwrap();
         fs::write(&file, &other).unwrap();
         site.outage("it was overwritten or damaged", |_| {
@@ -263,8 +289,11 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
         })
         .await;
     }
+}
 
-    // The log and the cache would hide the damage. A checkpoint empties the one, and a write of another program the other.
+async fn pages_of_the_file_are_zeroed(site: &mut Site) {
+    let file = site.disk.path("records.db");
+    // A checkpoint empties SQLite's log, whose copies of the pages would hide the damage.
     site.disk
         .connect()
         .execute_batch("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -273,14 +302,18 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
     let mut damaged = whole.clone();
     damaged[PAGE_BYTES..3 * PAGE_BYTES].fill(0);
     overwrite(&file, &damaged);
+
+    // A write from another connection makes `run` drop its cached pages.
     site.disk
         .connect()
         .execute_batch("UPDATE clock SET wall = wall + 1")
         .unwrap();
     site.outage("it is damaged", |_| overwrite(&file, &whole))
         .await;
+}
 
-    // SQLite's log is deleted, and a payment after that must still survive a kill.
+/// A payment after the deletion of SQLite's log joins those that must survive the kill.
+async fn the_log_is_deleted(site: &mut Site) {
     fs::remove_file(site.disk.path("records.db-wal")).unwrap();
     let (key, request) = new_payment("/pay");
     let runs = async || Some(site.running.ask(&request).await).filter(testkit::Response::ran);
@@ -290,11 +323,10 @@ async fn a_file_in_trouble_gives_503_and_loses_nothing() {
         request,
         response,
     });
-    site.assert_all_survive_a_kill().await;
 }
 
-/// The beginning comes last, so that the file is not taken up half written.
-fn overwrite(file: &std::path::Path, bytes: &[u8]) {
+/// Writes the first page last, so that `run` doesn't accept the file while it is half written.
+fn overwrite(file: &Path, bytes: &[u8]) {
     let file = fs::File::options().write(true).open(file).unwrap();
     let (first, rest) = bytes.split_at(PAGE_BYTES);
     file.write_all_at(rest, PAGE_BYTES as u64).unwrap();

@@ -25,6 +25,8 @@ pub const RUN: &[&str] = &[
     "--listen=127.0.0.1:0",
     "--scope=shared",
 ];
+/// `RUN` without its `--scope`, which can't be combined with `--config`.
+const RUN_WITHOUT_SCOPE: &[&str] = RUN.split_at(3).0;
 const SERVE: &[&str] = &["serve-store", "--listen=127.0.0.1:0"];
 const CAP_DAC_OVERRIDE: libc::c_ulong = 1;
 
@@ -122,7 +124,13 @@ fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
     let scratch = Scratch::new();
     let start = |value: &str| {
         let config = format!("run:\n  store: {value}\nrules: [{{ name: a, scope: shared }}]");
-        command(&[&RUN[..3], &["--config", &scratch.put("own.yaml", &config)]].concat())
+        command(
+            &[
+                RUN_WITHOUT_SCOPE,
+                &["--config", &scratch.put("own.yaml", &config)],
+            ]
+            .concat(),
+        )
     };
 
     for (value, says) in [
@@ -177,7 +185,7 @@ fn a_password_is_refused_and_not_repeated() {
             "own.yaml",
             &format!("run: {{ store: '{url}' }}\nrules: [{{ name: a, scope: shared }}]"),
         );
-        let in_file = command(&[&RUN[..3], &["--config", &config]].concat());
+        let in_file = command(&[RUN_WITHOUT_SCOPE, &["--config", &config]].concat());
 
         for output in [
             refused(scratch.path(), RUN, url, "password"),
@@ -228,16 +236,21 @@ fn the_option_overrides_the_environment_which_overrides_the_configuration() {
         (None, "b.db", "b.db"),
         (None, "", "etc/c.db"),
     ] {
-        let mut command = command(&RUN[..3]);
+        let mut command = command(RUN_WITHOUT_SCOPE);
         command
             .arg("--config=etc/own.yaml")
             .args(option)
             .env("IDEMPOTENCY_STORE_URL", variable);
         expect_refusal(scratch.path(), command, &format!("/{chosen} is empty"));
     }
+}
 
-    // The variable of Redis overrides nothing: beside `run.store`, it is a mistake.
-    for subcommand in [&RUN[..3], &["list"]] {
+#[test]
+fn the_variable_of_redis_beside_a_store_in_the_file_is_refused() {
+    let config = "run: { store: c.db }\nrules: [{ name: a, scope: shared }]";
+    let scratch = Scratch::with_files(&[("etc/c.db", ""), ("etc/own.yaml", config)]);
+
+    for subcommand in [RUN_WITHOUT_SCOPE, &["list"]] {
         let mut command = command(subcommand);
         command
             .arg("--config=etc/own.yaml")
