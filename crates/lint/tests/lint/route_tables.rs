@@ -11,11 +11,14 @@ use crate::detached_gateway::{envoy_gateway, istio};
 use crate::harness::Cases;
 use crate::unprotected::{INGRESS, route};
 
+/// The Gateway has no table of that name.
 const MISSING: &[&str] = &["warning/rule-unrouted doesn't exist"];
+/// The table exists, but has no route for `/pay`.
 const UNTAKEN: &[&str] = &["warning/rule-unrouted forwards no covered request"];
 const REDIRECTS: &[&str] = &["warning/rule-unrouted only redirects"];
 
-/// The Gateway `eg` and its routes. Its plain port 80 redirects, and `shop` has no covered route.
+/// The Gateway `eg` in the namespace `shop`, and its routes. The listeners `pay` and `second` route
+/// `/pay`, `plain` only redirects, and the listener `shop` routes only `/cart`.
 fn gateway_api() -> String {
     let listeners = "gatewayClassName: c
 listeners:
@@ -70,7 +73,8 @@ fn on_istio_with_the_gateway_api() {
     const TARGET: &str = "targetRefs: [{ kind: Gateway, name: eg }]";
     let mut cases = Cases::default();
 
-    // A table is `http.PORT`, or for HTTPS has the Gateway and the listener in either spelling.
+    // A table is `http.PORT`. For HTTPS, its name has the Gateway, the listener and the namespace,
+    // and Istio joins the first two with `~` or with `-`.
     #[rustfmt::skip]
     let rows = [
         ("http.81", &[][..]),
@@ -81,6 +85,7 @@ fn on_istio_with_the_gateway_api() {
         ("http.8080", MISSING),
     ];
     for (table, findings) in rows {
+        // The plugins and their `EnvoyFilter` target `eg`, in place of the ingress gateway.
         let plugins = istio(&[table]).replace(INGRESS, TARGET);
         let selector = "workloadSelector: { labels: { istio: ingressgateway } }";
         cases.add(edit(&plugins, selector, TARGET) + &gateway_api(), findings);
@@ -116,6 +121,7 @@ servers:
         cases.add(istio(&[table]) + &files, findings);
     }
 
+    // Without the redirect, the plain port forwards to the service.
     let forwarding = edit(&files, "httpsRedirect: true", "");
     cases.add(istio(&["http.8080"]) + &forwarding, &[]);
 

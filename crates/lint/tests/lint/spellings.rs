@@ -30,8 +30,8 @@ fn shop_with(condition: &str, settings: &str) -> Shop {
 fn it_is_a_note_if_each_spelling_of_a_payment_is_treated_alike() {
     let only_get = "prefix: /static, headers: [{ name: ':method', string_match: { exact: GET } }]";
 
-    // No spelling of a payment reaches the two routes that are off: one is exact, and one takes
-    // GET.
+    // The two routes that switch the filter off can't get a payment: one has an exact path, and the
+    // other takes only GET.
     for (condition, settings) in [
         ("prefix: /payments", FORWARDS),
         ("prefix: /static", "name: files, route: { cluster: files }"),
@@ -151,7 +151,7 @@ fn it_is_a_warning_if_another_spelling_may_avoid_the_authentication() {
     }
 }
 
-/// Such letters arrive with percent signs, which `\w` doesn't match.
+/// In a path, a letter outside ASCII arrives percent-encoded, and `\w` doesn't match the `%`.
 #[test]
 fn a_regex_whose_word_class_misses_letters_outside_ascii_gets_a_note() {
     for (regex, has_note) in [

@@ -50,6 +50,7 @@ fn a_status_is_reported_only_if_its_class_replays_it() {
 
 #[test]
 fn the_advice_does_not_bring_back_a_503_that_was_taken_out() {
+    // The list lacks both 408 and 503. The warning must not ask for the 503.
     let checked = validate("release_statuses: [401, 407, 421, 425, 429, 501]");
     assert_eq!(count_warnings(&checked), 1, "{checked:?}");
     assert!(!checked.out.contains("503"), "{checked:?}");

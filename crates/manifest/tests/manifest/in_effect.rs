@@ -1,4 +1,5 @@
-//! A manifest has what is in effect: the settings after their patches, and the active part of a dump.
+//! A manifest is what `validate` has read from a file. It has only what is in effect: settings
+//! after their patches, and the active listeners of a configuration dump.
 
 use idempotency_manifest::{File, Manifest, Node};
 use serde_json::{Value, json};
@@ -47,7 +48,7 @@ fn only_add_and_replace_give_a_setting_their_value() {
     }
 }
 
-/// The policy itself has `failOpen: false`.
+/// The policy has `failOpen: false`, and the patch spells the same setting `fail_open`.
 #[test]
 fn a_patch_replaces_the_policys_setting_in_camel_case() {
     assert_eq!(
@@ -60,6 +61,7 @@ fn a_patch_replaces_the_policys_setting_in_camel_case() {
 fn a_dump_has_only_its_active_listeners_in_either_spelling() {
     let state = json!({"listener": {"name": "ingress", "filter_chains": []}});
 
+    // The dump has one listener twice, as active and as draining. Only the active one counts.
     for [listeners, active, draining] in [
         ["dynamic_listeners", "active_state", "draining_state"],
         ["dynamicListeners", "activeState", "drainingState"],

@@ -3,8 +3,8 @@
 //! Each input has its expected output beside it, in `NAME.snap`. `INSTA_UPDATE=always` writes the outputs anew.
 //!
 //! A set is all files of a run, and a group is those that are applied together. Files are numbered
-//! in the order of their names. `wasm_plugin()` has its rules on line 7, and `retrying_routes` its
-//! retries.
+//! from 0 in the order of their names. A span is a line, with the number of its file.
+//! `wasm_plugin()` has its rules on line 7, and `retrying_routes` has its retries on line 7 too.
 
 #![allow(
     clippy::disallowed_names,
