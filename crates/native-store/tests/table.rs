@@ -2,7 +2,7 @@
 //!
 //! A table is opened with its `max_records`, its `max_bytes`, and what to do when it is full. Each
 //! possible record reserves `MIN_BYTES_PER_RECORD`, and responses share the remaining bytes. Keys
-//! and owners are numbers.
+//! and owners are numbers. A tombstone is a completed record without its response's body.
 
 #![allow(
     clippy::unwrap_used,
@@ -44,6 +44,33 @@ fn open<const N: usize>(max_records: u32, max_bytes: u64, when_full: WhenFull) -
     std::array::from_fn(|_| TableStore::open(&namespace, &settings))
 }
 
+/// What a completed record has kept of its response.
+#[derive(Debug, PartialEq)]
+struct Kept {
+    status: u16,
+    body_bytes: Option<usize>,
+    headers: usize,
+}
+
+impl Kept {
+    /// All of the response that `Workers::complete` stores.
+    fn whole(body_bytes: usize) -> Self {
+        Self {
+            status: 201,
+            body_bytes: Some(body_bytes),
+            headers: 1,
+        }
+    }
+
+    fn tombstone_with_headers(headers: usize) -> Self {
+        Self {
+            status: 201,
+            body_bytes: None,
+            headers,
+        }
+    }
+}
+
 /// Two workers that alternate on a new table.
 struct Workers {
     workers: [TableStore; 2],
@@ -68,25 +95,7 @@ impl Workers {
 
     /// Claims the key with this number, for the owner with that number.
     fn claim_key(&mut self, key: u32, owner: u8) -> Result<ClaimReply, StoreError> {
-        let ClaimRef {
-            key,
-            owner,
-            fingerprint,
-            ..
-        } = claim_ref(key, owner);
-        let on_abandoned = OnAbandoned::Takeover;
-        let lock_ttl = LIFE / 2;
-        self.claim(&Claim {
-            key,
-            terms: ClaimTerms {
-                owner,
-                fingerprint,
-                lock_ttl,
-                record_ttl: LIFE,
-                on_abandoned,
-            },
-            provenance: Default::default(),
-        })
+        self.claim(&claim_with_lease(key, owner, LIFE / 2))
     }
 
     /// Completes this owner's claim with a 201 that has one header, and a body of `body` bytes.
@@ -101,18 +110,19 @@ impl Workers {
         self.write(&claim_ref(key, owner), &write)
     }
 
-    /// Returns a completed record's status, body length and header count.
-    fn kept(&mut self, key: u32) -> (u16, Option<usize>, usize) {
-        let reply = self.claim_key(key, 0xff).unwrap();
+    /// What a retry of this completed key gets.
+    fn kept(&mut self, key: u32) -> Kept {
+        let new_owner = 0xff;
+        let reply = self.claim_key(key, new_owner).unwrap();
         let ClaimReply::Completed { response, .. } = reply else {
             panic!("{key}: {reply:?}")
         };
         let response = StoredResponse::decode(&response).unwrap();
-        (
-            response.status,
-            response.body.map(<[u8]>::len),
-            response.headers.len(),
-        )
+        Kept {
+            status: response.status,
+            body_bytes: response.body.map(<[u8]>::len),
+            headers: response.headers.len(),
+        }
     }
 }
 
@@ -127,6 +137,21 @@ fn claim_ref(key: u32, owner: u8) -> ClaimRef {
         owner,
         fingerprint: Fingerprint::from_bytes([1; 32]),
         attempt: 1,
+    }
+}
+
+fn claim_with_lease(key: u32, owner: u8, lock_ttl: Duration) -> Claim {
+    let holder = claim_ref(key, owner);
+    Claim {
+        key: holder.key,
+        terms: ClaimTerms {
+            owner: holder.owner,
+            fingerprint: holder.fingerprint,
+            lock_ttl,
+            record_ttl: LIFE,
+            on_abandoned: OnAbandoned::Takeover,
+        },
+        provenance: Default::default(),
     }
 }
 
@@ -170,7 +195,8 @@ fn a_full_table_refuses_new_keys_until_a_record_expires() {
     }
 
     assert_eq!(workers.claim_key(100, 1), Err(StoreError::Full));
-    assert_eq!(workers.kept(7), (201, Some(10), 1));
+    // An earlier key is still replayed.
+    assert_eq!(workers.kept(7), Kept::whole(10));
 
     workers.advance(LIFE);
     for key in 100..200 {
@@ -229,19 +255,17 @@ fn a_response_without_room_leaves_a_tombstone() {
         workers.complete(1, 1, 900),
         Ok(WriteReply::AppliedAsTombstone)
     );
-    assert_eq!(
-        (workers.kept(0), workers.kept(1)),
-        ((201, Some(900), 1), (201, None, 1))
-    );
+    assert_eq!(workers.kept(0), Kept::whole(900));
+    assert_eq!(workers.kept(1), Kept::tombstone_with_headers(1));
 
-    // If not even a header fits, the status is kept.
+    // The headers of further tombstones use up the remaining bytes, so the last has only its status.
     for key in 2..100 {
         assert_eq!(
             workers.complete(key, 1, 900),
             Ok(WriteReply::AppliedAsTombstone)
         );
     }
-    assert_eq!(workers.kept(99), (201, None, 0));
+    assert_eq!(workers.kept(99), Kept::tombstone_with_headers(0));
 }
 
 #[test]
@@ -258,11 +282,11 @@ fn the_oldest_responses_make_room_and_their_keys_are_not_run_again() {
 
     // Ten bodies would fill the 10,000 bytes, of which the headers take some.
     let bodies = (0..100)
-        .filter(|key| workers.kept(*key).1.is_some())
+        .filter(|key| workers.kept(*key).body_bytes.is_some())
         .count();
     assert!((8..=10).contains(&bodies), "{bodies}");
 
-    // A response that can never fit evicts nothing.
+    // A response of 1 MiB is larger than all the room, even once the others have expired.
     workers.advance(LIFE);
     workers.claim_key(100, 1).unwrap();
     assert_eq!(
@@ -333,41 +357,19 @@ fn of_many_threads_one_executes() {
 
     // In each round, four threads with a handle each claim the same new key.
     for round in 0..200 {
-        let claimed: usize = std::thread::scope(|scope| {
-            let race = |owner: u8| {
-                let settings = &settings;
+        let granted = std::thread::scope(|scope| {
+            let settings = &settings;
+            let threads = [0, 1, 2, 3].map(|owner| {
                 scope.spawn(move || {
-                    let ClaimRef {
-                        key,
-                        owner,
-                        fingerprint,
-                        ..
-                    } = claim_ref(round, owner);
-                    let terms = ClaimTerms {
-                        owner,
-                        fingerprint,
-                        lock_ttl: LIFE,
-                        record_ttl: LIFE,
-                        on_abandoned: OnAbandoned::Takeover,
-                    };
-                    let reply = TableStore::open("race", settings).claim(
-                        &Claim {
-                            key,
-                            terms,
-                            provenance: Default::default(),
-                        },
-                        now,
-                    );
-                    usize::from(matches!(reply, Ok(ClaimReply::Claimed { .. })))
+                    let claim = claim_with_lease(round, owner, LIFE);
+                    let reply = TableStore::open("race", settings).claim(&claim, now);
+                    matches!(reply, Ok(ClaimReply::Claimed { .. }))
                 })
-            };
-
-            let threads: Vec<_> = (0..4).map(race).collect();
-            threads
-                .into_iter()
-                .map(|thread| thread.join().unwrap())
-                .sum()
+            });
+            threads.map(|thread| thread.join().unwrap())
         });
-        assert_eq!(claimed, 1);
+
+        let winners = granted.into_iter().filter(|is_granted| *is_granted);
+        assert_eq!(winners.count(), 1);
     }
 }

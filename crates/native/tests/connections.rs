@@ -98,7 +98,7 @@ async fn a_lost_handshake_does_not_hold_up_the_next_one() {
     let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
     path.drops.store(true, SeqCst);
     let (key, request, first) = running.finish().await;
-    eventually("attempts overlap", async || {
+    eventually("three attempts to connect are open at once", async || {
         path.lost_handshakes.load(SeqCst) >= 3
     })
     .await;
@@ -123,9 +123,14 @@ async fn a_connection_with_a_stray_reply_is_replaced() {
     );
     let envoy = envoy.start().await;
     assert_runs_once(&envoy, &origin, "/pay").await;
+
+    // The next payment gets a reply that belongs to no command of it. `Path` then clears the flag.
     path.strays.store(true, SeqCst);
     assert_runs_once(&envoy, &origin, "/pay").await;
-    assert!(!path.strays.load(SeqCst), "no reply has strayed");
+    assert!(
+        !path.strays.load(SeqCst),
+        "the path has not replaced any reply"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,7 +139,8 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     let (working, hung) = tokio::join!(redis::Sentinel::of(&redis), redis::Sentinel::of(&redis));
     hung.pause();
     let urls = [&hung, &working].map(|sentinel| format!("redis://{}", sentinel.addr()));
-    // The module gives a Sentinel one second, which is longer than a request waits.
+    // The module waits a second for a Sentinel, and a request only 800 ms for the store. So a
+    // request can only survive a reconnect that doesn't wait for the hung Sentinel.
     let store = json!({"urls": urls, "sentinel": redis::PRIMARY, "timeout": "800ms"});
     let envoy = builder(&origin, store).start().await;
 
@@ -152,6 +158,15 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
+/// Sums the calls of `EVAL` and `EVALSHA` in lines such as `cmdstat_evalsha:calls=3,usec=…`.
+fn script_calls(commandstats: &str) -> usize {
+    let calls = |line: &str| {
+        let (_, rest) = line.strip_prefix("cmdstat_eval")?.split_once("calls=")?;
+        rest.split(',').next()?.parse::<usize>().ok()
+    };
+    commandstats.lines().filter_map(calls).sum()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn claims_that_had_no_connection_are_not_released() {
     let (origin, mut redis) = (Origin::start().await, Redis::start().await);
@@ -161,13 +176,10 @@ async fn claims_that_had_no_connection_are_not_released() {
         .await;
 
     let payments: Vec<_> = (0..100).map(|_| new_payment("/pay")).collect();
-    for response in all_at_once(
-        payments
-            .iter()
-            .map(|(_, request)| ask(&envoy, Protocol::Http1, request)),
-    )
-    .await
-    {
+    let asked = payments
+        .iter()
+        .map(|(_, request)| ask(&envoy, Protocol::Http1, request));
+    for response in all_at_once(asked).await {
         assert_eq!(response.kind(), refusal(503, "store-unavailable"));
     }
 
@@ -175,19 +187,10 @@ async fn claims_that_had_no_connection_are_not_released() {
     first_payment(&envoy).await;
     envoy.settled().await;
 
-    // A release for each refused claim would be a hundred calls.
+    // `first_payment` needs a few calls. A release for each refused claim would add a hundred.
     let stats = redis.ask(&["INFO", "commandstats"]).await;
-
-    // Reads the number from a line such as `cmdstat_evalsha:calls=3,usec=…`.
-    let calls = |line: &str| {
-        line.strip_prefix("cmdstat_eval")?
-            .split(['=', ','])
-            .nth(1)?
-            .parse::<usize>()
-            .ok()
-    };
     assert!(
-        (1..payments.len() / 2).contains(&stats.lines().filter_map(calls).sum()),
+        (1..payments.len() / 2).contains(&script_calls(&stats)),
         "{stats}"
     );
 
@@ -279,7 +282,7 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
         (&ours, ours.key(), "TLS failed: no root certificate"),
         (&ours, ours.certificate(), "authentication failed: check the user"),
     ] {
-        // The dead node of a cluster must not hide the cause.
+// With a second URL, whose port refuses connections, the log must still name the same cause.
         for addrs in [&[server.addr()][..], &[server.addr(), dead.addr()]] {
             let urls: Vec<_> = addrs
                 .iter()

@@ -28,41 +28,48 @@ async fn start(origin: &Origin, rule: serde_json::Value) -> Envoy {
         .await
 }
 
+/// Pays through one Envoy, and retries through `other`. The same body is replayed, and another is
+/// refused.
+async fn assert_retries_do_not_run(one: &Envoy, other: &Envoy, origin: &Origin, proto: Protocol) {
+    let key = unique_key();
+    let request = Request::post("/pay").key(&key).body("amount=1");
+    let first = ask(one, proto, &request).await;
+    let retry = ask(other, proto, &request).await;
+    assert_eq!(
+        (first.status, retry.status),
+        (200, 200),
+        "{}\n{}",
+        one.log_text(),
+        other.log_text()
+    );
+    assert_eq!(first.body, retry.body);
+    assert_eq!((first.is_replay(), retry.is_replay()), (false, true));
+
+    let changed = Request::post("/pay").key(&key).body("amount=2");
+    assert_eq!(
+        ask(other, proto, &changed).await.kind(),
+        refusal(422, "mismatch")
+    );
+    assert_eq!(origin.executions_of(&key), 1);
+}
+
+async fn assert_only_a_post_needs_a_key(envoy: &Envoy, proto: Protocol) {
+    let get = ask(envoy, proto, &Request::get("/pay")).await;
+    assert_eq!(get.status, 200);
+
+    let post = ask(envoy, proto, &Request::post("/pay")).await;
+    assert_eq!(post.kind(), refusal(400, "missing-key"));
+}
+
+/// The checks share one Envoy, whose metrics then count them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_runs_once_and_its_retry_is_replayed() {
     let origin = Origin::start().await;
     let envoy = start(&origin, json!({})).await;
 
     for proto in Protocol::BOTH {
-        let key = unique_key();
-        let request = Request::post("/pay").key(&key).body("amount=1");
-        let first = ask(&envoy, proto, &request).await;
-        let retry = ask(&envoy, proto, &request).await;
-        assert_eq!(
-            (first.status, retry.status),
-            (200, 200),
-            "{}",
-            envoy.log_text()
-        );
-        assert_eq!(
-            (&first.body, first.is_replay(), retry.is_replay()),
-            (&retry.body, false, true)
-        );
-
-        let other = ask(
-            &envoy,
-            proto,
-            &Request::post("/pay").key(&key).body("amount=2"),
-        )
-        .await;
-        assert_eq!(other.kind(), refusal(422, "mismatch"));
-        assert_eq!(origin.executions_of(&key), 1);
-
-        // The rule passes a GET, and refuses a POST without a key.
-        let safe = ask(&envoy, proto, &Request::get("/pay")).await;
-        assert_eq!(safe.status, 200);
-        let missing = ask(&envoy, proto, &Request::post("/pay")).await;
-        assert_eq!(missing.kind(), refusal(400, "missing-key"));
+        assert_retries_do_not_run(&envoy, &envoy, &origin, proto).await;
+        assert_only_a_post_needs_a_key(&envoy, proto).await;
     }
 
     // Each of the two protocols has counted once.
@@ -91,19 +98,16 @@ async fn a_replay_has_once_what_the_route_adds() {
 
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
 
-    // The replay has the first request's header, and not a second line of its own.
-    for number in ["1", "2"] {
-        let answer = ask(
-            &envoy,
-            Protocol::Http2,
-            &request.clone().header("x-number", number),
-        )
-        .await;
-        assert_eq!(
-            (answer.is_replay(), answer.header_lines("x-route")),
-            (number == "2", vec![&b"1"[..]])
-        );
-    }
+    let numbered = |number: &'static str| request.clone().header("x-number", number);
+
+    let first = ask(&envoy, Protocol::Http2, &numbered("1")).await;
+    assert!(!first.is_replay());
+    assert_eq!(first.header_lines("x-route"), vec![&b"1"[..]]);
+
+    // The replay has the stored header, and no second line with the retry's number.
+    let retry = ask(&envoy, Protocol::Http2, &numbered("2")).await;
+    assert!(retry.is_replay());
+    assert_eq!(retry.header_lines("x-route"), vec![&b"1"[..]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -175,7 +179,7 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
     assert_eq!(envoy.workers_that_served().await, 2);
 }
 
-/// The module's own thread drives the clock.
+/// Both checks need the module's clock, which is a thread of its own. They share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn time_passes_for_held_requests_and_for_leases() {
     let (origin, barrier) = (Origin::start().await, Barrier::new());
@@ -186,14 +190,21 @@ async fn time_passes_for_held_requests_and_for_leases() {
     )
     .await;
 
+    assert_a_stalled_body_times_out(&envoy).await;
+    assert_a_running_request_keeps_its_lease(&envoy, &barrier).await;
+}
+
+async fn assert_a_stalled_body_times_out(envoy: &Envoy) {
     // The client stalls after four of nine bytes.
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     let head = b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: a\r\nidempotency-key: k\r\ncontent-length: 9\r\n\r\n1234";
     client.write_raw(head).await.unwrap();
     let stalled = client.read_response().await.unwrap();
     assert_eq!(stalled.kind(), refusal(408, "body-timeout"));
+}
 
-    // The lease is renewed while the request runs.
+/// `barrier` holds the first request for `/slow` in the origin.
+async fn assert_a_running_request_keeps_its_lease(envoy: &Envoy, barrier: &Barrier) {
     let request = Request::post("/slow").key(unique_key()).body("amount=1");
     let first = Client::connect(envoy.addr(), Protocol::Http1)
         .await
@@ -202,9 +213,9 @@ async fn time_passes_for_held_requests_and_for_leases() {
         .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
 
-    // Over three leases, counted from the claim.
+    // A second is more than three leases of 300 ms, so only renewals keep the key in flight.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let duplicate = ask(&envoy, Protocol::Http1, &request).await;
+    let duplicate = ask(envoy, Protocol::Http1, &request).await;
     assert_eq!(duplicate.kind(), refusal(409, "in-flight"));
 
     barrier.open();
@@ -225,7 +236,11 @@ async fn records_outlive_their_configuration() {
     envoy.wait_drained(PATIENCE).await;
     assert!(ask(&envoy, Protocol::Http1, &request).await.is_replay());
 
-    // A configuration with a mistake is refused.
+    assert_a_reload_with_a_mistake_is_refused(&mut envoy).await;
+}
+
+/// The mistake is a detached rule without an `execute_cluster`.
+async fn assert_a_reload_with_a_mistake_is_refused(envoy: &mut Envoy) {
     let refused = envoy
         .reload_listener(plugin_with(
             json!({"execution": "detached", "execute_timeout": "1s"}),
@@ -266,8 +281,12 @@ async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
     );
     assert_eq!(origin.executions_of(&key), 1);
     assert_eq!(envoy.log_text().matches("a table begins empty").count(), 1);
+}
 
-    // Without this flag, glibc may still keep a library by chance: for the destructors of its thread-local values.
+/// The flag `NODELETE` keeps the library loaded. The test above may pass without it, because glibc
+/// also keeps a library whose thread-local values still have destructors to run.
+#[test]
+fn the_library_is_marked_never_to_be_unloaded() {
     let mut readelf = std::process::Command::new("readelf");
     assert!(
         process::run(
@@ -334,55 +353,37 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
 
     // A request runs in one Envoy, and is retried in the other.
     for (one, other) in [(&wasm, &native), (&native, &wasm), (&native, &native)] {
-        let key = unique_key();
-        let request = Request::post("/pay").key(&key).body("amount=1");
-        let first = ask(one, Protocol::Http1, &request).await;
-        let retry = ask(other, Protocol::Http1, &request).await;
-        assert_eq!(
-            (first.status, retry.status),
-            (200, 200),
-            "{}",
-            native.log_text()
-        );
-        assert_eq!(
-            (&first.body, first.is_replay(), retry.is_replay()),
-            (&retry.body, false, true)
-        );
-
-        let changed = ask(
-            other,
-            Protocol::Http1,
-            &Request::post("/pay").key(&key).body("amount=2"),
-        )
-        .await;
-        assert_eq!(changed.kind(), refusal(422, "mismatch"));
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_retries_do_not_run(one, other, &origin, Protocol::Http1).await;
     }
 
-    // Duplicates race through both.
     for _ in 0..5 {
-        let key = unique_key();
-        let requests = vec![Request::post("/pay").key(&key).body("amount=1"); 25];
-        let (one, other) = tokio::join!(
-            burst(wasm.addr(), Protocol::Http1, requests.clone()),
-            burst(native.addr(), Protocol::Http1, requests)
-        );
-        let answers: Vec<_> = one
-            .into_iter()
-            .chain(other)
-            .map(|answer| answer.unwrap().status)
-            .collect();
-        assert!(
-            answers.iter().all(|status| [200, 409].contains(status)),
-            "{answers:?}"
-        );
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_racing_duplicates_run_once(&wasm, &native, &origin).await;
     }
 
     assert_eq!(
         native.metric("unexpected_events").await + native.metric("panics").await,
         0
     );
+}
+
+/// Sends 25 copies of a new request to each Envoy at once.
+async fn assert_racing_duplicates_run_once(wasm: &Envoy, native: &Envoy, origin: &Origin) {
+    let key = unique_key();
+    let requests = vec![Request::post("/pay").key(&key).body("amount=1"); 25];
+    let (one, other) = tokio::join!(
+        burst(wasm.addr(), Protocol::Http1, requests.clone()),
+        burst(native.addr(), Protocol::Http1, requests)
+    );
+    let answers: Vec<_> = one
+        .into_iter()
+        .chain(other)
+        .map(|answer| answer.unwrap().status)
+        .collect();
+    assert!(
+        answers.iter().all(|status| [200, 409].contains(status)),
+        "{answers:?}"
+    );
+    assert_eq!(origin.executions_of(&key), 1);
 }
 
 /// Signed with `0123456789abcdef0123456789abcdef`. Each of its claims is named after its kind of value.
@@ -392,7 +393,8 @@ const TOKEN: &str = "Bearer \
     5OTEsImZsYWciOnRydWUsImluZXhhY3QiOjkwMDcxOTkyNTQ3NDA5OTMsImZyYWN0aW9uIjowLjEsIm9iamVjdCI6eyJhIjoxfSw\
     ibGlzdCI6WyJhIl0sIm51bGwiOm51bGwsImVtcHR5IjoiIn0.uWjgeEB-GZe3SiLhFRUPgtipL2NOo-niZW_QTkjXWWI";
 
-/// A JWT claim as the scope must give both modules the same store key.
+/// Both modules must turn a JWT claim into the same store key. Each claim has a rule of its own,
+/// which covers the path `/CLAIM` and has that claim as its scope.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
     // Both modules take the first list of claims as a scope, and refuse the second.
@@ -430,6 +432,7 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
     };
     let (wasm, native) = tokio::join!(start(false), start(true));
 
+    // The native module warns at its start that these rules depend on a filter state.
     assert!(
         native.log_contains(
             "rule sub refuses requests without the filter state idempotency.jwt_authn"
@@ -486,26 +489,23 @@ async fn redis_may_hang_and_go_and_come_back() {
         })
         .await;
     };
-
-    runs_again().await;
-    for is_killed in [false, true] {
-        if is_killed {
-            redis.kill()
-        } else {
-            redis.pause()
-        }
-
+    let assert_refused = async || {
         let key = unique_key();
         assert_eq!(pay(&key).await.kind(), refusal(503, "store-unavailable"));
         assert_eq!(origin.executions_of(&key), 0);
+    };
 
-        if is_killed {
-            redis.restart().await
-        } else {
-            redis.resume()
-        }
-        runs_again().await;
-    }
+    runs_again().await;
+
+    redis.pause();
+    assert_refused().await;
+    redis.resume();
+    runs_again().await;
+
+    redis.kill();
+    assert_refused().await;
+    redis.restart().await;
+    runs_again().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -691,9 +691,8 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_hook_costs_one_request_at_most() {
     let origin = Origin::start().await;
-    // `runs` and `has_run` are both a 200. The row's executions tell whether the retry runs or is
-    // replayed.
-    let (runs, is_held, has_run) = ((200, None), refusal(409, "in-flight"), (200, None));
+    // A retry that runs and one that is replayed both get a plain 200.
+    let (ok, in_flight) = ((200, None), refusal(409, "in-flight"));
     let reply = Reply::echo(200).no_content_length().trailer("x-sum", "1");
     origin.on("/pay", Behaviour::Respond(reply));
 
@@ -711,19 +710,21 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
         .origin_addr(origin.addr());
     let envoy = envoy.start().await;
 
-    // Each row has the hook, the status, the executions, and what the retry gets.
+    // Each row has the hook that panics, the status of that request, its executions, and what its
+    // retry gets. After the retry, each key must have run once.
     let hooks = [
-        ("request_headers", 503, 0, &runs),
-        ("request_body", 503, 0, &runs),
-        ("request_trailers", 503, 0, &runs),
-        ("response_headers", 200, 1, &is_held),
-        ("response_body", 200, 1, &is_held),
-        ("response_trailers", 200, 1, &is_held),
-        ("stream_complete", 200, 1, &has_run),
-        ("scheduled", 200, 1, &has_run),
+        ("request_headers", 503, 0, &ok),
+        ("request_body", 503, 0, &ok),
+        ("request_trailers", 503, 0, &ok),
+        ("response_headers", 200, 1, &in_flight),
+        ("response_body", 200, 1, &in_flight),
+        ("response_trailers", 200, 1, &in_flight),
+        ("stream_complete", 200, 1, &ok),
+        ("scheduled", 200, 1, &ok),
     ];
 
-    // The clock calls a worker only while it has a stream.
+    // This request stays open throughout, and must survive all panics. It also makes the module's
+    // clock call the hook `scheduled`, which it does only while the worker has a stream.
     let bystander = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/slow").await;
     for (count, (hook, status, executions, retried)) in hooks.into_iter().enumerate() {
         let key = unique_key();
@@ -819,12 +820,13 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
                 .start(&request)
                 .await
                 .unwrap();
-            // Some clients stay, which detects lost wake-ups and throttles the load.
+            // Every 17th client waits for its answer. A lost wake-up would make it hang.
             if number % 17 == 0 {
                 pending.finish().await.unwrap();
                 continue;
             }
-            // Most commands take less than a millisecond.
+            // The others leave after 0 to 3 ms, which is about when Redis answers. The factor 37
+            // spreads the delays over that range.
             tokio::time::sleep(Duration::from_micros(number as u64 * 37 % 3_000)).await;
             pending.abort();
         }

@@ -135,8 +135,26 @@ async fn until_done(client: &Redis, words: &[&str]) -> Duration {
 
 /// The library's default timeout per attempt.
 const TRY: Duration = Duration::from_millis(125);
-/// It allows for a busy machine, but is below the client's own time-outs of one and two seconds.
+/// How long a command with the timeout `TRY` may take on a busy machine. This is below the client's
+/// own timeouts of one and two seconds, so a command that waits for one of those is too slow.
 const IN_TIME: Duration = Duration::from_millis(900);
+
+/// Sends 50 commands at once. All must end within `IN_TIME`, and without a reply.
+async fn assert_commands_fail_in_time(client: &Redis, fault: &str) {
+    let commands = all_at_once((0..50).map(async |_| reply(client, &["GET", "a"], TRY).await));
+
+    // The deadline is counted in steps of 10 ms, so a stall of the whole machine costs only one step.
+    let deadline = async {
+        for _ in 0..IN_TIME.as_millis() / 10 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let replies = tokio::select! {
+        replies = commands => replies,
+        () = deadline => panic!("{fault}: the commands outlast their timeout"),
+    };
+    assert!(replies.iter().all(Option::is_none), "{fault}: {replies:?}");
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_found_again() {
@@ -154,20 +172,7 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
         }
 
         for _ in 0..3 {
-            let commands =
-                all_at_once((0..50).map(async |_| reply(&client, &["GET", "a"], TRY).await));
-
-            // A machine that stalls delays each of these steps too, so it uses up only one of them.
-            let deadline = async {
-                for _ in 0..IN_TIME.as_millis() / 10 {
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            };
-            let replies = tokio::select! {
-                replies = commands => replies,
-                () = deadline => panic!("{fault}: the commands outlast their timeout"),
-            };
-            assert!(replies.iter().all(Option::is_none), "{fault}: {replies:?}");
+            assert_commands_fail_in_time(&client, fault).await;
         }
 
         match fault {
@@ -236,7 +241,7 @@ async fn commands_that_time_out_while_redis_stands_still_are_not_written_later()
     )
     .await;
 
-    // Only what the receive buffer of Redis had taken can run: less than 1 MiB.
+    // Only what the receive buffer of Redis had taken can run: fewer than four commands of 256 KiB.
     let runs: usize = server.ask(&["GET", "runs"]).await.parse().unwrap();
     assert!(runs < 4, "{runs} commands ran");
 }
@@ -353,6 +358,7 @@ async fn until_written_to(client: &Redis, server: &testkit::Redis) {
     .await;
 }
 
+/// One failover, and then two faults of the Sentinel that led it. They share the same servers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentinel_still_names_it() {
     let old = testkit::Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
@@ -375,24 +381,37 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
 
     // With a quorum of 9, no Sentinel begins a failover by itself.
     let (stale, leader) = tokio::join!(Sentinel::of(&old), Sentinel::of(&old));
-    assert!(
-        stale
+    for sentinel in [&stale, &leader] {
+        let set = sentinel
             .command(&["SENTINEL", "SET", PRIMARY, "quorum", "9"])
-            .await
-            .starts_with("+OK")
-    );
-    assert!(
-        leader
-            .command(&["SENTINEL", "SET", PRIMARY, "quorum", "9"])
-            .await
-            .starts_with("+OK")
-    );
+            .await;
+        assert!(set.starts_with("+OK"));
+    }
 
     let urls = [&stale, &leader, &stale].map(|sentinel| format!("redis://{}", sentinel.addr()));
     let client = open(&urls, Some(PRIMARY));
     until_done(&client, &["SET", "a", "1"]).await;
 
     // Only `leader` is told to fail over, so `stale` keeps naming the old primary.
+    promote(&leader, &new).await;
+    until_written_to(&client, &new).await;
+    assert_eq!(old.ask(&["SET", "a", "2"]).await, "OK");
+
+    // The leader hangs, and the client loses its connection. It must wait for the leader.
+    leader.pause();
+    new.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await;
+    assert_stays_unconnected(&client).await;
+    leader.resume();
+    assert_writes_only_to(&client, "c", &new, &old).await;
+
+    // The leader is gone for good, and the client stays with the new primary.
+    drop(leader);
+    until_asked_repeatedly(&stale).await;
+    assert_writes_only_to(&client, "b", &new, &old).await;
+}
+
+/// Has this Sentinel make the replica `new` a primary, and keeps it from becoming a replica again.
+async fn promote(leader: &Sentinel, new: &testkit::Redis) {
     poll_until(testkit::PATIENCE, "the replica is promoted", async || {
         // The promotion closes the replica's connections, so only the Sentinel can be asked.
         let primary = leader
@@ -407,65 +426,52 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
     .await;
     new.ask(&["ACL", "SETUSER", "default", "-slaveof", "-replicaof"])
         .await;
-    until_written_to(&client, &new).await;
-    assert_eq!(old.ask(&["SET", "a", "2"]).await, "OK");
+}
 
-    // Without a connection, the client would rather wait for the hung Sentinel than follow the stale one.
-    leader.pause();
-    new.ask(&["CLIENT", "KILL", "TYPE", "normal"]).await;
+/// A write stays unsent for longer than the client's own timeout of two seconds.
+async fn assert_stays_unconnected(client: &Redis) {
     poll_until(PATIENCE, "the client has no connection", async || {
-        (outcome(&client, &["SET", "c", "1"], TRY).await == Outcome::Unsent).then_some(())
+        (outcome(client, &["SET", "c", "1"], TRY).await == Outcome::Unsent).then_some(())
     })
     .await;
     assert_eq!(
-        outcome(&client, &["SET", "c", "1"], Duration::from_millis(2_200)).await,
+        outcome(client, &["SET", "c", "1"], Duration::from_millis(2_200)).await,
         Outcome::Unsent
     );
+}
 
-    leader.resume();
-    until_done(&client, &["SET", "c", "1"]).await;
-    assert_eq!(
-        (
-            old.ask(&["EXISTS", "c"]).await,
-            new.ask(&["EXISTS", "c"]).await
-        ),
-        ("0".into(), "1".into())
-    );
+async fn assert_writes_only_to(
+    client: &Redis,
+    key: &str,
+    new: &testkit::Redis,
+    old: &testkit::Redis,
+) {
+    until_done(client, &["SET", key, "1"]).await;
+    assert_eq!(old.ask(&["EXISTS", key]).await, "0");
+    assert_eq!(new.ask(&["EXISTS", key]).await, "1");
+}
 
-    // The leader is gone, and the client stays with the new primary.
-    drop(leader);
-    let asked = async || stale.command(&["INFO", "stats"]).await;
-    let commands = |info: String| -> u64 {
-        info.lines()
-            .find_map(|line| {
-                line.strip_prefix("total_commands_processed:")?
-                    .trim()
-                    .parse()
-                    .ok()
-            })
-            .unwrap()
-    };
+async fn commands_processed(sentinel: &Sentinel) -> u64 {
+    let info = sentinel.command(&["INFO", "stats"]).await;
+    let count = info
+        .lines()
+        .find_map(|line| line.strip_prefix("total_commands_processed:"));
+    count.unwrap().trim().parse().unwrap()
+}
 
-    // The client sends four commands a second, and each poll adds one.
-    let mut enough = commands(asked().await) + 12;
+/// Waits until the client has sent this Sentinel twelve commands, at four a second.
+async fn until_asked_repeatedly(sentinel: &Sentinel) {
+    let mut enough = commands_processed(sentinel).await + 12;
     poll_until(
         testkit::PATIENCE,
         "the client has heard only the stale Sentinel",
         async || {
+            // The `INFO` of each poll counts as a command too.
             enough += 1;
-            (commands(asked().await) >= enough).then_some(())
+            (commands_processed(sentinel).await >= enough).then_some(())
         },
     )
     .await;
-
-    until_done(&client, &["SET", "b", "1"]).await;
-    assert_eq!(
-        (
-            old.ask(&["EXISTS", "b"]).await,
-            new.ask(&["EXISTS", "b"]).await
-        ),
-        ("0".into(), "1".into())
-    );
 }
 
 /// The address that `redis.test` resolves to.
@@ -522,6 +528,12 @@ async fn a_name_that_moves_is_followed_while_the_old_primary_takes_writes() {
     road.abort();
 }
 
+/// The first number that, as a key, falls into this slot.
+fn key_in(slot: usize) -> String {
+    let mut keys = (0..u32::MAX).map(|key| key.to_string());
+    keys.find(|key| slot_of(key.as_bytes()) == slot).unwrap()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     let mut cluster = testkit::RedisCluster::start(&[]).await;
@@ -535,24 +547,20 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
 
     // One client knows one node, and the other all of them.
     let clients = [open(&urls[..1], None), open(&urls, None)];
-    // Use a script, because its key selects the connection.
+    // The client has a connection for each shard, and chooses by the key only for a script.
     let write = |key| ["EVAL", "return redis.call('SET', KEYS[1], '2')", "1", key];
-    // The keys are on both sides of the border between two shards.
+    // These are the first slot of the third shard, and the last slot of the second.
     let slots = [2 * SLOTS / SHARDS, 2 * SLOTS / SHARDS - 1];
-    let key_in = |slot| {
-        (0..u32::MAX)
-            .map(|key| key.to_string())
-            .find(|key| slot_of(key.as_bytes()) == slot)
-    };
-    let [own, other] = slots.map(|slot| key_in(slot).unwrap());
+    let [own, other] = slots.map(key_in);
     let (set, set_other) = (write(&own), write(&other));
 
-    // The connections for the other shards open meanwhile.
+    // These writes give both clients the time to open a connection for each shard.
     for client in clients.iter().cycle().take(400) {
         until_done(client, &set).await;
         until_done(client, &set_other).await;
     }
 
+    // The numbers that a client gives to the three shards, asked by one slot of each.
     let shards = |client: &Redis| {
         [0, slots[1], slots[0]].map(|slot| client.shard_of(slot.try_into().unwrap()))
     };
@@ -596,7 +604,7 @@ async fn a_cluster_is_found_by_any_node_and_survives_the_loss_of_one() {
     assert_eq!(
         clients.each_ref().map(shards),
         [[0, 1, 2]; 2],
-        "a failover keeps the numbers"
+        "the shards must keep their numbers after a failover"
     );
     cluster.nodes[lost].kill();
 }
@@ -708,7 +716,8 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
         );
     }
 
-    // A time-out starts reconnects, which fail because no node tells the slots.
+    // The `BLPOP` times out, so the client tries to reconnect. That fails, because the ACL above
+    // forbids asking for the slots. The old connection still works, and must stay open.
     assert_eq!(reply(&client, &["BLPOP", "a", "0.5"], TRY).await, None);
     // The second word of `ACL LOG` counts the refusals.
     poll_until(PATIENCE, "several reconnects have failed", async || {
@@ -718,7 +727,7 @@ async fn a_cluster_connection_is_closed_only_if_it_serves_no_commands() {
     .await;
     assert!(is_open(&cluster.nodes[kept]).await);
 
-    // Now the old connection needs the slots too. It would keep every command until it has them.
+    // Once a node is lost, the old connection must ask for the slots too, and can't serve commands.
     cluster.nodes[lost].kill();
     poll_until(PATIENCE, "the connection is closed", async || {
         reply(&client, &["SET", "a", "1"], TRY).await;
@@ -742,8 +751,14 @@ async fn the_client_pauses_between_attempts_while_a_whole_cluster_is_down() {
         TcpListener::bind(cluster.nodes[0].addr()).await.unwrap(),
         Cell::new(0),
     );
+    let count_connections = async {
+        loop {
+            drop(closer.accept().await);
+            closed.update(|count| count + 1);
+        }
+    };
     tokio::select! {
-        () = async { loop { drop(closer.accept().await); closed.update(|count| count + 1) } } => {}
+        () = count_connections => {}
         () = assert_pauses(&client, async || closed.get()) => {}
     }
 
@@ -818,7 +833,8 @@ async fn assert_pauses(client: &Redis, attempts: impl AsyncFn() -> u32) {
     );
 }
 
-/// A script returns each error, and a new `CLIENT ID` shows that the client has connected again.
+/// Each of these errors may mean that the server is no longer the primary. A script returns the
+/// error, and a new `CLIENT ID` shows that the client has connected again.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_wording_of_a_former_primary_gets_a_new_connection() {
     let redis = testkit::Redis::start().await;

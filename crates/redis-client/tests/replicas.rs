@@ -127,7 +127,8 @@ async fn calls(server: &testkit::Redis, command: &str) -> usize {
     count.map_or(0, |count| count.parse().unwrap())
 }
 
-/// A note adds a hint about an open record to a hash that the record commands read.
+/// The script of `ring` notes an open record in a hash, from which operators list such records. The
+/// note is only a hint, so the client sends no `WAIT` for it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_note_waits_for_no_replica() {
     let alone = testkit::Redis::start().await;
@@ -149,6 +150,7 @@ async fn a_note_waits_for_no_replica() {
     assert_eq!(calls(&alone, "wait").await, 0);
 }
 
+/// The stages share one primary and its replica. Each goes on with the records of the one before.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     let redis = Replicated::start(&[]).await;
@@ -166,36 +168,50 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
     );
     assert_eq!(first, (REFUSED.into(), REFUSED.into()));
 
-    // From Redis 7.2 on, `WAIT` covers a retry only if its connection writes. The count shows that on any version.
-    let writes = calls(&redis.primary, "hset").await;
-    let retries = tokio::join!(
-        claim(&for_claim, "new", "a"),
-        complete(&for_result, "running", "a")
-    );
-    assert_eq!(retries, (REFUSED.into(), REFUSED.into()));
-    assert!(calls(&redis.primary, "hset").await >= writes + 2);
+    assert_retries_wait_too(&redis, &for_claim, &for_result).await;
+    assert_other_owners_learn_the_state(&client).await;
+    assert_a_shortage_writes_results_but_no_claims(&redis, &client).await;
 
-    // Another owner still learns what the primary has.
-    assert_eq!(claim(&client, "new", "b").await, "in_flight");
-    assert_eq!(claim(&client, "running", "b").await, "completed");
-
-    // During the shortage, a new claim is not even written.
-    assert_eq!(claim(&client, "unwritten", "a").await, REFUSED);
-    assert_eq!(redis.primary.ask(&["EXISTS", "unwritten"]).await, "0");
-    // With `on_store_error: allow` that request has run, and its result must stop the retries.
-    assert_eq!(complete(&client, "unwritten", "a").await, REFUSED);
-    assert_eq!(claim(&client, "unwritten", "b").await, "completed");
-
-    // A short timeout begins a shortage, too.
+    // A client whose timeout is short also learns of the shortage, and then writes no claims.
     eventually("a prompt refusal", async || {
         hasty_claim(&hasty, &redis.primary).await == (REFUSED.into(), false)
     })
     .await;
 
     redis.replica.resume();
-    until_claimed(&client, "new").await;
+    assert_the_refused_writes_succeed(&redis, &client).await;
+}
+
+/// Repeats the two refused writes on other connections. From Redis 7.2 on, `WAIT` covers only what
+/// its own connection has written, so each retry must write again.
+async fn assert_retries_wait_too(redis: &Replicated, for_claim: &Redis, for_result: &Redis) {
+    let writes = calls(&redis.primary, "hset").await;
+    let retries = tokio::join!(
+        claim(for_claim, "new", "a"),
+        complete(for_result, "running", "a")
+    );
+    assert_eq!(retries, (REFUSED.into(), REFUSED.into()));
+    assert!(calls(&redis.primary, "hset").await >= writes + 2);
+}
+
+async fn assert_other_owners_learn_the_state(client: &Redis) {
+    assert_eq!(claim(client, "new", "b").await, "in_flight");
+    assert_eq!(claim(client, "running", "b").await, "completed");
+}
+
+async fn assert_a_shortage_writes_results_but_no_claims(redis: &Replicated, client: &Redis) {
+    assert_eq!(claim(client, "unwritten", "a").await, REFUSED);
+    assert_eq!(redis.primary.ask(&["EXISTS", "unwritten"]).await, "0");
+
+    // Under `on_store_error: allow`, that request runs anyway. Its result must stop later retries.
+    assert_eq!(complete(client, "unwritten", "a").await, REFUSED);
+    assert_eq!(claim(client, "unwritten", "b").await, "completed");
+}
+
+async fn assert_the_refused_writes_succeed(redis: &Replicated, client: &Redis) {
+    until_claimed(client, "new").await;
     eventually("the result is stored", async || {
-        complete(&client, "running", "a").await == "applied"
+        complete(client, "running", "a").await == "applied"
     })
     .await;
     assert_eq!(
@@ -203,13 +219,14 @@ async fn a_write_and_its_retry_are_answered_only_when_the_replica_has_it() {
         "completed"
     );
 
-    // The write that precedes a `WAIT` leaves no field behind.
+    // A retry writes the field `barrier` only so that `WAIT` covers it, and must remove it again.
     assert_eq!(
         redis.replica.ask(&["HEXISTS", "running", "barrier"]).await,
         "0"
     );
 }
 
+/// The three checks share one primary and its replica.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
     let redis = Replicated::start(&[]).await;
@@ -240,25 +257,32 @@ async fn writes_share_a_wait_which_needs_one_more_right_and_no_memory() {
         .await;
     until_claimed(&client, "idem:on").await;
 
-    // The first wait holds the connection until all claims are queued behind it.
+    assert_claims_share_waits(&redis, &client).await;
+    assert_a_release_needs_no_memory(&redis, &client).await;
+}
+
+async fn assert_claims_share_waits(redis: &Replicated, client: &Redis) {
+    // Replication takes 100 ms, so the claims queue up behind the first `WAIT`.
     let before = calls(&redis.primary, "wait").await;
     let keys = (0..200).map(|key| format!("idem:{key}"));
     redis.replication.delay(Duration::from_millis(100));
-    let words = all_at_once(keys.map(async |key| claim(&client, &key, "a").await)).await;
+    let words = all_at_once(keys.map(async |key| claim(client, &key, "a").await)).await;
     assert!(words.iter().all(|word| word == "claimed"), "{words:?}");
 
     // The replica has these 200 claims, and the two earlier ones.
     assert_eq!(redis.replica.ask(&["DBSIZE"]).await, "202");
     let waits = calls(&redis.primary, "wait").await - before;
     assert!((1..=50).contains(&waits), "{waits} waits for 200 claims");
+}
 
-    // A release works on a full Redis.
+/// Releases the claim `idem:on` on a Redis whose memory is full.
+async fn assert_a_release_needs_no_memory(redis: &Replicated, client: &Redis) {
     redis
         .primary
         .ask(&["CONFIG", "SET", "maxmemory", "1"])
         .await;
     assert_eq!(
-        call(&client, SCRIPTS.release, "idem:on", &["a"], PATIENCE).await,
+        call(client, SCRIPTS.release, "idem:on", &["a"], PATIENCE).await,
         "applied"
     );
     assert_eq!(redis.replica.ask(&["EXISTS", "idem:on"]).await, "0");
@@ -326,9 +350,11 @@ async fn a_slow_replica_counts_as_missing_until_a_timeout_covers_it() {
     })
     .await;
 
+    // While the watcher sends five more `WAIT`s, the shortage lasts and no claim is written.
     let before = calls(&redis.primary, "wait").await;
     eventually("the watcher has asked several times", async || {
-        assert!(!claim().await.1, "a claim has blocked the connection again");
+        let (_, is_written) = claim().await;
+        assert!(!is_written, "a claim was written during the shortage");
         calls(&redis.primary, "wait").await >= before + 5
     })
     .await;
@@ -404,12 +430,22 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
         "{counts:?}"
     );
 
-    // A claim in a slot that is moving goes to the new shard, and reaches that one's replica.
+    assert_a_moving_slot_reaches_the_new_replica(&cluster, &client, &counts).await;
+    assert_only_the_shard_without_a_replica_refuses(&cluster, &client, &keys).await;
+}
+
+/// `counts` has the number of keys on each node before the move.
+async fn assert_a_moving_slot_reaches_the_new_replica(
+    cluster: &RedisCluster,
+    client: &Redis,
+    counts: &[usize],
+) {
     let slot = slot_of(b"idem:moving");
     let from = cluster.owner_of(slot).await;
     let to = (from + 1) % SHARDS;
     cluster.begin_move(slot, from, to).await;
-    until_claimed(&client, "idem:moving").await;
+    until_claimed(client, "idem:moving").await;
+
     // In Redis 8, `DBSIZE` of a replica leaves out a slot that is being imported.
     let keyspace = cluster.nodes[SHARDS + to].ask(&["INFO", "keyspace"]).await;
     assert!(
@@ -417,22 +453,28 @@ async fn in_a_cluster_each_shard_waits_for_its_own_replica_also_while_a_slot_mov
         "{keyspace}"
     );
     cluster.end_move(slot, from, to).await;
+}
 
-    // The replica of the first shard stands still, and only that shard's results are refused.
+/// Completes the claimed `keys` while the replica of shard 0 is paused, and again afterwards.
+async fn assert_only_the_shard_without_a_replica_refuses(
+    cluster: &RedisCluster,
+    client: &Redis,
+    keys: &[String],
+) {
     let mut shards = Vec::new();
-    for key in &keys {
+    for key in keys {
         shards.push(cluster.owner_of(slot_of(key.as_bytes())).await);
     }
     cluster.nodes[SHARDS].pause();
-    let words = all_at_once(keys.iter().map(|key| complete(&client, key, "a"))).await;
+    let words = all_at_once(keys.iter().map(|key| complete(client, key, "a"))).await;
     for (word, shard) in words.iter().zip(shards) {
         assert_eq!(word == "applied", shard != 0, "{word} on shard {shard}");
     }
 
     cluster.nodes[SHARDS].resume();
-    for key in &keys {
+    for key in keys {
         eventually("the result is stored", async || {
-            complete(&client, key, "a").await == "applied"
+            complete(client, key, "a").await == "applied"
         })
         .await;
     }

@@ -1,6 +1,10 @@
 //! Plants operator mistakes in valid files and checks that each finding names the changed line.
 
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+
 use serde_json::Value;
+use testkit::exit;
 
 use crate::harness::{Cases, Check};
 use crate::{Scratch, project, read};
@@ -120,7 +124,7 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
 ];
 
 /// Returns the 1-based range of changed lines: all but those that both texts begin or end with.
-fn changed_lines(original: &str, changed: &str) -> std::ops::RangeInclusive<usize> {
+fn changed_lines(original: &str, changed: &str) -> RangeInclusive<usize> {
     let same = |(one, two): &(&str, &str)| one == two;
     let before = original
         .lines()
@@ -133,10 +137,68 @@ fn changed_lines(original: &str, changed: &str) -> std::ops::RangeInclusive<usiz
         .zip(changed.lines().rev())
         .take_while(same)
         .count();
-    before + 1..=changed.lines().count() - after.min(changed.lines().count() - before)
+    let total = changed.lines().count();
+
+    // After a removal, the common beginning and the common end may overlap.
+    before + 1..=total - after.min(total - before)
 }
 
-/// One run validates all files independently.
+/// The lines of the edited file in which the finding for this mistake may be reported.
+fn expected_lines(&(file, from, to, _, code): &Mistake) -> RangeInclusive<usize> {
+    let original = read(format!("envoy/{file}.yaml"));
+    let changed = original.replacen(from, to, 1);
+    let elsewhere = ELSEWHERE
+        .iter()
+        .find(|(its_code, replacement, _)| (*its_code, *replacement) == (code, to));
+
+    match elsewhere {
+        Some((.., text)) => {
+            let line = changed
+                .lines()
+                .position(|line| line.contains(text))
+                .unwrap()
+                + 1;
+            line..=line
+        }
+        None => changed_lines(&original, &changed),
+    }
+}
+
+/// Says what is wrong with the report on a file that has this mistake, if anything is.
+fn complaint(mistake: &Mistake, report: &Value) -> Option<String> {
+    let &(file, from, to, severity, code) = mistake;
+    let lines = expected_lines(mistake);
+    let findings = report["findings"].as_array().unwrap();
+
+    let is_expected = |finding: &Value| {
+        let line = finding["line"].as_u64().unwrap_or_default() as usize;
+        finding["code"] == code && finding["severity"] == severity && lines.contains(&line)
+    };
+    let is_right = if code.is_empty() {
+        findings.is_empty()
+    } else {
+        let notes = report["notes"].as_array().unwrap();
+        findings.iter().chain(notes).any(is_expected)
+    };
+
+    (!is_right).then(|| {
+format!("{file}: {from:?} -> {to:?}: wanted {severity} {code} in lines {lines:?}, got {findings:#?}")
+})
+}
+
+/// Validates each file by itself, and returns their reports in the same order. The run must have
+/// errors. The two allowed warnings are those that the shipped files have anyway.
+fn reports_of(files: Vec<String>) -> Vec<Value> {
+    let output = Check::new(files)
+        .separately()
+        .allow("on_failure")
+        .allow("scope-forgeable")
+        .run_json()
+        .expect(exit::FINDINGS, "")
+        .json();
+    output["files"].as_array().unwrap().clone()
+}
+
 #[test]
 fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
     let scratch = Scratch::new();
@@ -146,75 +208,31 @@ fn every_mistake_is_found_at_the_line_to_change_and_none_in_the_right_file() {
         assert!(text.contains(from), "envoy/{file}.yaml has no {from:?}");
         files.push(scratch.put(&format!("{number}.yaml"), &text.replacen(from, to, 1)));
     }
-
-    // The unchanged files follow the changed ones.
-    let unchanged: std::collections::BTreeSet<&str> =
-        MISTAKES.iter().map(|(file, ..)| *file).collect();
-    files.extend(unchanged.iter().map(|file| {
-        project(format!("envoy/{file}.yaml"))
-            .to_str()
-            .unwrap()
-            .to_owned()
-    }));
-
-    let ended = Check::new(files)
-        .separately()
-        .allow("on_failure")
-        .allow("scope-forgeable")
-        .run_json()
-        .expect(exit::FINDINGS, "")
-        .json();
-    let found = |index: usize| ended["files"][index]["findings"].as_array().unwrap();
-
-    let mut wrong = vec![];
-    for (index, (file, from, to, severity, code)) in MISTAKES.iter().enumerate() {
-        let original = read(format!("envoy/{file}.yaml"));
-        let changed = original.replacen(from, to, 1);
-        let elsewhere = ELSEWHERE
-            .iter()
-            .find(|(its_code, replacement, _)| (*its_code, *replacement) == (*code, *to));
-        let lines = match elsewhere {
-            Some((.., text)) => {
-                let line = changed
-                    .lines()
-                    .position(|line| line.contains(text))
-                    .unwrap()
-                    + 1;
-                line..=line
-            }
-            None => changed_lines(&original, &changed),
-        };
-
-        let is_expected = |finding: &Value| {
-            let line = finding["line"].as_u64().unwrap_or_default() as usize;
-            finding["code"] == *code && finding["severity"] == *severity && lines.contains(&line)
-        };
-        let ok = if code.is_empty() {
-            found(index).is_empty()
-        } else {
-            let notes = ended["files"][index]["notes"].as_array().unwrap();
-            found(index).iter().chain(notes).any(is_expected)
-        };
-
-        if !ok {
-            wrong.push(format!(
-                "{file}: {from:?} -> {to:?}: wanted {severity} {code} in lines {lines:?}, got {:#?}",
-                found(index)
-            ));
-        }
+    let unchanged: BTreeSet<&str> = MISTAKES.iter().map(|(file, ..)| *file).collect();
+    for file in &unchanged {
+        let path = project(format!("envoy/{file}.yaml"));
+        files.push(path.to_str().unwrap().to_owned());
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
+
+    let reports = reports_of(files);
+    let (of_changed, of_unchanged) = reports.split_at(MISTAKES.len());
+
+    let complaints: Vec<String> = MISTAKES
+        .iter()
+        .zip(of_changed)
+        .filter_map(|(mistake, report)| complaint(mistake, report))
+        .collect();
+    assert!(complaints.is_empty(), "{}", complaints.join("\n\n"));
 
     for (index, file) in unchanged.iter().enumerate() {
-        assert!(
-            found(MISTAKES.len() + index).is_empty(),
-            "{file}: {:#?}",
-            found(MISTAKES.len() + index)
-        );
+        let findings = of_unchanged[index]["findings"].as_array().unwrap();
+        assert!(findings.is_empty(), "{file}: {findings:#?}");
     }
+}
 
-    // The table must not shrink unnoticed.
-    let kinds: std::collections::BTreeSet<&str> = MISTAKES.iter().map(|(.., code)| *code).collect();
+#[test]
+fn the_table_of_mistakes_does_not_shrink_unnoticed() {
+    let kinds: BTreeSet<&str> = MISTAKES.iter().map(|(.., code)| *code).collect();
     assert!(
         MISTAKES.len() >= 70 && kinds.len() >= 40,
         "{} mistakes of {} kinds",

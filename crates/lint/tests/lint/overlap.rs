@@ -29,6 +29,7 @@ fn file(rules: &[Value], hosts: &[Value]) -> String {
     file.to_string()
 }
 
+/// A rule named `p`, with this `match`.
 fn rule(covers: Value) -> Value {
     json!({"name": "p", "match": covers})
 }
@@ -134,11 +135,26 @@ fn a_route_is_compared_with_the_paths_and_methods_of_a_rule() {
     cases.check();
 }
 
+/// A rule for all paths below `/rest/`.
+fn rest() -> Value {
+    rule(json!({"path": prefix("/rest/")}))
+}
+
+/// A route that takes all paths, and retries after a 5xx.
+fn all() -> Value {
+    retrying(prefix("/"))
+}
+
 #[test]
 fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
-    let rest = || rule(json!({"path": prefix("/rest/")}));
-    let all = || retrying(prefix("/"));
-    let metadata = |it: Value| json!({"metadata": {"filter_metadata": {"idempotency": it}}});
+    a_route_counts_only_if_a_covered_request_reaches_it();
+    an_earlier_rule_that_is_off_exempts_only_the_exact_spelling_of_its_path();
+    another_virtual_host_counts_only_if_it_can_get_the_host_of_the_rule();
+}
+
+fn a_route_counts_only_if_a_covered_request_reaches_it() {
+    let metadata =
+        |settings: Value| json!({"metadata": {"filter_metadata": {"idempotency": settings}}});
     let disabled = json!({"typed_per_filter_config": {"idempotency": {"disabled": true}}});
     let hedging = json!({"route": {"hedge_policy": {"hedge_on_per_try_timeout": true}, "request_mirror_policies": [{}]}});
     let small = || json!({"request_body_buffer_limit": 10});
@@ -169,8 +185,12 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
     for (routes, findings) in rows {
         cases.add(file(&[rest()], &[host("*", &routes)]), findings);
     }
+    cases.check();
+}
 
-    // An earlier rule that is off takes only its own spelling away.
+fn an_earlier_rule_that_is_off_exempts_only_the_exact_spelling_of_its_path() {
+    let mut cases = Cases::default();
+
     let off = json!({"name": "search", "mode": "off", "match": {"path": prefix("/rest/search")}});
     for (path, findings) in [("/rest/search/", NO), ("/rest/Search/", YES)] {
         cases.add(
@@ -181,8 +201,14 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
             findings,
         );
     }
+    cases.check();
+}
 
-    // The rule's host has a sound virtual host, and a second one retries.
+fn another_virtual_host_counts_only_if_it_can_get_the_host_of_the_rule() {
+    let mut cases = Cases::default();
+
+    // The first virtual host is the rule's, and has no mistake. The second has the row's domain,
+    // and retries.
     for (domain, findings) in [
         ("www.example.com", NO),
         ("*.example.org", NO),
@@ -198,8 +224,13 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
             findings,
         );
     }
+    cases.check();
+}
 
-    // A route may have a condition on the host.
+#[test]
+fn a_routes_condition_on_the_host_is_compared_with_the_hosts_of_the_rule() {
+    let mut cases = Cases::default();
+
     for (name, findings) in [
         ("a.test", YES),
         ("b.test", &["warning/route-retries on the host"]),
@@ -210,8 +241,13 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
             findings,
         );
     }
+    cases.check();
+}
 
-    // A virtual host may have a matcher in place of its list of routes.
+#[test]
+fn a_virtual_host_with_a_matcher_in_place_of_routes_gets_a_warning() {
+    let mut cases = Cases::default();
+
     let chosen =
         json!({"domains": ["*"], "matcher": {"on_no_match": {"action": {"typed_config": all()}}}});
     cases.add(
@@ -223,7 +259,7 @@ fn a_route_gets_only_what_earlier_routes_rules_and_other_hosts_leave() {
 
 #[test]
 fn one_mistake_is_found_among_many_rules_and_routes() {
-    // Of 300 rules, `r7` hides the rule `late`.
+    // The regex of the earlier rule `r7` matches the only path of the rule `late`.
     let rules = (0..300).map(
         |at| json!({"name": format!("r{at}"), "match": {"path": {"regex": format!("/v[0-9]+/r{at}/[^/]+")}}}),
     );
@@ -252,7 +288,7 @@ fn one_mistake_is_found_among_many_rules_and_routes() {
 
 #[test]
 fn a_setting_that_many_routes_take_has_one_finding() {
-    // 27 routes without a policy of their own inherit the setting from their virtual host.
+    // 27 routes inherit the setting from their virtual host. The finding names one "and 26 more".
     let routes = (0..27).map(|at| {
         format!(
             "\n              - {}",

@@ -12,6 +12,12 @@ use crate::read;
 
 /// The finding for a filter in front whose effect on the request the file doesn't show.
 const UNSEEN: &str = "warning/request-changed may change";
+/// These five are the findings for a filter that stands between the reader and our filter.
+const CHANGES: &str = "error/reader-between changes the body";
+const HOLDS: &str = "error/reader-between holds";
+const DELAYS: &str = "error/reader-between delays the body";
+const MAY_CHANGE: &str = "warning/reader-between change its body";
+const MAY_HOLD: &str = "warning/reader-between may hold";
 const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 
 /// An entry of `http_filters` on one line.
@@ -46,7 +52,7 @@ fn envoy(entries: &[&str]) -> String {
     edit(&text, "\"store\":", "\"body_from\": \"reader\", \"store\":")
 }
 
-/// Under a detached rule, each unknown filter would have a warning of its own.
+/// Makes all rules inline. Under a detached rule, each unknown filter would get a further warning.
 fn without_detached_rules(text: &str) -> String {
     let inline = edit(
         text,
@@ -74,7 +80,6 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
     let (reader, mut cases) = (wasm("reader", READER), Cases::default());
     let right = envoy(&[&reader]);
 
-    // The reader must be there, and come first.
     cases.add(&right, &[]);
     cases.add(envoy(&[]), &["error/reader-missing body_from"]);
     cases.add(
@@ -93,8 +98,14 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         ),
         &["error/reader-order name: reader"],
     );
+    cases.check();
+}
 
-    // Mistakes in the settings of either one are found.
+#[test]
+fn a_mistake_in_the_settings_of_the_reader_or_the_filter_is_found() {
+    let right = envoy(&[&wasm("reader", READER)]);
+    let mut cases = Cases::default();
+
     cases.add(
         edit(&right, "\"body_from\": \"reader\",", ""),
         &[
@@ -118,8 +129,15 @@ fn a_chain_needs_the_reader_in_front_of_the_filter() {
         edit(&right, READER, "{ role: body_reader, x: 1 }"),
         &["error/config role", "error/reader-missing"],
     );
+    cases.check();
+}
 
-    // The reader is a Wasm filter that changes no route.
+/// The reader is a Wasm filter, but is known not to change the route of a request.
+#[test]
+fn a_route_may_choose_its_rule_behind_the_reader() {
+    let right = envoy(&[&wasm("reader", READER)]);
+    let mut cases = Cases::default();
+
     cases.add(
         on_route(
             &right,
@@ -159,8 +177,15 @@ fn the_reader_must_run_for_each_request_that_the_filter_covers() {
         ),
         &[],
     );
+    cases.check();
+}
 
-    // A matcher may skip the reader only for a method that no rule covers.
+#[test]
+fn a_matcher_may_skip_the_reader_only_for_a_method_that_no_rule_covers() {
+    let reader = wasm("reader", READER);
+    let mut cases = Cases::default();
+
+    // A file in which a matcher skips the reader for this method.
     let skipping = |method: &str| {
         let input = "{ typed_config: { \"@type\": x.HttpRequestHeaderMatchInput, header_name: \":method\" } }";
         let skip = "{ action: { typed_config: { \"@type\": x.SkipFilter } } }";
@@ -186,30 +211,21 @@ fn the_reader_must_run_for_each_request_that_the_filter_covers() {
 #[test]
 fn a_filter_between_the_two_is_judged_by_its_kind() {
     let (reader, mut cases) = (wasm("reader", READER), Cases::default());
-    let (changes, holds) = (
-        &["error/reader-between changes the body"][..],
-        &["error/reader-between holds"][..],
-    );
-    let delays = &["error/reader-between delays the body"][..];
-    let (may_change, may_hold) = (
-        &["warning/reader-between change its body"][..],
-        &["warning/reader-between may hold"][..],
-    );
 
     // Each row has a filter, its settings, and the findings if it stands between the two. In front
     // of the reader, it has none.
     #[rustfmt::skip]
     let rows = [
-        ("decompressor.v3.Decompressor", "", changes),
+        ("decompressor.v3.Decompressor", "", &[CHANGES][..]),
         ("decompressor.v3.Decompressor", "request_direction_config: { common_config: { enabled: { default_value: false } } }", &[]),
-        ("compressor.v3.Compressor", "request_direction_config: {}", changes),
+        ("compressor.v3.Compressor", "request_direction_config: {}", &[CHANGES]),
         ("compressor.v3.Compressor", "", &[]),
-        ("buffer.v3.Buffer", "", holds),
-        ("jwt_authn.v3.JwtAuthentication", "providers: { a: { remote_jwks: {} } }", may_hold),
+        ("buffer.v3.Buffer", "", &[HOLDS]),
+        ("jwt_authn.v3.JwtAuthentication", "providers: { a: { remote_jwks: {} } }", &[MAY_HOLD]),
         ("jwt_authn.v3.JwtAuthentication", "providers: { a: { local_jwks: {} } }", &[]),
-        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: REQUEST_AND_RESPONSE", delays),
-        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: RESPONSE", may_change),
-        ("lua.v3.Lua", "", may_change),
+        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: REQUEST_AND_RESPONSE", &[DELAYS]),
+        ("bandwidth_limit.v3.BandwidthLimit", "enable_mode: RESPONSE", &[MAY_CHANGE]),
+        ("lua.v3.Lua", "", &[MAY_CHANGE]),
         ("rbac.v3.RBAC", "", &[]),
         ("cors.v3.Cors", "", &[]),
     ];
@@ -219,35 +235,52 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
         cases.add(envoy(&[&reader, &other]), findings);
         cases.add(envoy(&[&other, &reader]), &[]);
     }
+    cases.check();
+}
 
-    // These may change a request on either side of the reader.
+#[test]
+fn a_filter_that_may_change_a_request_is_reported_on_either_side_of_the_reader() {
+    let reader = wasm("reader", READER);
+    let mut cases = Cases::default();
+
+    // Each row has a filter, its settings, and the findings if it stands between the two.
     #[rustfmt::skip]
     let rows = [
-        ("ext_authz.v3.ExtAuthz", "", [holds[0], UNSEEN]),
-        ("ext_proc.v3.ExternalProcessor", "processing_mode: { request_body_mode: STREAMED }", [delays[0], UNSEEN]),
-        ("ext_proc.v3.ExternalProcessor", "", [UNSEEN, may_change[0]]),
-        ("wasm.v3.Wasm", "config: { name: waf }", [UNSEEN, may_change[0]]),
-        ("of_tomorrow.v3.Config", "", [UNSEEN, may_change[0]]),
+        ("ext_authz.v3.ExtAuthz", "", [HOLDS, UNSEEN]),
+        ("ext_proc.v3.ExternalProcessor", "processing_mode: { request_body_mode: STREAMED }", [DELAYS, UNSEEN]),
+        ("ext_proc.v3.ExternalProcessor", "", [UNSEEN, MAY_CHANGE]),
+        ("wasm.v3.Wasm", "config: { name: waf }", [UNSEEN, MAY_CHANGE]),
+        ("of_tomorrow.v3.Config", "", [UNSEEN, MAY_CHANGE]),
     ];
     for (kind, settings, findings) in rows {
         let other = entry("other", kind, settings);
         cases.add(envoy(&[&reader, &other]), &findings);
         cases.add(envoy(&[&other, &reader]), &[UNSEEN]);
     }
+    cases.check();
+}
+
+#[test]
+fn a_grpc_transcoder_is_an_error_only_between_the_two() {
+    let reader = wasm("reader", READER);
+    let mut cases = Cases::default();
 
     let transcoder = entry("other", "grpc_json_transcoder.v3.GrpcJsonTranscoder", "");
     let refuses = "warning/grpc-transcoder refuses";
     let misses = "warning/grpc-transcoder protects nothing";
-    cases.add(
-        envoy(&[&reader, &transcoder]),
-        &[changes[0], refuses, misses],
-    );
+    cases.add(envoy(&[&reader, &transcoder]), &[CHANGES, refuses, misses]);
     cases.add(envoy(&[&transcoder, &reader]), &[refuses, misses]);
+    cases.check();
+}
 
-    // A filter without a type is known by its name.
+#[test]
+fn a_filter_without_a_type_is_known_by_its_name() {
+    let reader = wasm("reader", READER);
+    let mut cases = Cases::default();
+
     cases.add(
         envoy(&[&reader, "{ name: envoy.filters.http.buffer }"]),
-        holds,
+        &[HOLDS],
     );
     cases.add(
         envoy(&[
@@ -259,15 +292,20 @@ fn a_filter_between_the_two_is_judged_by_its_kind() {
     cases.check();
 }
 
+/// The two kinds of resource with which Istio loads a Wasm module.
+const ISTIO_KINDS: [&str; 2] = ["WasmPlugin", "TrafficExtension"];
+/// The settings of a plugin with priority 1 on the pods `app: pay`.
+const PAY: &str = "priority: 1\nselector: { matchLabels: { app: pay } }";
+
+/// Two resources of this kind in the namespace `shop`: first the reader, and then the filter.
+fn pair(kind: &str, reader_settings: &str, filter_settings: &str) -> String {
+    plugin(kind, "r", reader_settings, READER) + &plugin(kind, "f", filter_settings, FILTER)
+}
+
 #[test]
 fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
-    const PAY: &str = "priority: 1\nselector: { matchLabels: { app: pay } }";
     let mut cases = Cases::default();
-    for kind in ["WasmPlugin", "TrafficExtension"] {
-        let pair = |readers: &str, own: &str| {
-            plugin(kind, "r", readers, READER) + &plugin(kind, "f", own, FILTER)
-        };
-
+    for kind in ISTIO_KINDS {
         // Each row has the reader's settings, the filter's, and the findings. Istio orders by
         // phase, and then puts the higher priority first.
         #[rustfmt::skip]
@@ -289,13 +327,21 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             ("priority: 1\nmatch: [{ ports: [{ number: 80 }] }]", "match: [{ ports: [{ number: 81 }] }]", &["error/reader-selection 80"]),
             ("priority: 1", "match: [{ mode: SERVER }]", &[]),
         ];
-        for (readers, own, findings) in rows {
-            cases.add(pair(readers, own), findings);
+        for (reader_settings, filter_settings, findings) in rows {
+            cases.add(pair(kind, reader_settings, filter_settings), findings);
         }
+    }
+    cases.check();
+}
 
-        // `edit` changes only the first resource, which is the reader. `istio-system` reaches all
-        // namespaces.
-        let right = pair("priority: 5", "priority: 1");
+#[test]
+fn istios_reader_must_reach_the_filters_namespace_and_not_fail_open() {
+    let mut cases = Cases::default();
+
+    for kind in ISTIO_KINDS {
+        // `edit` changes only the first resource, which is the reader. A plugin in `istio-system`
+        // applies to all namespaces.
+        let right = pair(kind, "priority: 5", "priority: 1");
         cases.add(
             edit(&right, "namespace: shop", "namespace: other"),
             &["error/reader-selection namespace: other"],
@@ -308,14 +354,24 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             edit(&right, "FAIL_RELOAD", "FAIL_OPEN"),
             &["error/fail-open FAIL_OPEN"],
         );
+    }
+    cases.check();
+}
 
-        // Another plugin matters if it stands between the two, on the same workloads.
+#[test]
+fn another_plugin_of_istio_matters_only_between_the_two_and_on_the_same_pods() {
+    let mut cases = Cases::default();
+
+    for kind in ISTIO_KINDS {
+        // A plugin with priority 3 runs between these two, and one with 6 before both.
+        let right = pair(kind, "priority: 5", "priority: 1");
         cases.add(
             right.clone() + &plugin(kind, "waf", "priority: 3", "{}"),
             &["warning/reader-between priority: 3"],
         );
 
-        let on_pay = pair(&edit(PAY, "1", "5"), PAY);
+        // Here both select `app: pay`. Each row has what the other plugin selects, and the findings.
+        let on_pay = pair(kind, &edit(PAY, "1", "5"), PAY);
         #[rustfmt::skip]
         let rows = [
             ("selector: { matchLabels: { tier: web } }", &["warning/reader-between priority: 3"][..]),
@@ -329,8 +385,15 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             );
         }
         cases.add(right + &plugin(kind, "waf", "priority: 6", "{}"), &[]);
+    }
+    cases.check();
+}
 
-        // The other half of a pair may be in a file that is not given.
+#[test]
+fn half_a_pair_is_only_a_warning_because_another_file_may_have_the_rest() {
+    let mut cases = Cases::default();
+
+    for kind in ISTIO_KINDS {
         cases.add(
             plugin(kind, "f", "", FILTER),
             &["warning/reader-missing another file"],
@@ -340,7 +403,7 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             &["warning/reader-unused another file"],
         );
         cases.add(
-            pair(PAY, "selector: { matchLabels: { app: pay } }")
+            pair(kind, PAY, "selector: { matchLabels: { app: pay } }")
                 + &plugin(kind, "g", "selector: { matchLabels: { app: b } }", FILTER),
             &["warning/reader-missing another file"],
         );
@@ -373,7 +436,8 @@ fn the_patches_of_an_envoy_filter_are_applied_in_their_order() {
     );
     let buffer = patch("BEFORE", "router", "{ name: envoy.filters.http.buffer }");
 
-    // Each row has the patches in their order, and the findings.
+    // Each row has the patches in their order, and the findings. `readers` inserts the reader, and
+    // `own` our filter, whose name is `f`.
     #[rustfmt::skip]
     let rows = [
         (&[&*readers, &own][..], &[][..]),
@@ -411,18 +475,25 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
         policy("p", &[FILTER]) + &buffer(),
         &["error/reader-missing"],
     );
+    cases.check();
+}
 
-    // A filter that reads no body needs no reader.
+#[test]
+fn a_policy_whose_filter_reads_no_body_needs_no_reader() {
+    let mut cases = Cases::default();
+
     let head_only = edit(
         FILTER,
         "name: p,",
         "name: p, fingerprint: { body: false, headers: [content-digest] },",
     );
     cases.add(policy("p", &[&head_only]) + &buffer(), &[]);
-    cases.add(
-        edit(&right, "http2: { initialStreamWindowSize: 2Mi }", ""),
-        &["warning/buffer-limit HTTP/2 stream"],
-    );
+    cases.check();
+}
+
+#[test]
+fn a_policy_needs_the_reader_and_the_filter_side_by_side() {
+    let mut cases = Cases::default();
 
     cases.add(
         policy("p", &[READER]),
@@ -439,7 +510,18 @@ fn a_policy_of_envoy_gateway_has_both_in_its_list() {
             "warning/policy-conflict which is older",
         ],
     );
+    cases.check();
+}
 
+#[test]
+fn a_policy_with_a_reader_must_fail_closed_and_have_large_buffers() {
+    let right = policy("p", &[READER, FILTER]) + &buffer();
+    let mut cases = Cases::default();
+
+    cases.add(
+        edit(&right, "http2: { initialStreamWindowSize: 2Mi }", ""),
+        &["warning/buffer-limit HTTP/2 stream"],
+    );
     cases.add(
         edit(&right, "failOpen: false", "failOpen: true"),
         &["error/fail-open name: w0"],

@@ -4,7 +4,7 @@
 //! A `Shop` is `envoy/minimal.yaml`, whose rule covers `/payments` and has the scope
 //! `x-account-id`. `behind` puts a filter named `front` before ours, `route` adds a route with
 //! settings for filters, and `set` sets a field below the connection manager. `says` takes words of
-//! the warning, or `""` if there must be none.
+//! the warning. In a table, `""` means that there must be none.
 
 use envoy_config::run::Trust;
 use idempotency_lint::run_warnings;
@@ -55,6 +55,11 @@ impl Shop {
     fn says(self, says: &str) {
         assert_says(&self.0.to_string(), says);
     }
+
+    #[track_caller]
+    fn has_no_warning(self) {
+        self.says("");
+    }
 }
 
 #[test]
@@ -65,8 +70,11 @@ fn a_header_that_nothing_sets_fails_strict_unless_it_is_allowed() {
         .run()
         .expect(exit::FINDINGS, "no filter sets x-account-id");
     check().allow("scope-forgeable").run().expect(0, ": ok");
+}
 
-    // `minimal.yaml` accepts the warning by a comment, and the Istio file is no bootstrap.
+#[test]
+fn a_file_that_accepts_the_warning_or_is_no_bootstrap_has_none() {
+    // `minimal.yaml` has a comment that accepts the warning.
     assert_says(&read("envoy/minimal.yaml"), "");
     assert_says(&read("envoy/istio/envoyfilter-embedded.yaml"), "");
 }
@@ -88,8 +96,8 @@ fn a_filter_counts_only_if_it_runs_on_each_covered_route() {
         "{{ weighted_clusters: {{ clusters: [{{ name: payments, weight: 1, typed_per_filter_config: {OFF} }}] }} }}"
     );
 
-    shop().says("");
-    shop().route("/health", OFF).says("");
+    shop().has_no_warning();
+    shop().route("/health", OFF).has_no_warning();
     for settings in [OFF, wrapped, "{ front: { disabled: '${OFF}' } }"] {
         shop().route("/payments/a", settings).says("disabled");
     }
@@ -100,11 +108,13 @@ fn a_filter_counts_only_if_it_runs_on_each_covered_route() {
     shop()
         .set("/route_config/virtual_hosts/0/routes/0", "route", &weighted)
         .says("disabled");
+}
 
-    // A filter that is disabled by default counts where a route enables it.
-    let off = || shop().set("/http_filters/0", "disabled", "true");
+#[test]
+fn a_filter_that_is_disabled_by_default_counts_where_a_route_enables_it() {
+    let off = || Shop::behind(AUTHZ, ALLOWS).set("/http_filters/0", "disabled", "true");
     let on = "{ front: { config: {} } }";
-    off().route("/", on).says("");
+    off().route("/", on).has_no_warning();
     off().route("/other", on).says("disabled");
 }
 
@@ -117,13 +127,18 @@ fn an_authorization_that_may_be_skipped_does_not_count() {
     ] {
         let shop = || Shop::behind(AUTHZ, &format!("{ALLOWS}, {setting}"));
 
-        // The warning names the setting. Removing the client's header makes it harmless.
-        shop().says(setting.split(':').next().unwrap());
+        let (name, _) = setting.split_once(':').unwrap();
+        shop().says(name);
+
+        // `internal_only_headers` removes the client's header, so a skipped filter does no harm.
         shop()
             .set("/route_config", "internal_only_headers", "[x-account-id]")
-            .says("");
+            .has_no_warning();
     }
+}
 
+#[test]
+fn an_authorization_inside_a_matcher_does_not_count() {
     let inner = format!(
         "extension_config: {{ name: inner, typed_config: {{ '@type': {HTTP}.{AUTHZ}, {ALLOWS} }} }}"
     );
@@ -152,12 +167,12 @@ fn a_token_counts_only_where_it_is_required() {
         format!("{{ requires_any: {{ requirements: [{LOGIN}, {{ allow_missing: {{}} }}] }} }}");
     let all = ("prefix: /", LOGIN);
 
-    shop(&[all]).says("");
-    shop(&[("prefix: /health", "{}"), all]).says("");
-    shop(&[("prefix: /payments, case_sensitive: false", LOGIN)]).says("");
+    shop(&[all]).has_no_warning();
+    shop(&[("prefix: /health", "{}"), all]).has_no_warning();
+    shop(&[("prefix: /payments, case_sensitive: false", LOGIN)]).has_no_warning();
     shop(&[])
         .route("/", "{ front: { requirement_name: strict } }")
-        .says("");
+        .has_no_warning();
 
     // Each of these lets some covered request through without a token of `login`.
     for rules in [
@@ -187,7 +202,7 @@ fn a_script_counts_only_if_it_always_replaces_the_header() {
         )
     };
 
-    shop(REPLACE).says("");
+    shop(REPLACE).has_no_warning();
     shop(&format!("if user then {REPLACE} end")).says("its script");
     shop(&format!("if not user then return end {REPLACE}")).says("its script");
 
@@ -249,7 +264,7 @@ fn internal_only_headers_do_not_count_if_another_header_is_copied_into_the_scope
 
     shop(&copy).says("copies");
     shop("").route("/payments", &of_route).says("copies");
-    shop("").route("/health", &of_route).says("");
+    shop("").route("/health", &of_route).has_no_warning();
     for level in ["/route_config", "/route_config/virtual_hosts/0"] {
         shop("")
             .set(level, "typed_per_filter_config", &of_route)
@@ -257,32 +272,40 @@ fn internal_only_headers_do_not_count_if_another_header_is_copied_into_the_scope
     }
 }
 
+/// A shop that removes the client's `x-account-id`, and then appends one with this value.
+fn copying(value: &str) -> Shop {
+    Shop::behind(MUTATION, &appending("x-account-id", value)).set(
+        "/route_config",
+        "internal_only_headers",
+        "[x-account-id]",
+    )
+}
+
+/// The settings with which the server of `ext_authz` sets `x-user`.
+fn setting_x_user() -> String {
+    ALLOWS.replace("x-account-id", "x-user")
+}
+
+/// Adds a first filter, named `authz`, whose server sets `x-user`.
+fn verified(shop: Shop) -> Shop {
+    shop.with_first_filter("authz", AUTHZ, &setting_x_user())
+}
+
 #[test]
 fn a_copy_is_as_safe_as_the_header_that_it_copies() {
-    // A mutation copies `x-user` into the scope's header, and `verified` makes a server set
-    // `x-user` before that.
-    let verifies = ALLOWS.replace("x-account-id", "x-user");
-    let copying = |value: &str| {
-        Shop::behind(MUTATION, &appending("x-account-id", value)).set(
-            "/route_config",
-            "internal_only_headers",
-            "[x-account-id]",
-        )
-    };
-    let verified = |shop: Shop| shop.with_first_filter("authz", AUTHZ, &verifies);
-    let shop = || copying("%REQ(X-User)%");
-    let after =
-        |value: &str| shop().with_first_filter("earlier", MUTATION, &appending("x-user", value));
+    let shop = || verified(copying("%REQ(X-User)%"));
 
-    verified(shop()).says("");
-    verified(shop())
+    shop().has_no_warning();
+    shop()
         .set("/route_config", "internal_only_headers", "[]")
         .says("whose value is empty");
-    verified(shop())
+    shop()
         .route("/payments", "{ authz: { disabled: true } }")
         .says("copies");
+}
 
-    // Each of these values has a part that the client controls.
+#[test]
+fn a_copy_is_unsafe_if_the_client_controls_a_part_of_its_value() {
     for value in [
         "%REQ(x-user?x-other)%",
         "%QUERY_PARAM(user)%",
@@ -293,12 +316,22 @@ fn a_copy_is_as_safe_as_the_header_that_it_copies() {
     ] {
         verified(copying(value)).says("copies");
     }
-    verified(after("%REQ(x-other)%")).says("copies");
-    // The client's line comes before the appended one.
-    after("guest").says("copies");
+}
 
-    // The copy is made before the header is verified.
-    Shop::behind(AUTHZ, &verifies)
+#[test]
+fn a_copy_is_unsafe_if_an_earlier_filter_appends_to_the_copied_header() {
+    let appended = |value: &str| {
+        copying("%REQ(X-User)%").with_first_filter("earlier", MUTATION, &appending("x-user", value))
+    };
+
+    verified(appended("%REQ(x-other)%")).says("copies");
+    // Nothing removes the client's own `x-user`, which comes before the appended value.
+    appended("guest").says("copies");
+}
+
+#[test]
+fn a_copy_is_unsafe_if_it_is_made_before_the_header_is_verified() {
+    Shop::behind(AUTHZ, &setting_x_user())
         .with_first_filter(
             "copy",
             MUTATION,
@@ -324,8 +357,13 @@ fn internal_only_headers_do_not_count_if_a_client_can_pose_as_internal() {
         shop().says("internal_only_headers doesn't remove it");
         shop()
             .set("", "early_header_mutation_extensions", removal)
-            .says("");
+            .has_no_warning();
     }
+}
+
+/// A shop whose scope has this part beside its header.
+fn beside(part: &str) -> Shop {
+    Shop::new().configured(r#""scope": ["#, &format!(r#""scope": [{part},"#))
 }
 
 #[test]
@@ -385,11 +423,6 @@ fn a_credential_that_a_filter_replaces_tells_no_callers_apart() {
     beside(r#"{ "authorization": true }"#)
         .with_first_filter("front", MUTATION, one_for_all)
         .says("no filter sets");
-}
-
-/// A shop whose scope has this part beside its header.
-fn beside(part: &str) -> Shop {
-    Shop::new().configured(r#""scope": ["#, &format!(r#""scope": [{part},"#))
 }
 
 #[test]

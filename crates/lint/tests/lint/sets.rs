@@ -14,7 +14,8 @@ use testkit::manifests::{HEAD_ONLY, edit, retrying_routes as routes, wasm_plugin
 use crate::harness::{Check, Checked};
 use crate::{Scratch, read};
 
-/// The `findings` or the `notes` of all files, as `FILE:LINE SEVERITY/CODE`.
+/// The `findings` or the `notes` of all files, as `FILE:LINE SEVERITY/CODE`. The line is `null` for
+/// a finding about a whole file.
 fn all(checked: &Checked, member: &str) -> Vec<String> {
     findings::all(&checked.json(), member)
 }
@@ -35,8 +36,8 @@ fn lists_are_read_at_any_depth() {
     );
 }
 
-#[test]
-fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
+/// A folder with nine files that belong to other tools.
+fn folder_of_other_tools() -> Scratch {
     let others = [
         (".git/routes.yaml", &*routes("old")),
         ("chart/Chart.yaml", "apiVersion: v2\nname: shop"),
@@ -48,63 +49,75 @@ fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
         ("package.json", r#"{ "name": "shop" }"#),
         ("tsconfig.json", "{ // comment\n}"),
     ];
-    let scratch = Scratch::with_files(&others);
+    Scratch::with_files(&others)
+}
 
-    Check::in_folder(scratch.path(), &["."])
-        .run()
-        .expect(exit::USAGE, "no YAML or JSON file to check");
-
-    // Kubernetes resources are checked. The nine other paths and a link to the folder are skipped.
+/// That folder with two Kubernetes resources, and with a link to itself.
+fn mixed_folder() -> Scratch {
+    let scratch = folder_of_other_tools();
     scratch.put("filter.yaml", &filter());
     scratch.put(
         "role.yaml",
         "apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nrules: [{ verbs: [get] }]",
     );
     symlink(".", scratch.path().join("loop")).unwrap();
+    scratch
+}
+
+/// The names in the report's list `files` or `skipped`.
+fn names(report: &Value, list: &str) -> Vec<Value> {
+    let entries = report[list].as_array().unwrap();
+    entries.iter().map(|entry| entry["file"].clone()).collect()
+}
+
+#[test]
+fn a_folder_with_only_files_of_other_tools_is_a_usage_error() {
+    let scratch = folder_of_other_tools();
+
+    Check::in_folder(scratch.path(), &["."])
+        .run()
+        .expect(exit::USAGE, "no YAML or JSON file to check");
+}
+
+#[test]
+fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
+    let scratch = mixed_folder();
+
+    // The nine paths of other tools and the link are skipped.
     let report = Check::in_folder(scratch.path(), &["."])
         .strict()
         .run_json()
         .expect(0, "10 skipped paths")
         .json();
 
-    let names = |member: &str| -> Vec<Value> {
-        report[member]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|it| it["file"].clone())
-            .collect()
-    };
-    assert_eq!(names("files"), ["./filter.yaml", "./role.yaml"]);
-    assert!(
-        ["./.git", "./chart/templates", "./loop"]
-            .iter()
-            .all(|it| names("skipped").contains(&json!(it)))
-    );
+    assert_eq!(names(&report, "files"), ["./filter.yaml", "./role.yaml"]);
+    for path in ["./.git", "./chart/templates", "./loop"] {
+        assert!(names(&report, "skipped").contains(&json!(path)), "{path}");
+    }
+}
 
-    // A broken link gets a warning.
+#[test]
+fn a_broken_link_or_a_broken_file_that_looks_relevant_is_not_skipped() {
+    let scratch = mixed_folder();
+    let check = || Check::in_folder(scratch.path(), &["."]);
+
     symlink("gone", scratch.path().join("link.yaml")).unwrap();
     assert_eq!(
-        all(
-            &Check::in_folder(scratch.path(), &["."]).run_json(),
-            "findings"
-        ),
+        all(&check().run_json(), "findings"),
         ["./link.yaml:null warning/unread-file"]
     );
 
-    // A broken file that looks like the filter's, or like routes, is not skipped.
+    // The last comma makes this JSON invalid.
     scratch.put(
         "plugin.json",
         r#"{ "store": { "shared_data": {} }, "rules": [], }"#,
     );
-    Check::in_folder(scratch.path(), &["."])
+    check()
         .run()
         .expect(exit::FINDINGS, "./plugin.json: 1 error");
 
     scratch.put("routes.yaml", "kind: VirtualService\nspec: [");
-    Check::in_folder(scratch.path(), &["."])
-        .run()
-        .expect(exit::USAGE, "./routes.yaml");
+    check().run().expect(exit::USAGE, "./routes.yaml");
 }
 
 #[test]
@@ -125,40 +138,32 @@ fn a_named_file_of_another_tool_is_an_error_only_alone() {
         .expect(exit::FINDINGS, "error[config]");
 }
 
+/// Moves the resources of a shipped file, and the references to them, to the namespace `own`.
+fn moved_to(own: &str, mut text: String) -> String {
+    for name in ["istio-system", "istio-ingress", "default"] {
+        text = text
+            .replace(&format!("namespace: {name}"), &format!("namespace: {own}"))
+            .replace(&format!("{name}/"), &format!("{own}/"));
+    }
+    text
+}
+
 #[test]
 fn the_files_of_unrelated_installations_have_together_the_findings_that_they_have_alone() {
     let scratch = Scratch::new();
     let paths = ["envoy/istio", "envoy/envoy-gateway"]
         .map(|folder| files(folder, "yaml"))
         .concat();
-    // Each file moves to a namespace of its own.
     for (number, path) in paths.iter().enumerate() {
         let own = format!("team{number}");
-        let moved =
-            ["istio-system", "istio-ingress", "default"]
-                .iter()
-                .fold(read(path), |text, name| {
-                    let text =
-                        text.replace(&format!("namespace: {name}"), &format!("namespace: {own}"));
-                    text.replace(&format!("{name}/"), &format!("{own}/"))
-                });
-        scratch.put(&format!("{own}.yaml"), &moved);
+        scratch.put(&format!("{own}.yaml"), &moved_to(&own, read(path)));
     }
+    let check = || Check::in_folder(scratch.path(), &["."]);
 
-    let alone = all(
-        &Check::in_folder(scratch.path(), &["."])
-            .separately()
-            .run_json()
-            .expect(0, ""),
-        "findings",
-    );
-    assert_eq!(
-        all(
-            &Check::in_folder(scratch.path(), &["."]).run_json(),
-            "findings"
-        ),
-        alone
-    );
+    let alone = check().separately().run_json().expect(0, "");
+    let together = check().run_json();
+
+    assert_eq!(all(&together, "findings"), all(&alone, "findings"));
 }
 
 #[test]
@@ -236,20 +241,14 @@ fn the_last_line_says_what_was_not_checked() {
         let scratch = Scratch::with_files(&[("a.yaml", &text)]);
         let out = Check::in_folder(scratch.path(), &["a.yaml"]).run().out;
         let last = out.lines().last().unwrap();
-        assert!(
-            ["Checked 1 file, 1 filter", gap, "idempotency verify"]
-                .iter()
-                .all(|it| last.contains(it)),
-            "{out}"
-        );
+        for words in ["Checked 1 file, 1 filter", gap, "idempotency verify"] {
+            assert!(last.contains(words), "{out}");
+        }
 
-        assert!(
-            Check::in_folder(scratch.path(), &["a.yaml"])
-                .run_json()
-                .json()["not_checked"]
-                .as_array()
-                .unwrap()
-                .contains(&json!(gap))
-        );
+        let report = Check::in_folder(scratch.path(), &["a.yaml"])
+            .run_json()
+            .json();
+        let gaps = report["not_checked"].as_array().unwrap();
+        assert!(gaps.contains(&json!(gap)));
     }
 }

@@ -1,9 +1,9 @@
-//! Set-ups that a control plane accepts, and that leave requests unprotected without a sign. Each stands beside its remedy.
+//! A control plane accepts these set-ups, but they silently leave requests unprotected.
 //!
-//! A row has the faulty resources, their findings, and resources without the fault, which have
-//! none. A finding is `SEVERITY/CODE WORDS`, with words of its message, advice or line. It appears
-//! twice if both the filter and its body reader have the fault. All resources are in the namespace
-//! `shop`. `FILTER` has the embedded store, and one rule with the scope `header: a`.
+//! A finding is `SEVERITY/CODE WORDS`, with words of its message, advice or line. It appears twice
+//! if both the filter and its body reader have the fault. All resources are in the namespace
+//! `shop`, and `+` joins them into one file. `FILTER` has the embedded store, and one rule with the
+//! scope `header: a`.
 
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
 
@@ -88,33 +88,35 @@ fn elsewhere(text: &str) -> String {
     text.replace("namespace: shop", "namespace: other")
 }
 
-/// Each row has the files with the fault, its findings, and the same files without the fault.
-#[track_caller]
-fn check(rows: Vec<(String, &[&'static str], String)>) {
-    let mut cases = Cases::default();
-    for (wrong, findings, right) in rows {
-        cases.add(wrong, findings);
-        cases.add(right, &[]);
-    }
-    cases.check();
+#[derive(Clone)]
+struct Case {
+    /// Resources with a fault.
+    wrong: String,
+    findings: &'static [&'static str],
+    /// Similar resources without the fault, which must have no finding.
+    right: String,
 }
+
+type Rows = Vec<Case>;
 
 #[test]
 fn each_unprotected_set_up_has_a_finding_and_its_remedy_none() {
-    check(
-        [
-            selection(),
-            waypoints(),
-            identities(),
-            policies(),
-            stores(),
-            copies(),
-        ]
-        .concat(),
-    );
-}
+    let groups = [
+        selection(),
+        waypoints(),
+        identities(),
+        policies(),
+        stores(),
+        copies(),
+    ];
 
-type Rows = Vec<(String, &'static [&'static str], String)>;
+    let mut cases = Cases::default();
+    for case in groups.concat() {
+        cases.add(case.wrong, case.findings);
+        cases.add(case.right, &[]);
+    }
+    cases.check();
+}
 
 /// Istio inserts the filter nowhere.
 #[rustfmt::skip]
@@ -127,6 +129,7 @@ fn selection() -> Rows {
     let right = sidecar.clone() + &pods;
     let injected = right.clone() + &namespace("istio-injection: enabled");
     let patches = read("envoy/istio/envoyfilter-embedded.yaml");
+    // The filter and a running pod of the service, with this one container.
     let pod = |container: &str| {
         let pod = resource(
             "Pod",
@@ -135,6 +138,7 @@ fn selection() -> Rows {
         );
         sidecar.clone() + &with(&pod, "labels: { app: pay }") + "status: { phase: Running }\n"
     };
+    // The filter, its pods, and their Service with a port of this name.
     let ports = |name: &str| {
         right.clone()
             + &resource(
@@ -148,29 +152,100 @@ fn selection() -> Rows {
     let attached = on_gateway.clone() + &gateway("public");
 
     vec![
-        (istio(&format!("{INGRESS}\nmatch: [{{ mode: SERVER }}]")), BOTH, istio(INGRESS)),
-        (sidecar.clone() + &deployment("pay", "app: pay, istio: ingressgateway", 1), BOTH, right.clone()),
-        (edit(&patches, "context: GATEWAY", "context: WAYPOINT"), &["error/patch-target WAYPOINT"], patches.clone()),
-        (patches.replace("context: GATEWAY", "context: SIDECAR_INBOUND"), &["error/not-inserted SIDECAR_INBOUND"], patches),
-        (sidecar.clone() + &deployment("pay", "app: payments", 1), &["warning/no-target lacks app: pay"], sidecar.clone() + &deployment("db", "tier: db", 1)),
-        (sidecar.clone() + &elsewhere(&pods), &["error/namespace set namespace: other"], right.clone() + &elsewhere(&pods)),
-        (right.clone() + &namespace("istio.io/dataplane-mode: ambient"), &["error/not-inserted ambient"], injected.clone()),
-        (
-            edit(
+        // A gateway has no inbound listener for `mode: SERVER` to match.
+        Case {
+            wrong: istio(&format!("{INGRESS}\nmatch: [{{ mode: SERVER }}]")),
+            findings: BOTH,
+            right: istio(INGRESS),
+        },
+        // The same holds if only the labels of the pods show that they are a gateway's.
+        Case {
+            wrong: sidecar.clone() + &deployment("pay", "app: pay, istio: ingressgateway", 1),
+            findings: BOTH,
+            right: right.clone(),
+        },
+        // The patch of an `EnvoyFilter` has the context `WAYPOINT`.
+        Case {
+            wrong: edit(&patches, "context: GATEWAY", "context: WAYPOINT"),
+            findings: &["error/patch-target WAYPOINT"],
+            right: patches.clone(),
+        },
+        // A patch for sidecars selects the pods of a gateway.
+        Case {
+            wrong: patches.replace("context: GATEWAY", "context: SIDECAR_INBOUND"),
+            findings: &["error/not-inserted SIDECAR_INBOUND"],
+            right: patches,
+        },
+        // The selector nearly matches some pods. Unrelated pods are no sign of a mistake.
+        Case {
+            wrong: sidecar.clone() + &deployment("pay", "app: payments", 1),
+            findings: &["warning/no-target lacks app: pay"],
+            right: sidecar.clone() + &deployment("db", "tier: db", 1),
+        },
+        // The only matching pods are in another namespace.
+        Case {
+            wrong: sidecar.clone() + &elsewhere(&pods),
+            findings: &["error/namespace set namespace: other"],
+            right: right.clone() + &elsewhere(&pods),
+        },
+        // The pods of an ambient namespace have no sidecar.
+        Case {
+            wrong: right.clone() + &namespace("istio.io/dataplane-mode: ambient"),
+            findings: &["error/not-inserted ambient"],
+            right: injected.clone(),
+        },
+        // The pods get an agent for proxyless gRPC in place of an Envoy.
+        Case {
+            wrong: edit(
                 &injected,
                 "metadata: { labels: { app",
                 "metadata: { annotations: { inject.istio.io/templates: grpc-agent }, labels: { app",
             ),
-            &["error/not-inserted proxyless gRPC"],
-            injected.clone(),
-        ),
-        (right.clone() + &namespace("istio-injection: disabled"), &["error/not-inserted disabled"], injected.clone()),
-        (right.clone() + &namespace(""), &["warning/not-inserted inject sidecars by default"], injected),
-        (pod("app"), &["error/not-inserted no container istio-proxy"], pod("istio-proxy")),
-        (ports("tcp-api"), &["error/bypassed TCP"], ports("http")),
-        (on_gateway.clone() + &gateway("publik"), &["warning/no-target did you mean publik"], attached.clone()),
-        (on_gateway.clone() + &elsewhere(&gateway("public")), &["error/namespace other"], attached.clone() + &elsewhere(&gateway("public"))),
-        (on_gateway + &resource("Gateway", "public", "selector: { istio: ingressgateway }"), &["error/not-inserted networking.istio.io"], attached),
+            findings: &["error/not-inserted proxyless gRPC"],
+            right: injected.clone(),
+        },
+        // The namespace turns the injection of sidecars off.
+        Case {
+            wrong: right.clone() + &namespace("istio-injection: disabled"),
+            findings: &["error/not-inserted disabled"],
+            right: injected.clone(),
+        },
+        // The namespace doesn't say whether sidecars are injected.
+        Case {
+            wrong: right.clone() + &namespace(""),
+            findings: &["warning/not-inserted inject sidecars by default"],
+            right: injected,
+        },
+        // A running pod has no sidecar.
+        Case {
+            wrong: pod("app"),
+            findings: &["error/not-inserted no container istio-proxy"],
+            right: pod("istio-proxy"),
+        },
+        // The name of the port makes Istio treat its traffic as TCP.
+        Case {
+            wrong: ports("tcp-api"),
+            findings: &["error/bypassed TCP"],
+            right: ports("http"),
+        },
+        // The name of the Gateway is misspelled.
+        Case {
+            wrong: on_gateway.clone() + &gateway("publik"),
+            findings: &["warning/no-target did you mean publik"],
+            right: attached.clone(),
+        },
+        // The Gateway exists only in another namespace.
+        Case {
+            wrong: on_gateway.clone() + &elsewhere(&gateway("public")),
+            findings: &["error/namespace other"],
+            right: attached.clone() + &elsewhere(&gateway("public")),
+        },
+        // The target is Istio's own kind of Gateway, and not that of the Gateway API.
+        Case {
+            wrong: on_gateway + &resource("Gateway", "public", "selector: { istio: ingressgateway }"),
+            findings: &["error/not-inserted networking.istio.io"],
+            right: attached,
+        },
     ]
 }
 
@@ -201,20 +276,61 @@ fn waypoints() -> Rows {
         |app| right.clone() + &resource("Service", "old", &format!("selector: {{ app: {app} }}"));
 
     vec![
-        (istio(NAMED) + &rest, &["error/not-inserted ignores selectors"], right.clone()),
-        (istio(NAMED), &["warning/not-inserted only its name"], istio(SERVICE)),
-        (istio(&format!("{SERVICE}\nmatch: [{{ ports: [{{ number: 80 }}] }}]")), PORTS, right.clone()),
-        (edit(&right, "istio.io/use-waypoint: waypoint", ""), &["error/bypassed has no waypoint"], istio(SERVICE) + &service),
-        (edit(&right, &gateway, &with(&gateway, "labels: { istio.io/waypoint-for: workload }")), &["error/bypassed waypoint-for"], right.clone()),
-        (edit(&right, "selector: { app: pay }", "clusterIP: None"), &["error/bypassed headless"], right.clone()),
-        (second("pay"), &["warning/bypassed the Service old"], second("cart")),
-        (to_store.clone(), &["warning/redis-cluster referenced-services"], to_store + &reference),
+        // The plugin selects the waypoint by a label, and not by `targetRefs`.
+        Case {
+            wrong: istio(NAMED) + &rest,
+            findings: &["error/not-inserted ignores selectors"],
+            right: right.clone(),
+        },
+        // Without the Gateway in the files, only the name suggests a waypoint.
+        Case {
+            wrong: istio(NAMED),
+            findings: &["warning/not-inserted only its name"],
+            right: istio(SERVICE),
+        },
+        // The plugin for a waypoint has a condition on the port.
+        Case {
+            wrong: istio(&format!("{SERVICE}\nmatch: [{{ ports: [{{ number: 80 }}] }}]")),
+            findings: PORTS,
+            right: right.clone(),
+        },
+        // The namespace uses no waypoint. If the files lack the namespace, nothing is known.
+        Case {
+            wrong: edit(&right, "istio.io/use-waypoint: waypoint", ""),
+            findings: &["error/bypassed has no waypoint"],
+            right: istio(SERVICE) + &service,
+        },
+        // The waypoint serves only workloads, and not Services.
+        Case {
+            wrong: edit(&right, &gateway, &with(&gateway, "labels: { istio.io/waypoint-for: workload }")),
+            findings: &["error/bypassed waypoint-for"],
+            right: right.clone(),
+        },
+        // The Service has no cluster IP.
+        Case {
+            wrong: edit(&right, "selector: { app: pay }", "clusterIP: None"),
+            findings: &["error/bypassed headless"],
+            right: right.clone(),
+        },
+        // A second Service, without the filter, leads to the same pods.
+        Case {
+            wrong: second("pay"),
+            findings: &["warning/bypassed the Service old"],
+            right: second("cart"),
+        },
+        // No annotation gives the waypoint the cluster of the store.
+        Case {
+            wrong: to_store.clone(),
+            findings: &["warning/redis-cluster referenced-services"],
+            right: to_store + &reference,
+        },
     ]
 }
 
 /// A client can leave the rule, or the filter doesn't know the caller.
 #[rustfmt::skip]
 fn identities() -> Rows {
+    // A rule for the host `pay.example`, and routes for the hosts in this list.
     let hosts = |list: &str| {
         let http = "http: [{ route: [], retries: { attempts: 0 } }]";
         with_hosts(&istio(INGRESS), "pay.example")
@@ -225,6 +341,8 @@ fn identities() -> Rows {
             )
     };
 
+    // `by_claim` makes the scope a JWT claim under the metadata key `payload`. On Envoy Gateway,
+    // that key must be the name of the provider, which `jwt` takes.
     let by_claim = |text: &str| edit(text, "header: a", CLAIM);
     let security = |name, target: &str, spec: &str| {
         resource("SecurityPolicy", name, &format!("{target}\n{spec}"))
@@ -240,7 +358,7 @@ fn identities() -> Rows {
     let authentication =
         |selects| by_claim(&istio(SIDECAR)) + &resource("RequestAuthentication", "a", selects);
 
-    // Each `.` in the entry stands for `envoy.filters.http.`.
+    // A gateway with this entry in `filterOrder`. Each `.` in it stands for `envoy.filters.http.`.
     let ordered = |entry: &str| {
         envoy_gateway()
             + &resource(
@@ -264,20 +382,90 @@ fn identities() -> Rows {
     let rbac = security("s", ON_GATEWAY, "authorization: { defaultAction: Deny }");
 
     vec![
-        (with_hosts(&istio(SIDECAR), "pay.example"), &["error/rule-hosts accepts any host"], istio(SIDECAR)),
-        (with_hosts(&istio(SERVICE), "pay.example"), &["error/rule-hosts accepts any host"], with_hosts(&istio(SERVICE), "\"*\"")),
-        (with_hosts(&istio(INGRESS), "\"pay.example:8443\""), &["error/rule-hosts port"], with_hosts(&istio(INGRESS), "pay.example")),
-        (hosts("pay.example, www.example"), &["warning/rule-hosts www.example"], hosts("pay.example")),
-        (hosts("\"*\""), &["warning/rule-hosts also routes *"], hosts("www.example")),
-        (verified.clone() + &jwt(ON_ROUTE, "auth0"), &["error/scope-jwt metadata_key: auth0"], verified.clone() + &jwt(ON_GATEWAY, "payload")),
-        (verified.clone() + &jwt(ON_GATEWAY, "payload") + &jwt(ON_ROUTE, "auth0"), &["error/scope-jwt auth0"], verified.clone()),
-        (verified.clone() + &elsewhere(&jwt(ON_ROUTE, "payload")), &["warning/scope-jwt no SecurityPolicy"], verified + &jwt(ON_ROUTE, "payload")),
-        (edit(&by_claim(&istio(SIDECAR)), "key: payload", "key: auth0"), &["error/scope-jwt metadata_key: payload"], by_claim(&istio(SIDECAR))),
-        (authentication("selector: { matchLabels: { app: cart } }"), &["warning/scope-jwt RequestAuthentication"], authentication("")),
-        (early.clone() + &jwt(ON_ROUTE, "a"), &["error/filter-order jwt_authn"], late.clone() + &jwt(ON_ROUTE, "a")),
-        (early, &["warning/filter-order no SecurityPolicy"], ordered("")),
-        (ordered("") + &rbac, &["error/filter-order rbac"], late + &rbac),
-        (envoy_gateway() + &rbac, &["warning/filter-order which EnvoyProxy"], envoy_gateway() + &elsewhere(&rbac)),
+        // A sidecar accepts any host, so a client can avoid a rule that names one.
+        Case {
+            wrong: with_hosts(&istio(SIDECAR), "pay.example"),
+            findings: &["error/rule-hosts accepts any host"],
+            right: istio(SIDECAR),
+        },
+        // So does a waypoint.
+        Case {
+            wrong: with_hosts(&istio(SERVICE), "pay.example"),
+            findings: &["error/rule-hosts accepts any host"],
+            right: with_hosts(&istio(SERVICE), "\"*\""),
+        },
+        // The host of the rule has a port.
+        Case {
+            wrong: with_hosts(&istio(INGRESS), "\"pay.example:8443\""),
+            findings: &["error/rule-hosts port"],
+            right: with_hosts(&istio(INGRESS), "pay.example"),
+        },
+        // The routes serve a second host, which the rule doesn't cover.
+        Case {
+            wrong: hosts("pay.example, www.example"),
+            findings: &["warning/rule-hosts www.example"],
+            right: hosts("pay.example"),
+        },
+        // The routes serve all hosts.
+        Case {
+            wrong: hosts("\"*\""),
+            findings: &["warning/rule-hosts also routes *"],
+            right: hosts("www.example"),
+        },
+        // The provider's name is not the metadata key of the scope.
+        Case {
+            wrong: verified.clone() + &jwt(ON_ROUTE, "auth0"),
+            findings: &["error/scope-jwt metadata_key: auth0"],
+            right: verified.clone() + &jwt(ON_GATEWAY, "payload"),
+        },
+        // The route's policy, with the wrong provider, replaces that of the Gateway.
+        Case {
+            wrong: verified.clone() + &jwt(ON_GATEWAY, "payload") + &jwt(ON_ROUTE, "auth0"),
+            findings: &["error/scope-jwt auth0"],
+            right: verified.clone(),
+        },
+        // The only policy that verifies a token is in another namespace.
+        Case {
+            wrong: verified.clone() + &elsewhere(&jwt(ON_ROUTE, "payload")),
+            findings: &["warning/scope-jwt no SecurityPolicy"],
+            right: verified + &jwt(ON_ROUTE, "payload"),
+        },
+        // On Istio, the metadata key must be `payload`.
+        Case {
+            wrong: edit(&by_claim(&istio(SIDECAR)), "key: payload", "key: auth0"),
+            findings: &["error/scope-jwt metadata_key: payload"],
+            right: by_claim(&istio(SIDECAR)),
+        },
+        // The `RequestAuthentication` selects other pods.
+        Case {
+            wrong: authentication("selector: { matchLabels: { app: cart } }"),
+            findings: &["warning/scope-jwt RequestAuthentication"],
+            right: authentication(""),
+        },
+        // The filter runs before the token is verified.
+        Case {
+            wrong: early.clone() + &jwt(ON_ROUTE, "a"),
+            findings: &["error/filter-order jwt_authn"],
+            right: late.clone() + &jwt(ON_ROUTE, "a"),
+        },
+        // The order is the same, but the files have no policy that verifies a token.
+        Case {
+            wrong: early,
+            findings: &["warning/filter-order no SecurityPolicy"],
+            right: ordered(""),
+        },
+        // By default, the filter runs before the authorization.
+        Case {
+            wrong: ordered("") + &rbac,
+            findings: &["error/filter-order rbac"],
+            right: late + &rbac,
+        },
+        // The files have an authorization, but don't show the order of the filters.
+        Case {
+            wrong: envoy_gateway() + &rbac,
+            findings: &["warning/filter-order which EnvoyProxy"],
+            right: envoy_gateway() + &elsewhere(&rbac),
+        },
     ]
 }
 
@@ -328,19 +516,60 @@ fn policies() -> Rows {
     };
 
     vec![
-        (made(&own, 2026) + &made(&other(ON_ROUTE, "lua"), 2025), &["error/policy-conflict unprotected"], own.clone() + &on_cart),
-        (made(&own, 2025) + &made(&other(ON_ROUTE, "lua"), 2026), &["warning/policy-conflict has no effect"], own.clone()),
-        (own.clone() + &other(ON_ROUTE, "lua"), &["warning/policy-conflict which is older"], own.clone() + &elsewhere(&other(ON_ROUTE, "lua"))),
-        (wide.clone() + &other(ON_ROUTE, "lua"), &["error/policy-conflict more specific"], wide.clone() + &other(&format!("{ON_ROUTE}\nmergeType: JSONMerge"), "lua")),
-        (selecting("a"), &["error/policy-conflict more specific"], selecting("b") + &edit(&on_cart, "name: waf,", "name: cart,")),
-        (own.clone() + &other(ON_GATEWAY, "extProc"), &["error/policy-conflict mergeType"], merging.clone() + &other(ON_GATEWAY, "extProc")),
-        (
-            merging.clone() + &other(ON_GATEWAY, "wasm"),
-            &["error/policy-conflict front of wasm"],
-            edit(&merging, "wasm:\n", "wasm:\n  - { name: waf }\n") + &other(ON_GATEWAY, "wasm"),
-        ),
-        (edit(&own, "HTTPRoute, name: pay", "HTTPRoute, name: pey"), &["warning/no-target did you mean pay"], own.clone()),
-        (status("False"), &["error/not-inserted not accepted"], status("True")),
+        // An older policy on the same route wins over ours.
+        Case {
+            wrong: made(&own, 2026) + &made(&other(ON_ROUTE, "lua"), 2025),
+            findings: &["error/policy-conflict unprotected"],
+            right: own.clone() + &on_cart,
+        },
+        // Ours is the older, so the other policy has no effect.
+        Case {
+            wrong: made(&own, 2025) + &made(&other(ON_ROUTE, "lua"), 2026),
+            findings: &["warning/policy-conflict has no effect"],
+            right: own.clone(),
+        },
+        // The files don't show which of the two is older.
+        Case {
+            wrong: own.clone() + &other(ON_ROUTE, "lua"),
+            findings: &["warning/policy-conflict which is older"],
+            right: own.clone() + &elsewhere(&other(ON_ROUTE, "lua")),
+        },
+        // Ours is on the Gateway, and a policy on the route replaces it.
+        Case {
+            wrong: wide.clone() + &other(ON_ROUTE, "lua"),
+            findings: &["error/policy-conflict more specific"],
+            right: wide.clone() + &other(&format!("{ON_ROUTE}\nmergeType: JSONMerge"), "lua"),
+        },
+        // That policy selects the route by its label.
+        Case {
+            wrong: selecting("a"),
+            findings: &["error/policy-conflict more specific"],
+            right: selecting("b") + &edit(&on_cart, "name: waf,", "name: cart,"),
+        },
+        // Ours is on the route, and replaces the Gateway's policy unless it merges with it.
+        Case {
+            wrong: own.clone() + &other(ON_GATEWAY, "extProc"),
+            findings: &["error/policy-conflict mergeType"],
+            right: merging.clone() + &other(ON_GATEWAY, "extProc"),
+        },
+        // Ours merges, but lacks the Wasm entry of the Gateway's policy.
+        Case {
+            wrong: merging.clone() + &other(ON_GATEWAY, "wasm"),
+            findings: &["error/policy-conflict front of wasm"],
+            right: edit(&merging, "wasm:\n", "wasm:\n  - { name: waf }\n") + &other(ON_GATEWAY, "wasm"),
+        },
+        // The name of the route is misspelled.
+        Case {
+            wrong: edit(&own, "HTTPRoute, name: pay", "HTTPRoute, name: pey"),
+            findings: &["warning/no-target did you mean pay"],
+            right: own.clone(),
+        },
+        // The status says that Envoy Gateway has not accepted the policy.
+        Case {
+            wrong: status("False"),
+            findings: &["error/not-inserted not accepted"],
+            right: status("True"),
+        },
     ]
 }
 
@@ -391,13 +620,48 @@ fn stores() -> Rows {
     };
 
     vec![
-        (pods(3), &["error/store-per-pod 3 replicas"], pods(1) + &deployment("cart", "app: cart", 3)),
-        (scaled("pay"), &["warning/store-per-pod 5 replicas"], scaled("cart")),
-        (envoy_gateway() + &named + &proxy("replicas: 2"), &["error/store-per-pod 2 replicas"], envoy_gateway() + &named + &proxy("replicas: 1")),
-        (envoy_gateway() + &proxy("replicas: 2"), &["warning/store-per-pod which EnvoyProxy"], envoy_gateway() + &unnamed + &proxy("replicas: 2")),
-        (with_token + &named + &proxy("") + cluster, &["warning/environment TOKEN"], complete.clone()),
-        (complete.clone() + &unnamed, &["error/redis-cluster parametersRef"], complete + &named),
-        (drained("tier: db"), &["warning/rollout no drain time"], drained("app: pay")),
+        // Each of three pods has an embedded store of its own.
+        Case {
+            wrong: pods(3),
+            findings: &["error/store-per-pod 3 replicas"],
+            right: pods(1) + &deployment("cart", "app: cart", 3),
+        },
+        // An autoscaler may add such pods.
+        Case {
+            wrong: scaled("pay"),
+            findings: &["warning/store-per-pod 5 replicas"],
+            right: scaled("cart"),
+        },
+        // The Gateway has two pods, each with an embedded store.
+        Case {
+            wrong: envoy_gateway() + &named + &proxy("replicas: 2"),
+            findings: &["error/store-per-pod 2 replicas"],
+            right: envoy_gateway() + &named + &proxy("replicas: 1"),
+        },
+        // The files don't show whether the Gateway uses the `EnvoyProxy` with two pods.
+        Case {
+            wrong: envoy_gateway() + &proxy("replicas: 2"),
+            findings: &["warning/store-per-pod which EnvoyProxy"],
+            right: envoy_gateway() + &unnamed + &proxy("replicas: 2"),
+        },
+        // The pods of the Gateway lack the variable with the store's token.
+        Case {
+            wrong: with_token + &named + &proxy("") + cluster,
+            findings: &["warning/environment TOKEN"],
+            right: complete.clone(),
+        },
+        // The Gateway doesn't use the `EnvoyProxy` that defines the store's cluster.
+        Case {
+            wrong: complete.clone() + &unnamed,
+            findings: &["error/redis-cluster parametersRef"],
+            right: complete + &named,
+        },
+        // The rule takes abandoned keys over, and only other pods have a drain time.
+        Case {
+            wrong: drained("tier: db"),
+            findings: &["warning/rollout no drain time"],
+            right: drained("app: pay"),
+        },
     ]
 }
 
@@ -425,11 +689,41 @@ fn copies() -> Rows {
     let matches = "/pay } }],";
 
     vec![
-        (retries("5xx"), &["error/route-retries 5xx"], retries("connect-failure")),
-        (traffic("numRetries: 2"), &["error/route-retries 503"], traffic("retryOn: { triggers: [connect-failure] }")),
-        (edit(&envoy_gateway(), matches, &format!("{matches} retry: {{ attempts: 2 }}")), &["error/route-retries"], envoy_gateway()),
-        (open, &["error/fail-open"], istio(INGRESS)),
-        (edit(&envoy_gateway(), "w1, failOpen: false", "w1, failOpen: true"), &["error/fail-open"], envoy_gateway()),
-        (edit(&istio(INGRESS), "prefix: /pay", "prefix: \"/pay/:id\""), &["warning/rule-path"], istio(INGRESS)),
+        // Istio's route retries after a 5xx.
+        Case {
+            wrong: retries("5xx"),
+            findings: &["error/route-retries 5xx"],
+            right: retries("connect-failure"),
+        },
+        // The default retries of a `BackendTrafficPolicy` include a 503.
+        Case {
+            wrong: traffic("numRetries: 2"),
+            findings: &["error/route-retries 503"],
+            right: traffic("retryOn: { triggers: [connect-failure] }"),
+        },
+        // The `HTTPRoute` itself has retries.
+        Case {
+            wrong: edit(&envoy_gateway(), matches, &format!("{matches} retry: {{ attempts: 2 }}")),
+            findings: &["error/route-retries"],
+            right: envoy_gateway(),
+        },
+        // Istio lets requests pass if the reader fails.
+        Case {
+            wrong: open,
+            findings: &["error/fail-open"],
+            right: istio(INGRESS),
+        },
+        // Envoy Gateway lets requests pass if the filter fails.
+        Case {
+            wrong: edit(&envoy_gateway(), "w1, failOpen: false", "w1, failOpen: true"),
+            findings: &["error/fail-open"],
+            right: envoy_gateway(),
+        },
+        // The rule's prefix has a placeholder, which is only matched literally.
+        Case {
+            wrong: edit(&istio(INGRESS), "prefix: /pay", "prefix: \"/pay/:id\""),
+            findings: &["warning/rule-path"],
+            right: istio(INGRESS),
+        },
     ]
 }

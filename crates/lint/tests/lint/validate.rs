@@ -26,13 +26,26 @@ fn findings(ended: &Checked) -> Vec<Value> {
         .clone()
 }
 
-/// Two fields of each finding.
+/// The two fields `names` of each finding, joined by `between`.
 fn fields(ended: &Checked, names: [&str; 2], between: &str) -> Vec<String> {
     findings(ended)
         .iter()
         .map(|one| names.map(|name| one[name].as_str().unwrap()).join(between))
         .collect()
 }
+
+fn has_finding(ended: &Checked, code: &str) -> bool {
+    findings(ended)
+        .iter()
+        .any(|finding| finding["code"] == code)
+}
+
+/// The findings for this file, as `SEVERITY/CODE`.
+fn codes(text: &str) -> Vec<String> {
+    fields(&validate(text), ["severity", "code"], "/")
+}
+
+const NOTHING: [&str; 0] = [];
 
 #[test]
 fn each_shipped_bootstrap_passes_with_strict_and_so_does_their_folder() {
@@ -78,11 +91,10 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
             .replace("- name: framing", "- name: other")
             .replace("inline_bytes: \"AGFz", "inline_bytes: \"BGFz"),
     );
-    assert!(
-        findings(&ended.expect(exit::FINDINGS, ""))
-            .iter()
-            .any(|finding| finding["code"] == "redis-link-framing")
-    );
+    assert!(has_finding(
+        &ended.expect(exit::FINDINGS, ""),
+        "redis-link-framing"
+    ));
 }
 
 #[test]
@@ -104,31 +116,30 @@ fn a_plugin_configuration_is_told_what_the_filter_would_say() {
     }
 }
 
+const ROUTER: &str = "          - name: envoy.filters.http.router\n";
+
+/// The text of a shipped bootstrap from the filter's entry up to the router.
+fn filter_in(text: &str) -> &str {
+    let start = text.find("          - name: idempotency\n").unwrap();
+    let (filter, _) = text[start..].split_once(ROUTER).unwrap();
+    filter
+}
+
 #[test]
 fn two_filters_on_one_prefix_and_a_loop_are_found() {
-    for (file, code) in [
-        ("envoy/redis.yaml", "same-prefix"),
-        ("envoy/detached.yaml", "execute-loop"),
-    ] {
-        let text = read(file);
+    // A copy of the filter in the same chain would share the records of the original.
+    let redis = read("envoy/redis.yaml");
+    let (before, after) = redis.split_once(ROUTER).unwrap();
+    let doubled = [before, filter_in(&redis), ROUTER, after].concat();
+    let ended = validate(&doubled).expect(exit::FINDINGS, "");
+    assert!(has_finding(&ended, "same-prefix"), "{ended:?}");
 
-        // A copy of the filter goes before a router. The first is that for clients, where the two
-        // share their records. The last is the execution listener's, which makes a loop.
-        let split = if code == "same-prefix" {
-            text.split_once(ROUTER)
-        } else {
-            text.rsplit_once(ROUTER)
-        };
-        let (before, after) = split.unwrap();
-        let ended = validate(&[before, filter_in(&text), ROUTER, after].concat())
-            .expect(exit::FINDINGS, "");
-        assert!(
-            findings(&ended)
-                .iter()
-                .any(|finding| finding["code"] == code),
-            "{ended:?}"
-        );
-    }
+    // The last router is the execution listener's. A copy there would send requests to itself.
+    let detached = read("envoy/detached.yaml");
+    let (before, after) = detached.rsplit_once(ROUTER).unwrap();
+    let looping = [before, filter_in(&detached), ROUTER, after].concat();
+    let ended = validate(&looping).expect(exit::FINDINGS, "");
+    assert!(has_finding(&ended, "execute-loop"), "{ended:?}");
 }
 
 const RULES: &str = r#"store: { shared_data: {} }
@@ -148,8 +159,12 @@ const NO_BODY: &str = "fingerprint: { body: false, headers: [content-digest] }";
 
 #[test]
 fn the_resources_of_meshes_and_gateways_are_read() {
-    let codes = |text: &str| fields(&validate(text), ["severity", "code"], "/");
-    assert_eq!(codes(&wasm_plugin("STATS", NO_BODY)), [""; 0]);
+    a_wasm_plugin_of_istio_is_read();
+    an_extension_policy_of_envoy_gateway_is_read();
+}
+
+fn a_wasm_plugin_of_istio_is_read() {
+    assert_eq!(codes(&wasm_plugin("STATS", NO_BODY)), NOTHING);
     assert_eq!(
         codes(&wasm_plugin("STATS", "mode: enforce")),
         ["error/stop-iteration"]
@@ -158,7 +173,9 @@ fn the_resources_of_meshes_and_gateways_are_read() {
         codes(&wasm_plugin("AUTHN", NO_BODY)),
         ["error/filter-order"]
     );
+}
 
+fn an_extension_policy_of_envoy_gateway_is_read() {
     let policy = |open: bool| {
         format!(
             "apiVersion: gateway.envoyproxy.io/v1alpha1\nkind: EnvoyExtensionPolicy\nmetadata: {{ name: idem }}\nspec:\n  wasm:\n  - name: idem\n    \
@@ -166,7 +183,7 @@ fn the_resources_of_meshes_and_gateways_are_read() {
             RULES.replace("BODY", NO_BODY)
         )
     };
-    // The policy alone can set neither.
+    // A policy has no setting for the failure policy `FAIL_RELOAD`, and none for the buffer limit.
     assert_eq!(
         codes(&policy(false)),
         ["warning/failure-policy", "warning/buffer-limit"]
@@ -180,7 +197,24 @@ fn the_resources_of_meshes_and_gateways_are_read() {
 /// The name in a message such as "the VM has no environment variable NAME, so …".
 fn variable_in(finding: &Value) -> String {
     let message = finding["message"].as_str().unwrap();
-    message.split([' ', ',']).nth(6).unwrap().to_owned()
+    let mut words = message
+        .split([' ', ','])
+        .skip_while(|word| *word != "variable");
+    words.nth(1).unwrap().to_owned()
+}
+
+/// The variables that are reported as missing, once the file's VM has the further setting
+/// `variables`.
+fn missing(text: &str, variables: &str) -> Vec<String> {
+    let text = text.replace(
+        "runtime: envoy.wasm.runtime.v8",
+        &format!("{variables}runtime: envoy.wasm.runtime.v8"),
+    );
+    findings(&validate(&text))
+        .iter()
+        .filter(|finding| finding["code"] == "environment")
+        .map(variable_in)
+        .collect()
 }
 
 /// Envoy loads such a configuration, and the filter refuses it.
@@ -188,18 +222,6 @@ fn variable_in(finding: &Value) -> String {
 fn a_key_that_the_vm_does_not_get_is_found() {
     let protect = r#""protect": { "keys": [{ "id": "a", "env": "IDEM_KEY" }], "hash_key_env": "IDEM_HASH" }, "store":"#;
 
-    // The variables that `validate` misses.
-    let missing = |text: &str, variables: &str| -> Vec<String> {
-        let text = text.replace(
-            "runtime: envoy.wasm.runtime.v8",
-            &format!("{variables}runtime: envoy.wasm.runtime.v8"),
-        );
-        let ended = validate(&text);
-        let found = findings(&ended)
-            .into_iter()
-            .filter(|finding| finding["code"] == "environment");
-        found.map(|finding| variable_in(&finding)).collect()
-    };
     let text = read("envoy/embedded.yaml").replace("\"store\":", protect);
     let listed = |variables: &str| {
         missing(
@@ -208,23 +230,26 @@ fn a_key_that_the_vm_does_not_get_is_found() {
         )
     };
     assert_eq!(missing(&text, ""), ["IDEM_KEY", "IDEM_HASH"]);
+    // `IDEM_KEYS` is a misspelling.
     assert_eq!(
         listed("host_env_keys: [IDEM_KEYS, IDEM_HASH]"),
         ["IDEM_KEY"]
     );
     assert_eq!(
         listed("host_env_keys: [IDEM_KEY], key_values: { IDEM_HASH: 00 }"),
-        [""; 0]
+        NOTHING
     );
+}
 
-    // Istio lists the variables in `vmConfig`.
+#[test]
+fn a_key_that_istios_vm_config_does_not_list_is_found() {
     let istio = wasm_plugin("STATS", NO_BODY).replace(
         "store:",
         "protect: { keys: [{ id: a, env: IDEM_KEY }], hash_key_env: IDEM_HASH }\n      store:",
     );
     let env = "spec:\n  vmConfig: { env: [{ name: IDEM_KEY, valueFrom: HOST }, { name: IDEM_HASH, value: a }] }";
     assert_eq!(missing(&istio, ""), ["IDEM_KEY", "IDEM_HASH"]);
-    assert_eq!(missing(&istio.replace("spec:", env), ""), [""; 0]);
+    assert_eq!(missing(&istio.replace("spec:", env), ""), NOTHING);
 }
 
 #[test]
@@ -245,18 +270,9 @@ fn large_hash_records_are_only_a_note_with_a_store_service() {
     assert!(!checked("format: compact", "2MiB").contains("record-format"));
 }
 
-const ROUTER: &str = "          - name: envoy.filters.http.router\n";
-
-/// The text of a shipped bootstrap from the filter's entry up to the router.
-fn filter_in(text: &str) -> &str {
-    text[text.find("          - name: idempotency\n").unwrap()..]
-        .split_once(ROUTER)
-        .unwrap()
-        .0
-}
-
 /// Returns the filter of envoy/redis.yaml, indented for embedding.
 fn filter_at(depth: usize) -> String {
+    // The lines have 12 columns of indentation in the file, including the dash of the entry.
     let text = read("envoy/redis.yaml");
     let line = |line: &str| {
         format!(
@@ -270,6 +286,11 @@ fn filter_at(depth: usize) -> String {
 
 #[test]
 fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
+    a_patch_is_read_and_its_missing_cluster_is_a_warning();
+    a_mistake_in_a_config_map_is_reported_at_its_line_of_the_outer_file();
+}
+
+fn a_patch_is_read_and_its_missing_cluster_is_a_warning() {
     let patch = |operation: &str| {
         format!(
             "apiVersion: networking.istio.io/v1alpha3\nkind: EnvoyFilter\nmetadata: {{ name: idem }}\nspec:\n  configPatches:\n  - applyTo: \
@@ -291,8 +312,9 @@ fn a_patch_and_a_config_map_are_read_and_what_is_elsewhere_is_a_warning() {
         .run_json()
         .expect(exit::FINDINGS, "");
     validate(&patch("INSERT_FIRST")).expect(exit::FINDINGS, "filter-order");
+}
 
-    // A mistake in a bootstrap inside a `ConfigMap` is reported at its line of the outer file.
+fn a_mistake_in_a_config_map_is_reported_at_its_line_of_the_outer_file() {
     let bad = read("envoy/embedded.yaml").replace("\"lock_ttl\": \"60s\"", "\"lock_ttl\": 60");
     let indented: String = bad.lines().map(|line| format!("    {line}\n")).collect();
     let map = format!(
@@ -322,13 +344,7 @@ fn a_routes_own_buffer_limit_is_the_one_that_counts() {
             "- match: { prefix: \"/\" }\n                request_body_buffer_limit: 2097152",
         );
     let ended = validate(&text);
-    assert!(
-        findings(&ended)
-            .iter()
-            .all(|finding| finding["code"] != "buffer-limit"),
-        "{:#}",
-        ended.json()
-    );
+    assert!(!has_finding(&ended, "buffer-limit"), "{:#}", ended.json());
 }
 
 #[test]
@@ -407,6 +423,6 @@ fn only_detached_executions_need_the_capability_proxy_on_done() {
     let inline = detached
         .replace(r#""execute_cluster": "idempotency-execute","#, "")
         .replace("\"detached\"", "\"inline\"");
-    assert_eq!(findings(&inline), [""; 0]);
+    assert_eq!(findings(&inline), NOTHING);
     assert_eq!(findings(&detached), ["warning"]);
 }

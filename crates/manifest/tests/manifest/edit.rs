@@ -1,4 +1,6 @@
-//! A change keeps the text around it, however that is written.
+//! An edit of a YAML or JSON document keeps the comments, quotes and layout of the text around it.
+//!
+//! A `Part` is a node of the document. `push` and `insert` take the name of a list, and add an item.
 
 use idempotency_manifest::edit::{Document, Part};
 
@@ -92,8 +94,10 @@ fn an_alias_keeps_its_value_when_its_anchor_changes() {
             ("!ignore a: &a { t: 1s }\na: *a\nb: *a", "!ignore a: &a { t: 1s }\na: { t: 9s }\nb: *a"),
         ],
     );
+}
 
-    // The alias stays if both get the same change.
+#[test]
+fn an_alias_stays_if_it_gets_the_same_change_as_its_anchor() {
     assert_edit(
         |root| {
             ["a", "b"]
@@ -104,7 +108,7 @@ fn an_alias_keeps_its_value_when_its_anchor_changes() {
     );
 }
 
-/// Envoy takes such a bracket, and YAML doesn't.
+/// Envoy accepts a closing bracket in the same column as its key, but the YAML standard doesn't.
 #[test]
 fn a_closing_bracket_below_its_name_is_indented() {
     let text = "a: [\n  '1'\n]\nb:\n  c: {\n    d: '2'\n  }\n";
@@ -113,14 +117,9 @@ fn a_closing_bracket_below_its_name_is_indented() {
         "a: [\n  '1'\n ]\nb:\n  c: {\n    d: '2'\n  }\n"
     );
 
-    // The repair moves no line.
-    assert_eq!(
-        idempotency_manifest::Node::parse_all(text).unwrap()[0]
-            .at(&["b", "c", "d"])
-            .unwrap()
-            .line,
-        6
-    );
+    // `d` is on line 6 of the text, and the added indentation doesn't change that.
+    let documents = idempotency_manifest::Node::parse_all(text).unwrap();
+    assert_eq!(documents[0].at(&["b", "c", "d"]).unwrap().line, 6);
 }
 
 #[test]
@@ -135,7 +134,9 @@ fn a_result_that_would_mean_something_else_is_refused() {
             .to_string()
             .starts_with("line 4: text can't be inserted")
     );
+}
 
-    // A text with two documents is refused as well.
+#[test]
+fn a_text_with_two_documents_is_refused() {
     assert!(Document::parse("a: 1\n---\nb: 2").is_err());
 }

@@ -1,9 +1,10 @@
 //! A detached request's response, which Envoy delivers in parts.
 //!
-//! The module sends such a request as a callout. `Envoy::start` takes the name of a table, and more
-//! settings for the rule. `ask` takes a key and the body's pieces, and returns the status and the
-//! body of the answer. `envoy.response` is what each callout gets, and `Head` is a 201. `runs`
-//! counts executions, and `resets` the callouts that the module has reset.
+//! The module sends such a request as a callout, which is an HTTP request of its own.
+//! `Envoy::start` takes the name of a table, and more settings for the rule. `ask` takes a key and
+//! the body's pieces, and returns the status and the body of the answer. `envoy.response` is what
+//! each callout gets, and `Head` is a 201. `runs` counts executions, and `resets` the callouts that
+//! the module has reset. A 424 says that the key has failed, and is not run again.
 
 use super::mock_envoy::Envoy;
 use super::mock_envoy::Part::{Body, Complete, Head, Reset, Trailers};
@@ -13,39 +14,31 @@ const DETACHED: &str = r#", "execution": "detached""#;
 #[test]
 fn a_response_counts_only_once_it_is_complete() {
     let envoy = Envoy::start("parts", DETACHED);
-    // Each row has a key, the parts that arrive, the first answer, and that of the retry.
-    for (key, response, first, retried) in [
-        (
-            "a",
-            vec![
-                Head,
-                Body(vec![b"pa"]),
-                Body(vec![b"i", b"d"]),
-                Body(vec![]),
-                Complete,
-            ],
-            "201 paid",
-            "201 paid",
-        ),
-        ("b", vec![Reset], "502 ", "424 "),
-        ("c", vec![Head, Body(vec![b"pa"]), Reset], "502 ", "424 "),
-        (
-            "d",
-            vec![
-                Head,
-                Body(vec![b"paid"]),
-                Trailers(&[["x-sum", "1"]]),
-                Reset,
-            ],
-            "502 ",
-            "424 ",
-        ),
+
+    let complete = vec![
+        Head,
+        Body(vec![b"pa"]),
+        Body(vec![b"i", b"d"]),
+        Body(vec![]),
+        Complete,
+    ];
+    envoy.response.replace(complete);
+    assert!(envoy.ask("a", &["1"]).starts_with("201 paid"));
+    assert!(envoy.ask("a", &["1"]).starts_with("201 paid"));
+
+    // Each of these responses breaks off, at a later point than the one before.
+    let trailers = Trailers(&[["x-sum", "1"]]);
+    for (key, broken) in [
+        ("b", vec![Reset]),
+        ("c", vec![Head, Body(vec![b"pa"]), Reset]),
+        ("d", vec![Head, Body(vec![b"paid"]), trailers, Reset]),
     ] {
-        envoy.response.replace(response);
-        assert!(envoy.ask(key, &["1"]).starts_with(first), "{key}");
-        assert!(envoy.ask(key, &["1"]).starts_with(retried), "{key}");
+        envoy.response.replace(broken);
+        assert!(envoy.ask(key, &["1"]).starts_with("502 "), "{key}");
+        assert!(envoy.ask(key, &["1"]).starts_with("424 "), "{key}");
     }
 
+    // Each of the four keys has run once.
     assert_eq!((envoy.runs.get(), envoy.resets.get()), (4, 0));
 }
 
@@ -61,9 +54,8 @@ fn a_response_over_32_mib_is_reset_and_its_request_has_failed() {
         Body(vec![b"1"]),
         Complete,
     ]);
-    assert!(
-        envoy.ask("a", &["1"]).starts_with("502 ") && envoy.ask("a", &["1"]).starts_with("424 ")
-    );
+    assert!(envoy.ask("a", &["1"]).starts_with("502 "));
+    assert!(envoy.ask("a", &["1"]).starts_with("424 "));
     assert_eq!((envoy.runs.get(), envoy.resets.get()), (1, 1));
 }
 
@@ -72,11 +64,14 @@ fn a_request_whose_configuration_ends_during_its_response_does_not_run_again() {
     // Both configurations share one table.
     let [old, new] = [(); 2].map(|()| Envoy::start("ends_in_response", DETACHED));
     old.response.replace(vec![Head, Body(vec![b"pa"])]);
+
+    // The request runs and gets half a response. Then its client leaves, and its configuration ends.
     let http = old.post("a", "");
     http.send(&["1"]);
     http.run_until(|| old.runs.get() == 1);
     http.end("left");
     old.end();
+
     assert!(new.ask("a", &["1"]).starts_with("424 "));
     assert_eq!((old.runs.get(), new.runs.get()), (1, 0));
 }
@@ -97,21 +92,18 @@ fn bodies_that_arrive_together_share_the_limit_and_the_one_that_is_dropped_has_s
     );
     dropped.run_until(|| envoy.runs.get() == 3);
 
-    // The callouts have the numbers 1 to 3, and the third body finds no room.
-    for (id, part) in [
-        (1, &body),
-        (2, &body),
-        (3, &body),
-        (3, &Body(vec![b"more"])),
-        (1, &Reset),
-        (2, &Reset),
-    ] {
-        envoy.send_part(id, part);
+    // The callouts have the numbers 1 to 3. The third body finds no room, and is dropped.
+    for callout in [1, 2, 3] {
+        envoy.send_part(callout, &body);
     }
-    dropped.run_until(|| first.is_over.get() && second.is_over.get());
+    envoy.send_part(3, &Body(vec![b"more"]));
 
-    // There would be room for it now.
+    // The first two break off, which frees their room. The third then ends without its body.
+    envoy.send_part(1, &Reset);
+    envoy.send_part(2, &Reset);
+    dropped.run_until(|| first.is_over.get() && second.is_over.get());
     envoy.send_part(3, &Complete);
+
     assert!(dropped.answer().starts_with("409 "));
     assert!(envoy.ask("c", &["1"]).contains("response-not-kept"));
     assert_eq!((envoy.runs.get(), envoy.resets.get()), (3, 0));

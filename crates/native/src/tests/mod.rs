@@ -5,6 +5,7 @@
 //! with a key, and names a hook that is to panic, if any. `send` adds the body's pieces, and says
 //! whether the request is forwarded. `ask` makes a whole request. It returns `ran` if that was
 //! forwarded, and otherwise the status and the body: `201 paid` is a replay or a detached response.
+//! A 409 says that the key is in flight, and a 424 that it has failed. `runs` counts executions.
 
 #![allow(
     clippy::undocumented_unsafe_blocks,
@@ -14,9 +15,10 @@
 mod callouts;
 pub mod mock_envoy;
 
+use std::rc::Rc;
 use std::time::Duration;
 
-use self::mock_envoy::{Call, Envoy, Part, has_panicked, plant};
+use self::mock_envoy::{Call, Envoy, Http, Part, has_panicked, plant};
 use crate::abi;
 use crate::hooks::envoy_dynamic_module_on_http_filter_scheduled;
 
@@ -34,24 +36,42 @@ fn a_request_in_pieces_runs_once_and_its_retry_is_replayed() {
 
 #[test]
 fn a_request_whose_client_leaves_runs_once_at_most() {
+    struct Case {
+        key: &'static str,
+        body: &'static [&'static str],
+        /// Envoy may destroy a stream without calling the hook `stream_complete` first.
+        is_completed: bool,
+        retry: &'static str,
+    }
+
+    // A request with its body is forwarded. Without it, only the retry runs.
+    #[rustfmt::skip]
+    let cases = [
+        Case { key: "a", body: &[], is_completed: true, retry: "ran" },
+        Case { key: "b", body: &["1"], is_completed: true, retry: "424 " },
+        Case { key: "c", body: &[], is_completed: false, retry: "ran" },
+        Case { key: "d", body: &["1"], is_completed: false, retry: "409 " },
+    ];
+
     let envoy = Envoy::start("aborts", "");
-    // Each row has a key, the pieces of the body that arrive, whether Envoy tells the module of the
-    // end, and the retry's answer.
-    for (key, pieces, is_told, retried) in [
-        ("a", 0, true, "ran"),
-        ("b", 1, true, "424 "),
-        ("c", 0, false, "ran"),
-        ("d", 1, false, "409 "),
-    ] {
+    for Case {
+        key,
+        body,
+        is_completed,
+        retry,
+    } in cases
+    {
         let http = envoy.post(key, "");
-        http.send(&["1"][..pieces]);
-        // Envoy may destroy a stream without completing it.
-        if is_told {
+        http.send(body);
+        if is_completed {
             http.end("");
         }
         drop(http);
-        assert!(envoy.ask(key, &["1"]).starts_with(retried), "{key}");
+
+        assert!(envoy.ask(key, &["1"]).starts_with(retry), "{key}");
     }
+
+    // Each of the four keys has run once.
     assert_eq!(envoy.runs.get(), 4);
 }
 
@@ -74,10 +94,42 @@ fn a_detached_request_is_sent_by_the_main_thread() {
     assert_eq!(envoy.runs.get(), 1);
 }
 
+/// The streams that have no answer yet.
+fn unanswered(streams: &[Rc<Http>]) -> Vec<&Rc<Http>> {
+    streams.iter().filter(|http| !http.is_over.get()).collect()
+}
+
+/// Runs the next callback that the module has scheduled, and returns how many streams it answers.
+fn run_one_callback(envoy: &Envoy, streams: &[Rc<Http>]) -> usize {
+    let waiting = unanswered(streams);
+    let (_, scheduled) = &envoy.calls;
+
+    match scheduled.recv_timeout(Duration::from_secs(20)).unwrap() {
+        Call::Stream(event) => {
+            let (filter, module) = waiting.last().unwrap().sides();
+            unsafe { envoy_dynamic_module_on_http_filter_scheduled(filter, module, event) };
+        }
+        Call::Config(event) => envoy.execute(event),
+    }
+    waiting.len() - unanswered(streams).len()
+}
+
+/// Runs the main thread's callbacks that are still queued, as for requests whose clients have left.
+fn run_remaining_callbacks(envoy: &Envoy) {
+    let (_, scheduled) = &envoy.calls;
+    while let Ok(call) = scheduled.try_recv() {
+        if let Call::Config(event) = call {
+            envoy.execute(event);
+        }
+    }
+}
+
 #[test]
 fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
-    // Miri takes seconds for each request, and checks the pointers rather than the bound.
+    const BOUND: u32 = 64;
+    // More than twice the bound. Miri takes seconds for each request, and only checks the pointers.
     const REQUESTS: u32 = if cfg!(miri) { 3 } else { 140 };
+
     for (table, do_clients_leave) in [("bounded", false), ("bounded_without_clients", true)] {
         let envoy = Envoy::start(
             table,
@@ -89,48 +141,32 @@ fn a_callback_sends_and_answers_a_bounded_number_of_requests() {
         let streams: Vec<_> = keys.iter().map(|key| envoy.post(key, "")).collect();
         assert!(streams.iter().all(|http| !http.send(&["1"])));
 
-        // Each turn runs one callback, which may send and answer at most 64 requests.
-        let open = || streams.iter().filter(|http| !http.is_over.get());
-        while open().count() > 0 {
-            let (runs, waiting) = (envoy.runs.get(), open().count());
-            match envoy.calls.1.recv_timeout(Duration::from_secs(20)).unwrap() {
-                Call::Stream(event) => {
-                    let (filter, module) = open().next_back().unwrap().sides();
-                    unsafe { envoy_dynamic_module_on_http_filter_scheduled(filter, module, event) };
-                }
-                Call::Config(event) => envoy.execute(event),
-            }
+        while !unanswered(&streams).is_empty() {
+            let runs_before = envoy.runs.get();
+            let answered = run_one_callback(envoy, &streams);
+            let sent = envoy.runs.get() - runs_before;
+            assert!(sent <= BOUND && answered <= BOUND as usize, "{table}");
 
-            assert!(
-                envoy.runs.get() - runs <= 64 && waiting - open().count() <= 64,
-                "{table}"
-            );
             if do_clients_leave && envoy.runs.get() == REQUESTS {
-                open().for_each(|http| http.end("left"));
+                for http in &streams {
+                    http.end("left");
+                }
             }
         }
+        run_remaining_callbacks(envoy);
 
-        // The module may still have events for requests whose clients have left.
-        while let Ok(call) = envoy.calls.1.try_recv() {
-            if let Call::Config(event) = call {
-                envoy.execute(event);
-            }
-        }
-
-        assert!(
-            do_clients_leave
-                || streams
+        if !do_clients_leave {
+            assert!(
+                streams
                     .iter()
                     .all(|http| *http.reply.borrow() == "201 paid")
-        );
+            );
+        }
 
-        // The last answers were the last to be delivered.
-        assert!(
-            keys.iter()
-                .rev()
-                .all(|key| envoy.ask(key, &["1"]) == "201 paid"),
-            "{table}"
-        );
+        // Every key is replayed. The retries begin with the last key, whose result was stored last.
+        for key in keys.iter().rev() {
+            assert_eq!(envoy.ask(key, &["1"]), "201 paid", "{table}");
+        }
         assert_eq!(envoy.runs.get(), REQUESTS, "{table}");
     }
 }
@@ -156,21 +192,10 @@ fn the_answers_of_one_callback_share_its_bound_on_bytes() {
         .collect();
     assert!(streams.iter().all(|http| !http.send(&["1"])));
 
-    // Each turn runs one callback. Its bound is 4 MiB, which is four of these answers.
-    let open = || streams.iter().filter(|http| !http.is_over.get());
-    while let Some(last) = open().next_back() {
-        let (waiting, (filter, module)) = (open().count(), last.sides());
-        match envoy.calls.1.recv_timeout(Duration::from_secs(20)).unwrap() {
-            Call::Stream(event) => unsafe {
-                envoy_dynamic_module_on_http_filter_scheduled(filter, module, event)
-            },
-            Call::Config(event) => envoy.execute(event),
-        }
-        assert!(
-            waiting - open().count() <= 4,
-            "{} MiB in one callback",
-            waiting - open().count()
-        );
+    // A callback's bound is 4 MiB, which is four of these answers.
+    while !unanswered(&streams).is_empty() {
+        let answered = run_one_callback(envoy, &streams);
+        assert!(answered <= 4, "{answered} MiB in one callback");
     }
 
     assert!(
@@ -202,24 +227,35 @@ fn streams_may_outlive_their_configuration() {
 
 #[test]
 fn a_panic_in_a_hook_costs_one_request() {
+    struct Case {
+        hook: &'static str,
+        first: &'static str,
+        retry: &'static str,
+    }
+
+    #[rustfmt::skip]
+    let cases = [
+        Case { hook: "request_headers", first: "503 ", retry: "ran" },
+        Case { hook: "request_body", first: "503 ", retry: "ran" },
+        Case { hook: "response_headers", first: "ran", retry: "409 " },
+        Case { hook: "response_body", first: "ran", retry: "409 " },
+        Case { hook: "stream_complete", first: "ran", retry: "201 paid" },
+        Case { hook: "filter_new", first: "503 ", retry: "ran" },
+    ];
+
+    // Each case has a key of its own, and adds exactly one execution.
     let envoy = Envoy::start("panics", "");
-    // Each row has the hook, the answer, that of the retry, and the executions so far.
-    for (hook, reply, retried, runs) in [
-        ("request_headers", "503 ", "ran", 1),
-        ("request_body", "503 ", "ran", 2),
-        ("response_headers", "ran", "409 ", 3),
-        ("response_body", "ran", "409 ", 4),
-        ("stream_complete", "ran", "201 paid", 5),
-        ("filter_new", "503 ", "ran", 6),
-    ] {
-        let http = envoy.post(hook, hook);
+    for (runs, Case { hook, first, retry }) in (1..).zip(cases) {
+        let key = hook;
+        let http = envoy.post(key, hook);
         if http.send(&["1"]) {
             http.respond();
         }
-        let is_as_expected = http.answer() == reply
-            && has_panicked()
-            && envoy.ask(hook, &["1"]).starts_with(retried);
-        assert_eq!((is_as_expected, envoy.runs.get()), (true, runs), "{hook}");
+
+        assert_eq!(http.answer(), first, "{hook}");
+        assert!(has_panicked(), "{hook}");
+        assert!(envoy.ask(key, &["1"]).starts_with(retry), "{hook}");
+        assert_eq!(envoy.runs.get(), runs, "{hook}");
     }
 }
 
@@ -244,7 +280,8 @@ fn a_stream_may_be_destroyed_by_the_head_of_its_replay() {
 
 #[test]
 fn a_panic_about_one_callout_leaves_the_others_their_answers() {
-    // Each row has the place of the panic, and the executions. The first comes before `a` is sent.
+    // Each row has the place of the panic, and the executions of both keys together. A panic in
+    // `config_scheduled` comes before `a` is sent, so only `b` runs.
     for (place, runs) in [
         ("config_scheduled", 1),
         ("callout_response", 2),

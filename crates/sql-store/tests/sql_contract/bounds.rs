@@ -23,7 +23,7 @@ crate::on_both![
 
 /// Stores a completed record for each key, with a response of this many bytes.
 fn fill(backend: &mut dyn Backend, keys: Range<u64>, bytes: usize) {
-    // Real keys are hashes.
+    // The multiplication scatters the keys, as the hashes in real keys do.
     let holders: Vec<_> = keys
         .map(|key| claim_ref(key.wrapping_mul(0x9e37_79b9_7f4a_7c15), 1))
         .collect();
@@ -54,7 +54,7 @@ fn expired_rows_go_in_small_batches_and_the_others_stay(database: &Database) {
     });
     assert_eq!(database.rows().len(), 30);
 
-    // A sweep deletes at most 256 rows, and the 990 take three full ones.
+    // A sweep deletes at most 256 rows, so the 990 expired rows need at least three full sweeps.
     let sweeps = database.sweeps.lock().unwrap();
     assert!(
         sweeps.iter().sum::<usize>() >= 3 * 256 && sweeps.iter().all(|rows| *rows <= 256),
@@ -63,11 +63,8 @@ fn expired_rows_go_in_small_batches_and_the_others_stay(database: &Database) {
 }
 
 fn at_its_limit_a_store_refuses_only_new_keys_until_records_expire(database: &Database) {
-    let (running, ended, new) = (
-        claim_ref(1, 1),
-        claim_ref(2, 1),
-        command(&claim(&claim_ref(3, 1))),
-    );
+    let (running, ended) = (claim_ref(1, 1), claim_ref(2, 1));
+    let new = command(&claim(&claim_ref(3, 1)));
     say(
         &mut database.connect(),
         &[claim(&running), complete(&ended, b"kept")],
@@ -124,16 +121,20 @@ fn the_size_of_a_file_levels_off_under_steady_load() {
         drop(connection);
         sizes.push(database.file().metadata().unwrap().len());
     }
-    assert!(
-        sizes[8] > 2_000_000 && sizes[23] < sizes[8] * 11 / 10,
-        "{sizes:?}"
-    );
+
+    // A full file holds the responses of six rounds: 2 × 200 × (200 + 700 + 6,000) bytes, or 2.8 MB.
+    let (full, last) = (sizes[8], sizes[23]);
+    assert!(full > 2_000_000 && last < full * 11 / 10, "{sizes:?}");
 }
 
-/// A step of the upload of a large response, which has `total` bytes. The step `outcome` stores a
-/// short stand-in for it, and each `part` has an offset and its bytes.
+/// One command of the upload of a response of `total` bytes, which is too large for one command.
+///
+/// The first step is `["outcome", MILLISECONDS, TOMBSTONE]`. Retries get the tombstone, a record
+/// without the body, if the upload isn't finished in that time. Each later step is
+/// `["part", OFFSET, BYTES]`. The reply `received N` counts the bytes so far.
 fn upload(key: u64, total: usize, step: [&str; 3]) -> Words {
     let mut words = command(&complete(&claim_ref(key, 1), total.to_string().as_bytes()));
+    // The second word of a command is the digest of its script.
     words[1] = SCRIPTS.upload.sha1.into();
     words.extend(step.map(Vec::from));
     words
@@ -145,7 +146,8 @@ fn unfinished_uploads_take_bounded_memory_until_no_retry_waits_for_them() {
     let database = Database::sqlite();
     let engine = database.engine(None);
 
-    // Begins an upload, and says whether there is room for its parts. All uploads share 128 MiB.
+    // Begins an upload, and says whether there is room for its parts. All uploads share 128 MiB,
+    // which is room for four.
     let begin = |key| {
         assert_eq!(
             said(&replies(&engine, &[upload(key, TOTAL, ["outcome", "60000", "ran"])])[0]),
@@ -159,7 +161,7 @@ fn unfinished_uploads_take_bounded_memory_until_no_retry_waits_for_them() {
     assert_eq!([1, 2, 3, 4, 5].map(begin), [true, true, true, true, false]);
     assert!(
         ask(&engine, &claim(&claim_ref(5, 2))).starts_with("in_flight"),
-        "the outcome is stored"
+        "the upload without room must keep its key in flight"
     );
 
     // Completing key 1 ends its upload, and makes room for one more.
@@ -169,7 +171,7 @@ fn unfinished_uploads_take_bounded_memory_until_no_retry_waits_for_them() {
     );
     assert_eq!([6, 7].map(begin), [true, false]);
 
-    // The abandoned uploads go, and a retry gets the stand-in.
+    // After a lease, the unfinished uploads are dropped, and a retry gets the tombstone `ran`.
     database.advance(LEASE);
     wait_until(PATIENCE, "room for parts", || begin(8).then_some(()));
     assert!(ask(&engine, &claim(&claim_ref(2, 2))).ends_with(" ran"));

@@ -7,13 +7,13 @@
 
 use std::sync::mpsc;
 
-use idempotency::store::Write;
 use idempotency::store::redis::Operation;
+use idempotency::store::{ClaimRef, Write};
 use idempotency_sql_store::{Error, ErrorKind};
 use testkit::PATIENCE;
 use testkit::redis_store::fixture::{LEASE, claim, claim_ref, complete};
 
-use crate::database::{Database, Swapped, engine_on};
+use crate::database::{Connection, Database, Swapped, engine_on};
 use crate::filter::{command, reply, said, say, submit};
 
 crate::in_each_form![
@@ -43,12 +43,18 @@ fn first_words(replies: &[String]) -> Vec<&str> {
         .collect()
 }
 
+fn own(key: u64) -> ClaimRef {
+    claim_ref(key, OWN)
+}
+
+/// A claim of this key by another owner.
+fn rival(key: u64) -> Operation {
+    claim(&claim_ref(key, RIVAL))
+}
+
 fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
-    let (own, rival) = (
-        |key| claim_ref(key, OWN),
-        |key| claim(&claim_ref(key, RIVAL)),
-    );
     let mut sound = database.connect();
+
     // Key 1 is abandoned, 2 is completed, 3 and 4 are in flight, and 5 is new.
     say(&mut sound, &[claim(&own(1)), complete(&own(2), b"kept")]);
     database.advance(LEASE);
@@ -56,7 +62,9 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
 
     for kind in [ErrorKind::Unavailable, ErrorKind::Full, ErrorKind::Conflict] {
         let error = &*format!("{kind:?}");
-        // After an error for a key that has a record, `on_store_error: allow` would run its request again.
+
+        // A rival for a key with a record must get its state and no error. After an error,
+        // `on_store_error: allow` would run the request again.
         let (operations, expected): (Vec<_>, Vec<_>) = [
             (rival(1), "in_flight"),
             (rival(2), "completed"),
@@ -70,13 +78,8 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
         ]
         .into_iter()
         .unzip();
-        assert_eq!(
-            first_words(&say(
-                &mut database.connect_with(move |_| failure(kind)),
-                &operations
-            )),
-            expected
-        );
+        let mut failing = database.connect_with(move |_| failure(kind));
+        assert_eq!(first_words(&say(&mut failing, &operations)), expected);
     }
 
     // The failed release and the failed result have changed nothing.
@@ -85,15 +88,20 @@ fn a_commit_that_fails_frees_no_claim_and_grants_none(database: &Database) {
         ["in_flight"; 2]
     );
 
-    // This commit succeeds, but reports a failure.
+    assert_an_unconfirmed_commit_grants_no_claim(database, &mut sound);
+}
+
+/// Claims the new key 5 on a connection whose commits succeed, but report a failure.
+fn assert_an_unconfirmed_commit_grants_no_claim(database: &Database, sound: &mut Connection) {
     let mut unconfirmed =
         database.connect_with(|commit| commit().and(failure(ErrorKind::Unavailable)));
-    // The row is there, but a repeated claim must not take that for a safe commit.
+
+    // The second claim finds the row of the first, and must still not be granted.
     for _ in 0..2 {
         assert_eq!(say(&mut unconfirmed, &[claim(&own(5))]), ["Unavailable"]);
     }
     assert_eq!(
-        first_words(&say(&mut sound, &[rival(5), claim(&own(5))])),
+        first_words(&say(sound, &[rival(5), claim(&own(5))])),
         ["in_flight", "claimed"]
     );
 }
@@ -109,20 +117,19 @@ fn no_reply_precedes_its_commit(database: &Database) {
     });
     let engine = engine_on(held, None);
 
-    // While its probe is held, the calls gather for one batch.
+    // An engine begins with a commit that only probes the database. While the gate holds that one,
+    // these operations gather into one batch.
     arrived.recv_timeout(PATIENCE).unwrap();
-    let (own, rival) = (claim_ref(1, OWN), claim(&claim_ref(1, RIVAL)));
     let operations = [
-        claim(&own),
-        rival.clone(),
-        complete(&own, b"kept"),
-        rival,
+        claim(&own(1)),
+        rival(1),
+        complete(&own(1), b"kept"),
+        rival(1),
         release(2, OWN),
     ];
     let outcomes = operations.map(|operation| submit(&engine, &command(&operation)));
 
-    // The probe, which is the engine's first commit, passes. The batch's is held, and nothing is
-    // answered.
+    // The gate lets the probe pass, and holds the batch's commit. Nothing is answered meanwhile.
     open.send(()).unwrap();
     arrived.recv_timeout(PATIENCE).unwrap();
     assert!(outcomes.iter().all(|outcome| outcome.try_recv().is_err()));
@@ -137,7 +144,6 @@ fn no_reply_precedes_its_commit(database: &Database) {
 
 /// A swap writes a row only if nobody has changed it since it was read.
 fn a_lost_swap_is_decided_again(database: &Database) {
-    let own = |key| claim_ref(key, OWN);
     say(&mut database.connect(), &[claim(&own(2)), claim(&own(3))]);
     database.advance(LEASE);
 
@@ -145,11 +151,7 @@ fn a_lost_swap_is_decided_again(database: &Database) {
     let mut other = Some(database.connect());
     let mut overtaken = database.connect_with(move |commit| {
         if let Some(mut other) = other.take() {
-            let first = [
-                claim(&claim_ref(1, RIVAL)),
-                claim(&claim_ref(2, RIVAL)),
-                complete(&own(3), b"kept"),
-            ];
+            let first = [rival(1), rival(2), complete(&own(3), b"kept")];
             assert_eq!(
                 say(&mut other, &first),
                 ["claimed 1", "claimed 2", "applied"]
@@ -158,12 +160,7 @@ fn a_lost_swap_is_decided_again(database: &Database) {
         commit()
     });
 
-    let operations = [
-        claim(&own(1)),
-        release(2, OWN),
-        claim(&claim_ref(3, RIVAL)),
-        claim(&own(4)),
-    ];
+    let operations = [claim(&own(1)), release(2, OWN), rival(3), claim(&own(4))];
     assert_eq!(
         first_words(&say(&mut overtaken, &operations)),
         ["in_flight", "stale", "completed", "claimed"]

@@ -44,13 +44,19 @@ const REPLIES: [(&str, &str); 7] = [
 /// The batches of one sequence.
 const STEPS: usize = 60;
 
+// The positions of some words in a command.
+const DIGEST: usize = 1;
+const KEY: usize = 3;
+const DEADLINE: usize = 5;
+const FINGERPRINT_VERSION: usize = 8;
+
 /// A database and a real Redis that get the same commands.
 struct Twins<'a> {
     database: &'a Database,
     connection: Connection,
     batches: Batches,
     redis: RedisServer,
-    /// The digest of each script on virtual time, by its own.
+    /// Maps each script's digest to that of its copy in Redis, which reads the test clock.
     digests: BTreeMap<&'static [u8], String>,
     /// Each operation with each result that it has had.
     seen: BTreeSet<(&'static str, Vec<u8>)>,
@@ -98,10 +104,11 @@ impl<'a> Twins<'a> {
         for ((words, expected), found) in
             commands.iter().zip(expected).zip(arrays(&replies.concat()))
         {
-            let (operation, key) = (operation_of(words), words[3][5..21].escape_ascii());
+            // The log has only 16 characters of the key, from behind its prefix.
+            let (operation, key) = (operation_of(words), words[KEY][5..21].escape_ascii());
             self.log += &format!(
                 "{operation} {key} {} -> {}\n",
-                shown(&words[5..]),
+                shown(&words[DEADLINE..]),
                 shown(&expected[1..])
             );
             assert!(
@@ -115,16 +122,19 @@ impl<'a> Twins<'a> {
         replies
     }
 
-    /// The one difference: a reply of a database carries a limited piece of a response.
+    /// The command as Redis gets it. A database sends at most `MAX_PIECE_BYTES` of a response in one
+    /// reply, so Redis is asked for no more than that.
     fn for_redis(&self, words: &Words) -> Words {
         let mut changed = words.clone();
-        changed[1] = self.digests[&*words[1]].clone().into();
+        changed[DIGEST] = self.digests[&*words[DIGEST]].clone().into();
 
-        // The word at this index is the most bytes that the reply may carry.
-        for (_, at) in [("claim", 15), ("download", 9)]
-            .into_iter()
-            .filter(|it| it.0 == operation_of(words))
-        {
+        // The word at this position is the most bytes that the reply may carry.
+        let limit_at = match operation_of(words) {
+            "claim" => Some(15),
+            "download" => Some(9),
+            _ => None,
+        };
+        if let Some(at) = limit_at {
             let bytes: usize = str::from_utf8(&words[at]).unwrap().parse().unwrap();
             changed[at] = bytes.min(MAX_PIECE_BYTES).to_string().into();
         }
@@ -132,7 +142,7 @@ impl<'a> Twins<'a> {
     }
 }
 
-/// No two places of a response look alike.
+/// Responses of several lengths. Their bodies are random, so a piece from a wrong offset shows.
 fn responses() -> Vec<Rc<[u8]>> {
     let response = |length| {
         let (mut encoder, mut body) = (
@@ -222,6 +232,22 @@ fn any_operation(rng: &mut Rng, key: u64, owners: u8, responses: &[Rc<[u8]>]) ->
     Operation::Write(holder, write)
 }
 
+/// A random time to pass. Some end just before, or exactly at, the end of a lease.
+fn any_pause(rng: &mut Rng) -> Duration {
+    let [instant, deadline, wait] = [1, 125, 5_000].map(Duration::from_millis);
+    let pauses = [
+        instant,
+        deadline,
+        wait,
+        LEASE / 2,
+        LEASE - instant,
+        LEASE,
+        LIFE / 2,
+        LIFE,
+    ];
+    rng.choice(pauses).unwrap()
+}
+
 /// Plays one random sequence on one or two keys. Filters lose replies and crash, and their commands
 /// arrive late.
 fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
@@ -232,9 +258,11 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
     twins.log = format!("seed {seed}\n");
 
     for _ in 0..STEPS {
+        // Each step is one batch. `senders` has each filter with the range of its commands in it.
         let (mut commands, mut senders) = (Vec::new(), Vec::new());
         for filter in &mut filters {
             if one_in(&mut rng, 4) {
+                // Each seed has two keys of its own.
                 let key = 2 * seed + rng.u64(..keys);
 
                 // One operation in four suspects an outage of the store.
@@ -259,14 +287,15 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
             }
         }
 
+        // Each delayed command of this or an earlier step arrives now with a chance of one in three.
         commands.extend(delayed.extract_if(.., |_| one_in(&mut rng, 3)));
 
-        // A later version may compute fingerprints in another way.
+        // One claim in fifty comes from a release with another version of fingerprints.
         for words in commands
             .iter_mut()
             .filter(|words| operation_of(words) == "claim" && one_in(&mut rng, 50))
         {
-            words[8] = b"2".into();
+            words[FINGERPRINT_VERSION] = b"2".into();
         }
 
         let replies = twins.exchange(&commands);
@@ -279,20 +308,8 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
             }
         }
 
-        // Time moves, also to just before and exactly at the end of a lease.
         if one_in(&mut rng, 4) {
-            let [instant, deadline, wait] = [1, 125, 5_000].map(Duration::from_millis);
-            let pauses = [
-                instant,
-                deadline,
-                wait,
-                LEASE / 2,
-                LEASE - instant,
-                LEASE,
-                LIFE / 2,
-                LIFE,
-            ];
-            twins.database.advance(rng.choice(pauses).unwrap());
+            twins.database.advance(any_pause(&mut rng));
         }
         if one_in(&mut rng, 30) {
             twins.connection.sweep(twins.database.now(), 100).unwrap();
@@ -300,7 +317,7 @@ fn play(twins: &mut Twins<'_>, seed: u64, responses: &[Rc<[u8]>]) {
     }
 }
 
-/// `IDEMPOTENCY_SEQUENCES=5000` plays more of them.
+/// `Twins::exchange` compares each reply. `IDEMPOTENCY_SEQUENCES=5000` plays more sequences.
 fn random_commands_get_the_replies_of_redis(database: &Database) {
     let sequences =
         std::env::var("IDEMPOTENCY_SEQUENCES").map_or(50, |number| number.parse().unwrap());

@@ -72,51 +72,58 @@ fn two_engines_keep_the_contract_also_where_every_reply_is_lost_once(database: &
     }
 }
 
-fn of_claims_that_race_on_two_engines_one_is_granted(database: &Database) {
-    let engines = [(); 2].map(|()| database.engine(None));
+/// For each of 400 keys, four owners claim at once, two on each engine. One must get the reply
+/// `granted`, and the others `in_flight`. Each round has its own four owners.
+fn assert_one_wins(engines: &[Engine; 2], round: u8, granted: &str) {
+    let race = |key| {
+        [0, 1, 2, 3].map(|rival: u8| {
+            let holder = claim_ref(key, 4 * round + rival);
+            submit(&engines[usize::from(rival % 2)], &command(&claim(&holder)))
+        })
+    };
 
-    // Each row has the time that passes after its round, and the winner's reply with its attempt.
-    // The keys are new, then abandoned, then expired while the engines sweep.
-    for (round, (pause, granted)) in (0..).zip([
-        (LEASE, "claimed 1"),
-        (LIFE, "claimed 2"),
-        (LIFE, "claimed 1"),
-    ]) {
-        // Four new owners claim the key, two on each engine.
-        let race = |key| {
-            [0, 1, 2, 3].map(|rival: u8| {
-                submit(
-                    &engines[usize::from(rival % 2)],
-                    &command(&claim(&claim_ref(key, 4 * round + rival))),
-                )
-            })
-        };
-        for outcomes in (0..400).map(race).collect::<Vec<_>>() {
-            // `claimed` sorts before `in_flight`.
-            let mut words = outcomes.map(|outcome| said(&reply(&outcome)));
-            words.sort();
-            assert_eq!(words[0], granted);
-            assert!(
-                words[1..].iter().all(|word| word.starts_with("in_flight")),
-                "{words:?}"
-            );
-        }
-        database.advance(pause);
+    for outcomes in (0..400).map(race).collect::<Vec<_>>() {
+        // `claimed` sorts before `in_flight`.
+        let mut words = outcomes.map(|outcome| said(&reply(&outcome)));
+        words.sort();
+        assert_eq!(words[0], granted);
+        assert!(
+            words[1..].iter().all(|word| word.starts_with("in_flight")),
+            "{words:?}"
+        );
     }
 }
 
-/// A large response is uploaded in several commands, whose parts are in the memory of one engine.
+fn of_claims_that_race_on_two_engines_one_is_granted(database: &Database) {
+    let engines = [(); 2].map(|()| database.engine(None));
+
+    // The keys are new, so the winner has attempt 1.
+    assert_one_wins(&engines, 0, "claimed 1");
+
+    // The leases have ended, so the winner takes over with attempt 2.
+    database.advance(LEASE);
+    assert_one_wins(&engines, 1, "claimed 2");
+
+    // The records have expired, and the engines may be deleting them. The keys count as new.
+    database.advance(LIFE);
+    assert_one_wins(&engines, 2, "claimed 1");
+    database.advance(LIFE);
+}
+
+/// A large response is uploaded in several messages. An engine collects their bytes in its memory,
+/// so the second engine has none of those that the first has received.
 fn an_upload_goes_on_when_another_engine_takes_over_at_any_step(database: &Database) {
-    let ([first, second], whole) = (
-        [(); 2].map(|()| database.engine(None)),
-        response(3, 700_000),
-    );
+    let [first, second] = [(); 2].map(|()| database.engine(None));
+    let whole = response(3, 700_000);
+    let suspects_outage = false;
 
     // The first engine gets `step` messages, and the second the rest. Each round has its own key.
     for step in 0..5 {
         let mut filter = Filter::new(FORMS[0]);
         filter.run(claim(&claim_ref(step, 1)), &first);
-        filter.submit(complete(&claim_ref(step, 1), &whole), false);
+        filter.submit(complete(&claim_ref(step, 1), &whole), suspects_outage);
+
+        // These messages don't finish the upload, so the filter has no answer yet.
         for _ in 0..step {
             let replies = replies(&first, &filter.send());
             assert_eq!(filter.receive(&replies), []);
@@ -125,6 +132,8 @@ fn an_upload_goes_on_when_another_engine_takes_over_at_any_step(database: &Datab
             write_reply(filter.finish(|commands| replies(&second, commands))),
             Ok(WriteReply::Applied)
         );
+
+        // A retry by another owner gets the whole response.
         let replay = claim_reply(filter.run(claim(&claim_ref(step, 2)), &first));
         assert!(
             matches!(replay, Ok(ClaimReply::Completed { response, .. }) if *response == *whole),
