@@ -103,8 +103,9 @@ fn a_verbose_or_large_regex_covers_what_it_matches() {
     }
 }
 
-/// `kept` matched the first rule in 0.6.0. `gained` matches it only since then, so it stays with a
-/// later rule that covers it.
+/// Of each pair of paths, the regex matched `kept` in 0.6.0 already, and matches `gained` only in
+/// later versions. An upgrade must not move a request to another rule, so `gained` goes to the rule
+/// "rest", as it did in 0.6.0, unless that rule is off.
 #[test]
 fn a_request_keeps_the_rule_that_it_had_in_0_6_0() {
     for (written, kept, gained) in [("/w/[^A-Z]+", "/w/1", "/w/abc"), ("^/a/$", "/a/", "/a")] {
@@ -121,8 +122,8 @@ fn a_request_keeps_the_rule_that_it_had_in_0_6_0() {
     }
 }
 
-/// In 0.7.0 the first rule didn't match the escaped path, so it stays with a later rule that covers
-/// it.
+/// In 0.7.0 the rule "first" didn't match the escaped path, and the rule "later" covered it. That
+/// is still so, unless "later" is off. Each row has its mode, its regex, and the covering rule.
 #[test]
 fn a_request_keeps_the_rule_that_it_had_in_0_7_0() {
     for (mode, later, expected) in [

@@ -180,7 +180,9 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
     assert_eq!(policies, 4);
 }
 
-/// A sidecar may generate a 503 or 408 for a request that ran, so neither may be released or stored. A rollout may cut a request off.
+/// A sidecar may itself answer 503 or 408 to a request that the service has run, so these statuses
+/// must neither release the key nor be replayed. A rollout may end a pod while its request runs, so
+/// a record whose lease has expired must be retained.
 #[test]
 fn meshes_take_no_503_no_408_and_no_expired_lease_for_not_processed() {
     let mut with_filter = MESHES.map(resource_files).concat();

@@ -77,6 +77,7 @@ fn rows(table: &str) -> Vec<String> {
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .map(str::to_owned)
         .collect();
+    // Both tables are longer than this. The bound only notices a table that was emptied.
     assert!(rows.len() > 25, "{table} has only {} rows", rows.len());
 
     rows

@@ -24,6 +24,7 @@ use self::storm::{LOCK_TTL, MIN_RUNS, Plan, Storm};
 
 /// A storm of a few seconds, or a long one if `CHAOS_MINUTES` is set.
 fn plan(store: Store) -> Plan {
+    // A random seed is cut to 24 bits, so that it is short enough to type.
     let seed = variable("CHAOS_SEED").unwrap_or_else(|| RandomState::new().hash_one(()) >> 40);
     let short = Plan {
         store,
@@ -37,7 +38,7 @@ fn plan(store: Store) -> Plan {
         longest_delay: Duration::from_secs(2),
         leisure: Duration::ZERO,
     };
-    // Two thirds of the time for Redis, where more can break.
+    // The two storms share each minute. That on Redis gets 40 s, since it has more kinds of faults.
     let seconds_per_minute = if store == Store::Redis { 40 } else { 20 };
     variable("CHAOS_MINUTES").map_or(short, |minutes| Plan {
         length: Duration::from_secs(minutes * seconds_per_minute),

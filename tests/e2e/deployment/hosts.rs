@@ -1,9 +1,9 @@
 //! How the Wasm module and the native one take a new configuration, run the files of old releases,
+//! and refuse gRPC.
 //!
 //! ECDS lets Envoy replace one filter's configuration while it runs, here from a file. Each version
 //! in these tests has another replay header, such as `x-second`, by which it is recognized. A
 //! *root* is the Wasm context of one configuration.
-//! and refuse gRPC.
 //!
 //! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
@@ -155,7 +155,7 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
             .wait_log("a replaced configuration has ended", PATIENCE)
             .await;
 
-        // The version that has ended can come back.
+        // `x-first`, whose root has now ended, can be loaded again.
         ecds.update("x-first", json!({})).await;
         ecds.envoy.settled().await;
         ecds.envoy.assert_sound().await;
@@ -163,12 +163,14 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
     .await;
 }
 
-/// Envoy destroys a waiting root without telling it if its VM ends, or if another root with the same configuration waits too.
+/// A replaced root normally lives on until its executions have ended. In two cases Envoy destroys it
+/// at once: if an equal replaced root still lives, and if the VM ends. Both share one Envoy here.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_failed() {
     all_at_once(Store::EACH.map(async |store| {
         let ecds = Ecds::with_wasm(store).await;
-        // The second execution's configuration equals that of the first, which already waits.
+        // Both executions start under `x-first`, each in a root of its own. When the second root is
+        // replaced, the first still lives, so only the second is destroyed.
         let first = ecds.leave().await;
         ecds.update("x-second", json!({})).await;
         ecds.update("x-first", json!({})).await;

@@ -133,7 +133,7 @@ fn only_manifest(image: &Path) -> Value {
         "application/vnd.oci.image.manifest.v1+json"
     );
 
-    // The "compat" kind: one layer of OCI's own media type, and the annotation that goes with that.
+    // A Wasm image of the variant "compat" is an ordinary container image with a single layer.
     let manifest = json_of(&blob(image, described));
     assert_eq!(manifest["mediaType"], described["mediaType"]);
     assert_eq!(
@@ -167,7 +167,7 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
 
     // The layer has one file, and nothing that depends on who packed it, or when.
     let gzipped = blob(&image, layer);
-    // gzip, deflate, no flags, time 0.
+    // The header has gzip's two magic bytes, the method deflate (8), no flags, and the time 0.
     assert_eq!(gzipped[..8], [0x1f, 0x8b, 8, 0, 0, 0, 0, 0]);
     let unpacked = tempfile::tempdir().unwrap();
     let at = |name: &str| unpacked.path().join(name);

@@ -1,8 +1,8 @@
 //! The store service passes only the filter's own Lua scripts to Redis, and only for keys that
+//! begin with `idem:`.
 //!
 //! `src/scripts.txt` lists the digests that it knows. `released/VERSION/` has the scripts as each
 //! release sends them: never edit one.
-//! begin with `idem:`.
 
 use std::path::Path;
 
@@ -90,7 +90,7 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
     let instance = Instance::start(redis.addr(), patient()).await;
     // A released module sends no header, and expects no greeting.
     let mut stream = ServiceStream::open(instance.addr, PATH, &[]).await.unwrap();
-    // Every script answers at once for a key of another type.
+    // This key holds a string and no record, so a script that reads it answers "unreadable".
     redis.command("SET idem:text text").await;
 
     let scripts = scripts();
@@ -103,8 +103,8 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
             "add this line to src/scripts.txt, and keep the others:\n{name} {digest}"
         );
 
-        // A claim's arguments do for every script. Those of 0.1.0 have no nonce and no deadline,
-        // and get none.
+        // Every script gets a claim's arguments: a nonce, a far deadline, an owner, a fingerprint
+        // and so on. The scripts of 0.1.0 take no nonce and no deadline, and get no arguments.
         let digits = "0".repeat(64);
         let claim = [
             "7",

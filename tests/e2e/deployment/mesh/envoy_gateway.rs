@@ -1,9 +1,9 @@
 //! The files of `envoy/envoy-gateway/` protect payments in a real Envoy, configured by a model of
+//! Envoy Gateway.
 //!
 //! A *site* is a modelled cluster with the service and its routes, and `site.pod` starts an Envoy
 //! with what the control plane would give it. `site.assert_protects` checks that a payment runs
 //! once and is replayed.
-//! Envoy Gateway.
 //!
 //! `origin` is the service, and counts how often each key has reached it.
 
@@ -46,8 +46,8 @@ async fn assert_protects_behind_the_firewall(site: &mut Site) -> mesh::Proxy {
         ("firewall", 0)
     );
 
-    // The filter's policy belongs to the route, so another host doesn't leave the rule: a request
-    // without a key gets 400.
+    // The filter's policy is attached to the route, whatever the host. So a request without a key
+    // gets 400 even if it names another host.
     assert_eq!(
         ask(
             &pod,
