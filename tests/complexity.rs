@@ -36,6 +36,7 @@ use prost::Message as _;
 use testkit::grpc::{field, frame};
 use testkit::record::{NoAttributes, claim_ref};
 
+/// How many times as long the fourfold input may take.
 const BOUND: f64 = 10.0;
 const REPEATS: u32 = 4;
 /// Shorter measurements are dominated by clock and cache noise.
@@ -58,7 +59,7 @@ fn assert_linear<I>(what: &str, start: usize, prepare: impl Fn(usize) -> I, work
         for _ in 0..REPEATS {
             small_time = small_time.min(time(&small));
             large_time = large_time.min(time(&large));
-            // A blatant case needs no repeats.
+            // A run this slow is not repeated, since that would only prolong the test.
             if large_time > Duration::from_secs(5) {
                 break;
             }
@@ -143,16 +144,15 @@ fn the_key_header() {
     );
 }
 
-#[test]
-fn requests() {
+/// Returns the work that the filter does with a request's head: the fingerprint, the scope and the
+/// choice of the rule.
+fn work_on_a_head() -> impl Fn(&HeaderBlock) {
     let config = plugin(
         r#""scope": [{"header": "x-account"}], "max_scope_length": 255, "fingerprint": {"headers": ["x-part"]},
            "match": {"path": {"regex": "/(a|b|[^?]+/)*(c+)+d"}}"#,
     );
-    let rule = &config.rules[0];
-    // All that the filter does with a request's head: fingerprint, scope, and the choice of the
-    // rule.
-    let take = |headers: &HeaderBlock| {
+    move |headers: &HeaderBlock| {
+        let rule = &config.rules[0];
         let head = RequestHead {
             headers,
             attributes: &NoAttributes,
@@ -170,10 +170,25 @@ fn requests() {
             head.path_and_query(),
             &RouteOverride::None,
         ));
-    };
+    }
+}
 
-    // Long queries, whose pairs the fingerprint sorts.
-    let target = |path: String| HeaderBlock::from_pairs([(":path", path)]);
+/// A head that has only this path and query.
+fn target(path: String) -> HeaderBlock {
+    HeaderBlock::from_pairs([(":path", path)])
+}
+
+#[test]
+fn requests() {
+    assert_linear_in_the_query();
+    assert_linear_in_the_path();
+    assert_linear_in_the_headers();
+}
+
+/// The fingerprint sorts the pairs of a query.
+fn assert_linear_in_the_query() {
+    let take = &work_on_a_head();
+
     assert_linear(
         "one name",
         1_000,
@@ -198,6 +213,10 @@ fn requests() {
         |size| target(format!("/p?{}", "&".repeat(size))),
         take,
     );
+}
+
+fn assert_linear_in_the_path() {
+    let take = &work_on_a_head();
 
     // Paths on which a regex engine that backtracks would be slow.
     assert_linear(
@@ -212,8 +231,11 @@ fn requests() {
         |size| target(format!("/{}e", "a/".repeat(size))),
         take,
     );
+}
 
-    // Many or long headers.
+fn assert_linear_in_the_headers() {
+    let take = &work_on_a_head();
+
     assert_linear(
         "lines",
         300,
@@ -365,7 +387,7 @@ fn header_maps_and_response_heads() {
 
 #[test]
 fn kept_responses() {
-    // A response with `size` headers and `size` chunks.
+    // A response with `size` chunks and `size` headers, but at most 60,000 headers.
     let encoded = |size: usize| {
         let name = b"n";
         let mut encoder = ResponseEncoder::begin(
@@ -386,7 +408,10 @@ fn kept_responses() {
         |size| size,
         |size| drop(black_box(encoded(*size))),
     );
+}
 
+#[test]
+fn error_texts_of_a_proxy() {
     let config = plugin(r#""scope": "shared""#);
     let rule = &config.rules[0];
     let body = |size| {
@@ -430,7 +455,10 @@ fn redis_answers() {
             },
         );
     }
+}
 
+#[test]
+fn a_redis_answer_in_many_pieces() {
     assert_linear(
         "a long reply in many pieces",
         100_000,
@@ -452,7 +480,10 @@ fn redis_answers() {
             }
         },
     );
+}
 
+#[test]
+fn a_long_line_from_redis() {
     assert_linear(
         "a long line",
         10_000,
@@ -461,6 +492,10 @@ fn redis_answers() {
             black_box(decode(bytes).is_ok());
         },
     );
+}
+
+#[test]
+fn a_redis_command_with_many_arguments() {
     assert_linear(
         "a command",
         300,
@@ -518,8 +553,11 @@ fn configurations() {
         |size| format!("{{\"store\": \"{}\"}}", "\\n".repeat(size)),
         load_text,
     );
+}
 
-    // A configuration as a protobuf `Struct`, with unknown members only.
+#[test]
+fn a_configuration_as_a_protobuf_struct() {
+    // Each member is unknown, and gives an error.
     let tree = |size: usize| {
         let value = |at: usize| prost_types::Value {
             kind: Some(prost_types::value::Kind::NumberValue(f64::from(
@@ -533,7 +571,10 @@ fn configurations() {
     };
     let load_bytes = |bytes: &Vec<u8>| {
         let errors = load(bytes).unwrap_err();
-        assert!(errors.0.len() > 1_000, "it was read: {errors}");
+        assert!(
+            errors.0.len() > 1_000,
+            "too few errors for the members: {errors}"
+        );
     };
     assert_linear("a struct", 1_000, tree, load_bytes);
 }

@@ -92,10 +92,30 @@ fn run(property: fn(&[u8]), bytes: &[u8], path: &Path) -> Option<String> {
 mod large {
     use super::*;
 
-    /// Seeded mutations explore nearby inputs without the fuzzer.
+    /// A copy with one to three changes: a cut, a byte inserted, removed or replaced, or a flipped
+    /// bit. `draw(n)` gives a random number below `n`.
+    fn neighbour(bytes: &[u8], mut draw: impl FnMut(usize) -> usize) -> Vec<u8> {
+        const SPECIAL: &[u8] = b"\0\xff\r\n\t \"\\,;:=&?%$*+-019az{}[]";
+
+        let mut other = bytes.to_vec();
+        for _ in 0..=draw(3) {
+            let at = draw(other.len());
+            let special = SPECIAL[draw(SPECIAL.len())];
+            match draw(5) {
+                0 => other.truncate(at),
+                1 => other.insert(at, special),
+                2 if !other.is_empty() => drop(other.remove(at)),
+                3 if !other.is_empty() => other[at] = special,
+                _ if !other.is_empty() => other[at] ^= 1 << draw(8),
+                _ => {}
+            }
+        }
+        other
+    }
+
+    /// The seed is fixed, so each run checks the same neighbours.
     #[test]
     fn neighbours_of_the_corpus_keep_its_properties() {
-        const SPECIAL: &[u8] = b"\0\xff\r\n\t \"\\,;:=&?%$*+-019az{}[]";
         let mut broken = Vec::new();
         for (target, property) in TARGETS {
             let mut random = simulation::Rng::new(1);
@@ -105,21 +125,7 @@ mod large {
             let neighbours = (2_000 / inputs.len()).min(60);
             for (path, bytes) in inputs {
                 for _ in 0..neighbours {
-                    let mut other = bytes.clone();
-                    // A neighbour has one to three changes: a cut, a byte inserted, removed or
-                    // replaced, or a flipped bit.
-                    for _ in 0..=draw(3) {
-                        let at = draw(other.len());
-                        let special = SPECIAL[draw(SPECIAL.len())];
-                        match draw(5) {
-                            0 => other.truncate(at),
-                            1 => other.insert(at, special),
-                            2 if !other.is_empty() => drop(other.remove(at)),
-                            3 if !other.is_empty() => other[at] = special,
-                            _ if !other.is_empty() => other[at] ^= 1 << draw(8),
-                            _ => {}
-                        }
-                    }
+                    let other = neighbour(&bytes, &mut draw);
                     broken.extend(run(property, &other, &path));
                 }
             }

@@ -81,7 +81,11 @@ fn a_struct_gives_integers_and_one_order_of_members() {
         r#"{"c":[-40001,1.5],"z":1}"#
     );
 
-    // Unlike JSON, a `Struct` can hold NaN.
+    assert_nan_is_refused(bytes);
+}
+
+/// Unlike JSON, a `Struct` can hold NaN. This writes it over the number 1.5 in these bytes.
+fn assert_nan_is_refused(mut bytes: Vec<u8>) {
     let number = bytes
         .windows(8)
         .position(|bits| bits == 1.5_f64.to_le_bytes())
@@ -143,17 +147,28 @@ proptest! {
     }
 }
 
-#[test]
-fn the_nearest_level_gives_the_status_and_the_format() {
-    // The top level sets the statuses of mismatch, in flight and failed, and `defaults` changes in
-    // flight to 503. Of the rules, only the second sets statuses: 412 and 200.
-    let config = good("refusals_at_each_level");
-    let levels = [
+/// The refusals of the top level, and of the three rules.
+fn levels(config: &Config) -> [&Refusals; 4] {
+    [
         &config.refusals,
         &config.rules[0].refusals,
         &config.rules[1].refusals,
         &config.rules[2].refusals,
-    ];
+    ]
+}
+
+#[test]
+fn the_nearest_level_gives_the_status_and_the_format() {
+    assert_the_statuses_of_each_level();
+    assert_the_body_of_each_level();
+}
+
+fn assert_the_statuses_of_each_level() {
+    // The top level sets the statuses of mismatch, in flight and failed, and `defaults` changes in
+    // flight to 503. Of the rules, only the second sets statuses: 412 and 200.
+    let config = good("refusals_at_each_level");
+
+    // The rows are `levels`, and the columns are these four statuses.
     let statuses = |Refusals { statuses, .. }: &Refusals| {
         [
             statuses.mismatch,
@@ -163,15 +178,19 @@ fn the_nearest_level_gives_the_status_and_the_format() {
         ]
     };
     let expected = [
-        [400, 429, 500, 409],
-        [400, 503, 500, 409],
-        [412, 503, 500, 200],
-        [400, 503, 500, 409],
+        [400, 429, 500, 409], // top level
+        [400, 503, 500, 409], // first rule
+        [412, 503, 500, 200], // second rule
+        [400, 503, 500, 409], // third rule
     ];
-    assert_eq!(levels.map(statuses), expected);
+    assert_eq!(levels(&config).map(statuses), expected);
+}
 
-    // Each body names the level and the kind for which the case sets it. The rows are the levels
-    // again.
+fn assert_the_body_of_each_level() {
+    let config = good("refusals_at_each_level");
+
+    // Each body names the level and the kind for which the case sets it. The rows are `levels`,
+    // and the columns are these four kinds.
     let bodies = |refusals: &Refusals| {
         let body = |kind| {
             serde_json::from_slice::<String>(&refusals.format(kind).unwrap().render(&VALUES))
@@ -186,7 +205,12 @@ fn the_nearest_level_gives_the_status_and_the_format() {
         ["top in flight", "defaults mismatch", "rule failed", "top default"],
         ["rule default"; 4],
     ];
-    assert_eq!(levels.map(bodies), expected);
+    assert_eq!(levels(&config).map(bodies), expected);
+}
+
+#[test]
+fn a_format_has_its_own_content_type_or_that_of_json() {
+    let config = good("refusals_at_each_level");
 
     // Only the top level's format for in flight names a content type.
     let types =

@@ -47,14 +47,9 @@ fn a_setting_arrives_from_the_rule_or_from_defaults_and_the_rule_wins() {
 
 #[test]
 fn a_rule_without_the_settings_has_neither_calls_nor_streams() {
+    assert_eq!(good("minimal").rules[0].grpc_calls, None);
     // The fourth rule of "grpc" has `grpc: pass`.
-    assert_eq!(
-        (
-            &good("minimal").rules[0].grpc_calls,
-            &good("grpc").rules[3].grpc_calls
-        ),
-        (&None, &None)
-    );
+    assert_eq!(good("grpc").rules[3].grpc_calls, None);
 
     // The first rule has `event_streams: {}`, and the second has nothing.
     let streams: Vec<_> = good("event_streams")
@@ -79,7 +74,8 @@ fn a_status_that_is_written_in_one_list_leaves_the_default_of_the_other() {
         })
     };
 
-    // The first rule has the defaults.
+    // The first rule has the defaults. It replays OK (0) and the codes from INVALID_ARGUMENT (3) to
+    // OUT_OF_RANGE (11) listed here, and releases UNIMPLEMENTED (12) and UNAUTHENTICATED (16).
     assert_eq!(lists(0), [vec![0, 3, 5, 6, 7, 9, 10, 11], vec![12, 16]]);
     // The second releases only ABORTED (10), which is then no longer replayed.
     assert_eq!(lists(1), [vec![0, 3, 5, 6, 7, 9, 11], vec![10]]);

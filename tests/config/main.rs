@@ -51,6 +51,7 @@ fn with_rule(settings: &str) -> String {
 
 #[test]
 fn every_bad_file_is_refused_with_its_text() {
+    // The bound only shows that the cases were found.
     assert!(config_cases::refused().count() > 200);
     let mut wrong = Vec::new();
     for case in config_cases::refused() {
@@ -113,6 +114,11 @@ fn what_is_left_out_has_the_documented_default() {
         execution_unavailable: 503,
     };
     assert_eq!(config.statuses, statuses);
+}
+
+#[test]
+fn what_is_left_out_of_a_rule_has_the_documented_default() {
+    let config = good("minimal");
 
     assert_eq!(config.rules.len(), 1);
     let rule = &config.rules[0];
@@ -224,6 +230,11 @@ fn every_setting_arrives_where_it_belongs() {
         execution_unavailable: 503,
     };
     assert_eq!(config.statuses, statuses);
+}
+
+#[test]
+fn every_setting_of_a_rule_arrives_where_it_belongs() {
+    let config = good("full");
 
     let rule = &config.rules[0];
     assert_eq!(rule.name, "payments");
@@ -402,7 +413,10 @@ fn a_body_reader_has_its_role_and_nothing_else() {
     ] {
         assert!(!is_body_reader(other.as_bytes()), "{other}");
     }
+}
 
+#[test]
+fn the_body_comes_from_envoy_unless_a_reader_is_asked_for() {
     assert_eq!(
         [
             good("minimal").body_from,
@@ -502,11 +516,12 @@ fn the_store_sustains_its_records_over_the_longest_record_ttl_in_force() {
     // 7,200 records last for 2 h, the longest `record_ttl` of a rule that is not off: one key a
     // second.
     assert_eq!(config.sustained_keys_per_100_seconds(), Some(100));
-    // Records of a rule in shadow take up room too: the default 131,072 over 1 h.
+    // Records of a rule in shadow take up room too: the default 131,072 over 1 h, which
+    // are 36.4 keys a second.
     let shadow = good("shadow");
     assert_eq!(shadow.rules[0].mode, Mode::Shadow);
     assert_eq!(shadow.sustained_keys_per_100_seconds(), Some(3640));
-    // Redis has bounds of its own.
+    // The rate is computed only for the embedded store.
     assert_eq!(good("redis").sustained_keys_per_100_seconds(), None);
 }
 
@@ -530,6 +545,8 @@ fn a_long_value_is_cut_off_in_the_message() {
         r#""lock_ttl": "{}""#,
         "9".repeat(10_000)
     )));
+
+    // The message shows 64 characters of the value: its opening quote and 63 digits.
     assert!(message.len() < 300, "{message}");
     assert!(
         message.contains(&format!("got \"{}…, expected", "9".repeat(63))),

@@ -35,11 +35,13 @@ fn covering<'c>(config: &'c Config, path: &str) -> Option<&'c str> {
 fn a_rule_covers_each_spelling_and_each_has_its_beginning() {
     // Each row has the kind of matcher, its text, a path that it covers, and one that it doesn't.
     for (kind, written, covered, other) in [
+        // A class that excludes capitals still matches the letters in lower case.
         ("regex", "/w/[^A-Z]+", "/w/abc", "/x/abc"),
         ("regex", "/w/[^[:upper:]0-9]+/", "/w/abc", "/w/1"),
         ("regex", "/w/[^]aAB]", "/w/b", "/w/a"),
         ("regex", "/(?i:[^a])/(?P<index>[^A])", "/b/a", "/a/a"),
         ("regex", "/[^A]b{0,1}?", "/a", "/abb"),
+        // The regex may end with a slash, an anchor or both.
         ("regex", r"^/carts/\d+/$", "/carts/1", "/carts/"),
         ("regex", r"^/carts/\d+$", "/carts/1", "/carts/1/x"),
         ("regex", r"/carts\/\z", "/carts", "/cart"),
@@ -49,6 +51,7 @@ fn a_rule_covers_each_spelling_and_each_has_its_beginning() {
         ("regex", "/a/|/(b|c)/d", "/a", "/b"),
         ("regex", "/(a/|b/)+", "/a/b", "/ab"),
         ("regex", r"/[$]\$$", "/$$", "/$"),
+        // A character of the regex matches its percent escapes.
         ("regex", "/café", "/caf%c3%a9", "/cafe"),
         ("regex", "/caf[eé]", "/caf%c3%a9", "/caf%c3%a8"),
         ("regex", "/[a-zèé]{2}", "/%c3%a8%c3%a9", "/a%c3%bc"),
@@ -67,25 +70,32 @@ fn a_rule_covers_each_spelling_and_each_has_its_beginning() {
         ("regex", "/a/[^/]{2}", "/a/%ff%2520", "/a/%c3%a9"),
         ("regex", "/a/[^%]+", "/a/%c3%a9", "/a/%zz"),
         ("regex", "(?x) /caf é", "/caf%c3%a9", "/cafe"),
+        // The written path may have escapes, too.
         ("exact", "/%70ay/", "/pay", "/pays"),
         ("prefix", "/%50ay/", "/pay", "/pays"),
         ("prefix", "/caf%C3%A9/", "/caf%c3%a9", "/cafe"),
     ] {
-        let config = config(&[rule("r", "enforce", kind, written)]);
-        // A matcher's beginning is the text with which all its paths start.
-        let beginning = config.rules[0].matcher.path.beginning().to_lowercase();
-        assert!(covered.starts_with(&beginning), "{written}: {beginning}");
-
-        for path in [
-            covered.to_owned(),
-            covered.to_uppercase(),
-            format!("{covered}/"),
-            format!("/.{covered};a=b"),
-        ] {
-            assert_eq!(covering(&config, &path), Some("r"), "{written}: {path}");
-        }
-        assert_eq!(covering(&config, other), None, "{written}: {other}");
+        assert_covers_each_spelling(kind, written, covered, other);
     }
+}
+
+/// Asserts that a rule with the matcher `{kind: written}` covers four spellings of `covered`, and
+/// doesn't cover `other`.
+fn assert_covers_each_spelling(kind: &str, written: &str, covered: &str, other: &str) {
+    let config = config(&[rule("r", "enforce", kind, written)]);
+    // A matcher's beginning is the text with which all its paths start.
+    let beginning = config.rules[0].matcher.path.beginning().to_lowercase();
+    assert!(covered.starts_with(&beginning), "{written}: {beginning}");
+
+    for path in [
+        covered.to_owned(),
+        covered.to_uppercase(),
+        format!("{covered}/"),
+        format!("/.{covered};a=b"),
+    ] {
+        assert_eq!(covering(&config, &path), Some("r"), "{written}: {path}");
+    }
+    assert_eq!(covering(&config, other), None, "{written}: {other}");
 }
 
 #[test]

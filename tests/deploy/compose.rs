@@ -9,7 +9,7 @@ use testkit::files::{project, read};
 use crate::schema::{mistakes, validator};
 
 /// Asserts that each volume is a named one, or a file of the repository that is mounted read-only.
-/// Returns those files.
+/// Also asserts that each `depends_on` names a service. Returns the mounted files.
 fn check_services(compose: &Value) -> BTreeSet<String> {
     let services = compose["services"].as_object().unwrap();
     let mut mounted = BTreeSet::new();
@@ -53,17 +53,10 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
     let validator = validator("tests/schemas/compose-spec.json");
     assert_eq!(mistakes(&validator, &compose), Vec::<String>::new());
 
-    // The schema can refuse something.
+    // The schema refuses a misspelt field, which shows that the check above can fail.
     let mut misspelt = compose.clone();
     misspelt["services"]["envoy"]["volume"] = json!([]);
     assert!(!mistakes(&validator, &misspelt).is_empty());
-
-    let version = read(".envoy-version");
-    let services = compose["services"].as_object().unwrap();
-    assert_eq!(
-        services["envoy"]["image"],
-        format!("envoyproxy/envoy:v{}", version.trim())
-    );
 
     let mounted = check_services(&compose);
     let expected = [
@@ -72,6 +65,23 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
         "dist/idempotency.wasm",
     ];
     assert_eq!(mounted, expected.map(str::to_owned).into());
+}
+
+#[test]
+fn the_image_has_the_pinned_version_of_envoy() {
+    let compose = documents_of("deploy/compose.yaml").remove(0);
+    let version = read(".envoy-version");
+    let services = compose["services"].as_object().unwrap();
+    assert_eq!(
+        services["envoy"]["image"],
+        format!("envoyproxy/envoy:v{}", version.trim())
+    );
+}
+
+#[test]
+fn envoys_configuration_fits_the_services_and_the_mounted_module() {
+    let compose = documents_of("deploy/compose.yaml").remove(0);
+    let services = &compose["services"];
 
     // The configuration finds the services by their names, and the module below the folder that it is mounted in.
     let envoy = read("deploy/envoy.yaml");
@@ -84,8 +94,14 @@ fn the_compose_file_is_of_the_specification_and_what_it_mounts_exists() {
         assert!(envoy.contains(name), "{name}");
     }
     assert_eq!(services["envoy"]["working_dir"], "/etc/envoy");
+}
 
-    // An evicted record would run again.
+#[test]
+fn redis_evicts_no_record() {
+    let compose = documents_of("deploy/compose.yaml").remove(0);
+    let services = &compose["services"];
+
+    // If Redis evicted a record, a retry of its payment would run again.
     assert!(
         services["redis"]["command"]
             .as_array()

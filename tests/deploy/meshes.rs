@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use testkit::documents_of;
 
 use crate::configurations::plugin_configurations;
-use crate::schema::{mistakes, validator};
+use crate::schema::{Validator, mistakes, validator};
 use crate::yaml_files;
 
 const MESHES: [&str; 2] = ["istio", "envoy-gateway"];
@@ -35,24 +35,7 @@ fn mesh_resources_match_their_schemas() {
                     path.display()
                 );
 
-                // The schemas reject unknown fields and wrong types.
-                let mut misspelt = document.clone();
-                misspelt["spec"]["tragetRefs"] = json!([]);
-                assert!(
-                    !mistakes(&validator, &misspelt).is_empty(),
-                    "{kind} takes a misspelt field"
-                );
-
-                let fields = document["spec"].as_object().unwrap();
-                for name in fields.keys() {
-                    let mut mistyped = document.clone();
-                    mistyped["spec"][name] = json!(7.5);
-                    assert!(
-                        !mistakes(&validator, &mistyped).is_empty(),
-                        "{kind} takes a fraction as {name}"
-                    );
-                }
-
+                assert_the_schema_refuses_mistakes(&validator, kind, &document);
                 kinds.insert(kind.to_owned());
             }
         }
@@ -71,9 +54,30 @@ fn mesh_resources_match_their_schemas() {
     assert_eq!(kinds, expected.map(str::to_owned).into());
 }
 
-/// What a cluster refuses beside its schemas: the validation rules of Envoy Gateway's `EnvoyExtensionPolicySpec`, `EnvoyPatchPolicySpec`,
-/// `ExtensionBackend`, `WasmCodeSource` and `DynamicModuleSource` (api/v1alpha1 of envoyproxy/gateway), and that a policy stands where its target does.
-/// Returns the first rule that the document breaks.
+/// A misspelt field and a wrong type are refused, which shows that the schema checks something.
+fn assert_the_schema_refuses_mistakes(validator: &Validator, kind: &str, document: &Value) {
+    let mut misspelt = document.clone();
+    misspelt["spec"]["tragetRefs"] = json!([]);
+    assert!(
+        !mistakes(validator, &misspelt).is_empty(),
+        "{kind} takes a misspelt field"
+    );
+
+    let fields = document["spec"].as_object().unwrap();
+    for name in fields.keys() {
+        let mut mistyped = document.clone();
+        mistyped["spec"][name] = json!(7.5);
+        assert!(
+            !mistakes(validator, &mistyped).is_empty(),
+            "{kind} takes a fraction as {name}"
+        );
+    }
+}
+
+/// Returns the first rule that the document breaks, of those that a cluster checks beside the
+/// schemas. They are the validation rules of `EnvoyExtensionPolicySpec`, `EnvoyPatchPolicySpec`,
+/// `ExtensionBackend`, `WasmCodeSource` and `DynamicModuleSource` in `api/v1alpha1` of
+/// envoyproxy/gateway. Also, a policy's target may name no namespace.
 fn gateway_refuses(document: &Value) -> Option<&'static str> {
     let spec = &document["spec"];
     let targets: Vec<&Value> = spec["targetRefs"]
@@ -155,29 +159,31 @@ fn gateway_resources_pass_the_rules_beside_the_schemas() {
             if document["kind"] == "EnvoyExtensionPolicy" {
                 policies += 1;
 
-                // Each of these changes breaks a rule, which shows that the check can fail.
-                let changed = |pointer: &str, value: Value| {
-                    let mut changed = document.clone();
-                    *changed.pointer_mut(pointer).unwrap() = value;
-                    gateway_refuses(&changed)
-                };
-                assert!(changed("/spec/targetRefs/0/kind", json!("Service")).is_some());
-                assert!(changed("/spec/targetRefs/0/group", json!("apps")).is_some());
-                if let Some(backend) = document.pointer("/spec/backends/0") {
-                    assert!(changed("/spec/backends", json!([backend, backend])).is_some());
-                    assert!(
-                        changed("/spec/backends/0/backendRef", json!({"name": "webdis"})).is_some()
-                    );
-                }
-                if document["spec"].get("wasm").is_some() {
-                    assert!(changed("/spec/wasm/0/code/type", json!("HTTP")).is_some());
-                }
+                assert_broken_policies_are_refused(&document);
             }
         }
     }
 
     // The folder has four such policies, and none was skipped.
     assert_eq!(policies, 4);
+}
+
+/// Each of these changes breaks a rule, which shows that `gateway_refuses` can refuse.
+fn assert_broken_policies_are_refused(document: &Value) {
+    let changed = |pointer: &str, value: Value| {
+        let mut changed = document.clone();
+        *changed.pointer_mut(pointer).unwrap() = value;
+        gateway_refuses(&changed)
+    };
+    assert!(changed("/spec/targetRefs/0/kind", json!("Service")).is_some());
+    assert!(changed("/spec/targetRefs/0/group", json!("apps")).is_some());
+    if let Some(backend) = document.pointer("/spec/backends/0") {
+        assert!(changed("/spec/backends", json!([backend, backend])).is_some());
+        assert!(changed("/spec/backends/0/backendRef", json!({"name": "webdis"})).is_some());
+    }
+    if document["spec"].get("wasm").is_some() {
+        assert!(changed("/spec/wasm/0/code/type", json!("HTTP")).is_some());
+    }
 }
 
 /// A sidecar may itself answer 503 or 408 to a request that the service has run, so these statuses

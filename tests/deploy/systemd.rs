@@ -6,8 +6,19 @@ use std::process::Command;
 
 use testkit::files::read;
 
-/// Each `key=value` line as its section, its key and its value.
-fn unit_lines(text: &str) -> Vec<(String, String, String)> {
+/// A `key=value` line of a unit, as its section, its key and its value.
+type Line = (String, String, String);
+
+/// All values of a key in the section `[Service]`.
+fn service_values<'a>(lines: &'a [Line], key: &str) -> Vec<&'a str> {
+    lines
+        .iter()
+        .filter(|(section, name, _)| section == "Service" && name == key)
+        .map(|(.., value)| value.as_str())
+        .collect()
+}
+
+fn unit_lines(text: &str) -> Vec<Line> {
     let (mut section, mut lines) = (String::new(), vec![]);
     for line in text
         .lines()
@@ -36,15 +47,15 @@ fn unit_lines(text: &str) -> Vec<(String, String, String)> {
 fn the_systemd_unit_is_valid_and_hardened() {
     let text = read("deploy/envoy-idempotency.service");
     let lines = unit_lines(&text);
-    // All values of a key in the section `[Service]`.
-    let service = |key: &str| -> Vec<&str> {
-        lines
-            .iter()
-            .filter(|(section, name, _)| section == "Service" && name == key)
-            .map(|(.., value)| value.as_str())
-            .collect()
-    };
 
+    assert_has_the_three_sections(&lines);
+    assert_is_hardened(&lines);
+    assert_validates_at_the_start_and_drains_at_the_stop(&lines);
+    assert_the_stop_outlasts_an_execution(&lines);
+    assert_systemd_accepts(&text);
+}
+
+fn assert_has_the_three_sections(lines: &[Line]) {
     assert_eq!(
         lines
             .iter()
@@ -52,30 +63,35 @@ fn the_systemd_unit_is_valid_and_hardened() {
             .collect::<BTreeSet<_>>(),
         ["Install", "Service", "Unit"].into()
     );
+}
 
+fn assert_is_hardened(lines: &[Line]) {
     for (key, value) in [
         ("DynamicUser", "yes"),
         ("NoNewPrivileges", "yes"),
         ("ProtectSystem", "strict"),
         ("CapabilityBoundingSet", ""),
         ("SystemCallFilter", "@system-service"),
-        // This option would prevent V8 from compiling the filter.
+        // With "yes", V8, which runs Wasm in Envoy, could not compile the filter.
         ("MemoryDenyWriteExecute", "no"),
     ] {
-        assert_eq!(service(key), [value], "{key}");
+        assert_eq!(service_values(lines, key), [value], "{key}");
     }
+}
 
-    // A bad configuration never replaces a running one, and a misspelt field is an error.
-    assert!(service("ExecStartPre")[0].contains("--mode validate"));
-    assert!(service("ExecStart")[0].contains("--reject-unknown-dynamic-fields"));
-    assert!(service("ExecStop")[0].contains("/drain_listeners?inboundonly&graceful"));
+fn assert_validates_at_the_start_and_drains_at_the_stop(lines: &[Line]) {
+    assert!(service_values(lines, "ExecStartPre")[0].contains("--mode validate"));
+    assert!(service_values(lines, "ExecStart")[0].contains("--reject-unknown-dynamic-fields"));
+    assert!(service_values(lines, "ExecStop")[0].contains("/drain_listeners?inboundonly&graceful"));
+}
 
-    // The stop has two waits, each under `timeout SECONDS`. Each outlasts an execution, and ends
-    // before systemd cuts it off.
+/// The stop has two waits, each under `timeout SECONDS`. Each is longer than an execution may take,
+/// and shorter than `TimeoutStopSec`, after which systemd ends it.
+fn assert_the_stop_outlasts_an_execution(lines: &[Line]) {
     let execute_seconds = 120;
     assert!(read("envoy/redis.yaml").contains(r#""execute_timeout": "2m""#));
-    let stop_seconds: u64 = service("TimeoutStopSec")[0].parse().unwrap();
-    let waits: Vec<u64> = service("ExecStop")
+    let stop_seconds: u64 = service_values(lines, "TimeoutStopSec")[0].parse().unwrap();
+    let waits: Vec<u64> = service_values(lines, "ExecStop")
         .iter()
         .filter_map(|line| line.strip_prefix("-/usr/bin/timeout ")?.split_once(' '))
         .map(|(seconds, _)| seconds.parse().unwrap())
@@ -84,8 +100,6 @@ fn the_systemd_unit_is_valid_and_hardened() {
     for seconds in waits {
         assert!(execute_seconds < seconds && seconds < stop_seconds);
     }
-
-    assert_systemd_accepts(&text);
 }
 
 /// `systemd-analyze` wants the programs to exist, so the copy that it checks names `/bin/sh`.
@@ -114,8 +128,9 @@ fn assert_systemd_accepts(text: &str) {
     assert!(complaint.contains("ProtectSystme"), "{complaint}");
 }
 
-/// A later empty `CapabilityBoundingSet` undoes an earlier one, and a capability within
-/// `PrivateUsers` doesn't reach the machine's ports.
+/// A comment in each unit says how to listen on a port below 1024. It must cover all three settings:
+/// a second, empty `CapabilityBoundingSet` would undo the change, and with `PrivateUsers` the
+/// capability doesn't apply to the machine's ports.
 #[test]
 fn the_advice_on_low_ports_names_every_setting_in_the_way() {
     let advice =

@@ -7,29 +7,57 @@ use testkit::files::{files, read};
 
 /// In English and in German.
 const GUIDES: [&str; 2] = ["docs/guides/clients.md", "docs/de/clients.md"];
+/// The filter sends this header to services, and not to clients.
+const TO_SERVICES: &str = "x-idempotency-attempt";
+
+/// The words of a text that begin like one of the filter's headers.
+fn our_headers_in(text: &str) -> BTreeSet<String> {
+    let lower = text.to_lowercase();
+    let words = lower.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+    let ours = ["x-idempotency-", "idempotency-", "idempotent-"];
+    words
+        .filter(|word| ours.iter().any(|prefix| word.starts_with(prefix)))
+        .map(str::to_owned)
+        .collect()
+}
 
 #[test]
 fn the_guides_name_the_filters_headers_and_no_others() {
-    // The words of a text that begin like one of the filter's headers.
-    let our_headers_in = |text: &str| -> BTreeSet<String> {
-        let lower = text.to_lowercase();
-        let words = lower.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
-        let ours = ["x-idempotency-", "idempotency-", "idempotent-"];
-        words
-            .filter(|word| ours.iter().any(|prefix| word.starts_with(prefix)))
-            .map(str::to_owned)
-            .collect()
-    };
+    let required = headers_for_clients();
 
-    // This header goes to services, which have their own page.
-    let to_services = "x-idempotency-attempt";
-    // The headers that the filter sends are the values of the constants `…_HEADER` in `src/`.
+    for guide in GUIDES {
+        // A word that ends in a hyphen is a prefix, and no header.
+        let told: BTreeSet<String> = our_headers_in(&read(guide))
+            .into_iter()
+            .filter(|word| !word.ends_with('-'))
+            .collect();
+        let named: Vec<&String> = told.iter().filter(|word| *word != TO_SERVICES).collect();
+        assert_eq!(named, required.iter().collect::<Vec<_>>(), "{guide}");
+    }
+}
+
+#[test]
+fn the_guides_for_services_name_the_header_that_goes_to_them() {
+    for page in [
+        "docs/guides/partially-applied-handlers.md",
+        "docs/de/partially-applied-handlers.md",
+    ] {
+        assert!(
+            read(page).contains(TO_SERVICES),
+            "{page} doesn't name {TO_SERVICES}"
+        );
+    }
+}
+
+/// The names of the filter's headers that a client sends or receives, in lower case.
+fn headers_for_clients() -> BTreeSet<String> {
+    // Most headers are the values of the constants `…_HEADER` in `src/`.
     let source: String = files("src", "rs").iter().map(read).collect();
     let constants = source.split("_HEADER: &str = \"").skip(1);
     let sent: BTreeSet<String> = constants
         .map(|rest| rest.split('"').next().unwrap().to_owned())
         .collect();
-    assert!(sent.contains(to_services) && sent.len() >= 3, "{sent:?}");
+    assert!(sent.contains(TO_SERVICES) && sent.len() >= 3, "{sent:?}");
 
     // Two more are settings, so their names are the defaults of a rule.
     let minimal = br#"{"store": {"shared_data": {}}, "rules": [{"name": "a", "scope": "shared"}]}"#;
@@ -43,27 +71,8 @@ fn the_guides_name_the_filters_headers_and_no_others() {
     // The headers of Envoy and of the execution listener are not the filter's.
     let others = ["x-envoy-", "x-idempotency-execution-"];
     let to_clients = |name: &String| {
-        name != to_services && !others.iter().any(|prefix| name.starts_with(prefix))
+        name != TO_SERVICES && !others.iter().any(|prefix| name.starts_with(prefix))
     };
     required.extend(sent.into_iter().filter(to_clients));
-
-    for guide in GUIDES {
-        // A word that ends in a hyphen is a prefix, and no header.
-        let told: BTreeSet<String> = our_headers_in(&read(guide))
-            .into_iter()
-            .filter(|word| !word.ends_with('-'))
-            .collect();
-        let named: Vec<&String> = told.iter().filter(|word| *word != to_services).collect();
-        assert_eq!(named, required.iter().collect::<Vec<_>>(), "{guide}");
-    }
-
-    for page in [
-        "docs/guides/partially-applied-handlers.md",
-        "docs/de/partially-applied-handlers.md",
-    ] {
-        assert!(
-            read(page).contains(to_services),
-            "{page} doesn't name {to_services}"
-        );
-    }
+    required
 }

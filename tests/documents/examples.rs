@@ -13,7 +13,7 @@ use crate::page::pages;
 /// Everything that the `sh` blocks refer to must exist.
 #[test]
 fn every_command_that_is_shown_exists() {
-    let targets = make_targets("");
+    let targets: BTreeSet<String> = make_targets("").into_keys().collect();
     let command = subcommands();
 
     let mut count = 0;
@@ -23,37 +23,55 @@ fn every_command_that_is_shown_exists() {
             let line = line.split(" #").next().unwrap();
             let words: Vec<&str> = line.split_whitespace().collect();
 
-            // The word after `make` is a target, and the word after `idempotency` a subcommand.
-            for pair in words.windows(2) {
-                if pair[0] == "make" && !pair[1].contains('=') {
-                    assert!(targets.contains_key(pair[1]), "{here}: no target");
-                    count += 1;
-                }
-                let program = pair[0].rsplit('/').next().unwrap();
-                // A user of Redis has the same name.
-                let is_command = program == "idempotency" && !words.contains(&"SETUSER");
-                if is_command && pair[1].starts_with(|c: char| c.is_ascii_lowercase()) {
-                    assert!(
-                        command.contains(pair[1]),
-                        "{here}: the command has {command:?}"
-                    );
-                }
-            }
-
-            // A path may stand within quotes or other syntax of the shell.
-            for word in words
-                .iter()
-                .flat_map(|word| word.split(['"', '\'', '$', '(', ')', '<', '@', ':']))
-            {
-                if is_path(word) && !word.contains('*') {
-                    assert!(project(word).exists(), "{here}: no {word}");
-                    count += 1;
-                }
-            }
+            count += check_targets_and_subcommands(&words, &targets, &command, &here);
+            count += check_paths(&words, &here);
         }
     }
 
     assert!(count > 5, "only {count} targets and files are named");
+}
+
+/// Asserts that the word after `make` is a target, and the word after `idempotency` a subcommand.
+/// Returns the number of targets.
+fn check_targets_and_subcommands(
+    words: &[&str],
+    targets: &BTreeSet<String>,
+    command: &BTreeSet<String>,
+    here: &str,
+) -> usize {
+    let mut count = 0;
+    for pair in words.windows(2) {
+        if pair[0] == "make" && !pair[1].contains('=') {
+            assert!(targets.contains(pair[1]), "{here}: no target");
+            count += 1;
+        }
+        let program = pair[0].rsplit('/').next().unwrap();
+        // In Redis's `ACL SETUSER idempotency`, the word is a user's name.
+        let is_command = program == "idempotency" && !words.contains(&"SETUSER");
+        if is_command && pair[1].starts_with(|c: char| c.is_ascii_lowercase()) {
+            assert!(
+                command.contains(pair[1]),
+                "{here}: the command has {command:?}"
+            );
+        }
+    }
+    count
+}
+
+/// Asserts that each path of the repository exists, and returns their number. A path may stand
+/// within quotes or other syntax of the shell.
+fn check_paths(words: &[&str], here: &str) -> usize {
+    let mut count = 0;
+    for word in words
+        .iter()
+        .flat_map(|word| word.split(['"', '\'', '$', '(', ')', '<', '@', ':']))
+    {
+        if is_path(word) && !word.contains('*') {
+            assert!(project(word).exists(), "{here}: no {word}");
+            count += 1;
+        }
+    }
+    count
 }
 
 /// The subcommands of the `idempotency` command: the variants of its enum `Subcommand` in kebab

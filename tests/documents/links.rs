@@ -17,13 +17,8 @@ fn every_link_and_anchor_leads_somewhere() {
     for page in &pages {
         for link in &page.links {
             let here = format!("{}: {link}", page.name());
-            // A link to the outside is only checked for its form.
             if let Some(rest) = link.strip_prefix("https://") {
-                let host = rest.split('/').next().unwrap();
-                assert!(
-                    host.contains('.') && !link.contains(char::is_whitespace),
-                    "{here}: not a link"
-                );
+                assert_is_well_formed(rest, &here);
                 continue;
             }
             assert!(!link.contains("://"), "{here}: only https leads outside");
@@ -49,8 +44,17 @@ fn every_link_and_anchor_leads_somewhere() {
         }
     }
 
-    // The parser must keep finding anchors.
+    // The bound only shows that the parser still finds anchors.
     assert!(anchors > 10, "only {anchors} anchors are linked");
+}
+
+/// A link to the outside isn't followed. `rest` is what comes after its `https://`.
+fn assert_is_well_formed(rest: &str, here: &str) {
+    let host = rest.split('/').next().unwrap();
+    assert!(
+        host.contains('.') && !rest.contains(char::is_whitespace),
+        "{here}: not a link"
+    );
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! A page names something by putting it in backticks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use testkit::files::{files, make_targets, project, read};
 
@@ -100,33 +100,38 @@ fn every_test_that_is_named_exists() {
     let mut count = 0;
     for (path, text) in documents() {
         for (file, name) in named_tests(&text) {
-            let source = read(file);
-            let here = format!("{}: {file}::{name}", path.display());
-            let at = source
-                .find(&format!("fn {name}("))
-                .unwrap_or_else(|| panic!("{here}: no such function"));
-
-            // It is a test by an attribute since the last blank line, or a case in a list that a
-            // macro turns into tests.
-            let attributes = source[..at].rsplit("\n\n").next().unwrap();
-            let has_list = ["cases![", "in_both_forms![", "in_each_form![", "on_both!"]
-                .iter()
-                .any(|list| source.contains(list));
-            let is_case = has_list
-                && [' ', '[']
-                    .iter()
-                    .any(|before| source.contains(&format!("{before}{name},")));
-            let is_test = ["#[test]", "#[tokio::test"]
-                .iter()
-                .any(|mark| attributes.contains(mark));
-
-            assert!(is_test || is_case, "{here}: no test");
-            assert!(!attributes.contains("#[ignore"), "{here}: ignored");
+            assert_is_a_test(&path, file, name);
             count += 1;
         }
     }
 
     assert!(count > 0, "no test is named");
+}
+
+/// Asserts that `file` has a test `name` that isn't ignored. `path` is the page that names it.
+fn assert_is_a_test(path: &Path, file: &str, name: &str) {
+    let source = read(file);
+    let here = format!("{}: {file}::{name}", path.display());
+    let at = source
+        .find(&format!("fn {name}("))
+        .unwrap_or_else(|| panic!("{here}: no such function"));
+
+    // It is a test by an attribute since the last blank line, or a case in a list that a
+    // macro turns into tests.
+    let attributes = source[..at].rsplit("\n\n").next().unwrap();
+    let has_list = ["cases![", "in_both_forms![", "in_each_form![", "on_both!"]
+        .iter()
+        .any(|list| source.contains(list));
+    let is_case = has_list
+        && [' ', '[']
+            .iter()
+            .any(|before| source.contains(&format!("{before}{name},")));
+    let is_test = ["#[test]", "#[tokio::test"]
+        .iter()
+        .any(|mark| attributes.contains(mark));
+
+    assert!(is_test || is_case, "{here}: no test");
+    assert!(!attributes.contains("#[ignore"), "{here}: ignored");
 }
 
 #[test]

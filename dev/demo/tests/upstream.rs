@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, missing_docs, reason = "a test ends by panicking")]
 
 use std::net::TcpStream;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -25,27 +26,11 @@ async fn a_request_that_was_running_at_a_crash_does_not_run_again() {
         Port::new(),
         tempfile::tempdir().unwrap(),
     );
-    // Each start uses the same folder, and so the same records.
-    let start = async || {
-        let mut demo = Command::new(env!("CARGO_BIN_EXE_demo"));
-        demo.current_dir(&folder)
-            .env_clear()
-            .env("TMPDIR", folder.path())
-            .env("ENVOY_PATH", envoy::binary());
-        demo.env("UPSTREAM", origin.addr().to_string())
-            .env("PORT", port.number().to_string());
-        let process = Process::start(demo, folder.path().join(unique_key()));
-        eventually("the command listens", async || {
-            process.output().contains("listening on")
-        })
-        .await;
-        process
-    };
 
     // The demo is killed while the service holds the payment.
     origin.on("/pay", Behaviour::first_waits(&Barrier::new()));
     let (key, request) = new_payment("/pay");
-    let mut process = start().await;
+    let mut process = start_demo(folder.path(), &origin, &port).await;
     let _pending = Client::connect(port.addr(), Protocol::Http1)
         .await
         .start(&request)
@@ -59,7 +44,7 @@ async fn a_request_that_was_running_at_a_crash_does_not_run_again() {
     .await;
 
     // After a restart, the retry gets 409 until the lease ends, and then 424.
-    let _process = start().await;
+    let _process = start_demo(folder.path(), &origin, &port).await;
     let status = poll_until(AFTER_THE_LEASE, "the lease ends", async || {
         let response = send_once(port.addr(), Protocol::Http1, &request)
             .await
@@ -67,4 +52,21 @@ async fn a_request_that_was_running_at_a_crash_does_not_run_again() {
         (response.status != 409).then_some(response.status)
     });
     assert_eq!((status.await, origin.executions_of(&key)), (424, 1));
+}
+
+/// Starts the demo in `folder`, where it keeps its records, and waits until it listens.
+async fn start_demo(folder: &Path, origin: &Origin, port: &Port) -> Process {
+    let mut demo = Command::new(env!("CARGO_BIN_EXE_demo"));
+    demo.current_dir(folder)
+        .env_clear()
+        .env("TMPDIR", folder)
+        .env("ENVOY_PATH", envoy::binary());
+    demo.env("UPSTREAM", origin.addr().to_string())
+        .env("PORT", port.number().to_string());
+    let process = Process::start(demo, folder.join(unique_key()));
+    eventually("the command listens", async || {
+        process.output().contains("listening on")
+    })
+    .await;
+    process
 }

@@ -86,11 +86,31 @@ async fn survive(store: Store) -> Summary {
     assert!(verdict.findings.is_empty(), "{}", verdict.report());
     assert!(
         !history.lives.is_empty(),
-        // "Weighed" means that its memory was measured twice.
-        "no process lived long enough to be weighed"
+        "no process lived long enough for its memory to be measured twice"
     );
 
-    // The audit means something only if the storm has provoked every kind of event.
+    assert_each_kind_of_event_happened(&summary);
+
+    // Only the Wasm module has a VM.
+    if !native::is_asked_for(0) {
+        assert_happened(
+            &summary,
+            &["vm trapped at a request", "vm trapped at a response"],
+        );
+
+        // The upstream only asks for a trap at a response. The log must show that one happened.
+        let logged = history.traps_logged;
+        let at_requests = summary.fault("vm trapped at a request");
+        assert!(
+            logged > at_requests,
+            "no VM trapped at a response: {logged} traps, {at_requests} at requests"
+        );
+    }
+    summary
+}
+
+/// The audit means something only if the storm has provoked every kind of event.
+fn assert_each_kind_of_event_happened(summary: &Summary) {
     for name in ["client hung up", "connection lost", "cut off"] {
         assert!(
             summary.tries.get(name).is_some_and(|count| *count > 0),
@@ -113,26 +133,9 @@ async fn survive(store: Store) -> Summary {
     );
 
     assert_happened(
-        &summary,
+        summary,
         &["envoy killed and restarted", "listener reloaded"],
     );
-
-    // Only the Wasm module has a VM.
-    if !native::is_asked_for(0) {
-        assert_happened(
-            &summary,
-            &["vm trapped at a request", "vm trapped at a response"],
-        );
-
-        // The upstream only asks for a trap at a response. The log must show that one happened.
-        let logged = history.traps_logged;
-        let at_requests = summary.fault("vm trapped at a request");
-        assert!(
-            logged > at_requests,
-            "no VM trapped at a response: {logged} traps, {at_requests} at requests"
-        );
-    }
-    summary
 }
 
 /// `make chaos` runs these tests for longer.
@@ -160,7 +163,7 @@ mod storms {
         }
         assert!(
             summary.answer("503 store-unavailable") > 0,
-            "nobody noticed that Redis was away"
+            "no client got 503 while Redis was unavailable"
         );
     }
 

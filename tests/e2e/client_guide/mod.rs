@@ -351,6 +351,7 @@ async fn tells_the_outcomes_apart(language: &Language, envoy: &Envoy, origin: &O
     let busy = at("/inline/busy");
     let broken = at("/inline/broken");
     let large = at("/inline/large");
+    // The rule's scope needs an account, and this intent has none.
     let nobody = Intent {
         account: None,
         ..at("/inline/plain")
@@ -362,7 +363,7 @@ async fn tells_the_outcomes_apart(language: &Language, envoy: &Envoy, origin: &O
         panic!("{name}: {outcomes:?}")
     };
     assert_eq!(answered(of_plain), FIRST_ANSWER, "{name}");
-    // A 503 was not processed, so it runs again. A 500 may have been, so it does not.
+    // The service's 503 releases the key, so the retry runs. After its 500 the key stays failed.
     assert_eq!(
         (answered(of_busy), runs(&busy)),
         (FIRST_ANSWER, 2),
@@ -412,7 +413,8 @@ async fn resends_run_nothing(language: &Language, origin: &Origin, plain: &Inten
         (REPLAY, &json!("paid")),
         "{name}"
     );
-    // Another body under the key is the client's mistake, unless it cannot know what it sent.
+    // A mismatch is a rejection. After a resend it is unsettled, since an earlier process of the
+    // client may have run the operation with the other body.
     assert_eq!(*of_other, json!({"rejected": "mismatch"}), "{name}");
     assert_eq!(*of_unsure, json!({"unsettled": "mismatch"}), "{name}");
     assert_eq!(
@@ -664,7 +666,8 @@ fn status_cases(origin: &Origin) -> Vec<Case> {
         ));
     }
 
-    // After a resend, these statuses say nothing about the earlier request.
+    // These statuses refuse the client's credentials. After a resend, they don't say whether the
+    // earlier request has run.
     for status in [401, 403, 407] {
         let unsettled = json!({"unsettled": format!("status {status}")});
         cases.push(Case {
@@ -733,13 +736,18 @@ async fn the_guides_clients_do_what_its_table_says() {
             );
         }
 
-        // A client's own first back-off is at most half a second, so it has obeyed `Retry-After`.
-        let times = arrivals.lock().unwrap()[&format!("/asked/{name}")].clone();
-        let waited = times[1] - times[0];
-        assert!(
-            waited >= Duration::from_secs(1),
-            "{name}: Retry-After, {waited:?}"
-        );
+        assert_obeyed_retry_after(&arrivals, name);
     }))
     .await;
+}
+
+/// A client's own first back-off is at most half a second, so a longer wait is due to
+/// `Retry-After`.
+fn assert_obeyed_retry_after(arrivals: &Arrivals, name: &str) {
+    let times = arrivals.lock().unwrap()[&format!("/asked/{name}")].clone();
+    let waited = times[1] - times[0];
+    assert!(
+        waited >= Duration::from_secs(1),
+        "{name}: Retry-After, {waited:?}"
+    );
 }

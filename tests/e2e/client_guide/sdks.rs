@@ -1,8 +1,7 @@
 //! Runs the guide's code for the real `stripe` and `openai` packages against each kind of refusal.
 //!
 //! The SDKs retry twice by themselves, so a refusal that asks for a retry is sent three times.
-//! `Case::new(path, (2, 1))` expects that Envoy gets two requests, and the service one. A path
-//! begins with the name of its rule in [`api`].
+//! A case's path begins with the name of its rule in [`api`].
 
 use std::time::Duration;
 
@@ -16,6 +15,13 @@ use tokio::process::Command;
 
 const SDKS: [&str; 2] = ["stripe", "openai"];
 
+/// How many requests of a case reach Envoy, and how many reach the service.
+#[derive(Debug, PartialEq)]
+struct Requests {
+    envoy: usize,
+    service: usize,
+}
+
 /// A call, and what must come of it.
 struct Case {
     /// Begins with the name of a rule.
@@ -25,18 +31,17 @@ struct Case {
     texts: Vec<String>,
     /// The exception of each SDK, its code and a part of its message; `None` for a success.
     error: Option<([&'static str; 2], &'static str, &'static str)>,
-    /// The requests that Envoy got, and those that the service got.
-    counts: (usize, usize),
+    requests: Requests,
 }
 
 impl Case {
-    fn new(path: &str, counts: (usize, usize)) -> Self {
+    fn new(path: &str, requests: Requests) -> Self {
         Self {
             path: path.to_owned(),
             key: "key",
             texts: vec!["a".to_owned()],
             error: None,
-            counts,
+            requests,
         }
     }
 
@@ -80,6 +85,7 @@ const SERVER: [&str; 2] = ["APIError", "InternalServerError"];
 const OTHER: [&str; 2] = ["APIError", "APIStatusError"];
 
 /// Scripts the service, and returns the calls that the filter in front of it decides.
+#[rustfmt::skip]
 fn provoked(origin: &Origin) -> Vec<Case> {
     let done = || Reply::ok(r#"{"id": "done"}"#).header("content-type", "application/json");
     origin.respond("/", done());
@@ -97,49 +103,34 @@ fn provoked(origin: &Origin) -> Vec<Case> {
 
     let mismatch = "was used for a different request";
     vec![
-        Case::new("/plain/replay", (2, 1)).sends(&["a", "a"]),
-        Case::new("/other-header", (1, 0)).raises(BAD_KEY, "missing-key", "Send the header x-key"),
-        Case {
-            key: "a b",
-            ..Case::new("/plain/key", (1, 0))
-        }
-        .raises(BAD_KEY, "invalid-key", "a space"),
-        Case::new("/tenant", (1, 0)).raises(
-            BAD_REQUEST,
-            "invalid-scope",
-            "could not be determined",
-        ),
-        Case::new("/small", (1, 0)).raises(OTHER, "payload-too-large", "At most 8 bytes"),
-        Case::new("/plain/mismatch", (2, 1))
-            .sends(&["a", "b"])
-            .raises(
-                ["APIError", "UnprocessableEntityError"],
-                "mismatch",
-                mismatch,
-            ),
-        Case::new("/like-stripe", (2, 1))
-            .sends(&["a", "b"])
+        Case::new("/plain/replay", Requests { envoy: 2, service: 1 }).sends(&["a", "a"]),
+        Case::new("/other-header", Requests { envoy: 1, service: 0 })
+            .raises(BAD_KEY, "missing-key", "Send the header x-key"),
+        Case { key: "a b", ..Case::new("/plain/key", Requests { envoy: 1, service: 0 }) }
+            .raises(BAD_KEY, "invalid-key", "a space"),
+        Case::new("/tenant", Requests { envoy: 1, service: 0 })
+            .raises(BAD_REQUEST, "invalid-scope", "could not be determined"),
+        Case::new("/small", Requests { envoy: 1, service: 0 })
+            .raises(OTHER, "payload-too-large", "At most 8 bytes"),
+        Case::new("/plain/mismatch", Requests { envoy: 2, service: 1 }).sends(&["a", "b"])
+            .raises(["APIError", "UnprocessableEntityError"], "mismatch", mismatch),
+        Case::new("/like-stripe", Requests { envoy: 2, service: 1 }).sends(&["a", "b"])
             .raises(BAD_KEY, "mismatch", mismatch),
-        Case::new("/own-format", (2, 1))
-            .sends(&["a", "b"])
+        Case::new("/own-format", Requests { envoy: 2, service: 1 }).sends(&["a", "b"])
             .raises(CONFLICT, "reused", mismatch),
         // The SDK retries the 500, and that retry is refused.
-        Case::new("/plain/broken", (2, 1)).raises(OTHER, "failed", "It may have taken effect"),
-        Case::new("/forgetful", (2, 1)).sends(&["a", "a"]).raises(
-            CONFLICT,
-            "response-not-kept",
-            "answered 200",
-        ),
+        Case::new("/plain/broken", Requests { envoy: 2, service: 1 })
+            .raises(OTHER, "failed", "It may have taken effect"),
+        Case::new("/forgetful", Requests { envoy: 2, service: 1 }).sends(&["a", "a"])
+            .raises(CONFLICT, "response-not-kept", "answered 200"),
         // After the timeout, one rule keeps the key and the other releases it.
-        Case::new("/retain", (1, 1)).raises(SERVER, "failed", "did not answer in time"),
-        Case::new("/release", (2, 2)),
+        Case::new("/retain", Requests { envoy: 1, service: 1 })
+            .raises(SERVER, "failed", "did not answer in time"),
+        Case::new("/release", Requests { envoy: 2, service: 2 }),
         // The service says that it has not processed the first request.
-        Case::new("/busy", (2, 2)),
-        Case::new("/no-such-rule", (1, 0)).raises(
-            SERVER,
-            "misconfigured",
-            "misconfigured for this route",
-        ),
+        Case::new("/busy", Requests { envoy: 2, service: 2 }),
+        Case::new("/no-such-rule", Requests { envoy: 1, service: 0 })
+            .raises(SERVER, "misconfigured", "misconfigured for this route"),
     ]
 }
 
@@ -168,7 +159,14 @@ fn relayed(origin: &Origin) -> Vec<Case> {
         }
         let path = format!("/relayed/{}", problem.kind());
         origin.respond(&path, reply);
-        Case::new(&path, (attempts, attempts)).raises(exceptions, problem.kind(), problem.title())
+        Case::new(
+            &path,
+            Requests {
+                envoy: attempts,
+                service: attempts,
+            },
+        )
+        .raises(exceptions, problem.kind(), problem.title())
     });
     cases.collect()
 }
@@ -240,7 +238,7 @@ async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
         .arg(sdk)
         .arg(calls.collect::<Value>().to_string());
     python.env("PYTHONPATH", packages).env("no_proxy", "*");
-    // Stripe's SDK keeps a file there.
+    // Stripe's SDK writes a file into `XDG_CONFIG_HOME`.
     let output = python
         .env("XDG_CONFIG_HOME", folder.path())
         .kill_on_drop(true)
@@ -263,7 +261,15 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     cases.extend(relayed(&origin));
     // Two calls at once. One runs, and the other is refused three times and gives up: four
     // requests.
-    let twin = || Case::new("/plain/twins", (4, 1));
+    let twin = || {
+        Case::new(
+            "/plain/twins",
+            Requests {
+                envoy: 4,
+                service: 1,
+            },
+        )
+    };
     cases.extend([
         twin(),
         twin().raises(CONFLICT, "in-flight", "still being executed"),
@@ -285,7 +291,8 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
         origin.on(&twins, Behaviour::Barrier(barrier.clone(), done));
         // The service holds the first twin until the other has had its three refusals.
         let open = async {
-            // The installation comes first, so this has no deadline of its own: it ends with the calls.
+            // This loop has no deadline, since `call` may first have to install the SDK. The
+            // `select!` below drops it when the calls have ended.
             while logged("409 ", &twins) < 3 {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -321,7 +328,11 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
                 .iter()
                 .filter(|seen| seen.path.starts_with(&path))
                 .count();
-            assert_eq!((logged("", &path), runs), case.counts, "{path}");
+            let requests = Requests {
+                envoy: logged("", &path),
+                service: runs,
+            };
+            assert_eq!(requests, case.requests, "{path}");
         }
     }
 }

@@ -169,31 +169,38 @@ async fn an_execution_without_a_client_outlives_its_configuration() {
 async fn an_execution_that_cannot_outlive_its_configuration_is_recorded_as_failed() {
     all_at_once(Store::EACH.map(async |store| {
         let ecds = Ecds::with_wasm(store).await;
-        // Both executions start under `x-first`, each in a root of its own. When the second root is
-        // replaced, the first still lives, so only the second is destroyed.
-        let first = ecds.leave().await;
-        ecds.update("x-second", json!({})).await;
-        ecds.update("x-first", json!({})).await;
-        let second = ecds.leave().await;
-        ecds.update("x-second", json!({})).await;
-        ecds.assert_is_reset(second).await;
-        ecds.assert_finishes(first).await;
-
-        // A new VM ends the executions of a replaced configuration and of the active one alike.
-        let of_replaced = ecds.leave().await;
-        ecds.update("x-third", json!({})).await;
-        let of_active = ecds.leave().await;
-        let other_vm =
-            json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": "other"});
-        ecds.update("x-fourth", json!({"configuration": other_vm}))
-            .await;
-        ecds.assert_is_reset(of_replaced).await;
-        ecds.assert_is_reset(of_active).await;
+        assert_the_second_of_two_equal_roots_is_destroyed(&ecds).await;
+        assert_a_new_vm_ends_all_executions(&ecds).await;
 
         ecds.envoy.settled().await;
         assert!(!ecds.envoy.has_trapped());
     }))
     .await;
+}
+
+/// Both executions start under `x-first`, each in a root of its own. When the second root is
+/// replaced, the first still lives, so only the second is destroyed.
+async fn assert_the_second_of_two_equal_roots_is_destroyed(ecds: &Ecds) {
+    let first = ecds.leave().await;
+    ecds.update("x-second", json!({})).await;
+    ecds.update("x-first", json!({})).await;
+    let second = ecds.leave().await;
+    ecds.update("x-second", json!({})).await;
+    ecds.assert_is_reset(second).await;
+    ecds.assert_finishes(first).await;
+}
+
+/// One execution belongs to a replaced configuration, and one to the active configuration.
+async fn assert_a_new_vm_ends_all_executions(ecds: &Ecds) {
+    let of_replaced = ecds.leave().await;
+    ecds.update("x-third", json!({})).await;
+    let of_active = ecds.leave().await;
+    let other_vm =
+        json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": "other"});
+    ecds.update("x-fourth", json!({"configuration": other_vm}))
+        .await;
+    ecds.assert_is_reset(of_replaced).await;
+    ecds.assert_is_reset(of_active).await;
 }
 
 /// A bootstrap as a release shipped it, in front of this service. `configurations.txt` has each
@@ -264,11 +271,16 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     assert!(envoy.log_contains("the role request_end_hold is deprecated"));
 
-    // Today's module protects twenty payments at once over the old link.
+    assert_protects_twenty_payments_at_once(&envoy, &origin).await;
+    assert_the_link_answers_raw_commands(&envoy).await;
+    envoy.assert_sound().await;
+}
+
+async fn assert_protects_twenty_payments_at_once(envoy: &Envoy, origin: &Origin) {
     all_at_once(["/pay", "/large"].repeat(10).into_iter().map(async |path| {
         let (key, request) = new_payment(path);
-        let first = ask(&envoy, Protocol::Http1, &request).await;
-        let retry = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
+        let first = ask(envoy, Protocol::Http1, &request).await;
+        let retry = ask_until_decided(envoy, Protocol::Http1, &request).await.0;
         assert!(
             first.ran() && retry.replays(&first),
             "{path}: {}, then {}",
@@ -283,12 +295,15 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         "{}",
         envoy.log_text()
     );
+}
 
-    // The link still answers raw Redis commands, as the old filter sent them.
+/// The filter of version 0.1 sent Redis commands as a request's body. These are `INCR n` and
+/// `QUIT`.
+async fn assert_the_link_answers_raw_commands(envoy: &Envoy) {
     let commands = "*2\r\n$4\r\nINCR\r\n$1\r\nn\r\n*1\r\n$4\r\nQUIT\r\n";
     assert_eq!(
         ask(
-            &envoy,
+            envoy,
             Protocol::Http1,
             &Request::post("/link").body(commands)
         )
@@ -296,7 +311,6 @@ async fn the_link_of_version_0_1_works_with_a_warning() {
         .text(),
         ":1\r\n+OK\r\n"
     );
-    envoy.assert_sound().await;
 }
 
 /// `make test-repeats` also runs these tests with the native module.

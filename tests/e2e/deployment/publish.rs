@@ -56,8 +56,18 @@ fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() 
     let calls = read(seen.join("calls"));
     assert!(!calls.contains("the-token"), "{calls}");
 
-    // The notes link to the manual at the tag, and name both images, which are pushed in lower
-    // case.
+    assert_the_notes_name_the_manual_and_the_pushed_images(seen, &tag, &calls);
+    assert_the_attached_files_match_their_sums(seen);
+
+    // A release that has changed since it was packed is refused without a further call.
+    fs::write(release.path().join("idempotency.wasm"), "changed").unwrap();
+    assert!(refusal(&tag).contains("has changed since make dist"));
+    assert_eq!(read(seen.join("calls")), calls);
+}
+
+/// The notes link to the manual at the tag. The images' names are in lower case, unlike
+/// `Team/Repo`.
+fn assert_the_notes_name_the_manual_and_the_pushed_images(seen: &Path, tag: &str, calls: &str) {
     let notes = read(seen.join("attached/notes.md"));
     let manual = format!("](http://127.0.0.1:1/Team/Repo/blob/{tag}/docs/");
     assert!(
@@ -71,8 +81,9 @@ fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() 
             "{calls}{notes}"
         );
     }
+}
 
-    // The attached sums are right, and cover these files.
+fn assert_the_attached_files_match_their_sums(seen: &Path) {
     let checked = run(Command::new("sha256sum")
         .args(["--check", "SHA256SUMS"])
         .current_dir(seen.join("attached")));
@@ -87,9 +98,4 @@ fn only_the_unchanged_release_of_the_tag_is_pushed_and_attached_with_its_sums() 
         format!("envoy-idempotency-{VERSION}.tgz"),
     ];
     assert_eq!(attached, expected.iter().map(String::as_str).collect());
-
-    // A release that has changed since it was packed is refused without a further call.
-    fs::write(release.path().join("idempotency.wasm"), "changed").unwrap();
-    assert!(refusal(&tag).contains("has changed since make dist"));
-    assert_eq!(read(seen.join("calls")), calls);
 }

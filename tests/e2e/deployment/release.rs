@@ -172,24 +172,8 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     let unpacked = tempfile::tempdir().unwrap();
     let at = |name: &str| unpacked.path().join(name);
     std::fs::write(at("layer.tar.gz"), &gzipped).unwrap();
-    let listed = run(Command::new("tar")
-        .args(["--numeric-owner", "--full-time", "-tvzf"])
-        .arg(at("layer.tar.gz"))
-        .env("TZ", "UTC"));
     let shipped = std::fs::read(Wasm::Dist.path()).unwrap();
-    let listed: Vec<&str> = listed.split_whitespace().collect();
-    let size = shipped.len().to_string();
-    assert_eq!(
-        listed,
-        [
-            "-rw-r--r--",
-            "0/0",
-            size.as_str(),
-            "1970-01-01",
-            "00:00:00",
-            "plugin.wasm"
-        ]
-    );
+    assert_lists_only_the_module(&at("layer.tar.gz"), shipped.len());
 
     // The configuration names the digest of the unpacked layer.
     run(Command::new("gzip").args(["-dk"]).arg(at("layer.tar.gz")));
@@ -209,6 +193,27 @@ async fn the_image_holds_a_module_that_runs_and_nothing_else() {
     assert!(std::fs::read(at("plugin.wasm")).unwrap() == shipped);
 
     assert_protects_a_payment(at("plugin.wasm")).await;
+}
+
+/// The archive has only `plugin.wasm` of this size, with root as its owner and the time 0.
+fn assert_lists_only_the_module(archive: &Path, module_bytes: usize) {
+    let listed = run(Command::new("tar")
+        .args(["--numeric-owner", "--full-time", "-tvzf"])
+        .arg(archive)
+        .env("TZ", "UTC"));
+    let listed: Vec<&str> = listed.split_whitespace().collect();
+    let size = module_bytes.to_string();
+    assert_eq!(
+        listed,
+        [
+            "-rw-r--r--",
+            "0/0",
+            size.as_str(),
+            "1970-01-01",
+            "00:00:00",
+            "plugin.wasm"
+        ]
+    );
 }
 
 #[test]
@@ -322,7 +327,15 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
         assert!(check(out.path()).unwrap().status.success());
     }
 
-    // The sums list every file but themselves.
+    assert_sums_list_every_other_file(&sums, one.path());
+
+    // The checksums detect a changed byte.
+    let notes = one.path().join("RELEASE-NOTES.md");
+    std::fs::write(&notes, std::fs::read_to_string(&notes).unwrap() + " ").unwrap();
+    assert!(!check(one.path()).unwrap().status.success());
+}
+
+fn assert_sums_list_every_other_file(sums: &str, release: &Path) {
     let listed: BTreeSet<String> = sums
         .lines()
         .map(|line| line.split_once("  ").unwrap().1.to_owned())
@@ -338,7 +351,7 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
             "-printf",
             "%P\\n",
         ])
-        .current_dir(one.path()));
+        .current_dir(release));
     assert_eq!(listed, found.lines().map(str::to_owned).collect());
     for name in [
         "idempotency.wasm",
@@ -349,11 +362,6 @@ fn two_runs_give_the_same_bytes_and_every_file_is_in_the_sums() {
     ] {
         assert!(listed.contains(name), "{name}");
     }
-
-    // The checksums detect a changed byte.
-    let notes = one.path().join("RELEASE-NOTES.md");
-    std::fs::write(&notes, std::fs::read_to_string(&notes).unwrap() + " ").unwrap();
-    assert!(!check(one.path()).unwrap().status.success());
 }
 
 #[test]
@@ -395,7 +403,8 @@ fn crates_in(package: &str, targets: &[&str]) -> BTreeSet<String> {
         .collect()
 }
 
-/// The crates that are linked, or only run in the compiler (`excluded`).
+/// The bill's crates of a scope: `required` ones are linked, and `excluded` ones only run in the
+/// compiler.
 fn of_scope(bom: &Value, scope: &str) -> BTreeSet<String> {
     let all = bom["components"].as_array().unwrap().iter();
     all.filter(|each| each["scope"] == scope)
@@ -436,7 +445,13 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
     std::fs::write(out.path().join("broken.json"), broken.to_string()).unwrap();
     assert!(!check(&out.path().join("broken.json")).status.success());
 
-    // The bill has the module's hash.
+    assert_has_the_modules_hash(&bom);
+    assert_lists_the_crates_that_cargo_reports(&bom);
+    assert_has_the_checksums_of_cargo_lock(&bom);
+    assert_dependencies_name_only_listed_components(&bom);
+}
+
+fn assert_has_the_modules_hash(bom: &Value) {
     let module = std::fs::read(Wasm::Dist.path()).unwrap();
     let hash =
         json!([{"alg": "SHA-256", "content": digest(&module).trim_start_matches("sha256:")}]);
@@ -444,19 +459,21 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
         bom["metadata"]["component"]["components"][0]["hashes"],
         hash
     );
+}
 
-    // Its linked crates are those that Cargo reports.
-    let linked = of_scope(&bom, "required");
+fn assert_lists_the_crates_that_cargo_reports(bom: &Value) {
+    let linked = of_scope(bom, "required");
     assert!(linked.len() > 10, "{linked:?}");
     assert_eq!(linked, crates_in("envoy-idempotency", &["wasm32-wasip1"]));
     // Build-time crates are listed as excluded.
     assert!(
-        of_scope(&bom, "excluded")
+        of_scope(bom, "excluded")
             .iter()
             .any(|each| each.starts_with("serde_derive@"))
     );
+}
 
-    // Each crate has the checksum of its entry in `Cargo.lock`.
+fn assert_has_the_checksums_of_cargo_lock(bom: &Value) {
     let lock = std::fs::read_to_string(repository().join("Cargo.lock")).unwrap();
     for component in bom["components"].as_array().unwrap() {
         let checksum = component["hashes"][0]["content"].as_str().unwrap();
@@ -470,8 +487,9 @@ fn the_bill_of_materials_is_valid_and_names_every_crate_of_the_module() {
             "{component}"
         );
     }
+}
 
-    // Dependencies refer only to listed components.
+fn assert_dependencies_name_only_listed_components(bom: &Value) {
     let edges = bom["dependencies"].as_array().unwrap();
     let refs: Vec<&Value> = edges.iter().map(|each| &each["ref"]).collect();
     for edge in edges {
@@ -510,31 +528,6 @@ fn the_command_has_a_bill_of_its_own() {
 
 #[test]
 fn every_crate_of_the_module_is_under_an_allowed_licence_whose_text_is_shipped() {
-    let allowed = |expression: &str| {
-        script("dist.py")
-            .args(["licence", expression])
-            .output()
-            .unwrap()
-            .status
-            .success()
-    };
-
-    // The check itself tells allowed licence expressions from others.
-    for (expression, expected) in [
-        ("MIT", true),
-        ("MIT/Apache-2.0", true),
-        ("GPL-3.0-only OR MIT", true),
-        ("(GPL-3.0-only OR MIT) AND Unicode-3.0", true),
-        ("Apache-2.0 WITH LLVM-exception", true),
-        ("GPL-3.0-only", false),
-        ("MIT AND GPL-3.0-only", false),
-        ("MIT OR Apache-2.0 AND", false),
-        ("GPL-3.0-only WITH Classpath-exception-2.0", false),
-        ("", false),
-    ] {
-        assert_eq!(allowed(expression), expected, "{expression:?}");
-    }
-
     let out = packed(|_| ());
     let bom = json_of(&std::fs::read(out.path().join("sbom.cdx.json")).unwrap());
     let texts = std::fs::read_to_string(out.path().join("THIRD-PARTY-LICENSES.txt")).unwrap();
@@ -561,5 +554,33 @@ fn every_crate_of_the_module_is_under_an_allowed_licence_whose_text_is_shipped()
         "TERMS AND CONDITIONS FOR USE, REPRODUCTION",
     ] {
         assert!(texts.contains(phrase), "{phrase}");
+    }
+}
+
+/// Whether `dist.py` accepts this SPDX licence expression.
+fn allowed(expression: &str) -> bool {
+    script("dist.py")
+        .args(["licence", expression])
+        .output()
+        .unwrap()
+        .status
+        .success()
+}
+
+#[test]
+fn the_licence_check_tells_allowed_expressions_from_others() {
+    for (expression, expected) in [
+        ("MIT", true),
+        ("MIT/Apache-2.0", true),
+        ("GPL-3.0-only OR MIT", true),
+        ("(GPL-3.0-only OR MIT) AND Unicode-3.0", true),
+        ("Apache-2.0 WITH LLVM-exception", true),
+        ("GPL-3.0-only", false),
+        ("MIT AND GPL-3.0-only", false),
+        ("MIT OR Apache-2.0 AND", false),
+        ("GPL-3.0-only WITH Classpath-exception-2.0", false),
+        ("", false),
+    ] {
+        assert_eq!(allowed(expression), expected, "{expression:?}");
     }
 }

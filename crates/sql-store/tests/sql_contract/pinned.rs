@@ -12,12 +12,12 @@ use std::rc::Rc;
 use idempotency::record::row::{Head, Request, Resolution, Shown};
 use idempotency::record::{Provenance, Reason};
 use idempotency::store::redis::{Operation, SCRIPTS};
-use idempotency::store::{Claim, Write};
+use idempotency::store::{Claim, ClaimRef, Write};
 use idempotency_sql_store::{Batches, Key, POSTGRES_SCHEMA, Purpose, SQLITE_SCHEMA, execute};
 use testkit::redis_store::fixture::{LEASE, LIFE, claim, claim_ref, complete, name};
 use testkit::{PATIENCE, Postgres, wait_until};
 
-use crate::database::{Database, START};
+use crate::database::{Connection, Database, START};
 use crate::filter::{batch, command, say};
 
 const VERSIONS: [&str; 1] = ["0.4.0"];
@@ -69,11 +69,7 @@ fn store_each_state(database: &Database) {
         &[complete(&own(2), b"kept"), fail(3), fail(5), release],
     );
 
-    // The response of key 4 is announced, and none of its parts arrives.
-    let mut outcome = command(&complete(&own(4), b"100000"));
-    outcome[1] = SCRIPTS.upload.sha1.into();
-    outcome.extend(["outcome", "5000", "tombstone"].map(Vec::from));
-    batch(&mut Batches::default(), &mut connection, &[outcome]);
+    announce_a_response(&mut connection, &claim_ref(4, 1));
 
     // A person resolves key 5.
     let resolve = Request::Resolve {
@@ -99,6 +95,15 @@ fn store_each_state(database: &Database) {
         resolve,
     )
     .unwrap();
+}
+
+/// Announces a response of 100,000 bytes that is to be uploaded in parts, and sends none of them.
+fn announce_a_response(connection: &mut Connection, holder: &ClaimRef) {
+    let mut outcome = command(&complete(holder, b"100000"));
+    // The second word is the script's digest: this turns the completion into an upload.
+    outcome[1] = SCRIPTS.upload.sha1.into();
+    outcome.extend(["outcome", "5000", "tombstone"].map(Vec::from));
+    batch(&mut Batches::default(), connection, &[outcome]);
 }
 
 /// Asserts that the records of [`store_each_state`] are there, and what a retry of each gets.
@@ -145,8 +150,12 @@ fn assert_each_state(database: &Database) {
         (START, "failed", "ada", "paid")
     );
 
-    // Another owner claims each key. "F" stands for the fingerprint, and the number after "claimed"
-    // is the attempt.
+    assert_what_retries_get(database);
+}
+
+/// Another owner claims each key. In the replies, "F" stands for the fingerprint, and the number
+/// after "claimed" is the attempt.
+fn assert_what_retries_get(database: &Database) {
     let retry = |keys: &[u64]| {
         let claims: Vec<_> = keys.iter().map(|key| claim(&claim_ref(*key, 2))).collect();
         say(&mut database.connect(), &claims)

@@ -23,7 +23,8 @@ const WRITES: [(&str, Option<i64>); 2] = [("new", None), ("old", Some(1))];
 const ONLY_THE_OLD_ROW: &str = "TRUNCATE idempotency_v1.records;
     INSERT INTO idempotency_v1.records VALUES (rpad('old', 35)::bytea, 1, 10, 5, 'head', 'response')";
 
-/// Three letters and 32 spaces, which is `rpad(name, 35)` in SQL.
+/// A key is a prefix and 32 bytes in hex. Here those are spaces (0x20), so that SQL can write the
+/// key of a name of three letters as `rpad(name, 35)`.
 fn key(name: &str) -> Key {
     Key::parse([name, &"20".repeat(32)].concat().as_bytes()).unwrap()
 }
@@ -188,19 +189,59 @@ fn each_commit_is_synchronous_and_can_warn_whatever_the_role_has_set() {
     }
 }
 
+/// A swap of the row "new", and what it must leave.
+struct Step {
+    expected_version: Option<i64>,
+    version: i64,
+    open_since: Option<u64>,
+    response: Option<&'static [u8]>,
+    /// The row afterwards, as [`Table::rows`] prints it.
+    stored: &'static str,
+    /// Bytes 1 to 3 of the stored response, counted from 0.
+    piece: &'static str,
+}
+
+const STEPS: [Step; 4] = [
+    Step {
+        expected_version: None,
+        version: 1,
+        open_since: Some(5),
+        response: None,
+        stored: "new|1|20|5|head 1|",
+        piece: "",
+    },
+    Step {
+        expected_version: Some(1),
+        version: 2,
+        open_since: None,
+        response: Some(b"abcde"),
+        stored: "new|2|20||head 2|abcde",
+        piece: "bcd",
+    },
+    // A swap without a response keeps the stored one.
+    Step {
+        expected_version: Some(2),
+        version: 3,
+        open_since: Some(6),
+        response: None,
+        stored: "new|3|20|6|head 3|abcde",
+        piece: "bcd",
+    },
+    // An empty response replaces it.
+    Step {
+        expected_version: Some(3),
+        version: 4,
+        open_since: None,
+        response: Some(b""),
+        stored: "new|4|20||head 4|",
+        piece: "",
+    },
+];
+
 #[test]
 fn both_forms_store_and_read_the_same_rows() {
     let mut table = Table::new();
     let key = &key("new");
-    let swap = |expected, version, open_since: Option<u64>, response| Swap {
-        key,
-        expected,
-        version,
-        expires: Timestamp::from_millis(20),
-        open_since: open_since.map(Timestamp::from_millis),
-        head: format!("head {version}").into(),
-        response,
-    };
 
     for form in FORMS {
         table.server().sql("TRUNCATE idempotency_v1.records");
@@ -209,31 +250,25 @@ fn both_forms_store_and_read_the_same_rows() {
             Ok(vec![None])
         );
 
-        // Each row has a swap, the table after it, and bytes 1 to 3 of the response. A swap without
-        // a response keeps the stored one.
-        for (swap, stored, piece) in [
-            (swap(None, 1, Some(5), None), "new|1|20|5|head 1|", ""),
-            (
-                swap(Some(1), 2, None, Some(b"abcde")),
-                "new|2|20||head 2|abcde",
-                "bcd",
-            ),
-            (
-                swap(Some(2), 3, Some(6), None),
-                "new|3|20|6|head 3|abcde",
-                "bcd",
-            ),
-            (swap(Some(3), 4, None, Some(b"")), "new|4|20||head 4|", ""),
-        ] {
+        for step in STEPS {
+            let swap = Swap {
+                key,
+                expected: step.expected_version,
+                version: step.version,
+                expires: Timestamp::from_millis(20),
+                open_since: step.open_since.map(Timestamp::from_millis),
+                head: format!("head {}", step.version).into(),
+                response: step.response,
+            };
             let written = Row {
                 version: swap.version,
                 expires: swap.expires,
                 head: swap.head.clone(),
-                piece: piece.into(),
+                piece: step.piece.into(),
             };
             let won = form.swap(&mut *table.backend, &[swap], PATIENCE);
             assert_eq!(won, Ok(vec![true]), "{form:?}");
-            assert_eq!(table.rows(), stored, "{form:?}");
+            assert_eq!(table.rows(), step.stored, "{form:?}");
 
             let read = form.read(&mut *table.backend, &[Wanted { key, bytes: 1..4 }]);
             assert_eq!(read, Ok(vec![Some(written)]), "{form:?}");
@@ -287,13 +322,16 @@ fn of_two_claims_that_race_in_different_forms_one_is_granted() {
         connection
     });
 
-    // The keys are new, then abandoned, then expired. Each round has the pause after it, and the
-    // winner's reply with its attempt.
-    for (round, (pause, granted)) in (0..).zip([
-        (LEASE, "claimed 1"),
-        (LIFE, "claimed 2"),
-        (LIFE, "claimed 1"),
-    ]) {
+    // Each round has the winner's reply with its attempt, and the time that passes afterwards.
+    let rounds = [
+        // The keys are new.
+        ("claimed 1", LEASE),
+        // Their leases have ended, so the winner takes over.
+        ("claimed 2", LIFE),
+        // Their records have expired, so they count as new.
+        ("claimed 1", LIFE),
+    ];
+    for (round, (granted, pause)) in (0..).zip(rounds) {
         for key in 0..100 {
             // Each claim has an owner of its own.
             let holders = [0, 1].map(|rival| claim_ref(key, 2 * round + rival));

@@ -31,29 +31,7 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
             panic!("{line}")
         };
 
-        // The arguments as docs/dev/store-protocol.md has them, and a word of the reply. A digest
-        // keeps its arguments for ever.
-        let (arguments, expected) = match name.trim_start_matches("compact-") {
-            "claim" => (
-                "OWNER PRINT 1 60000 60000 retain rule trace request 512 3000 0",
-                "claimed",
-            ),
-            "renew" => ("OWNER PRINT 1 1 60000 60000", "applied"),
-            "complete" => ("OWNER PRINT 1 1 60000 response", "applied"),
-            "fail" => ("OWNER PRINT 1 1 60000 status 502", "applied"),
-            "release" => ("OWNER", "applied"),
-            "upload" => (
-                "OWNER PRINT 1 1 60000 100000 outcome 5000 tombstone",
-                "received",
-            ),
-            "download" => ("OWNER 100000 0 512", "changed"),
-            "eviction" => ("", "noeviction"),
-            "note" => ("60000 PRINT", "noeviction"),
-            _ => panic!(
-                "{line}: give it a decoder in crates/sql-store/src/wire.rs, and its arguments here"
-            ),
-        };
-
+        let (arguments, word_of_reply) = arguments_and_reply(name, line);
         let arguments = arguments
             .replace("OWNER", &owner)
             .replace("PRINT", &fingerprint);
@@ -62,24 +40,44 @@ async fn each_digest_since_0_3_0_has_a_decoder_and_older_ones_are_refused() {
         let mut words = vec!["EVALSHA", digest, "1", &key, nonce, &never];
         words.extend(arguments.split_whitespace());
 
-        let is_older = ["0.1.0", "0.2.0"].contains(&version);
         let reply = stream.ask(&words).await;
+        let is_before_0_3_0 = ["0.1.0", "0.2.0"].contains(&version);
+        if is_before_0_3_0 {
+            assert!(reply.contains("update the module"), "{line}: {reply}");
+            continue;
+        }
+        assert!(reply.contains(word_of_reply), "{line}: {reply}");
+
+        // The same call without its last word is refused.
+        let reply = stream.ask(&words[..words.len() - 1]).await;
         assert!(
-            reply.contains(if is_older {
-                "update the module"
-            } else {
-                expected
-            }),
+            reply.contains("doesn't have the arguments"),
             "{line}: {reply}"
         );
+    }
+}
 
-        if !is_older {
-            // A call that lacks its last word is refused.
-            let reply = stream.ask(&words[..words.len() - 1]).await;
-            assert!(
-                reply.contains("doesn't have the arguments"),
-                "{line}: {reply}"
-            );
-        }
+/// A script's arguments as `docs/dev/store-protocol.md` has them, and a word of its reply for a new
+/// key. `OWNER` and `PRINT` stand for an owner and a fingerprint.
+fn arguments_and_reply(name: &str, line: &str) -> (&'static str, &'static str) {
+    match name.trim_start_matches("compact-") {
+        "claim" => (
+            "OWNER PRINT 1 60000 60000 retain rule trace request 512 3000 0",
+            "claimed",
+        ),
+        "renew" => ("OWNER PRINT 1 1 60000 60000", "applied"),
+        "complete" => ("OWNER PRINT 1 1 60000 response", "applied"),
+        "fail" => ("OWNER PRINT 1 1 60000 status 502", "applied"),
+        "release" => ("OWNER", "applied"),
+        "upload" => (
+            "OWNER PRINT 1 1 60000 100000 outcome 5000 tombstone",
+            "received",
+        ),
+        "download" => ("OWNER 100000 0 512", "changed"),
+        "eviction" => ("", "noeviction"),
+        "note" => ("60000 PRINT", "noeviction"),
+        _ => panic!(
+            "{line}: give it a decoder in crates/sql-store/src/wire.rs, and its arguments here"
+        ),
     }
 }

@@ -57,7 +57,13 @@ fn scripts() -> Vec<(String, String)> {
     );
     scripts.push(("next note".to_owned(), ring::SCRIPT.to_owned()));
 
-    // The releases are those that the CLI's tests pin.
+    scripts.extend(released_scripts());
+    scripts
+}
+
+/// The label and the source of each script of the releases that the CLI's tests pin.
+fn released_scripts() -> Vec<(String, String)> {
+    let mut scripts = Vec::new();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let releases = root
         .join("../cli/tests/released")
@@ -94,6 +100,7 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
     redis.command("SET idem:text text").await;
 
     let scripts = scripts();
+    // The bound only shows that the released scripts were found.
     assert!(scripts.len() >= 20);
     for (name, source) in scripts {
         let digest = redis.ask(&["SCRIPT", "LOAD", &source]).await;
@@ -142,40 +149,47 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
     }
 }
 
-/// The service checks one key, so no script may name another that doesn't begin with it.
+/// The service checks the prefix of `KEYS[1]` only. So each key that a script uses must be that one,
+/// or begin with it.
 #[test]
 fn no_script_takes_a_key_from_its_arguments() {
     for (name, source) in scripts() {
-        // Each call of Redis needs no key, or uses the variable `key` or `copy`. The two calls that
-        // are removed first are Lua's own `pcall`.
-        for call in source
-            .replace("pcall(redis.set_repl, redis.REPL_NONE)", "")
-            .replace("pcall(store,", "")
-            .split("call(")
-            .skip(1)
-        {
-            let mut arguments = call.split([',', ')']).map(str::trim);
-            let (command, key) = (arguments.next().unwrap(), arguments.next().unwrap());
-            assert!(
-                ["'TIME'", "'INFO'"].contains(&command) || ["key", "copy"].contains(&key),
-                "{name}: {command} {key}"
-            );
-        }
+        assert_calls_name_only_key_or_copy(&name, &source);
+        assert_key_and_copy_come_from_the_checked_key(&name, &source);
+    }
+}
 
-        // Both variables are made from the checked key alone.
-        for line in source
-            .lines()
-            .filter(|line| line.contains(" key =") || line.contains(" copy ="))
-        {
-            assert!(
-                [
-                    "local key = KEYS[1]",
-                    "local copy = key .. ':{' .. key .. '}'"
-                ]
-                .contains(&line),
-                "{name}: {line}"
-            );
-        }
+/// Each call of Redis needs no key, or uses the variable `key` or `copy`. The two calls that are
+/// removed first are Lua's own `pcall`.
+fn assert_calls_name_only_key_or_copy(name: &str, source: &str) {
+    for call in source
+        .replace("pcall(redis.set_repl, redis.REPL_NONE)", "")
+        .replace("pcall(store,", "")
+        .split("call(")
+        .skip(1)
+    {
+        let mut arguments = call.split([',', ')']).map(str::trim);
+        let (command, key) = (arguments.next().unwrap(), arguments.next().unwrap());
+        assert!(
+            ["'TIME'", "'INFO'"].contains(&command) || ["key", "copy"].contains(&key),
+            "{name}: {command} {key}"
+        );
+    }
+}
+
+fn assert_key_and_copy_come_from_the_checked_key(name: &str, source: &str) {
+    for line in source
+        .lines()
+        .filter(|line| line.contains(" key =") || line.contains(" copy ="))
+    {
+        assert!(
+            [
+                "local key = KEYS[1]",
+                "local copy = key .. ':{' .. key .. '}'"
+            ]
+            .contains(&line),
+            "{name}: {line}"
+        );
     }
 }
 

@@ -1,12 +1,13 @@
 //! The verdicts of `verify` on servers other than this filter, and where the evidence is poor.
 //!
-//! `has` asserts a check's verdict and a part of its text, `fails` that this check alone fails, and
-//! `ended` the exit code and how often the service ran.
-//!
 //! `verify` sends a curl request in several ways, its *checks*, and needs *evidence* of whether a
 //! request ran: a header that marks replays, a counter (`COUNT`), or a value that differs in each
 //! execution (`--distinct`). The mock server is correct, unless its path names a fault.
+//!
+//! `has` asserts a check's verdict and a part of its text, `fails` that this check alone fails, and
+//! `ended` the exit code and how often the service ran.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use testkit::verify::{Service, curl, mock};
@@ -23,50 +24,63 @@ const UNTIMED: &str = "--skip=hang-up,race";
 async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
     let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
-    let at = |path| curl(front.addr(), path);
 
-    // A correct server passes. It is slow enough for requests to overlap.
+    assert_a_correct_server_passes(&service, front.addr());
+    assert_each_kind_of_evidence_finds_a_second_run(&service, front.addr());
+    assert_an_ignored_query_is_found(&service, front.addr());
+    assert_a_replay_without_status_and_headers_is_found(&service, front.addr());
+    assert_a_body_taken_for_the_key_is_found(&service, front.addr());
+    assert_a_run_with_a_missing_or_too_long_key_is_found(&service, front.addr());
+}
+
+/// The server is slow enough for requests to overlap.
+fn assert_a_correct_server_passes(service: &Service, front: SocketAddr) {
     service
-        .verify_timed(&at("/slow"), &[MARKER])
+        .verify_timed(&curl(front, "/slow"), &[MARKER])
         .has("race", "pass", "overlapped")
         .has("hang-up", "pass", "got the result")
         .ended(0, 6);
+}
 
-    // Each kind of evidence finds a server that runs duplicates which overlap, and one that runs
-    // another body under a known key.
+/// `/slow-racy` runs duplicates that overlap, and `/rerunning` runs another body under a known key.
+fn assert_each_kind_of_evidence_finds_a_second_run(service: &Service, front: SocketAddr) {
     for evidence in [MARKER, "COUNT", "--distinct=/execution"] {
         service
             .verify_timed(
-                &at("/slow-racy"),
+                &curl(front, "/slow-racy"),
                 &[evidence, "--skip=hang-up,other-body,other-query"],
             )
             .fails("race", "atomically");
         service
-            .verify(&at("/rerunning"), &[evidence])
+            .verify(&curl(front, "/rerunning"), &[evidence])
             .fails("other-body", "ran under the same key")
             .ended(1, 3);
     }
+}
 
-    // This server doesn't compare queries.
+fn assert_an_ignored_query_is_found(service: &Service, front: SocketAddr) {
     service
-        .verify(&at("/queryless"), &[MARKER, UNTIMED])
+        .verify(&curl(front, "/queryless"), &[MARKER, UNTIMED])
         .fails("other-query", "leaves out the query")
         .ended(1, 3);
+}
 
-    // This one replays without the status and the headers.
+fn assert_a_replay_without_status_and_headers_is_found(service: &Service, front: SocketAddr) {
     service
-        .verify(&at("/lossy"), &[MARKER, UNTIMED])
+        .verify(&curl(front, "/lossy"), &[MARKER, UNTIMED])
         .fails("retry", "content-type, status")
         .ended(1, 4);
+}
 
-    // This one takes the body for the key.
+fn assert_a_body_taken_for_the_key_is_found(service: &Service, front: SocketAddr) {
     service
-        .verify(&at("/keyless"), &[MARKER])
+        .verify(&curl(front, "/keyless"), &[MARKER])
         .fails("new-key", "something else than this key")
         .ended(1, 1);
+}
 
-    // This one runs a request whose key is missing or too long.
-    let optional = service.verify(&at("/optional"), &[MARKER]);
+fn assert_a_run_with_a_missing_or_too_long_key_is_found(service: &Service, front: SocketAddr) {
+    let optional = service.verify(&curl(front, "/optional"), &[MARKER]);
     optional
         .has("missing-key", "fail", "optional")
         .has("malformed-key", "fail", "runs twice")
@@ -77,17 +91,26 @@ async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
 async fn nothing_passes_without_evidence() {
     let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
-    let at = |path| curl(front.addr(), path);
 
-    // No evidence is named.
+    assert_a_retry_is_not_testable_if_no_evidence_is_named(&service, front.addr());
+    assert_a_constant_or_absent_value_is_no_evidence(&service, front.addr());
+    assert_a_body_refused_as_invalid_is_no_evidence(&service, front.addr());
+    assert_strict_fails_if_the_body_cannot_be_changed(&service, front.addr());
+    assert_a_lasting_conflict_fails(&service);
+    assert_a_failed_first_request_tests_nothing(&service);
+    assert_bad_counters_are_no_evidence(&service, &curl(front.addr(), "/")).await;
+}
+
+fn assert_a_retry_is_not_testable_if_no_evidence_is_named(service: &Service, front: SocketAddr) {
     service
-        .verify(&at("/"), &[])
+        .verify(&curl(front, "/"), &[])
         .has("retry", "not-testable", "--distinct")
         .ended(1, 1);
+}
 
-    // A value that never changes, or is absent, is no evidence.
+fn assert_a_constant_or_absent_value_is_no_evidence(service: &Service, front: SocketAddr) {
     for useless in ["--distinct=x-constant", "--distinct=/absent"] {
-        let run = service.verify(&at("/"), &[useless]);
+        let run = service.verify(&curl(front, "/"), &[useless]);
         assert!(
             run.has("retry", "not-testable", "").report["notes"][0]
                 .as_str()
@@ -95,26 +118,24 @@ async fn nothing_passes_without_evidence() {
                 .contains("--distinct was given up")
         );
     }
+}
 
-    // The server refuses the changed body as invalid, which says nothing about keys.
+/// The server refuses the changed body under any key, which says nothing about how it treats keys.
+fn assert_a_body_refused_as_invalid_is_no_evidence(service: &Service, front: SocketAddr) {
     service
-        .verify(&at("/validating"), &[MARKER, UNTIMED])
+        .verify(&curl(front, "/validating"), &[MARKER, UNTIMED])
         .has("other-body", "not-testable", "new key either")
         .ended(0, 3);
+}
 
-    // `verify` doesn't dare to change a plain text, and `--strict` makes that a failure.
-    let opaque = format!(
-        "curl http://{}/ -H 'content-type: text/plain' -d 100",
-        front.addr()
-    );
+/// `verify` changes no plain text, so it can't test another body. `--strict` makes that exit with
+/// 1.
+fn assert_strict_fails_if_the_body_cannot_be_changed(service: &Service, front: SocketAddr) {
+    let opaque = format!("curl http://{front}/ -H 'content-type: text/plain' -d 100");
     service
         .verify(&opaque, &[MARKER, UNTIMED, "--strict"])
         .has("other-body", "not-testable", "harm")
         .ended(1, 3);
-
-    assert_a_lasting_conflict_fails(&service);
-    assert_a_failed_first_request_tests_nothing(&service);
-    assert_bad_counters_are_no_evidence(&service, &at("/")).await;
 }
 
 /// A retry that gets 409 after the first request has ended fails without any evidence.
@@ -185,7 +206,8 @@ async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
     after("/full", refusal(400, "store-full")).has("retry", "not-testable", "400");
 }
 
-/// The replay is the slow response here, so no execution is long enough, however loaded the machine is.
+/// The first request is answered at once, and each later one after 2 s. So the execution is too
+/// short for a duplicate to overlap it or for a client to hang up during it, even on a busy machine.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_race_without_overlap_and_a_late_hang_up_are_not_testable() {
     let service = Service::start(in_process).await;

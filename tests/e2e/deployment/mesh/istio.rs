@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use testkit::mesh::{Role, Workload, translate};
 use testkit::mesh_site::{HOST, SERVICE, Site, payment, resource, workload};
@@ -27,7 +27,8 @@ fn edge_gateway() -> Workload {
     gateway
 }
 
-/// Another team's host on the same gateway has the same path, and no keys.
+/// Starts a gateway that also serves `shop.example.com` with the same path, and asserts that the
+/// filter protects only `HOST`. Returns the site and the gateway's pod.
 async fn assert_protects_only_its_host(mut site: Site, gateway: &Workload) -> (Site, mesh::Proxy) {
     let route = json!({"route": [{"destination": {"host": SERVICE, "port": {"number": 8080}}}]});
     let spec = json!({"hosts": ["shop.example.com"], "gateways": ["istio-system/public"], "http": [route]});
@@ -60,7 +61,12 @@ async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing(
     let site = site_with(file("istio/envoyfilter-embedded")).await;
     let (site, pod) = assert_protects_only_its_host(site, &edge_gateway()).await;
 
-    // The gateway's own retries repeat no request that has reached the service. 14 is UNAVAILABLE.
+    assert_retries_repeat_nothing_that_reached_the_service(&site, &pod).await;
+    assert_retries_avoid_an_endpoint_that_has_ended(&site, &pod).await;
+}
+
+/// The service answers 503, answers the gRPC status UNAVAILABLE (14), or hangs up.
+async fn assert_retries_repeat_nothing_that_reached_the_service(site: &Site, pod: &mesh::Proxy) {
     for reply in [
         Reply::echo(503),
         Reply::echo(200).header("grpc-status", "14"),
@@ -68,17 +74,19 @@ async fn the_envoy_filter_protects_an_edge_gateway_whose_retries_repeat_nothing(
     ] {
         let key = unique_key();
         site.origin.respond(&payment(&key).path, reply);
-        ask(&pod, Protocol::Http1, &payment(&key)).await;
+        ask(pod, Protocol::Http1, &payment(&key)).await;
         assert_eq!(site.origin.executions_of(&key), 1);
     }
+}
 
-    // They do hide a pod of the service that has ended, and is still among the endpoints.
+/// Nothing listens at one of the service's two endpoints. The gateway retries at the other one.
+async fn assert_retries_avoid_an_endpoint_that_has_ended(site: &Site, pod: &mesh::Proxy) {
     let ended = Port::new();
     pod.set_endpoints(SERVICE, &[ended.addr(), site.origin.addr()])
         .await;
     let retries = format!("cluster.outbound|8080||{SERVICE}.upstream_rq_retry_success");
     eventually("a retry that hides the ended pod", async || {
-        let answer = ask(&pod, Protocol::Http1, &payment(&unique_key())).await;
+        let answer = ask(pod, Protocol::Http1, &payment(&unique_key())).await;
         assert!(answer.ran(), "{answer:?}");
         pod.stat(&retries).await > 0
     })
@@ -101,15 +109,8 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
     );
     assert!(configuration.time_to_finish() > Duration::from_secs(15));
 
-    // A second site takes the file's other way to Redis: Istio's own cluster in place of the
-    // file's. Both sites share Redis and the service.
-    let mut in_mesh = file("istio/envoyfilter-redis");
-    let patches = in_mesh[0]["spec"]["configPatches"].as_array_mut().unwrap();
-    patches.retain(|patch| patch["patch"]["value"]["name"] != "idempotency-redis");
-    let routes = patches.iter_mut().find_map(|patch| {
-        patch.pointer_mut("/patch/value/filter_chains/0/filters/0/typed_config/prefix_routes")
-    });
-    routes.unwrap()["catch_all_route"]["cluster"] = json!(format!("outbound|6379||{REDIS_HOST}"));
+    // A second site reaches the same Redis in the other way, and has the same service.
+    let in_mesh = redis_file_with_istios_cluster();
     let mut other_site = linked_site(in_mesh, &redis).await;
     other_site
         .cluster
@@ -125,6 +126,18 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
     // their retries.
     site.roll_out(first, &third).await;
     assert_cut_off_payment_runs_once(&site, &redis, second, &third).await;
+}
+
+/// The file for Redis, changed to reach Redis through Istio's own cluster instead of the file's.
+fn redis_file_with_istios_cluster() -> Value {
+    let mut in_mesh = file("istio/envoyfilter-redis");
+    let patches = in_mesh[0]["spec"]["configPatches"].as_array_mut().unwrap();
+    patches.retain(|patch| patch["patch"]["value"]["name"] != "idempotency-redis");
+    let routes = patches.iter_mut().find_map(|patch| {
+        patch.pointer_mut("/patch/value/filter_chains/0/filters/0/typed_config/prefix_routes")
+    });
+    routes.unwrap()["catch_all_route"]["cluster"] = json!(format!("outbound|6379||{REDIS_HOST}"));
+    in_mesh
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,5 @@
-//! The rows of `docs/dev/control-planes.md` by which a resource silently does less than it says. No Envoy runs here.
+//! In some set-ups, a control plane silently ignores a resource or a part of it. These tests show
+//! that the model does the same, as `docs/dev/control-planes.md` describes. No Envoy runs here.
 //!
 //! The modelled cluster has a gateway in `istio-system`. The sidecar of the service `payments`, the
 //! waypoint `waypoint` and Envoy Gateway's `eg` are in `default`. Istio applies the resources of
@@ -91,18 +92,42 @@ async fn istio_orders_plugins_by_phase_and_priority_and_only_a_waypoint_has_them
 #[tokio::test]
 async fn a_waypoint_takes_inbound_patches_and_references_only_through_its_gateway() {
     const STORE: &str = "store.default.svc.cluster.local";
-    // Each row has the EnvoyFilter's target and context, whether its patch applies, and whether the
-    // service that it references gets a cluster.
-    for (targets, context, is_patched, has_cluster) in [
-        (target("Gateway", "waypoint"), "SIDECAR_INBOUND", true, true),
-        (target("Gateway", "waypoint"), "WAYPOINT", false, true),
-        (
-            target("Service", "payments"),
-            "SIDECAR_INBOUND",
-            false,
-            false,
-        ),
-    ] {
+    /// An `EnvoyFilter`'s target and context, and what the waypoint gets from it.
+    struct Case {
+        targets: Value,
+        context: &'static str,
+        is_patched: bool,
+        /// Whether `STORE`, which the `EnvoyFilter` references, gets a cluster.
+        has_cluster: bool,
+    }
+
+    let cases = [
+        Case {
+            targets: target("Gateway", "waypoint"),
+            context: "SIDECAR_INBOUND",
+            is_patched: true,
+            has_cluster: true,
+        },
+        Case {
+            targets: target("Gateway", "waypoint"),
+            context: "WAYPOINT",
+            is_patched: false,
+            has_cluster: true,
+        },
+        Case {
+            targets: target("Service", "payments"),
+            context: "SIDECAR_INBOUND",
+            is_patched: false,
+            has_cluster: false,
+        },
+    ];
+    for Case {
+        targets,
+        context,
+        is_patched,
+        has_cluster,
+    } in cases
+    {
         let mut patches = file("istio/envoyfilter-embedded")[0]["spec"]["configPatches"].take();
         replace_text(&mut patches, "GATEWAY", context);
         let mut filter = resource(
