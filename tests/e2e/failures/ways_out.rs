@@ -23,7 +23,7 @@ use Outcome::{Never, Once, Uncovered};
 const PATH: &str = "/pay/charges";
 const BODY: &str = "amount=1";
 
-/// One exact path of one host, and nothing that normalizes a path in front of it.
+/// The rule covers one exact path of one host. Envoy does not normalize paths before the filter.
 fn plugin() -> Value {
     let mut plugin = plugin_with(json!({}));
     plugin["rules"][0]["match"] = json!({"hosts": ["api.example.com"], "path": {"exact": PATH}});
@@ -35,15 +35,16 @@ fn post(path: &str) -> Request {
 }
 
 /// Returns the cases that both protocols can carry, each with its expected outcome.
-fn requests() -> Vec<(Request, Outcome)> {
-    let with = |lines: &[(&str, &str)]| {
-        lines.iter().fold(post(PATH), |request, (name, value)| {
-            request.header(name, value)
-        })
-    };
+fn requests() -> Vec<Disguise> {
+    [paths(), hosts(), methods(), added_headers(), bodies()].concat()
+}
 
-    // A service may take each of these paths for `PATH`.
-    let mut requests: Vec<_> = [
+/// A request, and what must come of sending it twice.
+type Disguise = (Request, Outcome);
+
+/// A service may take each of these paths for `PATH`.
+fn paths() -> Vec<Disguise> {
+    [
         "/pay/charges?a=b",
         "/pay/charges/",
         "/PAY/Charges",
@@ -64,9 +65,11 @@ fn requests() -> Vec<(Request, Outcome)> {
         "/pay%252fcharges",
     ]
     .map(|path| (post(path), Once))
-    .into();
+    .into()
+}
 
-    // Spellings of the host are covered, and a malformed one is refused.
+/// Spellings of the host are covered, and a malformed one is refused.
+fn hosts() -> Vec<Disguise> {
     let hosts = [
         ("API.example.com", Once),
         ("api.example.com.", Once),
@@ -75,8 +78,13 @@ fn requests() -> Vec<(Request, Outcome)> {
         ("me@api.example.com", Never),
         ("api.example.com:http", Never),
     ];
-    requests.extend(hosts.map(|(host, outcome)| (post(PATH).authority(host), outcome)));
+    hosts
+        .map(|(host, outcome)| (post(PATH).authority(host), outcome))
+        .into()
+}
 
+fn methods() -> Vec<Disguise> {
+    let mut requests = Vec::new();
     // A method in another case is refused. A method that the rule doesn't list is not covered.
     let methods = ["post", "Post", "pOST"];
     requests.extend(methods.map(|method| (post(PATH).method(method), Never)));
@@ -89,6 +97,15 @@ fn requests() -> Vec<(Request, Outcome)> {
     ));
     // No route allows a tunnel.
     requests.push((post(PATH).method("CONNECT"), Never));
+    requests
+}
+
+fn added_headers() -> Vec<Disguise> {
+    let with = |lines: &[(&str, &str)]| {
+        lines.iter().fold(post(PATH), |request, (name, value)| {
+            request.header(name, value)
+        })
+    };
 
     // Each row has headers to add. A second key or caller is ambiguous, so it is refused.
     #[rustfmt::skip]
@@ -121,18 +138,19 @@ fn requests() -> Vec<(Request, Outcome)> {
         (&[("cache-control", "no-cache"), ("pragma", "no-cache"), ("range", "bytes=0-0")], Once),
         (&[("if-none-match", "*"), ("if-match", "*")], Once),
     ];
-    requests.extend(lines.iter().map(|(lines, outcome)| (with(lines), *outcome)));
+    lines
+        .iter()
+        .map(|(lines, outcome)| (with(lines), *outcome))
+        .collect()
+}
 
-    // A key or caller in the trailers changes nothing, and neither does a body in one-byte chunks.
-    requests.push((
-        post(PATH)
-            .chunked(&[3])
-            .trailer("idempotency-key", "another")
-            .trailer("x-account-id", "bob"),
-        Once,
-    ));
-    requests.push((post(PATH).chunked(&[1]), Once));
-    requests
+/// A key or caller in the trailers changes nothing, and neither does a body in one-byte chunks.
+fn bodies() -> Vec<Disguise> {
+    let with_trailers = post(PATH)
+        .chunked(&[3])
+        .trailer("idempotency-key", "another")
+        .trailer("x-account-id", "bob");
+    vec![(with_trailers, Once), (post(PATH).chunked(&[1]), Once)]
 }
 
 /// HTTP/1.1-only cases: the request line and headers. The key, caller and body are appended.
@@ -178,7 +196,8 @@ async fn a_negated_class_or_an_anchor_lets_no_spelling_run_twice() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_way_of_writing_a_request_runs_it_twice() {
-    // Envoy itself removes the retry headers of a client that is not internal, and refuses upgrades that are not enabled.
+    // By default, Envoy removes a client's retry headers and refuses upgrades. These settings let both
+    // reach the filter.
     let permissive = json!({
         "use_remote_address": true,
         "internal_address_config": {"cidr_ranges": [{"address_prefix": "127.0.0.1", "prefix_len": 32}]},

@@ -1,7 +1,8 @@
 //! Only unary gRPC calls run: a client's stream is refused. A key may be a field of the message.
 //!
-//! `rule_for("pay", …)` covers the paths that begin with `/pay`. A body reader is a second instance
-//! of the module in front of the filter, which hands it the bodies that Envoy otherwise shows it.
+//! `rule_for("pay", …)` covers the paths that begin with `/pay`. `BodyWay` says how the filter gets
+//! a request's body: from Envoy itself, or from a body reader, which is a second instance of the
+//! module in front of the filter.
 
 use serde_json::json;
 
@@ -43,31 +44,69 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
         .start()
         .await;
     let client = H2::connect(envoy.addr()).await.unwrap();
-    // Sends the parts as one call's body. With `end`, the last part ends the request.
-    let send = async |request: &Request, parts: &[&[u8]], end: bool| {
-        let mut stream = client.open(request, true).await.unwrap();
-        for (at, part) in parts.iter().enumerate() {
-            stream
-                .send_data(part, end && at + 1 == parts.len())
-                .await
-                .unwrap();
-        }
-        tokio::time::timeout(PATIENCE, stream.response())
-            .await
-            .expect("an answer")
-            .unwrap()
-    };
 
-    let one = frame("a");
-    for (path, parts, end, cause) in [
+    assert_streams_are_refused(&client, &origin).await;
+    assert_unary_call_runs_once(&client, &envoy, &origin).await;
+}
+
+/// Sends the parts as one call's body. With `end`, the last part ends the request.
+async fn send(client: &H2, request: &Request, parts: &[&[u8]], end: bool) -> Response {
+    let mut stream = client.open(request, true).await.unwrap();
+    for (at, part) in parts.iter().enumerate() {
+        stream
+            .send_data(part, end && at + 1 == parts.len())
+            .await
+            .unwrap();
+    }
+    tokio::time::timeout(PATIENCE, stream.response())
+        .await
+        .expect("an answer")
+        .unwrap()
+}
+
+/// A call that the filter must take for a client's stream.
+struct StreamingCall<'a> {
+    path: &'a str,
+    parts: [&'a [u8]; 2],
+    ends: bool,
+    /// Words that the refusal's `grpc-message` must contain.
+    cause: &'a str,
+}
+
+async fn assert_streams_are_refused(client: &H2, origin: &Origin) {
+    let message = frame("a");
+    let calls = [
         // A whole message, in two parts, after which the stream stays open beyond 100 ms.
-        ("/open", [&one[..2], &one[2..]], false, "stayed open"),
+        StreamingCall {
+            path: "/open",
+            parts: [&message[..2], &message[2..]],
+            ends: false,
+            cause: "stayed open",
+        },
         // A message, and the first byte of a second one.
-        ("/pay", [&one, &one[..1]], false, "second message"),
+        StreamingCall {
+            path: "/pay",
+            parts: [&message[..], &message[..1]],
+            ends: false,
+            cause: "second message",
+        },
         // Two whole messages.
-        ("/pay", [&one, &one], true, "second message"),
-    ] {
-        let answer = send(&new_call(path).1, &parts, end).await;
+        StreamingCall {
+            path: "/pay",
+            parts: [&message[..], &message[..]],
+            ends: true,
+            cause: "second message",
+        },
+    ];
+    for StreamingCall {
+        path,
+        parts,
+        ends,
+        cause,
+    } in calls
+    {
+        let (_, request) = new_call(path);
+        let answer = send(client, &request, &parts, ends).await;
         assert_eq!(
             answer.grpc_kind(),
             refusal(UNIMPLEMENTED, "grpc-not-protected"),
@@ -79,14 +118,18 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
         );
     }
     assert_eq!(origin.requests().len(), 0);
+}
 
-    // The key is field 3, behind a large field. The first part ends within the message's prefix.
+async fn assert_unary_call_runs_once(client: &H2, envoy: &Envoy, origin: &Origin) {
+    // The key is field 3, behind a large field.
     let request = Request::grpc(
         "/field",
         [field(1, [7; 50_000]), field(3, unique_key())].concat(),
     );
-    let first = send(&request, &[&request.body[..3], &request.body[3..]], true).await;
-    let retry = call(&envoy, &request).await;
+    // The first part ends within the five bytes that precede a gRPC message.
+    let parts = [&request.body[..3], &request.body[3..]];
+    let first = send(client, &request, &parts, true).await;
+    let retry = call(envoy, &request).await;
     assert!(
         first.grpc_status() == Some(NOT_FOUND) && retry.replays_call(&first),
         "{first:?}, then {retry:?}"

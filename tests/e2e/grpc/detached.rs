@@ -15,8 +15,8 @@ const NOT_FOUND: u32 = 5;
 const FAILED_PRECONDITION: u32 = 9;
 const UNAVAILABLE: u32 = 14;
 
-/// A detached rule of each kind. In front of them are their twins for `/slow`, which time out after
-/// a second.
+/// A detached rule of each kind. In front of them is a copy of each for `/slow`, which times out
+/// after a second.
 fn plugin() -> Value {
     let mut plugin = with_direct_rule(detached_plugin(json!({"grpc": "protect"})));
     let rules = plugin["rules"].as_array_mut().unwrap();
@@ -36,6 +36,7 @@ fn new_call_of(kind: Kind, path: &str) -> (String, Request) {
     (key, kind.of(request))
 }
 
+/// The scenarios share one Envoy. Each has paths and keys of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
     // Nothing listens behind `/down`. `/http1` leads to the service, but over HTTP/1.1.
@@ -54,8 +55,10 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
 
     for kind in Kind::BOTH {
         answers_are_passed_on_and_replayed(&envoy, &origin, kind).await;
+        plain_http_keeps_its_trailers(&envoy, &origin, kind).await;
         a_client_cancels(&envoy, &origin, kind).await;
-        failures_free_only_a_call_that_never_left(&envoy, &origin, kind).await;
+        a_call_that_cannot_connect_is_released(&envoy, kind).await;
+        a_call_that_fails_at_the_service_runs_once(&envoy, &origin, kind).await;
     }
 
     // The calls of `/http1` have lost their trailers, which the filter logs.
@@ -74,7 +77,7 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
     );
     never.open();
 
-    // No event has surprised the filter, and no detached call has fallen back to inline execution.
+    // The filter has counted no unexpected event, and has run no detached call inline.
     envoy.settled().await;
     assert_eq!(
         (
@@ -116,8 +119,9 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
         );
         assert_replayed(envoy, origin, &request, &first).await;
     }
+}
 
-    // Plain HTTP keeps its trailers too.
+async fn plain_http_keeps_its_trailers(envoy: &Envoy, origin: &Origin, kind: Kind) {
     origin.respond(
         "/plain",
         Reply::status(201)
@@ -147,6 +151,7 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
     .await;
     barrier.wait_arrived(1, PATIENCE).await;
     pending.abort();
+    // Envoy logs the request once it has noticed that the client is gone.
     envoy
         .wait_access_log(
             |line| line.contains(&path) && line.contains(" executing "),
@@ -186,8 +191,8 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
     );
 }
 
-async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origin, kind: Kind) {
-    // A call that can't connect is released, so its retry is tried again.
+/// The retry is not refused: it tries to connect too, and is released too.
+async fn a_call_that_cannot_connect_is_released(envoy: &Envoy, kind: Kind) {
     let released = envoy.metric("released.not_sent").await;
     let request = new_call_of(kind, "/down").1;
     for _ in 0..2 {
@@ -202,8 +207,10 @@ async fn failures_free_only_a_call_that_never_left(envoy: &Envoy, origin: &Origi
         released + 2,
         "{kind:?}"
     );
+}
 
-    // Each of these calls has reached the service, so its retry is refused.
+/// Each of these calls has reached the service, so its retry is refused.
+async fn a_call_that_fails_at_the_service_runs_once(envoy: &Envoy, origin: &Origin, kind: Kind) {
     for (path, reply) in [
         ("/reset", Reply::hang_up()),
         ("/cut", Reply::grpc().message("paid").abort()),

@@ -1,7 +1,6 @@
-//! Envoy's words for a call that it never sent free a key only if a proxy says them, and not a handler.
-//!
-//! The words are "no healthy upstream". A handler may pass them on from a call of its own, after it
-//! has done its work.
+//! Envoy answers "no healthy upstream" when it has not sent a call on. If that answer comes from a
+//! proxy, the filter frees the key. If the service's handler passes it on from a call of its own,
+//! the handler may have done its work, so the key must stay used.
 
 use serde_json::json;
 
@@ -17,7 +16,7 @@ const UNAVAILABLE: u32 = 14;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     let origin = Origin::start().await;
-    // The service says those words on every path. On `/named`, it also names its server.
+    // The handler gives that answer on every path. On `/named`, it adds a `server` header.
     let relayed = Reply::trailers_only(UNAVAILABLE, "no healthy upstream");
     origin
         .respond("/", relayed.clone())
@@ -57,34 +56,62 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     .start()
     .await;
 
-    // `None` is the inline rule.
-    for kind in [Some(Kind::Listener), Some(Kind::Direct), None] {
-        // Each row has a path, what the retry gets, and how often the service runs.
-        for (path, retried, runs) in [
-            ("/pay", refusal(FAILED_PRECONDITION, "failed"), 1),
-            ("/named", refusal(FAILED_PRECONDITION, "failed"), 1),
-            ("/sidecar/pay", refusal(FAILED_PRECONDITION, "failed"), 1),
-            // Only here the sidecar itself says the words. The key is free, so the retry gets them
-            // again.
-            ("/sidecar/down", (Some(UNAVAILABLE), None), 0),
-        ] {
-            let (key, request) = new_call(path);
-            let request = kind.map_or_else(
-                || request.clone().authority("inline.example.com"),
-                |it| it.of(request.clone()),
-            );
-
-            let (first, retry) = (call(&envoy, &request).await, call(&envoy, &request).await);
-            assert_eq!(
-                first.trailer("grpc-message"),
-                Some("no healthy upstream"),
-                "{kind:?} {path}"
-            );
-            assert_eq!(
-                (origin.executions_of(&key), retry.grpc_kind()),
-                (runs, retried),
-                "{kind:?} {path}"
-            );
+    for kind in [Some(Kind::Listener), Some(Kind::Direct), INLINE] {
+        for case in cases() {
+            check(&envoy, &origin, kind, case).await;
         }
     }
+}
+
+/// Stands for the inline rule, where a `Kind` selects one of the two detached rules.
+const INLINE: Option<Kind> = None;
+
+/// A call whose first answer is "no healthy upstream".
+struct Case {
+    path: &'static str,
+    /// The retry's gRPC status, and the kind of refusal if the filter has refused it.
+    retry: (Option<u32>, Option<String>),
+    runs: usize,
+}
+
+fn cases() -> [Case; 4] {
+    let from_the_handler = |path| Case {
+        path,
+        retry: refusal(FAILED_PRECONDITION, "failed"),
+        runs: 1,
+    };
+    [
+        from_the_handler("/pay"),
+        from_the_handler("/named"),
+        from_the_handler("/sidecar/pay"),
+        // The sidecar itself answers. The key is freed, so the retry gets the same answer.
+        Case {
+            path: "/sidecar/down",
+            retry: (Some(UNAVAILABLE), None),
+            runs: 0,
+        },
+    ]
+}
+
+/// Sends the case's call and its retry under the rule that `kind` selects.
+async fn check(envoy: &Envoy, origin: &Origin, kind: Option<Kind>, case: Case) {
+    let path = case.path;
+    let (key, request) = new_call(path);
+    let request = match kind {
+        Some(detached) => detached.of(request),
+        None => request.authority("inline.example.com"),
+    };
+
+    let first = call(envoy, &request).await;
+    let retry = call(envoy, &request).await;
+    assert_eq!(
+        first.trailer("grpc-message"),
+        Some("no healthy upstream"),
+        "{kind:?} {path}"
+    );
+    assert_eq!(
+        (origin.executions_of(&key), retry.grpc_kind()),
+        (case.runs, case.retry),
+        "{kind:?} {path}"
+    );
 }

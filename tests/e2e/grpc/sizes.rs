@@ -141,6 +141,7 @@ impl Case {
     async fn run(envoy: &Envoy, origin: &Origin, kind: Kind, size: u32) -> Self {
         let is_grpc = kind == Kind::Grpc;
         let path = format!("/{}/{size}/", if is_grpc { "grpc" } else { "http" });
+        // The bytes count from 0 to 250 again and again, so that a misplaced piece shows.
         let bytes = |size| (0..=250).collect::<Vec<u8>>().repeat(size / 251 + 1)[..size].to_vec();
         let (request, reply) = if is_grpc {
             (
@@ -358,6 +359,17 @@ async fn assert_fallback_without_lua(envoy: &Envoy, case: &Case) {
         .await;
 }
 
+/// On `tight`, a filter buffers the response. If the body exceeds its buffer, Envoy may answer with
+/// an error of its own. Any other answer must be a whole replay.
+async fn assert_replay_on_tight_buffers(envoy: &Envoy, case: &Case, size: u32) {
+    let retry = send_once(envoy.addr_of("tight"), Protocol::Http2, &case.request)
+        .await
+        .unwrap();
+    if size <= MIN_WINDOW || retry.is_replay() {
+        case.assert_replay(&retry, "tight");
+    }
+}
+
 /// Asserts that the service has run this many keyed requests, and that Envoy is unharmed.
 async fn assert_sound_after(executions: usize, envoy: &Envoy, origin: &Origin) {
     assert_eq!(origin.executions(|seen| seen.key().is_some()), executions);
@@ -372,7 +384,8 @@ async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers(
     for (kind, size) in kinds_and_sizes() {
         let case = Case::run(&envoy, &origin, kind, size).await;
         let mut places = vec!["large", "reader", "buffered", "paused"];
-        // `local_reply_config` rewrites the body of a plain replay, as it does without trailers.
+        // `formatted` would rewrite the body of a plain HTTP replay, and `no_lua` can't give a gRPC
+        // replay its body. So each kind is replayed on only one of the two.
         places.push(match kind {
             Kind::Grpc => "formatted",
             Kind::Http => "no_lua",
@@ -384,13 +397,7 @@ async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers(
             }
         }
 
-        // Envoy answers in the filter's place if a filter in front buffers more than fits.
-        let retry = send_once(envoy.addr_of("tight"), Protocol::Http2, &case.request)
-            .await
-            .unwrap();
-        if size <= MIN_WINDOW || retry.is_replay() {
-            case.assert_replay(&retry, "tight");
-        }
+        assert_replay_on_tight_buffers(&envoy, &case, size).await;
 
         if kind == Kind::Grpc {
             assert_web_replay(&envoy, &case).await;
@@ -428,6 +435,8 @@ async fn without_lua_only_the_native_module_replays_a_large_grpc_response() {
     assert_sound_after(1, &envoy, &origin).await;
 }
 
+/// A gRPC response that is one head has no body: its status and message are headers. The listener
+/// `formatted` rewrites the replies that Envoy makes itself, and `large` does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_one_head() {
     let (envoy, origin) = start().await;

@@ -35,7 +35,7 @@ fn queries() -> Vec<(String, String, String)> {
             ));
         }
     }
-    // The floor only shows that the queries were found.
+    // The exact number does not matter. This fails if the search above misses most queries.
     assert!(found.len() > 60, "{}", found.len());
     found
 }
@@ -66,7 +66,7 @@ fn names_scraped(scrape: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Starts one Envoy that fails open if Redis is down.
+/// Starts Redis, the service, and an Envoy that forwards requests unprotected while Redis is down.
 async fn world() -> (Redis, Origin, Envoy) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(plugin_with(json!({})), Pace::PATIENT);
@@ -143,8 +143,10 @@ fn each_alert_fires_when_it_should_and_not_else() {
     run(Command::new(&promtool)
         .args(["test", "rules", "alerts_test.yaml"])
         .current_dir(repository().join("observability")));
+}
 
-    // Each alert has a test of each kind.
+#[test]
+fn each_alert_has_a_test_that_fires_and_one_that_stays_quiet() {
     let (rules, tests) = (
         read("observability/alerts.yaml"),
         read("observability/alerts_test.yaml"),
@@ -183,13 +185,13 @@ mod wasm_only {
             documents_of("observability/access-log.yaml").remove(0);
         let envoy = Envoy::shipped(bootstrap).start().await;
 
-        // A payment, its retry, its key with another query, a failure, no key, and a method that no
-        // rule covers.
         let (paid, failed) = (unique_key(), unique_key());
         let asked = [
+            // A payment, its retry, and its key with another query.
             pay("/pay?card=1234", &paid),
             pay("/pay?card=1234", &paid),
             pay("/pay?card=9999", &paid),
+            // A payment that fails, one without a key, and a method that no rule covers.
             pay("/fails", &failed),
             Request::post("/pay").body("x"),
             Request::get("/pay"),
@@ -207,6 +209,20 @@ mod wasm_only {
         })
         .await;
 
+        assert_lines_describe_the_requests(&lines);
+        assert_eq!(origin.executions_of(&paid), 1);
+
+        // The log contains no key, caller or query.
+        for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
+            assert!(
+                !lines.iter().any(|line| line.to_string().contains(secret)),
+                "{secret}: {lines:?}"
+            );
+        }
+    }
+
+    /// `lines` has one line for each request of the test above, in the same order.
+    fn assert_lines_describe_the_requests(lines: &[Value]) {
         // The log names a record by its short ID, after `key=`.
         let key = lines[0]["idempotency"]
             .as_str()
@@ -219,7 +235,6 @@ mod wasm_only {
             "{key}"
         );
 
-        // These fields must be in the lines, in the order of `asked`.
         let expected = [
             json!({"status": 200, "details": "via_upstream", "replayed": null, "refusal": null,
                "idempotency": format!("executed rule=payments attempt=1 key={key}"), "path": "/pay"}),
@@ -242,15 +257,6 @@ mod wasm_only {
             failure.starts_with("failed.status rule=payments attempt=1 key="),
             "{failure}"
         );
-        assert_eq!(origin.executions_of(&paid), 1);
-
-        // The log contains no key, caller or query.
-        for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
-            assert!(
-                !lines.iter().any(|line| line.to_string().contains(secret)),
-                "{secret}: {lines:?}"
-            );
-        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -278,12 +284,11 @@ mod wasm_only {
         .await;
     }
 
-    /// Plays traffic whose counts are known, and asks Prometheus each query of the dashboard about
-    /// it. Then checks the same scrapes against the alert rules and the filter's list of metrics.
+    /// Sends traffic whose counts are known, and scrapes Envoy before, during and after it. Then
+    /// asks Prometheus about those scrapes. All checks share one Envoy and one Prometheus.
     #[tokio::test(flavor = "multi_thread")]
     async fn every_query_of_the_dashboard_tells_what_happened() {
         let (mut redis, origin, envoy) = world().await;
-        let ask = async |request: &Request| ask(&envoy, Protocol::Http1, request).await.status;
         let mut history = History::default();
         let idle = scrape(&envoy).await;
         history.add(&idle, "a", START);
@@ -292,53 +297,107 @@ mod wasm_only {
             history.add(&idle, "b", at);
         }
 
+        let first_replies = run_replay_and_refuse_payments(&envoy).await;
+        fail_and_release_payments(&envoy, &origin).await;
+        let barrier = Barrier::new();
+        let at_held =
+            scrape_while_four_are_held(&envoy, &origin, &redis, &barrier, first_replies).await;
+        history.add(&at_held, "a", HELD);
+        redis.kill();
+        pay_without_redis(&envoy).await;
+        let at_end = scrape_after_flush(&envoy, &at_held).await;
+        history.add(&at_end, "a", END);
+
+        let forwarded = origin.executions(|_| true);
+        let unprotected =
+            origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
+        // The paid, failed, released, held and unprotected executions.
+        assert_eq!((forwarded, unprotected), (7 + 4 + 1 + 4 + 3, 3));
+        // At least the three claims and the three completions without Redis have failed. The
+        // outbox's retries add more.
+        let errors =
+            value_of(&at_end, "idempotency_store_errors{}").expect("store_errors") as usize;
+        assert!(errors >= 6, "{errors}");
+
+        let expected = expected_counts(forwarded, unprotected, errors);
+        let prometheus = Prometheus::start(&history, &[envoy.admin_addr()]).await;
+        let queries = queries();
+        assert_queries_give(&prometheus, &queries, &expected, &barrier).await;
+        assert_live_scrape_counts(&prometheus, forwarded).await;
+        assert_alert_rules_are_healthy(&prometheus).await;
+        assert_scrape_has_what_is_queried(&prometheus, &queries, &at_end).await;
+        assert_scrape_declares_each_metric(&at_end);
+    }
+
+    async fn status_of(envoy: &Envoy, request: &Request) -> u16 {
+        ask(envoy, Protocol::Http1, request).await.status
+    }
+
+    /// Returns a time at which Redis had already replied to the filter.
+    async fn run_replay_and_refuse_payments(envoy: &Envoy) -> Instant {
         // 7 payments run.
         let keys: Vec<String> = (0..7).map(|_| unique_key()).collect();
         for key in &keys {
-            assert_eq!(ask(&pay("/pay", key)).await, 200);
+            assert_eq!(status_of(envoy, &pay("/pay", key)).await, 200);
         }
         let answered = Instant::now();
 
         // 11 retries are replayed, 3 have another body, and 6 requests have no key.
         for nth in 0..11 {
-            assert_eq!(ask(&pay("/pay", &keys[nth % 7])).await, 200);
+            assert_eq!(status_of(envoy, &pay("/pay", &keys[nth % 7])).await, 200);
         }
         for key in &keys[..3] {
-            assert_eq!(ask(&pay("/pay", key).body("amount=2")).await, 422);
+            assert_eq!(
+                status_of(envoy, &pay("/pay", key).body("amount=2")).await,
+                422
+            );
         }
         for _ in 0..6 {
-            assert_eq!(ask(&Request::post("/pay").body("amount=1")).await, 400);
+            assert_eq!(
+                status_of(envoy, &Request::post("/pay").body("amount=1")).await,
+                400
+            );
         }
+        answered
+    }
 
-        // 4 payments fail and their retries get 424. 1 is released by a 503.
+    /// 4 payments fail and their retries get 424. 1 is released by a 503.
+    async fn fail_and_release_payments(envoy: &Envoy, origin: &Origin) {
         origin.on("/fails", Behaviour::Respond(Reply::status(500)));
         origin.on("/busy", Behaviour::Respond(Reply::status(503)));
         for _ in 0..4 {
             let key = unique_key();
             assert_eq!(
                 (
-                    ask(&pay("/fails", &key)).await,
-                    ask(&pay("/fails", &key)).await
+                    status_of(envoy, &pay("/fails", &key)).await,
+                    status_of(envoy, &pay("/fails", &key)).await
                 ),
                 (500, 424)
             );
         }
-        assert_eq!(ask(&pay("/busy", &unique_key())).await, 503);
+        assert_eq!(status_of(envoy, &pay("/busy", &unique_key())).await, 503);
+    }
 
-        // 4 executions are held: `lost`, whose lease is ended by hand, its takeover, and two
-        // others.
-        let barrier = Barrier::new();
+    /// Holds 4 executions at `barrier`: that of the key `lost`, whose lease is ended by hand, its
+    /// takeover, and two others. Takes a scrape, and then lets them finish.
+    async fn scrape_while_four_are_held(
+        envoy: &Envoy,
+        origin: &Origin,
+        redis: &Redis,
+        barrier: &Barrier,
+        first_replies: Instant,
+    ) -> String {
         origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
-        let known = record_names(&redis).await;
+        let known = record_names(redis).await;
         let (lost, held) = (unique_key(), [unique_key(), unique_key()]);
         let addr = envoy.addr();
         let start = |key: &str| tokio::spawn(burst(addr, Protocol::Http1, vec![pay("/held", key)]));
         let mut running = vec![start(&lost)];
         barrier.wait_arrived(1, PATIENCE).await;
-        abandon(&redis, 1, &known).await;
+        abandon(redis, 1, &known).await;
 
         // With an 8 s store timeout, takeovers start 5.5 s after Redis first replies.
-        tokio::time::sleep_until((answered + Duration::from_secs(6)).into()).await;
+        tokio::time::sleep_until((first_replies + Duration::from_secs(6)).into()).await;
         // The lease has expired, so the second request takes over and the first completion is stale.
         running.push(start(&lost));
         running.extend(held.iter().map(|key| start(key)));
@@ -346,18 +405,20 @@ mod wasm_only {
 
         // 5 duplicates find their keys in flight.
         for nth in 0..5 {
-            assert_eq!(ask(&pay("/held", &held[nth % 2])).await, 409);
+            assert_eq!(status_of(envoy, &pay("/held", &held[nth % 2])).await, 409);
         }
 
-        let at_held = scrape(&envoy).await;
-        history.add(&at_held, "a", HELD);
+        let at_held = scrape(envoy).await;
         barrier.open();
         for task in running {
             assert_eq!(task.await.unwrap().remove(0).unwrap().status, 200);
         }
+        at_held
+    }
 
-        // Without Redis, 3 payments run unprotected, and their results wait in the outbox.
-        redis.kill();
+    /// 3 payments run unprotected, and their results wait in the outbox.
+    async fn pay_without_redis(envoy: &Envoy) {
+        let addr = envoy.addr();
         for _ in 0..3 {
             let answer = send_once(addr, Protocol::Http1, &pay("/pay", &unique_key()))
                 .await
@@ -368,68 +429,97 @@ mod wasm_only {
             );
         }
         envoy.wait_metric("outbox", 3, PATIENCE).await;
+    }
 
-        let before = value_of(&at_held, "idempotency_store_ms_count{}").expect("store_ms");
-        let at_end = poll_until(PATIENCE, "the histograms' flush", async || {
-            let scrape = scrape(&envoy).await;
+    /// Returns the first scrape whose histogram has all store operations since `at_held`.
+    async fn scrape_after_flush(envoy: &Envoy, at_held: &str) -> String {
+        let before = value_of(at_held, "idempotency_store_ms_count{}").expect("store_ms");
+        poll_until(PATIENCE, "the histograms' flush", async || {
+            let scrape = scrape(envoy).await;
             // Four completions, and three claims that failed.
             value_of(&scrape, "idempotency_store_ms_count{}")
                 .is_some_and(|count| count >= before + 7.0)
                 .then_some(scrape)
         })
-        .await;
-        history.add(&at_end, "a", END);
+        .await
+    }
 
-        let forwarded = origin.executions(|_| true);
-        let unprotected =
-            origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
-        // The paid, failed, released, held and unprotected executions.
-        assert_eq!((forwarded, unprotected), (7 + 4 + 1 + 4 + 3, 3));
-        // This counts unanswered claims and completions, plus ongoing outbox retries.
-        let errors =
-            value_of(&at_end, "idempotency_store_errors{}").expect("store_errors") as usize;
-        assert!(errors >= 6, "{errors}");
+    /// What a query of the dashboard must give at the end of the traffic.
+    struct Expected {
+        panel: &'static str,
+        legend: &'static str,
+        /// The query's value times this factor is `count`.
+        factor: u64,
+        count: usize,
+    }
 
-        // Each row has a panel, a legend, a factor and a count. The factor turns the query's value
-        // into the count: 1 for a total, and `WINDOW` for a rate.
-        let expected: &[(&str, &str, u64, usize)] = &[
-            ("Executed", "Executed", 1, forwarded),
-            ("Replayed", "Replayed", 1, 11),
-            ("Unprotected", "Unprotected", 1, unprotected),
-            ("Failed records", "Failed records", 1, 4),
-            ("Taken over", "Taken over", 1, 1),
-            ("Outbox", "Outbox", 1, 3),
-            ("Redis evicts", "Redis evicts", 1, 0),
-            ("Outcomes", "executed", WINDOW, forwarded),
-            ("Outcomes", "replayed", WINDOW, 11),
-            ("Outcomes", "409 in flight", WINDOW, 5),
-            ("Outcomes", "422 mismatch", WINDOW, 3),
-            ("Outcomes", "424 failed", WINDOW, 4),
-            (
+    impl Expected {
+        /// A panel that shows one total, and whose legend is its title.
+        fn total(panel: &'static str, count: usize) -> Self {
+            Self {
+                panel,
+                legend: panel,
+                factor: 1,
+                count,
+            }
+        }
+
+        /// A query that gives a rate per second.
+        fn rate(panel: &'static str, legend: &'static str, count: usize) -> Self {
+            Self {
+                panel,
+                legend,
+                factor: WINDOW,
+                count,
+            }
+        }
+    }
+
+    /// The counts of the traffic that the functions above send.
+    fn expected_counts(forwarded: usize, unprotected: usize, errors: usize) -> Vec<Expected> {
+        vec![
+            Expected::total("Executed", forwarded),
+            Expected::total("Replayed", 11),
+            Expected::total("Unprotected", unprotected),
+            Expected::total("Failed records", 4),
+            Expected::total("Taken over", 1),
+            Expected::total("Outbox", 3),
+            Expected::total("Redis evicts", 0),
+            Expected::rate("Outcomes", "executed", forwarded),
+            Expected::rate("Outcomes", "replayed", 11),
+            Expected::rate("Outcomes", "409 in flight", 5),
+            Expected::rate("Outcomes", "422 mismatch", 3),
+            Expected::rate("Outcomes", "424 failed", 4),
+            Expected::rate(
                 "Requests by rule",
                 "{{rule}}",
-                WINDOW,
                 // The executions, the replays, and the refusals with 409, 422, 424 and 400.
                 forwarded + 11 + 5 + 3 + 4 + 6,
             ),
-            ("Refused before any claim", "no key", WINDOW, 6),
-            ("Failed records by reason", "status", WINDOW, 4),
-            ("Abandoned and lost claims", "taken over", WINDOW, 1),
-            ("Abandoned and lost claims", "stale writes", WINDOW, 1),
-            ("Abandoned and lost claims", "claims lost", WINDOW, 1),
-            ("Claims given back", "status says not processed", WINDOW, 1),
-            ("Unprotected requests", "store down", WINDOW, unprotected),
-            ("Store errors", "no answer", WINDOW, errors),
-            ("Outbox flow", "queued", WINDOW, 3),
-        ];
+            Expected::rate("Refused before any claim", "no key", 6),
+            Expected::rate("Failed records by reason", "status", 4),
+            Expected::rate("Abandoned and lost claims", "taken over", 1),
+            Expected::rate("Abandoned and lost claims", "stale writes", 1),
+            Expected::rate("Abandoned and lost claims", "claims lost", 1),
+            Expected::rate("Claims given back", "status says not processed", 1),
+            Expected::rate("Unprotected requests", "store down", unprotected),
+            Expected::rate("Store errors", "no answer", errors),
+            Expected::rate("Outbox flow", "queued", 3),
+        ]
+    }
 
-        let prometheus = Prometheus::start(&history, &[envoy.admin_addr()]).await;
+    /// Each query gives a finite value, and those in `expected` give their counts.
+    async fn assert_queries_give(
+        prometheus: &Prometheus,
+        queries: &[(String, String, String)],
+        expected: &[Expected],
+        barrier: &Barrier,
+    ) {
         let mut left: BTreeMap<(&str, &str), (u64, usize)> = expected
             .iter()
-            .map(|&(panel, legend, times, count)| ((panel, legend), (times, count)))
+            .map(|row| ((row.panel, row.legend), (row.factor, row.count)))
             .collect();
-        let queries = queries();
-        for (panel, legend, expr) in &queries {
+        for (panel, legend, expr) in queries {
             let expr = filled_in(expr, &format!("{WINDOW}s"));
             let series = prometheus.query(&expr, Some(END)).await;
             let by_envoy = legend == "{{instance}}";
@@ -444,15 +534,15 @@ mod wasm_only {
 
             let value = series[0].1;
             assert!(value.is_finite(), "{panel}, {legend}: {expr} gave {value}");
-            if let Some((times, count)) = left.remove(&(panel.as_str(), legend.as_str())) {
-                let counted = value * times as f64;
+            if let Some((factor, count)) = left.remove(&(panel.as_str(), legend.as_str())) {
+                let counted = value * factor as f64;
                 assert!(
                     (counted - count as f64).abs() < 1e-6,
                     "{panel}, {legend}: {counted}, not {count}"
                 );
             }
 
-            // The gauges, while requests were held.
+            // At the time `HELD`, these gauges show the four held executions, all on Envoy `a`.
             for gauge in ["In flight", "Claims held"] {
                 if panel == gauge {
                     let held = prometheus.query(&expr, Some(HELD)).await;
@@ -465,11 +555,6 @@ mod wasm_only {
             }
         }
         assert!(left.is_empty(), "the dashboard has no {left:?}");
-
-        assert_live_scrape_counts(&prometheus, forwarded).await;
-        assert_alert_rules_are_healthy(&prometheus).await;
-        assert_scrape_has_what_is_queried(&prometheus, &queries, &at_end).await;
-        assert_scrape_declares_each_metric(&at_end);
     }
 
     /// Prometheus itself can scrape the Envoy, and finds there as many executions as the service saw.
@@ -490,7 +575,8 @@ mod wasm_only {
         assert_eq!(live[0].1, forwarded as f64);
     }
 
-    /// Each alert is evaluated without an error. The floor of 18 only shows that they were loaded.
+    /// Each alert is evaluated without an error. At least 18 must be there, so that an empty list
+    /// doesn't pass.
     async fn assert_alert_rules_are_healthy(prometheus: &Prometheus) {
         poll_until(PATIENCE, "all alert rules evaluated", async || {
             let data = prometheus.get("/api/v1/rules").await;
@@ -523,7 +609,7 @@ mod wasm_only {
 
         assert!(
             asked.remove("idempotency_panics"),
-            "the native module's own"
+            "an alert or a panel must use this metric, which only the native module has"
         );
         let absent: Vec<_> = asked.difference(&scraped).collect();
         assert!(

@@ -57,7 +57,8 @@ fn tag<'a>(span: &'a Span, name: &str) -> Option<&'a str> {
     }
 }
 
-/// An Envoy with everything that the recipes add.
+/// Starts an Envoy with the shipped `audit-trail.yaml` and `tracing.yaml`. `trail` is the audit
+/// trail's file.
 async fn envoy(origin: &Origin, collector: &Origin, trail: &Path) -> Result<Envoy, String> {
     let mut plugin = plugin_with(json!({}));
     plugin["log_fields"] = json!(true);
@@ -85,6 +86,15 @@ async fn envoy(origin: &Origin, collector: &Origin, trail: &Path) -> Result<Envo
         .await
 }
 
+/// How often the first payment is retried.
+const REPLAYS: usize = 6;
+
+async fn pay(envoy: &Envoy, key: &str) -> Response {
+    let request = Request::post("/pay?card=4111").key(key).body("amount=1");
+    ask(envoy, Protocol::Http1, &request).await
+}
+
+/// The checks share one Envoy, because it is slow to start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector() {
     let (origin, collector) = (Origin::start().await, Origin::start().await);
@@ -96,18 +106,23 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         return;
     }
     let envoy = started.unwrap();
-    let pay = async |key: &str| {
-        ask(
-            &envoy,
-            Protocol::Http1,
-            &Request::post("/pay?card=4111").key(key).body("amount=1"),
-        )
-        .await
-    };
 
-    // One payment runs, and is replayed six times.
     let key = unique_key();
-    assert_eq!(pay(&key).await.status, 200);
+    let first_trace = pay_and_replay(&envoy, &origin, &key).await;
+    assert_replay_links_to_first_trace(&collector, &first_trace).await;
+
+    let written = wait_for_audit_trail(&collector, trail.path()).await;
+    assert_trail_names_trace_and_short_ids(&written, &first_trace);
+    assert_trail_has_no_secret(&collector, &written, &key);
+
+    assert_no_payment_waits_for_the_collector(&envoy, &collector).await;
+    assert_restarted_collector_gets_the_trail(&envoy, &collector).await;
+    assert_eq!(origin.executions_of(&key), 1);
+}
+
+/// Sends one payment and its retries. Returns the ID of the trace in which the payment ran.
+async fn pay_and_replay(envoy: &Envoy, origin: &Origin, key: &str) -> String {
+    assert_eq!(pay(envoy, key).await.status, 200);
     // The trace ID is the second part of `traceparent`.
     let first_trace = origin.requests()[0]
         .header("traceparent")
@@ -116,24 +131,29 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         .nth(1)
         .unwrap()
         .to_owned();
-    for _ in 0..6 {
-        assert!(pay(&key).await.is_replay());
+    for _ in 0..REPLAYS {
+        assert!(pay(envoy, key).await.is_replay());
     }
+    first_trace
+}
 
-    // The span of a replay is in a trace of its own, and links to that of the execution.
+/// The span of a replay is in a trace of its own, and links to the trace of the execution.
+async fn assert_replay_links_to_first_trace(collector: &Origin, first_trace: &str) {
     let (first, replay) = poll_until(
         PATIENCE,
         "the spans of the execution and a replay",
         async || {
             let of = |outcome| {
-                spans(&collector).find(|span| tag(span, "idempotency.outcome") == Some(outcome))
+                spans(collector).find(|span| tag(span, "idempotency.outcome") == Some(outcome))
             };
             of("executed").zip(of("replayed"))
         },
     )
     .await;
-    assert_eq!(tag(&replay, "idempotency.first_trace"), Some(&*first_trace));
-    for (span, trace) in [(&replay, &*first_trace), (&first, "")] {
+    assert_eq!(tag(&replay, "idempotency.first_trace"), Some(first_trace));
+
+    // The execution has no earlier trace, so its link ends without an ID.
+    for (span, trace) in [(&replay, first_trace), (&first, "")] {
         let link = format!("https://traces.example.com/trace/{trace}");
         assert_eq!(tag(span, "idempotency.first_trace_url"), Some(&*link));
     }
@@ -141,37 +161,31 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         idempotency::request::key::hex(&replay.trace_id),
         first_trace
     );
-    assert!(
-        tag(&replay, "idempotency.age")
-            .unwrap()
-            .parse::<u64>()
-            .unwrap()
-            < PATIENCE.as_secs()
-    );
 
-    // The audit trail reaches the collector and the file, which has a line for each of the 7
-    // requests.
-    let collector_has = |outcome: &'static str| {
-        let collector = &collector;
-        async move || {
-            texts(collector, "/v1/logs")
-                .iter()
-                .any(|text| text.contains(outcome))
-                .then_some(())
-        }
-    };
-    poll_until(
-        PATIENCE,
-        "the audit trail",
-        collector_has("replayed rule=payments"),
-    )
-    .await;
-    let written = poll_until(PATIENCE, "the audit trail's file", async || {
-        std::fs::read_to_string(trail.path())
-            .ok()
-            .filter(|text| text.matches('\n').count() == 7)
+    // The age is the number of seconds for which the record has existed.
+    let age: u64 = tag(&replay, "idempotency.age").unwrap().parse().unwrap();
+    assert!(age < PATIENCE.as_secs());
+}
+
+/// Waits until the collector has a replay, and the file has a line for the payment and for each
+/// replay. Returns the file's text.
+async fn wait_for_audit_trail(collector: &Origin, trail: &Path) -> String {
+    poll_until(PATIENCE, "the audit trail", async || {
+        texts(collector, "/v1/logs")
+            .iter()
+            .any(|text| text.contains("replayed rule=payments"))
+            .then_some(())
     })
     .await;
+    poll_until(PATIENCE, "the audit trail's file", async || {
+        std::fs::read_to_string(trail)
+            .ok()
+            .filter(|text| text.matches('\n').count() == 1 + REPLAYS)
+    })
+    .await
+}
+
+fn assert_trail_names_trace_and_short_ids(written: &str, first_trace: &str) {
     let lines: Vec<Value> = written
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
@@ -186,84 +200,114 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
         [&of("executed")["trace"], &of("replayed")["first_trace"]],
         [&json!(first_trace); 2]
     );
-    // The record and the caller appear as short IDs, and nothing secret appears.
+    // The record and the caller appear as IDs of eight characters.
     assert_eq!(
         ["record", "caller"].map(|name| of("executed")[name].as_str().unwrap().len()),
         [8; 2]
     );
-    for secret in [key.as_str(), "card=", "alice", "amount=1"] {
+}
+
+/// Neither the collector nor the file gets the payment's key, query, caller or body.
+fn assert_trail_has_no_secret(collector: &Origin, written: &str, key: &str) {
+    for secret in [key, "card=", "alice", "amount=1"] {
         assert!(
-            !(texts(&collector, "/v1/logs").concat() + &written).contains(secret),
+            !(texts(collector, "/v1/logs").concat() + written).contains(secret),
             "{secret}"
         );
     }
+}
 
-    // Each fault lasts until an export has met it. A request that waited for the collector would take 30 s.
-    let pay_quickly_until = async |until: &str| {
-        let stat = format!("cluster.otel-collector.{until}");
-        let before = envoy.stat(&stat).await;
-        poll_until(PATIENCE, until, async || {
-            let (is_met, began) = (envoy.stat(&stat).await > before, Instant::now());
-            assert_eq!(pay(&unique_key()).await.status, 200, "{until}");
-            assert!(
-                began.elapsed() < Duration::from_secs(15),
-                "{until}: {:?}",
-                began.elapsed()
-            );
-            is_met.then_some(())
-        })
-        .await;
-    };
-
-    // The collector is slow, then refuses, and then is gone.
+/// The collector takes 30 s to answer, then answers 503, and then is stopped.
+async fn assert_no_payment_waits_for_the_collector(envoy: &Envoy, collector: &Origin) {
     collector.on(
         "/v1",
         Behaviour::Respond(Reply::status(200).after(Duration::from_secs(30))),
     );
-    pay_quickly_until("upstream_rq_total").await;
+    pay_quickly_until(envoy, "upstream_rq_total").await;
     collector.on("/v1", Behaviour::Respond(Reply::status(503)));
-    pay_quickly_until("upstream_rq_503").await;
+    pay_quickly_until(envoy, "upstream_rq_503").await;
     collector.stop().await;
-    pay_quickly_until("upstream_cx_connect_fail").await;
+    pay_quickly_until(envoy, "upstream_cx_connect_fail").await;
+}
 
-    // When it is back, it gets the trail again.
-    let back = Origin::start_at(collector.addr()).await;
-    poll_until(PATIENCE, "the trail goes on", async || {
-        assert_eq!(pay(&unique_key()).await.status, 200);
-        (!texts(&back, "/v1/logs").is_empty()).then_some(())
+/// Sends payments until `counter` of the collector's cluster rises, which shows that an export has
+/// met the collector's fault. Each may take 15 s, half of what it would wait for a slow collector.
+async fn pay_quickly_until(envoy: &Envoy, counter: &str) {
+    let stat = format!("cluster.otel-collector.{counter}");
+    let before = envoy.stat(&stat).await;
+    poll_until(PATIENCE, counter, async || {
+        let has_risen = envoy.stat(&stat).await > before;
+        let began = Instant::now();
+        assert_eq!(pay(envoy, &unique_key()).await.status, 200, "{counter}");
+        assert!(
+            began.elapsed() < Duration::from_secs(15),
+            "{counter}: {:?}",
+            began.elapsed()
+        );
+        has_risen.then_some(())
     })
     .await;
-    assert_eq!(origin.executions_of(&key), 1);
+}
+
+async fn assert_restarted_collector_gets_the_trail(envoy: &Envoy, stopped: &Origin) {
+    let restarted = Origin::start_at(stopped.addr()).await;
+    poll_until(
+        PATIENCE,
+        "the trail at the restarted collector",
+        async || {
+            assert_eq!(pay(envoy, &unique_key()).await.status, 200);
+            (!texts(&restarted, "/v1/logs").is_empty()).then_some(())
+        },
+    )
+    .await;
+}
+
+// The values of the option `metrics.per_rule`.
+const PER_RULE: bool = true;
+const TOTALS_ONLY: bool = false;
+
+/// A plugin whose rule number N is named `v1.r-N`, and covers the paths below `/N/`.
+fn numbered_rules(rules: usize, per_rule: bool) -> Value {
+    let rule = |nth| json!({"name": format!("v1.r-{nth}"), "match": {"path": {"prefix": format!("/{nth}/")}}});
+    json!({"store": {"shared_data": {}}, "metrics": {"per_rule": per_rule},
+               "defaults": {"scope": [{"header": "x-account-id"}]}, "rules": (0..rules).map(rule).collect::<Vec<_>>()})
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_of_up_to_64_rules_has_counters_of_its_own() {
     let origin = Origin::start().await;
     origin.on("/63/fails", Behaviour::Respond(Reply::status(500)));
-    // Rule number N is named `v1.r-N`, and covers the paths below `/N/`.
-    let plugin = |rules: usize, per_rule: bool| {
-        let rule = |nth| json!({"name": format!("v1.r-{nth}"), "match": {"path": {"prefix": format!("/{nth}/")}}});
-        json!({"store": {"shared_data": {}}, "metrics": {"per_rule": per_rule},
-               "defaults": {"scope": [{"header": "x-account-id"}]}, "rules": (0..rules).map(rule).collect::<Vec<_>>()})
-    };
+
     let labels = documents_of("observability/by-rule.yaml").remove(0);
     let builder = Envoy::builder()
         .workers(2)
-        .plugin(plugin(65, false))
+        .plugin(numbered_rules(65, TOTALS_ONLY))
         .origin_addr(origin.addr());
     let mut envoy = builder.bootstrap_patch(labels).start().await;
 
-    // 65 rules are allowed only without counters by rule.
+    assert_65_rules_have_no_counters_by_rule(&envoy).await;
+
+    envoy
+        .reload_listener(numbered_rules(64, PER_RULE))
+        .await
+        .unwrap();
+    send_requests_to_three_rules(&envoy, &origin).await;
+    assert_only_three_rules_have_counted(&envoy).await;
+}
+
+/// `envoy` runs 65 rules without `per_rule`. With it, the same rules are refused.
+async fn assert_65_rules_have_no_counters_by_rule(envoy: &Envoy) {
     assert!(!envoy.admin_get("/stats").await.contains("by_rule"));
-    let refused = idempotency::config::load(plugin(65, true).to_string().as_bytes())
+    let refused = idempotency::config::load(numbered_rules(65, PER_RULE).to_string().as_bytes())
         .unwrap_err()
         .to_string();
     assert!(
         refused.contains("metrics.per_rule: got 65 rules, expected at most 64"),
         "{refused}"
     );
-    envoy.reload_listener(plugin(64, true)).await.unwrap();
+}
 
+async fn send_requests_to_three_rules(envoy: &Envoy, origin: &Origin) {
     // Rule 0 gets a payment and two retries, and rule 63 a failure and two retries.
     let (paid, failed) = (unique_key(), unique_key());
     for (path, key, statuses) in [
@@ -272,7 +316,7 @@ async fn each_of_up_to_64_rules_has_counters_of_its_own() {
     ] {
         for status in statuses {
             assert_eq!(
-                ask(&envoy, Protocol::Http1, &Request::post(path).key(key))
+                ask(envoy, Protocol::Http1, &Request::post(path).key(key))
                     .await
                     .status,
                 status
@@ -283,13 +327,15 @@ async fn each_of_up_to_64_rules_has_counters_of_its_own() {
 
     // Rule 7 gets a request without a key.
     assert_eq!(
-        ask(&envoy, Protocol::Http1, &Request::post("/7/pay"))
+        ask(envoy, Protocol::Http1, &Request::post("/7/pay"))
             .await
             .status,
         400
     );
+}
 
-    // Only the counters of these three rules are above zero.
+/// The counters above zero are those of the requests in [`send_requests_to_three_rules`].
+async fn assert_only_three_rules_have_counted(envoy: &Envoy) {
     let scrape = envoy.admin_get("/stats/prometheus").await;
     let by_rule = scrape
         .lines()

@@ -19,7 +19,8 @@ use super::service::{Payment, SMALL};
 use super::site::{Execution::Inline, Site, compact};
 use super::storage::Kind;
 
-/// Envoy runs the local replies of one callback recursively, and the stack of a VM holds about 300.
+/// A number of requests that would overflow the stack if one callback answered them all: Envoy
+/// nests such answers, and the stack of a Wasm VM holds about 300.
 const CROWD: usize = 700;
 const LARGE: usize = 200_000;
 
@@ -60,17 +61,12 @@ async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_run
     let burst = site
         .prepare(with_flaw(
             Flaw::None,
-            payments(CROWD, |it| Payment::new(it, SMALL)),
+            payments(CROWD, |caller| Payment::new(caller, SMALL)),
         ))
         .await;
     let running = site.begin(&[Payment::new("payer", SMALL).held()]).await;
 
-    // The final audit looks for records in flight. This shows that it can see one.
-    let leases: Vec<i64> = site.storage.in_flight().await.into_values().collect();
-    assert!(
-        leases.iter().any(|left| left.abs() < 60_000),
-        "the audit sees a compact claim: {leases:?}"
-    );
+    assert_audit_sees_a_running_claim(&site).await;
 
     site.wire.stall();
     // Envoy finds all requests at once, so their timeouts end together.
@@ -84,6 +80,16 @@ async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_run
 
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::StoreUnavailable, CROWD)].into());
+}
+
+/// The final audit fails on records that are left in flight. This checks that it can read one in
+/// the compact format: it finds a lease that ends within a minute of now.
+async fn assert_audit_sees_a_running_claim(site: &Site) {
+    let leases: Vec<i64> = site.storage.in_flight().await.into_values().collect();
+    assert!(
+        leases.iter().any(|left| left.abs() < 60_000),
+        "the audit sees a compact claim: {leases:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,8 +107,8 @@ async fn hundreds_of_waiters_get_their_replay_together() {
         .await;
 
     site.service.release_all();
-    // All waiters are due in the tick after the pause.
     running.finish().await;
+    // After this pause, the filter's next timer tick finds all waiting duplicates due at once.
     pause_for(&site.front, Duration::from_millis(300)).await;
     let outcomes = crowd.finish().await;
 
@@ -118,7 +124,7 @@ async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
     let first = Payment::new("payer", SMALL).held().awaited();
     let unfinished = with_flaw(
         Flaw::Unfinished,
-        payments(CROWD, |it| Payment::new(it, SMALL)),
+        payments(CROWD, |caller| Payment::new(caller, SMALL)),
     );
     let burst = site
         .prepare(
@@ -169,7 +175,7 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
         .log()
         .payments
         .values()
-        .filter(|it| it.payment.account == "light")
+        .filter(|entry| entry.payment.account == "light")
         .count();
     println!("light caller: {}", light.stop(&[]).await);
 
@@ -254,7 +260,8 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     site.storage.nodes[1].pause();
     site.service.release_all();
 
-    // The other Envoy sees nothing but successful writes, for longer than the 3 s in which it distrusts a new store.
+    // The other Envoy takes over no claim in its first 3 s with a store. So it pays on a healthy shard
+    // for longer than that.
     let end = Instant::now() + Duration::from_millis(3200);
     while Instant::now() < end {
         site.clients.pay(site.other().addr(), &on_shard(0)).await;
@@ -263,12 +270,13 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     running.finish().await;
     assert!(
         site.front.metric("outbox").await >= hung.len() as u64,
-        "the results could not be written"
+        "the results must still wait in the outbox"
     );
 
-    // The retries reach the shard before the owners' writes.
+    // The front is stopped, so that retries through the other Envoy reach the shard before the
+    // front's results do.
     site.front.pause();
-    // By then, the writes that wait in the shard's socket are too late.
+    // After this wait, the writes in the shard's socket are too old for Redis to apply them.
     tokio::time::sleep(Duration::from_millis(300)).await;
     site.storage.nodes[1].resume();
     let outcomes = site
@@ -301,9 +309,9 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     }))
     .await;
 
-    // The first tries of the last releases still belong to the load.
+    // The filter tries to release each refused claim. Those first tries end here, and aren't counted.
     tokio::time::sleep(Duration::from_millis(500)).await;
-    // Each write of the outbox is due again within a second.
+    // The outbox repeats each write within a second, so 1.5 s show all that it still repeats.
     let before = site.front.metric("store_errors").await;
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let retries = site.front.metric("store_errors").await - before;
@@ -331,7 +339,7 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     // Redis copies a hash's whole response for each retry, which can outlast the timeout.
     let site = Site::start(Kind::Server, Inline, compact(settings)).await;
     // More than twice `limits.captured_bytes`.
-    let huge = payments(20, |it| Payment::new(it, MAX_LENGTH).held());
+    let huge = payments(20, |caller| Payment::new(caller, MAX_LENGTH).held());
     let running = site.begin(&huge).await;
 
     site.storage.nodes[0].pause();

@@ -70,24 +70,28 @@ async fn a_storm_runs_nothing_twice_and_service_returns() {
     );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 
-    // A single round may refuse its whole burst.
-    // Over several rounds, the storm must have met each usual outcome, or it shows nothing.
+    // `OVERLOAD_MINUTES=0` runs a single round, which may refuse its whole burst.
     if minutes != Some(0) {
-        use Outcome::{InFlight, Mismatch, MissingKey, Ran, Replayed, StoreUnavailable};
-        for outcome in [
-            Ran,
-            Replayed,
-            InFlight,
-            Mismatch,
-            MissingKey,
-            StoreUnavailable,
-        ] {
-            assert!(
-                outcomes.contains_key(&outcome),
-                "no request had the outcome {outcome:?}"
-            );
-        }
+        assert_each_usual_outcome_occurred(&outcomes);
         assert!(waiters > 0, "no duplicate waited");
+    }
+}
+
+/// A storm that never causes one of these outcomes has not tested it.
+fn assert_each_usual_outcome_occurred(outcomes: &BTreeMap<Outcome, usize>) {
+    use Outcome::{InFlight, Mismatch, MissingKey, Ran, Replayed, StoreUnavailable};
+    for outcome in [
+        Ran,
+        Replayed,
+        InFlight,
+        Mismatch,
+        MissingKey,
+        StoreUnavailable,
+    ] {
+        assert!(
+            outcomes.contains_key(&outcome),
+            "no request had the outcome {outcome:?}"
+        );
     }
 }
 
@@ -115,12 +119,13 @@ async fn run(round: &Round, summary: &mut Summary) {
 
     site.wire.set_speed(round.speed);
     let light = LightCaller::start(&site.clients, site.front.addr());
-    // Clients that lost their connection ask the other Envoy while the responses are on their way to Redis.
-    let has_good_path = round.kind == Kind::Server;
+    // With a single Redis server, every eighth held payment is also retried through the other Envoy,
+    // as by a client that has lost its connection.
+    let is_single_server = round.kind == Kind::Server;
     let impatient = load
         .held
         .iter()
-        .filter(|it| has_good_path && !it.is_awaited)
+        .filter(|payment| is_single_server && !payment.is_awaited)
         .step_by(8)
         .cloned();
     let impatient = site.clients.start(

@@ -29,15 +29,16 @@ async fn round_trip(addr: std::net::SocketAddr, bytes: &[u8]) -> Vec<u8> {
 #[tokio::test]
 async fn connections_share_the_bandwidth_of_a_wire_and_lose_nothing() {
     // Four connections each send 50,000 bytes, over 10 Mbit/s with a round trip of 20 ms.
-    let (server, mut wire, bytes) = (
-        echo(),
-        Wire::new(Speed::new(10, 20)),
-        Rng::new(1).bytes(50_000),
-    );
-    let (entrances, begin) = ([(); 4].map(|()| wire.lead_to(server.addr)), Instant::now());
+    let server = echo();
+    let mut wire = Wire::new(Speed::new(10, 20));
+    let bytes = Rng::new(1).bytes(50_000);
+    let entrances = [(); 4].map(|()| wire.lead_to(server.addr));
+
+    let begin = Instant::now();
     let echoes = all_at_once(entrances.map(|entrance| round_trip(entrance, &bytes))).await;
     assert!(echoes.iter().all(|echoed| *echoed == bytes));
-    // 160 ms for the bytes and 20 ms of delay, less what the wire may catch up.
+    // 200,000 bytes take 160 ms at 10 Mbit/s, and the round trip adds 20 ms. Each direction may be
+    // 5 ms early, because the wire makes up for late timers.
     assert!(
         begin.elapsed() >= Duration::from_millis(170),
         "{:?}",

@@ -13,12 +13,15 @@ struct Api {
     request: fn(path: &str, key: &str) -> Request,
     /// The JSON pointer at which an error's body names its kind.
     kind: &'static str,
-    /// This and the next three are the status and the kind of a refusal.
+    /// The status and the kind of the refusal while the first request runs.
     in_flight: (u16, &'static str),
+    /// The same for a key that is reused with another body.
     mismatch: (u16, &'static str),
+    /// The same after a request whose outcome is unknown.
     unknown: (u16, &'static str),
+    /// The same after a response that was too large to keep.
     not_kept: (u16, &'static str),
-    // Whether a retry runs again after any 5xx. After a 503, it does in every API.
+    /// Whether a retry runs again after any 5xx. After a 503, it does in every API.
     runs_after_5xx: bool,
 }
 
@@ -133,9 +136,11 @@ async fn each_api_runs_a_request_as_often_as_its_specification_says() {
     for api in [ICEBERG, CHECKOUT, AIP_155] {
         a_client_that_times_out_gets_the_result(&site, &api).await;
         a_retry_after_a_5xx(&site, &api).await;
+        a_retry_after_a_response_too_large_to_keep_does_not_run(&site, &api).await;
         a_retry_after_a_lost_response_does_not_run(&site, &api).await;
     }
-    a_checkout_needs_a_key_for_its_path(&site).await;
+    a_checkout_needs_a_valid_key(&site).await;
+    a_checkout_key_runs_once_for_each_path(&site).await;
     a_failed_commit_is_replayed(&site).await;
     a_request_id_is_optional_and_may_be_in_the_query(&site).await;
 }
@@ -238,7 +243,13 @@ async fn a_client_that_times_out_gets_the_result(site: &Site, api: &Api) {
         "{path}"
     );
 
-    // The same JSON with other white space is the same request. Another title is not.
+    assert_json_is_compared_by_value(site, api, request).await;
+    assert_eq!(site.runs(&path), 1, "{path}");
+}
+
+/// `request` has run. The same JSON with other white space is replayed, and another title is refused.
+async fn assert_json_is_compared_by_value(site: &Site, api: &Api, request: Request) {
+    let path = request.path.clone();
     let mut body: Value = serde_json::from_slice(&request.pieces().concat()).unwrap();
     assert!(
         site.send(&request.clone().body(format!("{body:#}")))
@@ -251,7 +262,6 @@ async fn a_client_that_times_out_gets_the_result(site: &Site, api: &Api) {
         &site.send(&request.body(body.to_string())).await,
         api.mismatch,
     );
-    assert_eq!(site.runs(&path), 1, "{path}");
 }
 
 async fn a_retry_after_a_5xx(site: &Site, api: &Api) {
@@ -272,29 +282,27 @@ async fn a_retry_after_a_5xx(site: &Site, api: &Api) {
     }
 }
 
-async fn a_retry_after_a_lost_response_does_not_run(site: &Site, api: &Api) {
-    for (name, reply, refusal) in [
-        // 300 KiB are more than the filter keeps by default.
-        ("large", Reply::ok(vec![b'x'; 300 << 10]), api.not_kept),
-        ("dropped", Reply::hang_up(), api.unknown),
-    ] {
-        let (path, request) = site.case(api, name);
-        site.origin.respond(&path, reply);
-        let first = site.send(&request).await;
-        assert!(
-            if name == "large" {
-                first.body.len() == 300 << 10
-            } else {
-                first.status >= 500
-            },
-            "{path}"
-        );
-        api.assert_refuses(&site.send(&request).await, refusal);
-        assert_eq!(site.runs(&path), 1, "{path}");
-    }
+async fn a_retry_after_a_response_too_large_to_keep_does_not_run(site: &Site, api: &Api) {
+    /// 300 KiB are more than the filter keeps by default.
+    const LENGTH: usize = 300 << 10;
+    let (path, request) = site.case(api, "large");
+    site.origin.respond(&path, Reply::ok(vec![b'x'; LENGTH]));
+
+    assert_eq!(site.send(&request).await.body.len(), LENGTH, "{path}");
+    api.assert_refuses(&site.send(&request).await, api.not_kept);
+    assert_eq!(site.runs(&path), 1, "{path}");
 }
 
-async fn a_checkout_needs_a_key_for_its_path(site: &Site) {
+async fn a_retry_after_a_lost_response_does_not_run(site: &Site, api: &Api) {
+    let (path, request) = site.case(api, "dropped");
+    site.origin.respond(&path, Reply::hang_up());
+
+    assert!(site.send(&request).await.status >= 500, "{path}");
+    api.assert_refuses(&site.send(&request).await, api.unknown);
+    assert_eq!(site.runs(&path), 1, "{path}");
+}
+
+async fn a_checkout_needs_a_valid_key(site: &Site) {
     let (path, request) = site.case(&CHECKOUT, "keyless");
     let missing = site.send(&request.without("idempotency-key")).await;
     CHECKOUT.assert_refuses(&missing, (400, "idempotency_key_required"));
@@ -306,8 +314,9 @@ async fn a_checkout_needs_a_key_for_its_path(site: &Site) {
         (400, "invalid-key"),
     );
     assert_eq!(site.runs(&path), 0);
+}
 
-    // One key runs once for each of the two paths.
+async fn a_checkout_key_runs_once_for_each_path(site: &Site) {
     let key = unique_key();
     for path in [
         "/checkout_sessions/1",

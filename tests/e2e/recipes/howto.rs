@@ -131,7 +131,7 @@ async fn a_transcoded_response_is_replayed() {
 async fn a_large_upload_is_known_by_its_digest() {
     let plugin = recipe("Protect large uploads", "json");
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
-    // The body has 12 MiB. The recipe compares `content-digest` in its place.
+    // The body has 12 MiB. The recipe compares the header `content-digest` instead of the body.
     let body = vec![b'x'; 12 << 20];
 
     for proto in Protocol::BOTH {
@@ -167,7 +167,8 @@ async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
     let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
 
     let (key, request) = new_payment("/purchases");
-    // One request is sent four times. The last time it is replayed, so the runs stay at 3.
+    // One request is sent four times. 402 and 419 free its key, and 201 is stored. So the fourth
+    // answer is a replay, and the runs stay at 3.
     for (status, runs) in [(402, 1), (419, 2), (201, 3), (201, 3)] {
         origin.respond("/purchases", Reply::status(status));
         let answer = ask(&envoy, Protocol::Http1, &request).await;
@@ -186,14 +187,9 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
         .with_origin()
         .await;
 
-    // A body of 500,000 bytes exceeds the window. The route's limit helps from Envoy 1.37 on.
-    for (path, runs) in [
-        ("/default", 0),
-        (
-            "/raised",
-            usize::from(testkit::envoy::binary_version() >= [1, 37, 0]),
-        ),
-    ] {
+    // A body of 500,000 bytes exceeds the window. The route's limit admits it from Envoy 1.37 on.
+    let runs_if_raised = usize::from(testkit::envoy::binary_version() >= [1, 37, 0]);
+    for (path, runs) in [("/default", 0), ("/raised", runs_if_raised)] {
         let key = unique_key();
         let request = Request::post(path).key(&key).body(vec![b'x'; 500_000]);
         for _ in 0..2 {
@@ -208,9 +204,10 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
     }
 }
 
-/// The service closes each connection at the moment its second request arrives.
-#[tokio::test(flavor = "multi_thread")]
-async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes() {
+/// Starts a service that answers the first request of each connection with 204, and closes the
+/// connection when a second one arrives. The receiver gets one message for each execution.
+async fn service_that_closes_reused_connections()
+-> (std::net::SocketAddr, std::sync::mpsc::Receiver<()>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let (executed, executions) = std::sync::mpsc::channel();
@@ -225,14 +222,50 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
                 .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
                 .await
                 .unwrap();
+            // The task ends at the next request's first byte, which closes the connection.
             tokio::spawn(async move { stream.read_u8().await });
         }
     });
+    (addr, executions)
+}
 
-    // Each row has Envoy's idle timeout, the connections that it closes, the statuses of the second
-    // payment and its retry, and the runs of both payments. With an hour, the second payment takes
-    // the old connection and fails. With the recipe's second, it gets a new one.
-    for (timeout, closed, statuses, runs) in [("3600s", 0, [503, 424], 1), ("1s", 1, [204, 204], 2)]
+/// What becomes of two payments under one idle timeout of Envoy's connections to the service.
+struct IdleCase {
+    timeout: &'static str,
+    /// How many idle connections Envoy closes between the two payments.
+    closed: u64,
+    /// The statuses of the second payment and of its retry.
+    statuses: [u16; 2],
+    /// The executions of both payments together.
+    runs: usize,
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes() {
+    let (addr, executions) = service_that_closes_reused_connections().await;
+    let cases = [
+        // The second payment takes the first one's connection, and fails.
+        IdleCase {
+            timeout: "3600s",
+            closed: 0,
+            statuses: [503, 424],
+            runs: 1,
+        },
+        // With the recipe's own timeout, it gets a new connection.
+        IdleCase {
+            timeout: "1s",
+            closed: 1,
+            statuses: [204, 204],
+            runs: 2,
+        },
+    ];
+
+    for IdleCase {
+        timeout,
+        closed,
+        statuses,
+        runs,
+    } in cases
     {
         let options = recipe("Connections to the service", "yaml")
             .to_string()
@@ -288,14 +321,20 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
         }
     }
 
-    // The limit refills more slowly than the test sends.
-    let mut late = unique_key();
+    // The limit has refilled a little meanwhile, so new keys are sent until one gets 429.
+    let mut refused_key = unique_key();
     for more in 0.. {
-        if client.send(&pay("alice", &late)).await.unwrap().status == 429 {
+        if client
+            .send(&pay("alice", &refused_key))
+            .await
+            .unwrap()
+            .status
+            == 429
+        {
             break;
         }
         assert!(more < NEW_KEYS, "there is no limit");
-        late = unique_key();
+        refused_key = unique_key();
     }
 
     // Another caller has a limit of its own, and the refused key was released.
@@ -307,7 +346,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
             .status,
         200
     );
-    assert_eq!(origin.executions_of(&late), 0);
+    assert_eq!(origin.executions_of(&refused_key), 0);
     assert_eq!(
         envoy.metric("released.status").await + envoy.metric("released.not_sent").await,
         1

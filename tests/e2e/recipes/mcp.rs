@@ -40,16 +40,20 @@ async fn a_tool_runs_once_and_each_call_under_its_key_gets_the_result() {
         .unwrap();
     let seen: Value = serde_json::from_str(&output).unwrap();
 
-    // Three kinds of calls, each answered as JSON and as a stream, make six cases.
-    let cases = seen["again"].as_array().unwrap();
+    assert_retries_get_the_first_result(&seen["again"]);
+    assert_call_runs_once_in_a_new_session(&seen["session"]);
+    envoy.assert_sound().await;
+}
+
+/// The driver makes three kinds of calls, each answered as JSON and as a stream: six cases.
+fn assert_retries_get_the_first_result(cases: &Value) {
+    let cases = cases.as_array().unwrap();
     assert_eq!(cases.len(), 6);
     for case in cases {
         let order = case["order"].as_str().unwrap();
+        let paid = format!("payment 1 of {order}");
         // A tool that asks for a confirmation does so once, and not again for a replay.
-        let (paid, questions) = (
-            format!("payment 1 of {order}"),
-            u8::from(order.contains("confirm")),
-        );
+        let questions = u8::from(order.contains("confirm"));
         // The first call, a retry, a retry by a new client, and the key with another argument.
         let answers = json!([paid, paid, paid, "error 422"]);
         assert_eq!(
@@ -57,12 +61,14 @@ async fn a_tool_runs_once_and_each_call_under_its_key_gets_the_result() {
             json!({"order": order, "answers": answers, "runs": "1", "questions": questions})
         );
     }
+}
 
-    // A call in a deleted session is refused. In a new session, it runs once and is then replayed.
+/// A call in a deleted session gets JSON-RPC's error -32600, "invalid request". In a new session,
+/// it runs once and is then replayed.
+fn assert_call_runs_once_in_a_new_session(seen: &Value) {
     let paid = "payment 1 of session";
     assert_eq!(
-        seen["session"],
+        *seen,
         json!({"answers": ["error -32600", paid, paid], "runs": "1"})
     );
-    envoy.assert_sound().await;
 }

@@ -17,7 +17,7 @@ struct Site {
 impl Site {
     /// Sends the deliveries in turn. Asserts that each gets 200, and that the handler has then run
     /// the given number of times for its path.
-    async fn expect(&self, deliveries: &[(&Request, usize)]) {
+    async fn assert_runs_after_each(&self, deliveries: &[(&Request, usize)]) {
         for (at, (request, runs)) in deliveries.iter().enumerate() {
             let answer = ask(&self.envoy, Protocol::BOTH[at % 2], request).await;
             let seen = (
@@ -35,7 +35,7 @@ impl Site {
 
     /// The client disconnects while the handler has its request, and a duplicate meanwhile gets
     /// 503. The handler then answers `status`.
-    async fn abandon(&self, request: &Request, status: u16) {
+    async fn leave_then_answer(&self, request: &Request, status: u16) {
         let barrier = Barrier::new();
         self.origin.on(
             &request.path,
@@ -70,6 +70,7 @@ fn event(path: &str, body: impl AsRef<[u8]>) -> Request {
     post(path, "application/json", body)
 }
 
+/// The scenarios share one Envoy. Each uses paths of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shipped_recipes_lose_no_event_and_acknowledge_each_duplicate() {
     let origin = Origin::start().await;
@@ -84,15 +85,16 @@ async fn the_shipped_recipes_lose_no_event_and_acknowledge_each_duplicate() {
     };
     a_payment_that_failed_first_is_paid(&site).await;
     a_handler_that_is_slower_than_its_sender_runs_once(&site).await;
-    an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(&site).await;
-    only_the_bytes_of_the_key_count(&site).await;
+    an_event_runs_again_after_an_unknown_outcome(&site).await;
+    an_event_runs_after_a_forgery_with_its_id(&site).await;
+    the_key_is_found_in_headers_forms_and_text(&site).await;
     a_large_push_is_delivered_once(&site).await;
     each_endpoint_gets_the_event(&site).await;
 }
 
 /// A success after a failure of the same payment is a new event. A later date alone is not.
 async fn a_payment_that_failed_first_is_paid(site: &Site) {
-    // Adyen writes a string.
+    // Adyen writes `success` as a string. The second row checks booleans too.
     for (path, [no, yes]) in [
         ("adyen", [json!("false"), json!("true")]),
         ("adyen/2", [json!(false), json!(true)]),
@@ -108,7 +110,7 @@ async fn a_payment_that_failed_first_is_paid(site: &Site) {
             notice(&no, "2026-01-01T10:00:00Z"),
             notice(&yes, "2026-01-01T10:01:00Z"),
         );
-        site.expect(&[
+        site.assert_runs_after_each(&[
             (&failed, 1),
             (&paid, 2),
             (&notice(&yes, "2026-01-01T10:09:00Z"), 2),
@@ -119,13 +121,12 @@ async fn a_payment_that_failed_first_is_paid(site: &Site) {
 
 async fn a_handler_that_is_slower_than_its_sender_runs_once(site: &Site) {
     let slow = event("slack", r#"{"event_id":"Ev1","token":"t"}"#);
-    site.abandon(&slow, 200).await;
-    site.expect(&[(&slow, 1), (&slow, 1)]).await;
+    site.leave_then_answer(&slow, 200).await;
+    site.assert_runs_after_each(&[(&slow, 1), (&slow, 1)]).await;
 }
 
-async fn an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(site: &Site) {
-    let [dropped, forged] =
-        ["dropped", "forged"].map(|path| event(&format!("stripe/{path}"), r#"{"id":"evt_1"}"#));
+async fn an_event_runs_again_after_an_unknown_outcome(site: &Site) {
+    let dropped = event("stripe/dropped", r#"{"id":"evt_1"}"#);
 
     // The handler hangs up on the first delivery, so the second runs again.
     site.origin.on(
@@ -136,17 +137,22 @@ async fn an_unknown_outcome_or_a_forged_call_leaves_the_event_to_run(site: &Site
         ask(&site.envoy, Protocol::Http1, &dropped).await.status,
         503
     );
-    site.expect(&[(&dropped, 2), (&dropped, 2)]).await;
+    site.assert_runs_after_each(&[(&dropped, 2), (&dropped, 2)])
+        .await;
+}
+
+async fn an_event_runs_after_a_forgery_with_its_id(site: &Site) {
+    let forged = event("stripe/forged", r#"{"id":"evt_1"}"#);
 
     // The handler rejects a forgery with 401. The real event with that ID still runs, once.
-    site.abandon(&forged, 401).await;
+    site.leave_then_answer(&forged, 401).await;
     let real = forged
         .header("stripe-signature", "t=1,v1=5257a8")
         .body(r#"{"id":"evt_1","object":"event"}"#);
-    site.expect(&[(&real, 2), (&real, 2)]).await;
+    site.assert_runs_after_each(&[(&real, 2), (&real, 2)]).await;
 }
 
-async fn only_the_bytes_of_the_key_count(site: &Site) {
+async fn the_key_is_found_in_headers_forms_and_text(site: &Site) {
     // The key is in the headers `ce-id` and `ce-source`. A comma in one of them does no harm.
     let binary = |source| {
         event("cloudevents", r#"{"id":17,"source":"web"}"#)
@@ -154,7 +160,7 @@ async fn only_the_bytes_of_the_key_count(site: &Site) {
             .header("ce-source", source)
     };
     let (plain, with_comma) = (binary("/orders"), binary("/orders/a,b"));
-    site.expect(&[(&plain, 1), (&plain, 1), (&with_comma, 2), (&with_comma, 2)])
+    site.assert_runs_after_each(&[(&plain, 1), (&plain, 1), (&with_comma, 2), (&with_comma, 2)])
         .await;
 
     // The key is a field of a form, beside a value that is not UTF-8.
@@ -163,7 +169,7 @@ async fn only_the_bytes_of_the_key_count(site: &Site) {
         "application/x-www-form-urlencoded",
         "txn_id=T3&last_name=M%FCller",
     );
-    site.expect(&[(&form, 1), (&form, 1)]).await;
+    site.assert_runs_after_each(&[(&form, 1), (&form, 1)]).await;
 
     // The key is in JSON that is labelled as text.
     let text = post(
@@ -171,15 +177,16 @@ async fn only_the_bytes_of_the_key_count(site: &Site) {
         "text/plain; charset=UTF-8",
         r#"{"Type":"Notification","MessageId":"m1"}"#,
     );
-    site.expect(&[(&text, 1), (&text, 1)]).await;
+    site.assert_runs_after_each(&[(&text, 1), (&text, 1)]).await;
 }
 
 async fn a_large_push_is_delivered_once(site: &Site) {
-    // Both pushes go to one path, so the second one's run is the second in all.
+    // Runs are counted by path, so the count is 2 after the second push.
     for (size, runs) in [(1_200_000, 1), (25_000_000, 2)] {
         let body = format!(r#"{{"commits":"{}"}}"#, "x".repeat(size));
         let push = event("github", &body).header("x-github-delivery", format!("push-{size}"));
-        site.expect(&[(&push, runs), (&push, runs)]).await;
+        site.assert_runs_after_each(&[(&push, runs), (&push, runs)])
+            .await;
         assert!(site.origin.requests().pop().unwrap().body == body.as_bytes());
     }
 }
@@ -188,8 +195,9 @@ async fn a_large_push_is_delivered_once(site: &Site) {
 async fn each_endpoint_gets_the_event(site: &Site) {
     let to = |path| event(path, r#"{"event_id":"e1"}"#);
     let (first, other_host) = (to("square"), to("square").authority("other.test"));
-    site.expect(&[(&first, 1), (&other_host, 2), (&first, 2), (&other_host, 2)])
+    site.assert_runs_after_each(&[(&first, 1), (&other_host, 2), (&first, 2), (&other_host, 2)])
         .await;
     let other_query = to("square?shop=2");
-    site.expect(&[(&other_query, 1), (&other_query, 1)]).await;
+    site.assert_runs_after_each(&[(&other_query, 1), (&other_query, 1)])
+        .await;
 }

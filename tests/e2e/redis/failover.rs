@@ -17,7 +17,7 @@ struct Pair {
     /// The service.
     origin: Origin,
     /// For each Envoy, its relay to the current primary.
-    roads: Vec<Relay>,
+    relays: Vec<Relay>,
     envoys: Vec<Envoy>,
 }
 
@@ -33,16 +33,16 @@ impl Pair {
         let replication = Relay::to(primary.addr()).await;
         let replica = Redis::replica_of(replication.addr()).await;
 
-        let (mut roads, mut envoys) = (Vec::new(), Vec::new());
+        let (mut relays, mut envoys) = (Vec::new(), Vec::new());
         for plugin in plugins {
-            let road = Relay::to(primary.addr()).await;
+            let relay = Relay::to(primary.addr()).await;
             // With one worker, one request proves that the link is up.
             let builder = Envoy::builder()
                 .workers(1)
                 .plugin(plugin)
                 .origin_addr(origin.addr());
-            envoys.push(linked(builder, road.addr(), Pace::STEADY).start().await);
-            roads.push(road);
+            envoys.push(linked(builder, relay.addr(), Pace::STEADY).start().await);
+            relays.push(relay);
         }
 
         Pair {
@@ -50,7 +50,7 @@ impl Pair {
             replica,
             replication,
             origin,
-            roads,
+            relays,
             envoys,
         }
     }
@@ -79,8 +79,8 @@ impl Pair {
                 .await
                 .starts_with("+OK")
         );
-        for (road, envoy) in self.roads.iter().zip(&mut self.envoys) {
-            road.lead_to(self.replica.addr());
+        for (relay, envoy) in self.relays.iter().zip(&mut self.envoys) {
+            relay.lead_to(self.replica.addr());
             if envoy.is_running() {
                 first_payment(envoy).await;
             }
@@ -152,8 +152,8 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
     }
 }
 
-/// This is the documented limit. Replication lag is invisible until promotion. Then every key whose last
-/// write was lost counts as new.
+/// This shows a documented limit: if a failover loses the writes of a key, the key counts as new.
+/// The test makes records in each state while replication is cut, and retries each afterwards.
 /// On the lost write, see redis/redis#6062.
 /// On reading from a replica that lags, see aembke/fred.rs#32 and envoyproxy/envoy#7496.
 #[tokio::test(flavor = "multi_thread")]
@@ -182,7 +182,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
             assert_eq!(
                 (replay.is_replay(), &replay.body),
                 (true, &answer.body),
-                "the replica lags"
+                "the primary must replay a record, whether or not the replica has it"
             );
         }
     }
@@ -197,17 +197,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
 
     // One Envoy dies with a running execution and an unanswered claim.
     let crashed = HeldRequest::start(doomed, &origin, Protocol::Http1, "/held").await;
-    let (claimed_key, claimed) = new_payment("/pay");
-    let before = pair.primary.command("DBSIZE").await;
-    let client = Client::connect(doomed.addr(), Protocol::Http1).await;
-    pair.roads[2].mute(pair.primary.addr());
-    let unanswered = client.start(&claimed).await.unwrap();
-    eventually("the claim", async || {
-        pair.primary.command("DBSIZE").await != before
-    })
-    .await;
-    doomed.kill9();
-    unanswered.finish().await.unwrap_err();
+    let (claimed_key, claimed) = kill_during_a_claim(doomed, &pair.relays[2], &pair.primary).await;
 
     // After the failover, only `kept` is still known.
     pair.fail_over().await;
@@ -216,22 +206,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     assert!(ask(other, Protocol::Http1, &done).await.ran());
     assert_eq!(origin.executions_of(&done_key), 2);
 
-    // A duplicate runs concurrently with the original.
-    let second = ask(one, Protocol::Http1, &running.request).await;
-    assert!(second.ran(), "{second:?}");
-    let (held_key, held, first) = running.finish().await;
-    assert_ne!(first.execution(), second.execution());
-    // The duplicate now owns the record, so the original's result is stale.
-    other.wait_metric("stale_writes", 1, PATIENCE).await;
-    let replay = ask(other, Protocol::Http2, &held).await;
-    assert_eq!(
-        (
-            replay.is_replay(),
-            replay.body,
-            origin.executions_of(&held_key)
-        ),
-        (true, second.body, 2)
-    );
+    assert_duplicate_runs_beside_the_original(running, other, one, &origin).await;
 
     // The lost keys run again, and are protected from then on. `claimed` had never run.
     for (key, request, runs) in [
@@ -254,7 +229,53 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     );
 }
 
-/// A claim that was lost is only lost until its owner renews it.
+/// Sends a payment whose claim reaches Redis, and kills its Envoy, which gets no reply to the claim.
+/// Returns the payment's key and request.
+async fn kill_during_a_claim(
+    doomed: &mut Envoy,
+    relay: &Relay,
+    primary: &Redis,
+) -> (String, Request) {
+    let (key, request) = new_payment("/pay");
+    let before = primary.command("DBSIZE").await;
+    let client = Client::connect(doomed.addr(), Protocol::Http1).await;
+    relay.mute(primary.addr());
+    let unanswered = client.start(&request).await.unwrap();
+    eventually("the claim", async || {
+        primary.command("DBSIZE").await != before
+    })
+    .await;
+    doomed.kill9();
+    unanswered.finish().await.unwrap_err();
+    (key, request)
+}
+
+/// `running` still waits at the service on behalf of `owner`, but Redis has lost its claim.
+async fn assert_duplicate_runs_beside_the_original(
+    running: HeldRequest,
+    owner: &Envoy,
+    other: &Envoy,
+    origin: &Origin,
+) {
+    let second = ask(other, Protocol::Http1, &running.request).await;
+    assert!(second.ran(), "{second:?}");
+    let (held_key, held, first) = running.finish().await;
+    assert_ne!(first.execution(), second.execution());
+
+    // The duplicate now owns the record, so the original's result is stale.
+    owner.wait_metric("stale_writes", 1, PATIENCE).await;
+    let replay = ask(owner, Protocol::Http2, &held).await;
+    assert_eq!(
+        (
+            replay.is_replay(),
+            replay.body,
+            origin.executions_of(&held_key)
+        ),
+        (true, second.body, 2)
+    );
+}
+
+/// A failover loses the claim of a running payment. The next renewal of its lease writes it again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     // The lease is renewed after a third of it, so the test need not wait long.
@@ -344,7 +365,8 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     );
 }
 
-/// Fills Redis with other keys, until `enough` accepts the replies to a batch.
+/// Fills Redis with other keys, in up to 200 batches of 100 kB, until `enough` accepts the replies
+/// to a batch.
 async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
     let filling = "x".repeat(1000);
     for batch in 0..200 {
@@ -394,48 +416,67 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
                 .starts_with(":0"),
         })
         .await;
-        if policy != "noeviction" {
-            // The flood may have left Redis too full or too busy for the duplicate's claim.
-            redis.command("CONFIG SET maxmemory 0").await;
-            first_payment(&envoy).await;
+
+        if policy == "noeviction" {
+            assert_claim_is_kept(&envoy, &origin, &redis, running, used).await;
+        } else {
+            assert_duplicate_runs(&envoy, &origin, &redis, running, policy).await;
         }
-
-        let duplicate = ask(&envoy, Protocol::Http2, &running.request).await;
-        if policy != "noeviction" {
-            assert!(duplicate.ran(), "{policy}: {duplicate:?}");
-            assert_eq!(origin.executions_of(&running.key), 2, "{policy}");
-            assert_ne!(
-                running.finish().await.2.execution(),
-                duplicate.execution(),
-                "{policy}"
-            );
-            continue;
-        }
-
-        assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{duplicate:?}");
-        // The flood's own connections take memory too; without them there would be a little room again.
-        redis
-            .command(&format!("CONFIG SET maxmemory {}", used + 100_000))
-            .await;
-        let (new_key, new) = new_payment("/pay");
-        assert_eq!(
-            ask(&envoy, Protocol::Http1, &new).await.kind(),
-            refusal(503, "store-unavailable")
-        );
-        assert_eq!(origin.executions_of(&new_key), 0);
-
-        // The result finds no room either. It is written once Redis has room again.
-        let (key, request, first) = running.finish().await;
-        assert_eq!(
-            ask(&envoy, Protocol::Http1, &request).await.kind(),
-            refusal(409, "in-flight")
-        );
-
-        redis.command("CONFIG SET maxmemory 0").await;
-        let (replay, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
-        assert_eq!(
-            (replay.is_replay(), replay.body, origin.executions_of(&key)),
-            (true, first.body, 1)
-        );
     }
+}
+
+/// Redis has evicted the claim of `running`, so a duplicate runs while the original still does.
+async fn assert_duplicate_runs(
+    envoy: &Envoy,
+    origin: &Origin,
+    redis: &Redis,
+    running: HeldRequest,
+    policy: &str,
+) {
+    // The flood may have left Redis too full or too busy for the duplicate's claim.
+    redis.command("CONFIG SET maxmemory 0").await;
+    first_payment(envoy).await;
+
+    let duplicate = ask(envoy, Protocol::Http2, &running.request).await;
+    assert!(duplicate.ran(), "{policy}: {duplicate:?}");
+    assert_eq!(origin.executions_of(&running.key), 2, "{policy}");
+    let (_, _, original) = running.finish().await;
+    assert_ne!(original.execution(), duplicate.execution(), "{policy}");
+}
+
+/// Redis is full, and still has the claim of `running`. It used `used` bytes before the flood.
+async fn assert_claim_is_kept(
+    envoy: &Envoy,
+    origin: &Origin,
+    redis: &Redis,
+    running: HeldRequest,
+    used: u64,
+) {
+    let duplicate = ask(envoy, Protocol::Http2, &running.request).await;
+    assert_eq!(duplicate.kind(), refusal(409, "in-flight"), "{duplicate:?}");
+
+    // Closing the flood's connections has freed some memory. A lower limit keeps Redis full.
+    redis
+        .command(&format!("CONFIG SET maxmemory {}", used + 100_000))
+        .await;
+    let (new_key, new) = new_payment("/pay");
+    assert_eq!(
+        ask(envoy, Protocol::Http1, &new).await.kind(),
+        refusal(503, "store-unavailable")
+    );
+    assert_eq!(origin.executions_of(&new_key), 0);
+
+    // The result finds no room either. It is written once Redis has room again.
+    let (key, request, first) = running.finish().await;
+    assert_eq!(
+        ask(envoy, Protocol::Http1, &request).await.kind(),
+        refusal(409, "in-flight")
+    );
+
+    redis.command("CONFIG SET maxmemory 0").await;
+    let (replay, _) = ask_until_decided(envoy, Protocol::Http1, &request).await;
+    assert_eq!(
+        (replay.is_replay(), replay.body, origin.executions_of(&key)),
+        (true, first.body, 1)
+    );
 }

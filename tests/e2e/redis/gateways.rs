@@ -37,25 +37,50 @@ async fn envoy(gateway: SocketAddr, origin: &Origin, plugin: Value, token: &str)
 }
 
 const KEYS: usize = 12;
+/// How many requests with each key are sent at once.
 const DUPLICATES: usize = 8;
+/// A header value that is not UTF-8.
+const LATIN_1: &[u8; 2] = b"\xe9b";
 
-/// Races duplicates over two Envoys on one gateway. One writes hashes, and the other compact
-/// records.
+/// Races duplicates over two Envoys on one gateway. One stores its records as Redis hashes, and
+/// the other in the compact format, as Redis strings. The checks share these processes.
 async fn runs_each_key_once(dialect: &str) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let (gateway, _running) = gateway(dialect, &redis).await;
     // The body has every byte value, and a header is not UTF-8. Both must survive the gateway.
     let body: Vec<u8> = (0..=255).cycle().take(5_000).collect();
     let reply = Reply::status(201)
-        .header("x-part", b"\xe9b")
+        .header("x-part", LATIN_1)
         .chunk(body.clone());
     origin.respond("/pay", reply);
     let writing = |format| envoy(gateway, &origin, plugin(dialect, format), TOKEN);
     let (one, two) = tokio::join!(writing("hash"), writing("compact"));
     let keys: Vec<String> = (0..KEYS).map(|_| unique_key()).collect();
 
-    // One Envoy may win every race, so each gets a key of its own first.
-    for (envoy, key, kind) in [(&one, &keys[0], "hash"), (&two, &keys[1], "string")] {
+    assert_each_writes_its_format(&one, &two, &redis, &keys).await;
+    race_duplicates(&one, &two, &keys).await;
+    for key in &keys {
+        for envoy in [&one, &two] {
+            assert_replays_and_refuses_another_body(envoy, key, &body).await;
+        }
+        assert_eq!(origin.executions_of(key), 1, "{key}");
+    }
+
+    // Redis has one record for each key, and nothing else.
+    assert!(
+        redis
+            .command("DBSIZE")
+            .await
+            .starts_with(&format!(":{KEYS}\r"))
+    );
+    // A failure also reaches the ring, which is Redis's list of records that need a decision.
+    super::ring::assert_first_failure_is_noted(&one, &origin, &redis).await;
+    tokio::join!(one.assert_sound(), two.assert_sound());
+}
+
+/// Either Envoy might win every race, so before the races each writes one record alone.
+async fn assert_each_writes_its_format(one: &Envoy, two: &Envoy, redis: &Redis, keys: &[String]) {
+    for (envoy, key, kind) in [(one, &keys[0], "hash"), (two, &keys[1], "string")] {
         assert_eq!(
             ask(envoy, Protocol::Http1, &Request::payment(key))
                 .await
@@ -68,14 +93,16 @@ async fn runs_each_key_once(dialect: &str) {
             .await;
         assert_eq!(records.matches("idem:").count(), 1, "{kind}: {records}");
     }
+}
 
-    // The duplicates of each key are spread over both Envoys and both protocols.
+/// Sends the duplicates of all keys at once, spread over both Envoys and both protocols.
+async fn race_duplicates(one: &Envoy, two: &Envoy, keys: &[String]) {
     let racers = keys
         .iter()
         .flat_map(|key| (0..DUPLICATES).map(move |nth| (key, nth)));
     let racers = racers.map(async |(key, nth)| {
         ask(
-            [&one, &two][nth % 2],
+            [one, two][nth % 2],
             Protocol::BOTH[nth / 2 % 2],
             &Request::payment(key),
         )
@@ -89,39 +116,25 @@ async fn runs_each_key_once(dialect: &str) {
             one.log_text()
         );
     }
+}
 
-    // Each Envoy replays each key, whichever has written it.
-    for key in &keys {
-        for envoy in [&one, &two] {
-            let (replay, _) =
-                ask_until_decided(envoy, Protocol::Http1, &Request::payment(key)).await;
-            assert_eq!(
-                (replay.status, replay.is_replay()),
-                (201, true),
-                "{replay:?}"
-            );
-            assert!(
-                replay.body == body && replay.header_lines("x-part") == [b"\xe9b"],
-                "{replay:?}"
-            );
-            let other = Request::post("/pay").key(key).body("amount=2");
-            assert_eq!(
-                ask(envoy, Protocol::Http2, &other).await.kind(),
-                refusal(422, "mismatch")
-            );
-        }
-        assert_eq!(origin.executions_of(key), 1, "{key}");
-    }
-
-    assert!(
-        redis
-            .command("DBSIZE")
-            .await
-            .starts_with(&format!(":{KEYS}\r"))
+/// `envoy` replays the key's response byte for byte, whichever Envoy has stored it.
+async fn assert_replays_and_refuses_another_body(envoy: &Envoy, key: &str, body: &[u8]) {
+    let (replay, _) = ask_until_decided(envoy, Protocol::Http1, &Request::payment(key)).await;
+    assert_eq!(
+        (replay.status, replay.is_replay()),
+        (201, true),
+        "{replay:?}"
     );
-    // A failure also reaches the ring, which is Redis's list of records that need a decision.
-    super::ring::assert_first_failure_is_noted(&one, &origin, &redis).await;
-    tokio::join!(one.assert_sound(), two.assert_sound());
+    assert!(
+        replay.body == body && replay.header_lines("x-part") == [LATIN_1],
+        "{replay:?}"
+    );
+    let other = Request::post("/pay").key(key).body("amount=2");
+    assert_eq!(
+        ask(envoy, Protocol::Http2, &other).await.kind(),
+        refusal(422, "mismatch")
+    );
 }
 
 /// `HOST=native` skips these tests. With the native module:
@@ -150,7 +163,6 @@ mod wasm_only {
         let cases = [
             ("webdis", TOKEN, "the gateway sent no valid reply in time"),
             ("upstash_resp2", "stolen", "the gateway rejects the commands"),
-            // The gateway's Redis is down.
             ("upstash_base64", TOKEN, "the gateway sent no valid reply in time"),
         ];
         for (dialect, token, says) in cases {

@@ -70,58 +70,77 @@ fn answer(query: &[u8], last: u8) -> Vec<u8> {
     answer
 }
 
+/// How Envoy reaches Redis.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wiring {
+    ThroughRedisProxy,
+    Direct,
+}
+
+/// Why the former primary refuses writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OldPrimary {
+    /// It has become a replica.
+    Demoted,
+    /// It needs a replica to write, and has none left.
+    WithoutReplica,
+}
+
 /// The former primary keeps its connections, and answers each write on them with an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_address_that_follows_the_primary_gets_a_new_connection() {
-    // A direct link has no `redis_proxy`. A former primary that is not demoted has lost its
-    // replica.
-    for (is_direct, is_demoted) in [(false, true), (false, false), (true, true)] {
-        let old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
-        let (new, address) = (
-            Redis::replica_of(old.addr()).await,
-            Relay::to(old.addr()).await,
-        );
-        let origin = Origin::start().await;
-        let builder = Envoy::builder()
-            .workers(1)
-            .plugin(on_redis(default_plugin(), Pace::STEADY));
-        let builder = builder.origin_addr(origin.addr());
-        let envoy = if is_direct {
-            with_direct_link(builder.native(false), "redis-link", address.addr())
-                .start()
-                .await
-        } else {
-            linked(builder, address.addr(), Pace::STEADY).start().await
-        };
-        first_payment(&envoy).await;
+    check_failover(Wiring::ThroughRedisProxy, OldPrimary::Demoted).await;
+    check_failover(Wiring::ThroughRedisProxy, OldPrimary::WithoutReplica).await;
+    check_failover(Wiring::Direct, OldPrimary::Demoted).await;
+}
 
-        // One payment runs during the failover. Its result must reach the new primary.
-        let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
-        let running = begin(&envoy, Protocol::Http1, &request).await;
-        barrier.wait_arrived(1, PATIENCE).await;
+/// Envoy knows only the address of a relay, which is pointed at the new primary in the failover.
+async fn check_failover(wiring: Wiring, old_primary: OldPrimary) {
+    let old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
+    let (new, address) = (
+        Redis::replica_of(old.addr()).await,
+        Relay::to(old.addr()).await,
+    );
+    let origin = Origin::start().await;
+    let builder = Envoy::builder()
+        .workers(1)
+        .plugin(on_redis(default_plugin(), Pace::STEADY));
+    let builder = builder.origin_addr(origin.addr());
+    let envoy = if wiring == Wiring::Direct {
+        with_direct_link(builder.native(false), "redis-link", address.addr())
+            .start()
+            .await
+    } else {
+        linked(builder, address.addr(), Pace::STEADY).start().await
+    };
+    first_payment(&envoy).await;
 
-        if is_demoted {
-            old.fail_over_to(&new).await;
-        } else {
-            // This waits until the replica has all writes.
-            old.wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK")
-                .await;
-            old.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"])
-                .await;
-            new.ask(&["REPLICAOF", "NO", "ONE"]).await;
-            old.wait_reply("INFO replication", "connected_slaves:0")
-                .await;
-        }
-        // Only new connections go to the new primary.
-        address.follow(new.addr());
-        barrier.open();
-        let first = running.finish().await.unwrap();
+    // One payment runs during the failover. Its result must reach the new primary.
+    let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
+    let running = begin(&envoy, Protocol::Http1, &request).await;
+    barrier.wait_arrived(1, PATIENCE).await;
 
-        first_payment(&envoy).await;
-        envoy.settled().await;
-        assert_replayed(&envoy, &origin, Protocol::Http2, &request, &first).await;
-        assert_eq!(origin.executions_of(&key), 1);
+    if old_primary == OldPrimary::Demoted {
+        old.fail_over_to(&new).await;
+    } else {
+        // This waits until the replica has all writes.
+        old.wait_reply("PUBLISH mark 1\r\nWAIT 1 100", ":1\r\n+OK")
+            .await;
+        old.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"])
+            .await;
+        new.ask(&["REPLICAOF", "NO", "ONE"]).await;
+        old.wait_reply("INFO replication", "connected_slaves:0")
+            .await;
     }
+    // Only new connections go to the new primary.
+    address.follow(new.addr());
+    barrier.open();
+    let first = running.finish().await.unwrap();
+
+    first_payment(&envoy).await;
+    envoy.settled().await;
+    assert_replayed(&envoy, &origin, Protocol::Http2, &request, &first).await;
+    assert_eq!(origin.executions_of(&key), 1);
 }
 
 /// `HOST=native` skips these tests. With the native module:
@@ -159,7 +178,7 @@ mod wasm_only {
         let patch = json!({
             "settings": {"op_timeout": Pace::STEADY.op_timeout},
             "redis_cluster": {
-                // No host at all is better than a wrong one.
+                // If no server is healthy, Envoy must use none. By default it would use all.
                 "common_lb_config": {"healthy_panic_threshold": {"value": 0}},
                 "load_assignment": {"endpoints": envoy::config::endpoints(&[old.addr(), one.addr(), two.addr()])},
                 "health_checks": [{
@@ -199,7 +218,7 @@ mod wasm_only {
             killed.elapsed()
         );
 
-        // No new key goes to a replica either.
+        // A replica would refuse a new key, so twelve more payments check that none goes there.
         for _ in 0..12 {
             firsts.push(pay(&envoy).await);
         }
@@ -216,7 +235,11 @@ mod wasm_only {
             );
         }
 
-        // This also covers the keys that `first_payment` has tried in vain.
+        assert_no_key_ran_twice(&origin);
+    }
+
+    /// This also covers the keys with which `first_payment` was refused.
+    fn assert_no_key_ran_twice(origin: &Origin) {
         let runs = origin
             .requests()
             .into_iter()
@@ -237,7 +260,7 @@ mod wasm_only {
             let mut old = Redis::start_with(&["--repl-diskless-sync-delay", "0"]).await;
             let new = Redis::replica_of(old.addr()).await;
             // The same port at another address leads to the replica.
-            let _road = Relay::at(([127, 0, 0, 2], old.addr().port()).into(), new.addr()).await;
+            let _relay = Relay::at(([127, 0, 0, 2], old.addr().port()).into(), new.addr()).await;
             // The name resolves to 127.0.0.1, the old primary, until this becomes 2.
             let last = Arc::new(AtomicU8::new(1));
             let (dns, origin) = (dns(Arc::clone(&last)).await, Origin::start().await);

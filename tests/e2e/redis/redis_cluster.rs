@@ -215,7 +215,7 @@ async fn redirects(envoy: &Envoy) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_shard_fails_its_own_keys_only() {
-    // A failover could lose acknowledged writes, which is the subject of the next test.
+    // A failover could lose acknowledged writes, so this test turns failovers off.
     let cluster = RedisCluster::start(&["--cluster-replica-no-failover", "yes"]).await;
     let (origin, slots) = (Origin::start().await, slots_of_keys());
     let envoy = envoy(&cluster, &origin, Pace::CLUSTER, 1).await;
@@ -234,7 +234,8 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     // By now the filter knows which slots don't answer.
     let known = Instant::now();
 
-    // The live slots in the dead shard's last range wait with its keys. Few random keys are among them.
+    // The dead shard's last range also has some slots of shard 1, called the border here. Their keys
+    // wait together with the dead shard's. Few random keys fall there, so a second load aims at them.
     let range_of = |slot: usize| range_of_slot(slot.try_into().unwrap());
     // `apart` is the first slot that shares no range with the dead shard.
     let apart = (0..SLOTS)
@@ -275,20 +276,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     );
     println!("border      {:?}", summary(of_border.iter()));
 
-    // A key of the dead shard that was first sent during the outage has not run.
-    let failed: BTreeSet<String> = shots
-        .iter()
-        .filter(|shot| shot.at > dead && shot.status == 503 && !is_live(shot))
-        .map(|shot| shot.key.clone())
-        .collect();
-    let before: BTreeSet<String> = shots
-        .iter()
-        .filter(|shot| shot.at < dead)
-        .map(|shot| shot.key.clone())
-        .collect();
-    for key in failed.difference(&before) {
-        assert_eq!(origin.executions_of(key), 0, "{key}");
-    }
+    assert_refused_keys_have_not_run(&shots, dead, &slots, &origin);
 
     // Keys apart from the dead shard are all served, much faster than its own are refused.
     let of_live: Vec<&Shot> = within(known)
@@ -306,7 +294,36 @@ async fn a_dead_shard_fails_its_own_keys_only() {
         "{live_median:?} beside {dead_median:?}"
     );
 
-    // A claim and a write, where a dead key has only the claim. docs/dev/flow-control.md bounds a wait by 8 timeouts.
+    assert_border_keys_wait_little(&of_border, dead_median, &origin);
+
+    // When the shard is back, every key ends with one execution.
+    cluster.nodes[0].resume();
+    let runs = audit(&envoy, &origin, keys_of(&[shots, of_border].concat())).await;
+    assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
+}
+
+/// A key of shard 0 that was first sent after the shard hung at `dead`, and got 503, has not run.
+fn assert_refused_keys_have_not_run(shots: &[Shot], dead: Instant, slots: &Slots, origin: &Origin) {
+    let failed: BTreeSet<String> = shots
+        .iter()
+        .filter(|shot| shot.at > dead && shot.status == 503 && slots.shard_of(&shot.key) == 0)
+        .map(|shot| shot.key.clone())
+        .collect();
+    let before: BTreeSet<String> = shots
+        .iter()
+        .filter(|shot| shot.at < dead)
+        .map(|shot| shot.key.clone())
+        .collect();
+    for key in failed.difference(&before) {
+        assert_eq!(origin.executions_of(key), 0, "{key}");
+    }
+}
+
+/// Keys at the border are answered in bounded time, and each has run only if it got 200.
+/// `dead_median` is the median time in which a key of the dead shard is refused.
+fn assert_border_keys_wait_little(of_border: &[Shot], dead_median: Duration, origin: &Origin) {
+    // A key that runs waits for two operations, its claim and its result, and a refused key for one.
+    // The factor 4 allows twice that. docs/dev/flow-control.md limits any wait to 8 timeouts.
     let (kinds, [border_median, _, longest]) = summary(of_border.iter());
     let timeout = parse_duration(Pace::CLUSTER.timeout).unwrap();
     assert!(
@@ -314,7 +331,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
         "{border_median:?}, {longest:?} beside {dead_median:?}"
     );
     assert!(kinds.contains_key("200 first"), "{kinds:?}");
-    for shot in &of_border {
+    for shot in of_border {
         let has_run = shot.status == 200;
         assert!(
             has_run || shot.kind.as_deref() == Some("store-unavailable"),
@@ -326,11 +343,6 @@ async fn a_dead_shard_fails_its_own_keys_only() {
             "{shot:?}"
         );
     }
-
-    // When the shard is back, every key ends with one execution.
-    cluster.nodes[0].resume();
-    let runs = audit(&envoy, &origin, keys_of(&[shots, of_border].concat())).await;
-    assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
 }
 
 /// `HOST=native` skips these tests. With the native module:
@@ -410,6 +422,7 @@ mod wasm_only {
         // Half of the keys are in the slots that move.
         let slots = slots_of_keys();
         let some_move = move || slots.key_in(&if fastrand::bool() { MOVED } else { 0..SLOTS });
+        // 16 clients each retry a key until it is replayed.
         let load = Load::start(&[&one, &two], 16, usize::MAX, some_move);
         load.wait(200, "load", |shot| shot.is_replay).await;
 
@@ -439,7 +452,27 @@ mod wasm_only {
             summary(shots.iter())
         );
 
-        // The load has met the move: node 0 has sent it on with ASK, and Envoy has followed.
+        assert_redirects_were_followed(&cluster, &one, &two, before).await;
+
+        assert!(
+            shots.iter().all(|shot| shot.status == 200),
+            "{:?}",
+            summary(shots.iter())
+        );
+        let runs = audit(&one, &origin, keys_of(&shots)).await;
+        assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
+
+        assert_redirects_end(&one, &MOVED).await;
+    }
+
+    /// During the move, node 0 has redirected commands with `ASK`, and the Envoys have followed
+    /// without an error. `before` is the count of `one`'s redirects when the move had begun.
+    async fn assert_redirects_were_followed(
+        cluster: &RedisCluster,
+        one: &Envoy,
+        two: &Envoy,
+        before: u64,
+    ) {
         assert!(
             cluster.nodes[1]
                 .command("INFO commandstats")
@@ -452,8 +485,8 @@ mod wasm_only {
                 .await
                 .contains("errorstat_ASK")
         );
-        assert!(redirects(&one).await > before);
-        for envoy in [&one, &two] {
+        assert!(redirects(one).await > before);
+        for envoy in [one, two] {
             assert_eq!(
                 envoy
                     .stat("cluster.redis.upstream_internal_redirect_failed_total")
@@ -467,26 +500,20 @@ mod wasm_only {
                 envoy.log_text()
             );
         }
+    }
 
-        assert!(
-            shots.iter().all(|shot| shot.status == 200),
-            "{:?}",
-            summary(shots.iter())
-        );
-        let runs = audit(&one, &origin, keys_of(&shots)).await;
-        assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
-
-        // Envoy refreshes its slot map and uses the new owner directly.
+    /// Envoy refreshes its slot map: at last, eight payments in a row need no redirect.
+    async fn assert_redirects_end(envoy: &Envoy, moved: &Range<usize>) {
         let (slots, mut client) = (
             slots_of_keys(),
-            Client::connect(one.addr(), Protocol::Http1).await,
+            Client::connect(envoy.addr(), Protocol::Http1).await,
         );
         eventually("no redirect any more", async || {
-            let before = redirects(&one).await;
+            let before = redirects(envoy).await;
             for _ in 0..8 {
-                assert_eq!(shoot(&mut client, &slots.key_in(&MOVED)).await.status, 200);
+                assert_eq!(shoot(&mut client, &slots.key_in(moved)).await.status, 200);
             }
-            redirects(&one).await == before
+            redirects(envoy).await == before
         })
         .await;
     }
@@ -523,6 +550,7 @@ mod storms {
             // A node and its replica are three places apart.
             let new = (old + SHARDS) % (2 * SHARDS);
 
+            // 16 clients each retry a key up to 400 times, which outlasts a failover.
             let load = Load::start(&[&one, &two], 16, 400, unique_key);
             load.wait(300, "load", |shot| shot.is_replay).await;
 
@@ -559,13 +587,15 @@ mod storms {
             cluster.wait_replicas().await;
             let shots = load.end().await;
 
-            // `back` becomes the time from the fault until the shard first runs a new key again.
             let after = |shot: &&Shot| shot.at > fault;
+            // This is the time from the fault until the shard first runs a new key again.
             let back = shots
                 .iter()
                 .filter(after)
-                .filter(|shot| is_hit(shot) && shot.status == 200 && !shot.is_replay);
-            let back = back.map(|shot| shot.at + shot.took - fault).min().unwrap();
+                .filter(|shot| is_hit(shot) && shot.status == 200 && !shot.is_replay)
+                .map(|shot| shot.at + shot.took - fault)
+                .min()
+                .unwrap();
             println!(
                 "round {round}: shard {shard} {}, replica elected after {elected:?}, first answer after {back:?}",
                 if dies { "killed" } else { "paused" }
@@ -585,7 +615,7 @@ mod storms {
                 .filter(after)
                 .filter(|shot| is_hit(shot) && shot.status == 503)
                 .count();
-            assert!(refused > 0, "nobody noticed");
+            assert!(refused > 0, "no request for the failed shard was refused");
 
             let runs = audit(&one, &origin, keys_of(&shots)).await;
             let again: Vec<&String> = runs

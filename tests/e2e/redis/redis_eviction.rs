@@ -42,6 +42,11 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     envoy.wait_metric("redis.without_aof", 1, PATIENCE).await;
     envoy.wait_log(EVICTION_WARNING, PATIENCE).await;
 
+    assert_warning_names_the_policy_to_set(&envoy);
+    assert_next_payment_does_not_repeat_the_check(&envoy, &origin, &redis).await;
+}
+
+fn assert_warning_names_the_policy_to_set(envoy: &Envoy) {
     let log = envoy.log_text();
     let line = log
         .lines()
@@ -50,9 +55,15 @@ async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     assert!(line.contains("[warning]"), "{line}");
     assert!(line.contains("maxmemory-policy allkeys-lru"), "{line}");
     assert!(line.contains("set maxmemory-policy noeviction"), "{line}");
+}
 
-    // Requests neither wait for the check nor repeat it.
-    assert_runs_once(&envoy, &origin, "/pay").await;
+async fn assert_next_payment_does_not_repeat_the_check(
+    envoy: &Envoy,
+    origin: &Origin,
+    redis: &Redis,
+) {
+    assert_runs_once(envoy, origin, "/pay").await;
+    // Redis has been sent `INFO` only once.
     assert!(
         redis
             .command("INFO commandstats")
@@ -131,9 +142,9 @@ mod wasm_only {
             ((0, 0), false)
         );
 
-        // Without the ACL, the check succeeds. The gauge then survives a Redis outage.
+        // Redis restarts without the ACL, so the check now finds that it evicts.
         redis.restart().await;
-        eventually("it is found out", async || {
+        eventually("the gauge redis.evicting is 1", async || {
             let (key, request) = new_payment("/pay");
             let _ = ask(&envoy, Protocol::Http1, &request).await;
             assert!(origin.executions_of(&key) <= 1);
@@ -141,6 +152,7 @@ mod wasm_only {
         })
         .await;
 
+        // The gauge keeps its value while Redis is down.
         redis.kill();
         let gone = ask(
             &envoy,

@@ -107,16 +107,19 @@ async fn send_until_ok(envoy: &Envoy, request: &Request) -> Response {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_redis_refuses_requests_until_it_is_back() {
+    const REFUSED_TRIES: u64 = 8;
     for link in Wiring::BOTH {
         let (mut redis, origin, envoy) = world(link, json!({})).await;
 
         redis.kill();
         let (key, request) = new_payment("/pay");
-        for _ in 0..8 {
+        for _ in 0..REFUSED_TRIES {
             assert_unavailable(&send(&envoy, &request).await);
         }
         assert_eq!(origin.requests().len(), 0);
-        envoy.wait_metric("store_errors", 8, PATIENCE).await;
+        envoy
+            .wait_metric("store_errors", REFUSED_TRIES, PATIENCE)
+            .await;
         envoy.wait_log("Redis: operations failed: ", PATIENCE).await;
 
         redis.restart().await;
@@ -164,6 +167,7 @@ async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_us
     }
 }
 
+/// The completion is the write of the response to Redis. It times out, and the outbox repeats it.
 /// On a client that disconnects, see envoyproxy/envoy-wasm#272 and tetratelabs/proxy-wasm-go-sdk#437.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_is_kept() {
@@ -174,9 +178,10 @@ async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_i
         redis.pause();
         let start = Instant::now();
         let (key, request, first) = finish(running).await;
+        // The store's timeout is 250 ms, so a response that waited for it took at least 100 ms.
         assert!(
             start.elapsed() >= Duration::from_millis(100),
-            "nobody waited for the store"
+            "the response did not wait for the store"
         );
         envoy.wait_metric("outbox_queued", 1, PATIENCE).await;
         assert_unavailable(&send(&envoy, &request).await);
@@ -224,11 +229,10 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     assert_eq!(envoy.metric("stale_writes").await, 0);
 }
 
-/// A claim that arrives after its release would hold a key for a request that never ran, and so would a renewal. Redis ignores both.
+/// The relay delays claims and renewals until their keys have been released. If Redis then applied
+/// them, they would hold a key whose request is not running. Redis must ignore both.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
-    /// A lease is renewed after a third of its 4800 ms.
-    const RENEWED: Duration = Duration::from_millis(1600);
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let relay = Relay::to(redis.addr()).await;
     let rule = json!({"lock_ttl": "4800ms", "on_abandoned": "retain"});
@@ -236,79 +240,20 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
 
     let mut late_claims = 0;
     for delay in [3_000, 10_000].map(Duration::from_millis) {
-        let busy = Barrier::new();
-        // The first execution is not processed, so its claim is released.
-        origin.on(
-            "/busy",
-            Behaviour::first_waits_and_gets(&busy, || Reply::status(503)),
-        );
+        let (released, left) = delay_claims_and_renewals(&envoy, &origin, &relay, delay).await;
 
-        // Each key comes with its request, and with how often it must have run in the end: twice
-        // for a released one, and once for one whose client leaves.
-        let mut keys = Vec::new();
-        let mut running = Vec::new();
-        // No lease is renewed before this, however long the payments take to arrive.
-        let first_renewal = tokio::time::Instant::now() + RENEWED;
-        for _ in 0..4 {
-            let (key, request) = new_payment("/busy");
-            running.push(begin(&envoy, Protocol::Http1, &request).await);
-            keys.push((key, request, 2));
+        // A released payment has run once and got 503. Its retry is the second run.
+        for (key, request) in released {
+            retry_after_delay(&envoy, &origin, &key, &request, Sent::Released, delay).await;
         }
-        busy.wait_arrived(4, PATIENCE).await;
-
-        // Just before the renewals, the open connections to Redis begin to deliver late.
-        tokio::time::sleep_until(first_renewal - Duration::from_millis(50)).await;
-        let late = relay.late();
-        assert!(relay.delay(delay) > 0);
-        // Delay the claims of disconnecting clients, and then the renewals.
-        let mut leaving = Vec::new();
-        for _ in 0..8 {
-            let (key, request) = new_payment("/pay");
-            leaving.push(begin(&envoy, Protocol::Http1, &request).await);
-            keys.push((key, request, 1));
-        }
-        leaving.into_iter().for_each(Pending::abort);
-        tokio::time::sleep(Duration::from_millis(100)).await;
-
-        // The four executions end with 503, so their keys are released before their renewals
-        // arrive.
-        busy.open();
-        for pending in running {
-            assert_eq!(pending.finish().await.unwrap().status, 503);
-        }
-
-        tokio::time::sleep(delay).await;
-        envoy.settled().await;
-        assert!(relay.late() > late, "nothing arrived {delay:?} late");
-
-        // After the late commands, each key must be free, unless its request was forwarded.
-        for (key, request, runs) in keys {
-            if origin.executions_of(&key) == runs {
-                // Its claim took a new connection, and its client left during or after the execution.
-                let retry = send(&envoy, &request).await;
-                assert!(
-                    retry.is_replay() || retry.kind() == refusal(424, "failed"),
-                    "{retry:?}"
-                );
-                assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
-                continue;
-            }
-
-            let answer = send(&envoy, &request).await;
-            if runs == 1 && answer.status == 424 && answer.json()["reason"] == "client_gone" {
-                // Its client left after the filter had forwarded it, and before the service got it.
-                assert_eq!(origin.executions_of(&key), 0, "{delay:?}");
-                continue;
-            }
-
-            late_claims += usize::from(runs == 1);
-            assert_eq!(answer.status, 200, "{delay:?}: {answer:?}");
-            assert_eq!(origin.executions_of(&key), runs, "{delay:?}");
-            assert!(send(&envoy, &request).await.is_replay());
+        for (key, request) in left {
+            let was_free =
+                retry_after_delay(&envoy, &origin, &key, &request, Sent::ClientLeft, delay).await;
+            late_claims += usize::from(was_free);
         }
     }
 
-    assert!(late_claims > 0, "every client left during its execution");
+    assert!(late_claims > 0, "no claim of a leaving client was delayed");
     // No execution was a takeover.
     assert!(
         origin
@@ -316,6 +261,116 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
             .iter()
             .all(|seen| seen.header("x-idempotency-attempt").is_none())
     );
+}
+
+/// Payments, each with its key.
+type Payments = Vec<(String, Request)>;
+
+/// Makes the renewals of four running payments and the claims of eight new ones arrive `delay`
+/// late. Returns the four, which the service answers with 503, and the eight, whose clients leave.
+async fn delay_claims_and_renewals(
+    envoy: &Envoy,
+    origin: &Origin,
+    relay: &Relay,
+    delay: Duration,
+) -> (Payments, Payments) {
+    /// A lease is renewed after a third of the rule's `lock_ttl` of 4800 ms.
+    const RENEWED: Duration = Duration::from_millis(1600);
+    let busy = Barrier::new();
+    // The first execution is not processed, so its claim is released.
+    origin.on(
+        "/busy",
+        Behaviour::first_waits_and_gets(&busy, || Reply::status(503)),
+    );
+
+    let mut released = Vec::new();
+    let mut running = Vec::new();
+    // No lease is renewed before this, however long the payments take to arrive.
+    let first_renewal = tokio::time::Instant::now() + RENEWED;
+    for _ in 0..4 {
+        let (key, request) = new_payment("/busy");
+        running.push(begin(envoy, Protocol::Http1, &request).await);
+        released.push((key, request));
+    }
+    busy.wait_arrived(4, PATIENCE).await;
+
+    // Just before the renewals, the open connections to Redis begin to deliver late.
+    tokio::time::sleep_until(first_renewal - Duration::from_millis(50)).await;
+    let late = relay.late();
+    assert!(relay.delay(delay) > 0);
+
+    // These clients send their payments, and leave while the claims are delayed.
+    let mut left = Vec::new();
+    let mut leaving = Vec::new();
+    for _ in 0..8 {
+        let (key, request) = new_payment("/pay");
+        leaving.push(begin(envoy, Protocol::Http1, &request).await);
+        left.push((key, request));
+    }
+    leaving.into_iter().for_each(Pending::abort);
+    // The renewals are due 50 ms after the delay began, so they are sent during this wait.
+    tokio::time::sleep(Duration::from_millis(100)).await;
+
+    // The four executions end with 503, so their keys are released before their renewals
+    // arrive.
+    busy.open();
+    for pending in running {
+        assert_eq!(pending.finish().await.unwrap().status, 503);
+    }
+
+    tokio::time::sleep(delay).await;
+    envoy.settled().await;
+    assert!(relay.late() > late, "nothing arrived {delay:?} late");
+    (released, left)
+}
+
+/// What became of a payment's first request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sent {
+    /// The service answered 503, which frees the key.
+    Released,
+    /// The client left.
+    ClientLeft,
+}
+
+/// Retries a payment after the late commands have arrived. Its key must be free, unless the filter
+/// forwarded its request before the client left. Returns whether the key was free.
+async fn retry_after_delay(
+    envoy: &Envoy,
+    origin: &Origin,
+    key: &str,
+    request: &Request,
+    sent: Sent,
+    delay: Duration,
+) -> bool {
+    let runs = match sent {
+        Sent::Released => 2,
+        Sent::ClientLeft => 1,
+    };
+
+    if origin.executions_of(key) == runs {
+        // Its claim took a new connection, which has no delay, so it has already run.
+        let retry = send(envoy, request).await;
+        assert!(
+            retry.is_replay() || retry.kind() == refusal(424, "failed"),
+            "{retry:?}"
+        );
+        assert_eq!(origin.executions_of(key), runs, "{delay:?}");
+        return false;
+    }
+
+    let answer = send(envoy, request).await;
+    if sent == Sent::ClientLeft && answer.status == 424 && answer.json()["reason"] == "client_gone"
+    {
+        // Its client left after the filter had forwarded it, and before the service got it.
+        assert_eq!(origin.executions_of(key), 0, "{delay:?}");
+        return false;
+    }
+
+    assert_eq!(answer.status, 200, "{delay:?}: {answer:?}");
+    assert_eq!(origin.executions_of(key), runs, "{delay:?}");
+    assert!(send(envoy, request).await.is_replay());
+    true
 }
 
 /// After a lost reply, `redis_proxy` pairs each command with the reply of the next, for as long as commands keep coming.
@@ -345,7 +400,7 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
     let mut paid_after_loss = 0;
     // The link has recovered once 20 payments that began after the loss have run.
     while paid_after_loss < 20 {
-        assert!(Instant::now() < deadline, "the link stays out of step");
+        assert!(Instant::now() < deadline, "the link has not recovered");
         arrivals.tick().await;
         let (key, request) = new_payment("/pay");
         let is_after_loss = relay.damaged() > 0;

@@ -54,7 +54,6 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_mistake_in_the_link_is_named() {
-        const FILTERS: &str = "/typed_extension_protocol_options/envoy.extensions.upstreams.http.v3.HttpProtocolOptions/http_filters";
         const WRONG_WAY: [&str; 2] = [
             "nothing was answered on the stream to Redis",
             "a reply on the stream to Redis was not the expected one",
@@ -63,33 +62,38 @@ mod wasm_only {
             assert_mistake_is_named(
                 "no-such-cluster",
                 &["Envoy has no cluster of the name in store.redis.cluster"],
-                |_, _| ()
+                change_nothing
             ),
-            // The store names the service's cluster, or Redis's own in place of the link.
-            assert_mistake_is_named("origin", &WRONG_WAY, |_, _| ()),
-            assert_mistake_is_named("redis", &WRONG_WAY, |_, _| ()),
-            // The link lacks its framing filter.
-            assert_mistake_is_named("redis-link", &WRONG_WAY, |name, part| {
-                if name == "link_cluster" {
-                    let filters = part
-                        .pointer_mut(FILTERS)
-                        .and_then(Value::as_array_mut)
-                        .unwrap();
-                    assert_eq!(filters.remove(0)["name"], "framing");
-                }
-            }),
-            // The link lacks its TCP upstream.
-            assert_mistake_is_named("redis-link", &WRONG_WAY, |name, part| {
-                if name == "link_cluster" {
-                    assert!(
-                        part.as_object_mut()
-                            .unwrap()
-                            .remove("upstream_config")
-                            .is_some()
-                    );
-                }
-            }),
+            // The store names the service's cluster, or Redis's own, in place of the link.
+            assert_mistake_is_named("origin", &WRONG_WAY, change_nothing),
+            assert_mistake_is_named("redis", &WRONG_WAY, change_nothing),
+            assert_mistake_is_named("redis-link", &WRONG_WAY, remove_framing_filter),
+            assert_mistake_is_named("redis-link", &WRONG_WAY, remove_tcp_upstream),
         );
+    }
+
+    fn change_nothing(_name: &str, _part: &mut Value) {}
+
+    fn remove_framing_filter(name: &str, part: &mut Value) {
+        const FILTERS: &str = "/typed_extension_protocol_options/envoy.extensions.upstreams.http.v3.HttpProtocolOptions/http_filters";
+        if name == "link_cluster" {
+            let filters = part
+                .pointer_mut(FILTERS)
+                .and_then(Value::as_array_mut)
+                .unwrap();
+            assert_eq!(filters.remove(0)["name"], "framing");
+        }
+    }
+
+    fn remove_tcp_upstream(name: &str, part: &mut Value) {
+        if name == "link_cluster" {
+            assert!(
+                part.as_object_mut()
+                    .unwrap()
+                    .remove("upstream_config")
+                    .is_some()
+            );
+        }
     }
 }
 
@@ -115,26 +119,16 @@ mod both_builds {
                 let (key, request) = new_payment("/pay");
                 let answers =
                     all_at_once(racers.iter_mut().map(|racer| racer.send(&request))).await;
-                let (firsts, others): (Vec<_>, Vec<_>) = answers
-                    .into_iter()
-                    .map(Result::unwrap)
-                    .partition(Response::ran);
-                assert_eq!(
-                    (world.origin.executions_of(&key), firsts.len()),
-                    (1, 1),
-                    "{key}"
-                );
-                for other in others {
-                    assert!(
-                        other.replays(&firsts[0]) || other.kind() == refusal(409, "in-flight"),
-                        "{other:?}"
-                    );
-                }
+                let answers = answers.into_iter().map(Result::unwrap).collect();
+                assert_one_has_run(&world.origin, &key, answers);
             }
         });
         all_at_once(lanes).await;
 
-        assert!(world.metric("conflicts").await > 0, "no race at all");
+        assert!(
+            world.metric("conflicts").await > 0,
+            "no duplicate has found its key in flight"
+        );
         assert!(
             world
                 .redis
@@ -154,8 +148,21 @@ mod both_builds {
             ),
             (0, 0)
         );
+        // Each Envoy has spread its racers over several workers.
         for envoy in &world.envoys {
             assert!(envoy.workers_that_served().await >= 2);
+        }
+    }
+
+    /// Of the answers to one key, one is from the service. Each other is its replay, or a 409.
+    fn assert_one_has_run(origin: &Origin, key: &str, answers: Vec<Response>) {
+        let (firsts, others): (Vec<_>, Vec<_>) = answers.into_iter().partition(Response::ran);
+        assert_eq!((origin.executions_of(key), firsts.len()), (1, 1), "{key}");
+        for other in others {
+            assert!(
+                other.replays(&firsts[0]) || other.kind() == refusal(409, "in-flight"),
+                "{other:?}"
+            );
         }
     }
 }

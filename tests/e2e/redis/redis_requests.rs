@@ -27,7 +27,8 @@ async fn envoy(
         .await
 }
 
-/// Loads the scripts, so that each later operation is one command.
+/// Sends one payment, which loads the filter's scripts into Redis. Each later operation is then one
+/// command.
 async fn warm(envoy: &Envoy) {
     assert!(
         ask(
@@ -140,7 +141,53 @@ fn patient_processor() -> Server {
     })
 }
 
-/// A headers-only claim may be answered at any point of the body, and nothing is lost.
+/// Yields to other tasks up to 39 times. The count varies with the round and the piece, so that the
+/// claim's answer comes at different points of the body. The factors are arbitrary.
+async fn pause(round: usize, piece: usize) {
+    for _ in 0..(round * 7 + piece * 3) % 40 {
+        tokio::task::yield_now().await;
+    }
+}
+
+/// Sends `head`, and then the pieces as its body, with a pause before each.
+async fn send_in_pieces(
+    client: &mut Client,
+    head: Request,
+    pieces: &[&[u8]],
+    round: usize,
+) -> Response {
+    match client {
+        Client::Http1(client) => {
+            // Strip the final chunk, which is sent later.
+            let head = client::h1::encode(&head.chunked(&[1]));
+            client
+                .write_raw(head.strip_suffix(b"0\r\n\r\n").unwrap())
+                .await
+                .unwrap();
+            for (nth, piece) in pieces.iter().enumerate() {
+                pause(round, nth).await;
+                let framed = [format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat();
+                client.write_raw(&framed).await.unwrap();
+            }
+            client.write_raw(b"0\r\n\r\n").await.unwrap();
+            client.read_response().await.unwrap()
+        }
+        Client::Http2(client) => {
+            let mut stream = client.open(&head.no_content_length(), true).await.unwrap();
+            for (nth, piece) in pieces.iter().enumerate() {
+                pause(round, nth).await;
+                stream
+                    .send_data(piece, nth + 1 == pieces.len())
+                    .await
+                    .unwrap();
+            }
+            stream.response().await.unwrap()
+        }
+    }
+}
+
+/// The claim is sent before the body has arrived. Whenever Redis answers it, the service gets the
+/// whole body. A lane is one client, and a round is one of its requests.
 /// See proxy-wasm/proxy-wasm-rust-sdk#54 and proxy-wasm/proxy-wasm-rust-sdk#43.
 #[tokio::test(flavor = "multi_thread")]
 async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
@@ -158,42 +205,8 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
         for round in 0..ROUNDS {
             let key = unique_key();
             let head = Request::post("/pay").key(&key);
-            // The pauses vary, so that the claim's answer comes at different points of the body.
-            let pause = async |piece: usize| {
-                for _ in 0..(round * 7 + piece * 3) % 40 {
-                    tokio::task::yield_now().await;
-                }
-            };
 
-            let answer = match &mut client {
-                Client::Http1(client) => {
-                    // Strip the final chunk, which is sent later.
-                    let head = client::h1::encode(&head.chunked(&[1]));
-                    client
-                        .write_raw(head.strip_suffix(b"0\r\n\r\n").unwrap())
-                        .await
-                        .unwrap();
-                    for (nth, piece) in pieces.iter().enumerate() {
-                        pause(nth).await;
-                        let framed =
-                            [format!("{:x}\r\n", piece.len()).as_bytes(), piece, b"\r\n"].concat();
-                        client.write_raw(&framed).await.unwrap();
-                    }
-                    client.write_raw(b"0\r\n\r\n").await.unwrap();
-                    client.read_response().await.unwrap()
-                }
-                Client::Http2(client) => {
-                    let mut stream = client.open(&head.no_content_length(), true).await.unwrap();
-                    for (nth, piece) in pieces.iter().enumerate() {
-                        pause(nth).await;
-                        stream
-                            .send_data(piece, nth + 1 == pieces.len())
-                            .await
-                            .unwrap();
-                    }
-                    stream.response().await.unwrap()
-                }
-            };
+            let answer = send_in_pieces(&mut client, head, &pieces, round).await;
 
             assert!(answer.ran(), "lane {lane}, round {round}: {answer:?}");
             assert_eq!(origin.executions_of(&key), 1);
@@ -215,8 +228,7 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     assert!(!envoy.has_trapped(), "{}", envoy.log_text());
 }
 
-/// A record of any bytes and any size that the rule keeps comes back from Redis whole, although the link uses
-/// each of its connections once.
+/// Responses of random bytes, up to 1.1 MB, are stored by one Envoy and replayed whole by another.
 /// On values with any bytes, see nicolasff/webdis#154.
 /// On a hang on a large response, see nicolasff/webdis#194.
 #[tokio::test(flavor = "multi_thread")]
@@ -343,64 +355,81 @@ mod wasm_only {
 
         let mut rng = Rng::new(6);
         for proto in Protocol::BOTH {
+            // Each row has the length of the body and of its chunks, in bytes.
             for (length, chunk) in [(1_600_000, 16_384), (900 << 10, 8192), (160_000, 1000)] {
-                let what = format!("{proto:?} {length}");
                 let key = unique_key();
                 let body = rng.bytes(length);
                 let request = Request::post("/large")
                     .key(&key)
                     .body(&body)
                     .chunked(&[chunk]);
-                let mut other = request.clone();
-                *other.body.last_mut().unwrap() ^= 1;
-
-                // The request, its retry, and its key with one changed bit each wait for a stopped
-                // Redis.
-                let mut first: Option<Response> = None;
-                for (request, duplicate) in [(&request, false), (&request, true), (&other, true)] {
-                    let (asked, sent) = (envoy.stat(ASKED).await, envoy.stat(SENT).await);
-                    redis.pause();
-                    let pending = tokio::spawn({
-                        let (addr, request) = (envoy.addr(), request.clone());
-                        async move { send_once(addr, proto, &request).await }
-                    });
-                    // While the claim is at Redis, nothing goes to the service.
-                    envoy.wait_stat(ASKED, asked + 1, PATIENCE).await;
-                    assert_eq!(envoy.stat(SENT).await, sent, "{what}");
-
-                    redis.resume();
-                    let answer = pending.await.unwrap().unwrap();
-                    assert_eq!(
-                        envoy.stat(SENT).await,
-                        sent + u64::from(!duplicate),
-                        "{what}"
-                    );
-
-                    match &first {
-                        None => {
-                            assert!(answer.ran(), "{what}: {answer:?}");
-                            let seen = origin.requests().pop().unwrap();
-                            assert!(
-                                seen.complete && seen.body == body,
-                                "{what}: {} bytes",
-                                seen.body.len()
-                            );
-                            first = Some(answer);
-                        }
-                        Some(first) if request.body == body => {
-                            assert_eq!(
-                                (answer.is_replay(), &answer.body),
-                                (true, &first.body),
-                                "{what}"
-                            );
-                        }
-                        Some(_) => assert_eq!(answer.kind(), refusal(422, "mismatch"), "{what}"),
-                    }
-                    assert_eq!(origin.executions_of(&key), 1, "{what}");
-                }
+                check_slow_claims(&envoy, &origin, &redis, proto, &key, &request).await;
             }
         }
 
         assert!(!envoy.has_trapped(), "{}", envoy.log_text());
+    }
+
+    /// The request, its retry, and its key with another body each wait for a stopped Redis.
+    async fn check_slow_claims(
+        envoy: &Envoy,
+        origin: &Origin,
+        redis: &Redis,
+        proto: Protocol,
+        key: &str,
+        request: &Request,
+    ) {
+        let what = format!("{proto:?} {}", request.body.len());
+
+        let (first, forwarded) = send_while_redis_is_stopped(envoy, redis, proto, request).await;
+        assert_eq!(forwarded, 1, "{what}");
+        assert!(first.ran(), "{what}: {first:?}");
+        let seen = origin.requests().pop().unwrap();
+        assert!(
+            seen.complete && seen.body == request.body,
+            "{what}: {} bytes",
+            seen.body.len()
+        );
+        assert_eq!(origin.executions_of(key), 1, "{what}");
+
+        let (retry, forwarded) = send_while_redis_is_stopped(envoy, redis, proto, request).await;
+        assert_eq!(forwarded, 0, "{what}");
+        assert_eq!(
+            (retry.is_replay(), &retry.body),
+            (true, &first.body),
+            "{what}"
+        );
+        assert_eq!(origin.executions_of(key), 1, "{what}");
+
+        // The other body differs only in its last bit.
+        let mut other = request.clone();
+        *other.body.last_mut().unwrap() ^= 1;
+        let (refused, forwarded) = send_while_redis_is_stopped(envoy, redis, proto, &other).await;
+        assert_eq!(forwarded, 0, "{what}");
+        assert_eq!(refused.kind(), refusal(422, "mismatch"), "{what}");
+        assert_eq!(origin.executions_of(key), 1, "{what}");
+    }
+
+    /// Asserts that nothing goes to the service while the request's claim waits for Redis. Returns
+    /// the answer, and how many requests went to the service once Redis had resumed.
+    async fn send_while_redis_is_stopped(
+        envoy: &Envoy,
+        redis: &Redis,
+        proto: Protocol,
+        request: &Request,
+    ) -> (Response, u64) {
+        let what = format!("{proto:?} {}", request.body.len());
+        let (asked, sent) = (envoy.stat(ASKED).await, envoy.stat(SENT).await);
+        redis.pause();
+        let pending = tokio::spawn({
+            let (addr, request) = (envoy.addr(), request.clone());
+            async move { send_once(addr, proto, &request).await }
+        });
+        envoy.wait_stat(ASKED, asked + 1, PATIENCE).await;
+        assert_eq!(envoy.stat(SENT).await, sent, "{what}");
+
+        redis.resume();
+        let answer = pending.await.unwrap().unwrap();
+        (answer, envoy.stat(SENT).await - sent)
     }
 }

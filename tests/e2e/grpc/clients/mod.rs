@@ -17,6 +17,7 @@ use testkit::{all_at_once, eventually, files};
 use self::driver::{Call, Driver, Library, Outcome, message};
 use self::site::Site;
 
+/// The scenarios share one Envoy and one service. Each library runs all of them at each listener.
 #[tokio::test(flavor = "multi_thread")]
 async fn real_clients_get_the_answer_of_one_execution() {
     let site = Site::start().await;
@@ -35,6 +36,7 @@ async fn real_clients_get_the_answer_of_one_execution() {
         };
         for rule in ["inline", "detached"] {
             user.gets_replays(rule).await;
+            user.gets_the_replay_of_an_error(rule).await;
             user.cannot_stream(rule).await;
             user.reads_refusals(rule).await;
             if library == Library::GrpcJs {
@@ -128,18 +130,23 @@ impl User<'_> {
             !outcome.text.is_empty() && outcome.messages.is_empty(),
             "{about}"
         );
+        // The check of `reason` applies to grpcio only.
         assert!(
             self.library != Library::Grpcio || outcome.reason.as_deref() == Some(problem),
             "{about}"
         );
     }
 
-    /// Calls until the record of an earlier attempt is written.
+    /// Repeats the call until it is no longer refused as in flight.
     async fn decided(&mut self, call: &Call) -> Outcome {
-        testkit::poll_until(testkit::PATIENCE, "an answer but in-flight", async || {
-            let outcome = self.driver.call(call).await;
-            (outcome.metadata("x-idempotency-refusal") != Some("in-flight")).then_some(outcome)
-        })
+        testkit::poll_until(
+            testkit::PATIENCE,
+            "an answer other than in-flight",
+            async || {
+                let outcome = self.driver.call(call).await;
+                (outcome.metadata("x-idempotency-refusal") != Some("in-flight")).then_some(outcome)
+            },
+        )
         .await
     }
 
@@ -160,6 +167,7 @@ impl User<'_> {
         for outcome in [first, &retry] {
             let trailers =
                 ["x-tail", "x-tail-bin"].map(|name| outcome.trailers.get(name).map(String::as_str));
+            // The driver joins the two `x-tail` values, and shows the binary trailer in hex.
             assert_eq!(trailers, [Some("1, 2"), Some("00ff")], "{about}");
         }
 
@@ -167,7 +175,7 @@ impl User<'_> {
         self.assert_executions(call, 1).await;
     }
 
-    /// A unary call, a compressed one, a server stream and a declined payment are each replayed.
+    /// A unary call, a compressed one and a server stream are each replayed.
     async fn gets_replays(&mut self, rule: &str) {
         let compressed = Call {
             gzip: true,
@@ -195,8 +203,10 @@ impl User<'_> {
             );
             self.assert_replayed(&call, &first).await;
         }
+    }
 
-        // An error is replayed with its text and its details.
+    /// An error is replayed with its text and its details.
+    async fn gets_the_replay_of_an_error(&mut self, rule: &str) {
         let call = self.new_call(rule, "Create").asking("decline");
         let first = self.driver.call(&call).await;
         assert_eq!(
@@ -206,7 +216,7 @@ impl User<'_> {
         assert!(
             first
                 .metadata("grpc-status-details-bin")
-                .is_some_and(|it| it.contains(&hex::encode("NO_FUNDS")))
+                .is_some_and(|details| details.contains(&hex::encode("NO_FUNDS")))
         );
         self.assert_replayed(&call, &first).await;
     }
@@ -252,7 +262,8 @@ impl User<'_> {
         self.assert_executions(&call, 1).await;
     }
 
-    /// Lets the service answer once it runs and an attempt has been refused, and returns what the client makes of it.
+    /// Waits until an attempt of the call has been refused as in flight, and then lets the service
+    /// answer. Returns the outcome that the client reports.
     async fn finish_after_a_conflict(&mut self, call: &Call) -> Outcome {
         eventually("an attempt that finds the call in flight", async || {
             self.site.conflicts(call) > 0
