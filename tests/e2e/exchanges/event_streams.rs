@@ -9,8 +9,8 @@ use testkit::*;
 
 const LAST: &str = "event: completed\ndata: {}\n\n";
 
-/// Starts a filter on Redis, where the last event waits for the record. The rule releases a key
-/// whose outcome is unknown.
+/// Starts a filter on Redis, so that it must hold the last event until Redis has written the record.
+/// The rule releases a key whose outcome is unknown.
 async fn start() -> (Envoy, Origin, Redis) {
     let rule =
         json!({"event_streams": {"last_event": "event: completed"}, "on_unknown": "release"});
@@ -31,7 +31,8 @@ fn stream_of(first: &'static str, barrier: &Barrier, second: &'static str) -> Re
     head.chunk(first).wait(barrier).chunk(second)
 }
 
-/// Envoy 1.36 loses what follows a frame that it was told to buffer.
+/// The filter holds the last event for a moment. If it asked Envoy 1.36 to buffer that event, Envoy
+/// would lose the data after it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_client_gets_what_follows_the_last_event() {
     let (envoy, origin, _redis) = start().await;

@@ -1,7 +1,7 @@
-//! A filter without `allow_on_headers_stop_iteration`: no body can be held, which must never hang a request.
+//! A Wasm filter that lacks Envoy's `allow_on_headers_stop_iteration`, called *the setting* here.
 //!
-//! That is *the setting* here. Without it, Envoy gives no body to a Wasm filter that has stopped a
-//! request's head.
+//! Without the setting, Envoy gives no body to a filter that has stopped a request's head. So the
+//! filter can't hash the body before its claim. That must never make a request hang.
 //!
 //! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
@@ -20,7 +20,8 @@ async fn envoy(rule: Value) -> (Envoy, Origin) {
     builder.workers(1).with_origin().await
 }
 
-/// `fingerprint.body: false` is the mode for hosts that can't set it: protection, replay and whole bodies.
+/// With `fingerprint.body: false` the filter needs no body. The client's `content-digest` header
+/// identifies the body instead.
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_setting_the_head_alone_still_protects() {
     let rule = json!({"fingerprint": {"body": false, "headers": ["content-digest"]}});
@@ -56,7 +57,7 @@ async fn without_the_setting_the_head_alone_still_protects() {
                 "{what}: {again:?}"
             );
 
-            // Another digest in the head tells another body.
+            // With another digest, it is another request.
             let other = request
                 .without("content-digest")
                 .header("content-digest", "sha-256=:Yg==:");
@@ -84,7 +85,7 @@ mod wasm_only {
         let (envoy, origin) = envoy(json!({"body_timeout": "300ms"})).await;
         let mut refused = 0;
         for proto in Protocol::BOTH {
-            // A small body, a chunked one, and one above every buffer limit.
+            // Each row has the body's length, and the size of its chunks if it has any.
             for (length, sizes) in [(1, None), (5000, Some([1000].as_slice())), (900_000, None)] {
                 let key = unique_key();
                 let request = Request::post("/pay").key(&key).body(vec![b'x'; length]);
@@ -99,6 +100,7 @@ mod wasm_only {
                     refusal(408, "body-timeout"),
                     "{what}: {answer:?}"
                 );
+                // The refusal comes after about 300 ms. The upper bound allows for a busy machine.
                 assert!(
                     took >= Duration::from_millis(250) && took < Duration::from_secs(5),
                     "{what}: {took:?}"

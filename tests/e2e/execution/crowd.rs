@@ -73,7 +73,7 @@ fn open_files(envoy: &Envoy) -> usize {
 
 /// `files_of_a_payment` is how many file descriptors a running payment may take.
 async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_a_payment: usize) {
-    // The executions must not be refused for a limit that is meant for clients.
+    // Envoy accepts only 100 connections of clients. The executions' 1,500 must not count as such.
     *bootstrap.pointer_mut(CONNECTION_LIMIT).unwrap() = json!(100);
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     let idle_files = open_files(&envoy);
@@ -87,7 +87,7 @@ async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_
         "{taken_files} files"
     );
 
-    // Nor do the executions use that limit up.
+    // A new client can still connect while they run.
     assert!(ask(&envoy, Protocol::Http1, &Request::get("/")).await.ran());
 
     barrier.open();
@@ -135,7 +135,8 @@ mod native_only {
         let mut bootstrap = bootstrap(NATIVE_FILE, &origin);
         move_socket(&mut bootstrap, &folder);
 
-        // Beside the connection to the service, Envoy has both ends of the one to the socket.
+        // A payment takes three files: its connection to the service, and both ends of its
+        // connection to the execution listener's socket.
         assert_all_run_at_once(bootstrap, &origin, 3).await;
     }
 
@@ -165,7 +166,7 @@ mod native_only {
         }
         assert!(!refused.is_empty(), "the backlog was never full");
 
-        // Its key is free, so its retry runs.
+        // A refused payment's key is free, so its retry runs.
         for payment in refused {
             assert!(ask(&envoy, Protocol::Http1, &payment.request).await.ran());
             assert_eq!(origin.executions_of(&payment.key), 1);

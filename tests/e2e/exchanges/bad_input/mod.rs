@@ -12,7 +12,8 @@ use serde_json::Value;
 
 use testkit::*;
 
-/// An exchange that was completed before the abuse, on the only worker; afterwards it must still be protected.
+/// A payment on each protocol that was completed before the bad input. Envoy has one worker, so the
+/// same VM gets both. Afterwards the payments must still be replayed.
 struct Canary {
     requests: Vec<(Protocol, Request, Response)>,
 }
@@ -55,6 +56,7 @@ impl Canary {
         );
     }
 
+    /// Also asserts that Envoy has never reloaded a VM, and that no claim is left in flight.
     async fn check_at_the_end(&self, envoy: &Envoy) {
         self.check(envoy, "all of it").await;
         for stat in [

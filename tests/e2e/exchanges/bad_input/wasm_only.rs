@@ -12,7 +12,8 @@ use serde_json::json;
 
 use testkit::*;
 
-/// The proxy-wasm crate panics on a header map or a buffer that isn't there.
+/// The proxy-wasm crate panics if Envoy lacks a header map or buffer that it asks for. The filter must
+/// read them in a way that doesn't.
 #[tokio::test(flavor = "multi_thread")]
 async fn header_maps_that_are_not_there_never_trap() {
     let (envoy, origin) = Envoy::builder()
@@ -37,6 +38,8 @@ async fn header_maps_that_are_not_there_never_trap() {
         }
         assert_eq!(origin.executions_of(&key), 1);
     }
+
+    // The log shows that the hook has run, and that nothing has panicked.
     assert!(
         envoy.log_contains("test fault: absent: [0"),
         "{}",
@@ -45,7 +48,8 @@ async fn header_maps_that_are_not_there_never_trap() {
     assert!(!envoy.log_contains("panicked"), "{}", envoy.log_text());
 }
 
-/// The proxy-wasm crate panics where a root gives no context for a stream.
+/// The proxy-wasm crate panics if a plugin creates no handler for a request. So a plugin without a
+/// configuration must still create one, which refuses the request.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plugin_without_a_configuration_refuses_every_request() {
     let origin = Origin::start().await;

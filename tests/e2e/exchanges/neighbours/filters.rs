@@ -5,11 +5,12 @@ use serde_json::{Value, json};
 use super::processor::DUPLEX;
 use testkit::envoy::config::{http_filter, lua};
 
-/// The clusters that they call.
+/// The clusters that `ext_authz` and `ext_proc` call.
 pub const AUTHORIZER: &str = "authorizer";
 pub const PROCESSOR: &str = "processor";
 
-/// Those that take parts of a response and pass them on later. In front of the module, docs/reference/limits.md asks for `commit: after_response`.
+/// The filters that hold parts of a response and pass them on later. If one is in front of the module,
+/// docs/reference/limits.md asks for `commit: after_response`.
 pub const DELAYING: [&str; 5] = [
     "ext_proc_streamed",
     "ext_proc_partial",
