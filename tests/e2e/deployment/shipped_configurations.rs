@@ -63,7 +63,10 @@ async fn refuses(addr: SocketAddr, origin: &Origin) -> Response {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_configurations_that_need_no_more_run_a_key_once() {
     let origin = Origin::start().await;
-    for file in ["least-privilege", "detached", "detached-rds"] {
+    // Each file comes with how many of the three payments it executes detached. The last two execute
+    // `/streams/` inline.
+    for (file, expected_detached) in [("least-privilege", 3), ("detached", 2), ("detached-rds", 2)]
+    {
         let envoy = Envoy::shipped(shipped(
             &format!("envoy/{file}.yaml"),
             &[("payments", &[origin.addr()])],
@@ -74,14 +77,8 @@ async fn the_configurations_that_need_no_more_run_a_key_once() {
             assert_runs_once(&envoy, &origin, path).await;
         }
 
-        // Of the three payments, the two files that are named `detached` execute `/streams/`
-        // inline.
         let detached = envoy.stat("wasmcustom.idempotency.detached").await;
-        assert_eq!(
-            detached,
-            if file.starts_with("detached") { 2 } else { 3 },
-            "{file}"
-        );
+        assert_eq!(detached, expected_detached, "{file}");
     }
 }
 
@@ -112,7 +109,7 @@ async fn the_configuration_on_shared_data_gives_the_table_until_a_restart() {
 async fn the_configuration_on_redis_gives_the_table() {
     let (service, redis) = (Port::new(), Redis::start().await);
     let mut bootstrap = with_short_times("envoy/redis.yaml", &service);
-    // The most that the short times allow.
+    // The timeouts are raised for a busy machine, as far as the added rules' short leases allow.
     slow_down_link(&mut bootstrap, "1s", "0.4s");
     move_cluster(&mut bootstrap, "redis", redis.addr());
     let mut envoy = Envoy::shipped(bootstrap).start().await;
@@ -271,14 +268,42 @@ fn remote_code(artifacts: SocketAddr, origin: &Origin, digest: &str) -> Value {
     let mut bootstrap = shipped("envoy/remote-code.yaml", &clusters);
     // The file has zeros in place of the digest.
     replace_text(&mut bootstrap, &"0".repeat(64), digest);
-    // The tests of a failing fetch would wait for the retries.
-    let filters =
+    // The file's five retries become one quick retry, so that a failing fetch ends soon.
+    let filter =
         "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0";
-    let remote = format!("{filters}/typed_config/config/vm_config/code/remote/retry_policy");
+    let remote = format!("{filter}/typed_config/config/vm_config/code/remote/retry_policy");
     let retries = bootstrap.pointer_mut(&remote).unwrap();
     assert_eq!(retries["num_retries"], 5);
     *retries = json!({"num_retries": 1, "retry_back_off": {"base_interval": "0.01s", "max_interval": "0.02s"}});
     bootstrap
+}
+
+const ECDS_STATS: &str = "extension_config_discovery.http_filter.idempotency";
+
+/// The filter refuses an update with an invalid `on_failure`, and goes on protecting payments.
+async fn assert_invalid_update_changes_nothing(
+    envoy: &Envoy,
+    origin: &Origin,
+    push: &impl Fn(&Value),
+) {
+    let mut refused = documents_of("envoy/ecds/idempotency.yaml").remove(0);
+    replace_text(
+        &mut refused,
+        "\"on_failure\": \"retain\"",
+        "\"on_failure\": \"maybe\"",
+    );
+    push(&refused);
+    eventually("the refusal", async || {
+        envoy.stat(&format!("{ECDS_STATS}.update_rejected")).await
+            + envoy.stat(&format!("{ECDS_STATS}.config_fail")).await
+            > 0
+    })
+    .await;
+    assert!(
+        envoy.log_text().contains("maybe"),
+        "the log names the mistake"
+    );
+    assert_runs_once(envoy, origin, "/pay").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -286,7 +311,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     let origin = Origin::start().await;
     let folder = tempfile::tempdir().unwrap();
     let [file, draft] = ["idempotency.yaml", "draft"].map(|name| folder.path().join(name));
-    // Moves a new version into place, as the document says.
+    // Envoy notices a new version only when it is moved into place.
     let push = |resources: &Value| {
         std::fs::write(&draft, resources.to_string()).unwrap();
         std::fs::rename(&draft, &file).unwrap();
@@ -300,7 +325,6 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     );
     let envoy = Envoy::shipped(bootstrap).start().await;
 
-    let stats = "extension_config_discovery.http_filter.idempotency";
     let key = unique_key();
     let request = Request::post("/pay").key(&key).body("amount=1");
     let first = ask(&envoy, Protocol::Http1, &request).await;
@@ -309,31 +333,12 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
         (200, None),
         "{first:?}"
     );
-    let updated = envoy.stat(&format!("{stats}.config_reload")).await;
+    let reloads_before = envoy.stat(&format!("{ECDS_STATS}.config_reload")).await;
 
-    // A configuration that the filter refuses changes nothing.
-    let shipped = documents_of("envoy/ecds/idempotency.yaml").remove(0);
-    let mut refused = shipped.clone();
-    replace_text(
-        &mut refused,
-        "\"on_failure\": \"retain\"",
-        "\"on_failure\": \"maybe\"",
-    );
-    push(&refused);
-    eventually("the refusal", async || {
-        envoy.stat(&format!("{stats}.update_rejected")).await
-            + envoy.stat(&format!("{stats}.config_fail")).await
-            > 0
-    })
-    .await;
-    assert!(
-        envoy.log_text().contains("maybe"),
-        "the log names the mistake"
-    );
-    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_invalid_update_changes_nothing(&envoy, &origin, &push).await;
 
     // A valid configuration applies immediately and keeps the records.
-    let mut changed = shipped;
+    let mut changed = documents_of("envoy/ecds/idempotency.yaml").remove(0);
     replace_text(
         &mut changed,
         "\"record_ttl\": \"24h\"",
@@ -345,12 +350,13 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
         answer.header("x-again").is_some().then_some(answer)
     })
     .await;
-    assert!(envoy.stat(&format!("{stats}.config_reload")).await > updated);
+    assert!(envoy.stat(&format!("{ECDS_STATS}.config_reload")).await > reloads_before);
     assert_eq!((replay.status, &replay.body), (200, &first.body));
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-/// Without the file the listener does not open; nothing passes unprotected.
+/// The ECDS file has no configuration for the filter. Envoy then refuses requests, instead of passing
+/// them unprotected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
     let origin = Origin::start().await;
@@ -366,9 +372,9 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
         "envoy/ecds",
         folder.path().to_str().unwrap(),
     );
-    let listener =
+    let filter =
         "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0";
-    let source = &mut bootstrap.pointer_mut(listener).unwrap()["config_discovery"];
+    let source = &mut bootstrap.pointer_mut(filter).unwrap()["config_discovery"];
     assert!(source["default_config"].is_null());
     source["config_source"]["initial_fetch_timeout"] = json!("0.5s");
 
@@ -382,12 +388,13 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
 async fn what_compose_starts_takes_one_payment_for_two_requests() {
     let compose = documents_of("deploy/compose.yaml").remove(0);
     let command = compose["services"]["redis"]["command"].as_array().unwrap();
-    let command: Vec<&str> = command
+    // The first word is the program.
+    let arguments: Vec<&str> = command
         .iter()
         .skip(1)
         .map(|word| word.as_str().unwrap())
         .collect();
-    let redis = Redis::start_with(&command).await;
+    let redis = Redis::start_with(&arguments).await;
 
     let (port, log) = (Port::new(), tempfile::tempdir().unwrap());
     let mut command = Command::new("python3");
@@ -473,16 +480,11 @@ mod wasm_only {
         let redis = tls_redis(&tls).await;
         // First the user loses a right. Then the password is wrong, and the default user is closed
         // too.
-        for change in [
-            "ACL SETUSER idempotency -set",
-            "ACL SETUSER default resetpass >other",
+        for (change, password) in [
+            ("ACL SETUSER idempotency -set", "s3cret"),
+            ("ACL SETUSER default resetpass >other", "wrong"),
         ] {
             assert_eq!(redis.command(change).await.lines().next(), Some("+OK"));
-            let password = if change.contains("resetpass") {
-                "wrong"
-            } else {
-                "s3cret"
-            };
 
             let envoy = tls_envoy(&tls, &origin, &tls, password).await;
             refuses(envoy.addr(), &origin).await;

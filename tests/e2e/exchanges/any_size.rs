@@ -15,7 +15,7 @@ const MIB: usize = 1 << 20;
 const SMALL_BUFFER: u32 = 32 << 10;
 /// The least that Envoy accepts.
 const SMALL_WINDOW: u32 = 65_535;
-/// The filter stops waiting for an upload after this time at the earliest. On a busy machine, the client then tries again.
+/// The filter holds a replay back until the retry's upload has ended, and waits at least this long.
 const MAX_SILENCE: Duration = Duration::from_secs(1);
 
 fn plugin() -> Value {
@@ -27,7 +27,8 @@ fn plugin() -> Value {
     }))
 }
 
-/// A listener with the smallest buffers.
+/// A listener with the smallest buffers. `body_way` says how a body gets to the filter: from Envoy
+/// itself, or through the *body reader*, a second instance of the module in front of the filter.
 fn small(name: &str, plugin: &Value, body_way: BodyWay) -> ListenerSpec {
     ListenerSpec {
         per_connection_buffer_limit_bytes: Some(SMALL_BUFFER),
@@ -71,7 +72,7 @@ impl Case {
             .await
     }
 
-    /// Waits until Envoy has stopped reading one more request than `pauses`.
+    /// Waits until Envoy's count of pauses in reading has risen above `pauses`.
     async fn wait_for_pause(self, envoy: &Envoy, pauses: u64) {
         let paused = async || self.stat(envoy, "flow_control_paused_reading_total").await > pauses;
         eventually(&format!("{self:?}: Envoy stops reading"), paused).await;
@@ -99,6 +100,7 @@ impl Case {
         barrier.wait_arrived(1, PATIENCE).await;
 
         // The upload waits behind that attempt, and Envoy reads only a part of it meanwhile.
+        // The size of the chunks is arbitrary, and no multiple of a buffer.
         let upload = if self.is_chunked {
             head.body(&body).chunked(&[70_001])
         } else {
@@ -121,7 +123,7 @@ impl Case {
         let answer = answer.unwrap();
         assert!(answer.ran(), "{self:?}: {answer:?}");
 
-        // The service has run twice, and has got the whole body once.
+        // A retry is replayed. The service has got the earlier attempt, and the whole upload once.
         let retry = send_once(addr, self.protocol, &upload).await.unwrap();
         assert!(retry.replays(&answer), "{self:?}: {retry:?}");
         let whole = origin.executions(|seen| seen.path == path && seen.body == body);
@@ -164,52 +166,101 @@ async fn check_deadline(envoy: &Envoy, origin: &Origin) {
     );
 }
 
+/// Starts Envoy with the `LISTENERS`, and with the listener `deadline`, whose rule allows an upload
+/// 500 ms.
+async fn start_envoy(store: Store, redis: &Redis, origin: &Origin) -> Envoy {
+    let mut builder = Envoy::builder().workers(1).origin_addr(origin.addr());
+    let mut plugin = plugin();
+    if store == Store::Redis {
+        plugin = on_redis(plugin, Pace::PATIENT);
+        builder = linked(builder, redis.addr(), Pace::PATIENT);
+    }
+
+    let builder = builder.listener(small("small", &plugin, BodyWay::Envoy));
+    let mut with_deadline = plugin.clone();
+    with_deadline["rules"][0]["body_deadline"] = json!("500ms");
+    let builder = builder.listener(small("deadline", &with_deadline, BodyWay::Envoy));
+    builder
+        .listener(small("mesh", &plugin, BodyWay::Reader))
+        .plugin(plugin)
+        .start()
+        .await
+}
+
+/// The length of a body, and the most that Envoy may read of it while it waits.
+struct Sizes {
+    length: usize,
+    most_read: usize,
+}
+
+struct Uploads {
+    listener: &'static str,
+    http1: Sizes,
+    http2: Sizes,
+}
+
+/// Each body is far longer than what the listener's buffers hold.
+const SMALL_SIZES: Sizes = Sizes {
+    length: 2 * MIB,
+    most_read: MIB / 4,
+};
+const LISTENERS: [Uploads; 3] = [
+    Uploads {
+        listener: "main",
+        // Envoy's default buffer has 1 MiB.
+        http1: Sizes {
+            length: 26 * MIB,
+            most_read: 3 * MIB,
+        },
+        // The default window is 16 MiB, and a client may send a second one after Envoy has paused.
+        http2: Sizes {
+            length: 40 * MIB,
+            most_read: 33 * MIB,
+        },
+    },
+    Uploads {
+        listener: "small",
+        http1: SMALL_SIZES,
+        http2: SMALL_SIZES,
+    },
+    Uploads {
+        listener: "mesh",
+        http1: SMALL_SIZES,
+        http2: SMALL_SIZES,
+    },
+];
+
+/// Checks an upload on each protocol, with a declared length and in chunks.
+async fn check_uploads(envoy: &Envoy, origin: &Origin, uploads: Uploads) {
+    let Uploads {
+        listener,
+        http1,
+        http2,
+    } = uploads;
+    for (protocol, Sizes { length, most_read }) in
+        [(Protocol::Http1, http1), (Protocol::Http2, http2)]
+    {
+        for is_chunked in [false, true] {
+            let case = Case {
+                listener,
+                protocol,
+                is_chunked,
+                length,
+                most_read,
+            };
+            case.check(envoy, origin).await;
+        }
+    }
+}
+
+/// The check of the deadline is here too, so that it needs no Envoy and Redis of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
     all_at_once(Store::EACH.map(async |store| {
         let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let mut builder = Envoy::builder().workers(1).origin_addr(origin.addr());
-        let mut plugin = plugin();
-        if store == Store::Redis {
-            plugin = on_redis(plugin, Pace::PATIENT);
-            builder = linked(builder, redis.addr(), Pace::PATIENT);
-        }
+        let envoy = start_envoy(store, &redis, &origin).await;
 
-        let builder = builder.listener(small("small", &plugin, BodyWay::Envoy));
-        let mut with_deadline = plugin.clone();
-        with_deadline["rules"][0]["body_deadline"] = json!("500ms");
-        let builder = builder.listener(small("deadline", &with_deadline, BodyWay::Envoy));
-        let envoy = builder
-            .listener(small("mesh", &plugin, BodyWay::Reader))
-            .plugin(plugin)
-            .start()
-            .await;
-
-        // Each listener has a body's length and the most that Envoy may read of it, for HTTP/1.1
-        // and for HTTP/2. An HTTP/2 client may send another window after Envoy has stopped reading.
-        // By default, that is 16 MiB.
-        let listeners = [
-            ("main", [(26 * MIB, 3 * MIB), (40 * MIB, 33 * MIB)]),
-            ("small", [(2 * MIB, MIB / 4); 2]),
-            ("mesh", [(2 * MIB, MIB / 4); 2]),
-        ];
-        all_at_once(listeners.map(async |(listener, sizes)| {
-            for (protocol, (length, most_read)) in Protocol::BOTH.into_iter().zip(sizes) {
-                for is_chunked in [false, true] {
-                    Case {
-                        listener,
-                        protocol,
-                        is_chunked,
-                        length,
-                        most_read,
-                    }
-                    .check(&envoy, &origin)
-                    .await;
-                }
-            }
-        }))
-        .await;
-
+        all_at_once(LISTENERS.map(|listener| check_uploads(&envoy, &origin, listener))).await;
         check_deadline(&envoy, &origin).await;
         envoy.assert_sound().await;
     }))
@@ -233,7 +284,7 @@ mod wasm_only {
             .await;
         let addr = envoy.addr_of("small");
 
-        // More than the sockets take, and more than the stream's window.
+        // On HTTP/1.1 the body exceeds the sockets' buffers, and on HTTP/2 the stream's window.
         for (protocol, length) in Protocol::BOTH.into_iter().zip([20 * MIB, MIB]) {
             let key = unique_key();
             let head = Request::post("/upload").key(&key);

@@ -14,13 +14,15 @@ use serde_json::{Value, json};
 use testkit::envoy::config::lua;
 use testkit::*;
 
+/// The length of a large body, and `max_request_body_bytes` where a rule sets it.
 const LIMIT: usize = 200_000;
 
 fn plugin(rules: &[Value]) -> Value {
     json!({"store": {"shared_data": {"max_records": 1024}}, "rules": rules})
 }
 
-/// A filter with a table of its own for the POSTs below each of these paths. All are in one VM, which saves compiling the module.
+/// A filter for the POSTs below each of these paths, with an embedded store of its own. All such
+/// filters share one VM, which saves compiling the module.
 fn filter(name: &str, paths: &[&str]) -> FilterSpec {
     let rules: Vec<_> = paths.iter().map(|path| rule_for(path, json!({}))).collect();
     FilterSpec {
@@ -44,7 +46,8 @@ async fn send(addr: SocketAddr, proto: Protocol, request: &Request) -> Response 
         .unwrap_or_else(|error| panic!("{proto:?} {}: {error:?}", request.path))
 }
 
-/// The request runs whole at `first`. At `again` it is replayed, and another last byte is refused.
+/// The request goes to the address `first`, and reaches the service unchanged. At `again`, its retry
+/// is replayed, and a body whose last byte differs is a mismatch.
 async fn assert_protected(
     [first, again]: [SocketAddr; 2],
     origin: &Origin,
@@ -146,7 +149,7 @@ fn name_of(case: &str, proto: Protocol) -> String {
     format!("{case}-{proto:?}")
 }
 
-/// Each listener whose order is right protects its requests. The test below builds the listeners.
+/// Each listener whose order is right protects its requests. `listeners_in_every_order` builds them.
 async fn assert_right_orders_protect(envoy: &Envoy, origin: &Origin) {
     for proto in Protocol::BOTH {
         for (name, request) in [
@@ -165,7 +168,7 @@ async fn assert_right_orders_protect(envoy: &Envoy, origin: &Origin) {
             assert_protected([envoy.addr_of(name); 2], origin, proto, request).await;
         }
 
-        // No rule covers it, so Envoy's buffer is no limit.
+        // No rule covers `/other`, so its body is not held, and may exceed Envoy's buffer.
         assert!(
             send(envoy.addr_of("small"), proto, &large_post("/other"))
                 .await
@@ -235,6 +238,48 @@ async fn assert_wrong_orders_refuse(envoy: &Envoy, origin: &Origin) {
 mod wasm_only {
     use super::*;
 
+    /// Each body runs on one Envoy and is replayed on the other: plain, chunked, and with a trailer.
+    async fn assert_bodies_cross_over(
+        read: &Envoy,
+        ordinary: &Envoy,
+        origin: &Origin,
+        proto: Protocol,
+        path: &str,
+        rng: &mut Rng,
+    ) {
+        for envoys in [
+            [read.addr(), ordinary.addr()],
+            [ordinary.addr(), read.addr()],
+        ] {
+            for length in [0, 1, LIMIT] {
+                let request = Request::post(path).body(rng.bytes(length));
+                let chunked = request.clone().chunked(&[1, 8191, 16_000]);
+                for request in [request, chunked.clone(), chunked.trailer("checksum", "1")] {
+                    assert_protected(envoys, origin, proto, request).await;
+                }
+            }
+        }
+    }
+
+    async fn assert_body_above_the_limit_is_refused(
+        read: &Envoy,
+        origin: &Origin,
+        proto: Protocol,
+        path: &str,
+    ) {
+        let large = Request::post(path)
+            .key(unique_key())
+            .body(vec![0; 3 * LIMIT])
+            .chunked(&[16_000]);
+        let before = origin.requests().len();
+        let answer = ask(read, proto, &large).await;
+        assert_eq!(
+            (answer.kind(), origin.requests().len()),
+            (refusal(413, "payload-too-large"), before)
+        );
+    }
+
+    /// The checks share two Envoys and their Redis.
     #[tokio::test(flavor = "multi_thread")]
     async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
         let (origin, redis) = tokio::join!(Origin::start(), Redis::start());
@@ -268,39 +313,15 @@ mod wasm_only {
             linked(builder, redis.addr(), Pace::PATIENT).start()
         };
 
-        // `read` has a reader in a VM of its own, and `ordinary` has the option. They share Redis.
+        // `read` has a reader in a VM of its own, and `ordinary` has `allow_on_headers_stop_iteration`.
         let (read, ordinary) = tokio::join!(start(BodyWay::ReaderApart), start(BodyWay::Envoy));
 
-        // Each body runs on one Envoy and is replayed on the other: plain, chunked, and with a
-        // trailer.
         let mut rng = Rng::new(33);
-        for (proto, path) in Protocol::BOTH
-            .into_iter()
-            .flat_map(|proto| [(proto, "/pay"), (proto, "/direct")])
-        {
-            for envoys in [
-                [read.addr(), ordinary.addr()],
-                [ordinary.addr(), read.addr()],
-            ] {
-                for length in [0, 1, LIMIT] {
-                    let request = Request::post(path).body(rng.bytes(length));
-                    let chunked = request.clone().chunked(&[1, 8191, 16_000]);
-                    for request in [request, chunked.clone(), chunked.trailer("checksum", "1")] {
-                        assert_protected(envoys, &origin, proto, request).await;
-                    }
-                }
+        for proto in Protocol::BOTH {
+            for path in ["/pay", "/direct"] {
+                assert_bodies_cross_over(&read, &ordinary, &origin, proto, path, &mut rng).await;
+                assert_body_above_the_limit_is_refused(&read, &origin, proto, path).await;
             }
-
-            // A body above the rule's limit is refused behind the reader too.
-            let large = Request::post(path)
-                .key(unique_key())
-                .body(vec![0; 3 * LIMIT])
-                .chunked(&[16_000]);
-            let (before, answer) = (origin.requests().len(), ask(&read, proto, &large).await);
-            assert_eq!(
-                (answer.kind(), origin.requests().len()),
-                (refusal(413, "payload-too-large"), before)
-            );
         }
 
         assert_key_in_the_body_is_found(&read, &ordinary, &origin).await;
@@ -308,8 +329,8 @@ mod wasm_only {
         read.assert_sound().await;
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn every_order_of_readers_and_filters_protects_or_refuses() {
+    /// An Envoy with a listener for each order of readers and filters.
+    fn listeners_in_every_order() -> testkit::envoy::Builder {
         // Two filters, and a reader for each. Both cover `/both`.
         let (one, two) = (
             filter("one", &["one", "both"]),
@@ -376,7 +397,12 @@ mod wasm_only {
                 .listener(mistake("delayed", &[&reader1, &delaying], &[]))
                 .listener(small(mistake("small", &[&reader1], &[])));
         }
-        let (envoy, origin) = builder.with_origin().await;
+        builder
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn every_order_of_readers_and_filters_protects_or_refuses() {
+        let (envoy, origin) = listeners_in_every_order().with_origin().await;
 
         assert_right_orders_protect(&envoy, &origin).await;
         assert_wrong_orders_refuse(&envoy, &origin).await;

@@ -20,6 +20,80 @@ fn redirect(status: u16, to: &str) -> Behaviour {
     )
 }
 
+/// The service redirects from `path` to `target` with `status`.
+#[derive(Clone, Copy)]
+struct Redirect {
+    status: u16,
+    path: &'static str,
+    target: &'static str,
+}
+
+#[rustfmt::skip]
+const REDIRECTS: [Redirect; 5] = [
+    Redirect { status: 302, path: "/from302", target: "/to302" },
+    Redirect { status: 303, path: "/from303", target: "/to303" },
+    Redirect { status: 307, path: "/from307", target: "/to307" },
+    // The route of these targets switches the filter off.
+    Redirect { status: 302, path: "/fromOff", target: "/off/302" },
+    Redirect { status: 303, path: "/fromOff303", target: "/off/303" },
+];
+
+/// Both passes run once under one claim, and a retry gets the target's response.
+async fn assert_one_exchange(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    case: Redirect,
+    body: &str,
+    what: &str,
+) {
+    let Redirect {
+        status,
+        path,
+        target,
+    } = case;
+    let barrier = origin.hold(target);
+    let key = unique_key();
+    let request = Request::post(path).key(&key).body(body);
+    let running = begin(envoy, proto, &request).await;
+
+    // The second pass has reached the target. The claim still holds, so duplicates are refused.
+    barrier.wait_arrived(1, PATIENCE).await;
+    for duplicate in burst(envoy.addr(), proto, vec![request.clone(); 2]).await {
+        let duplicate = duplicate.unwrap();
+        assert_eq!(
+            duplicate.kind(),
+            refusal(409, "in-flight"),
+            "{what}: {duplicate:?}"
+        );
+    }
+    assert_eq!(envoy.metric("in_flight").await, 1, "{what}");
+
+    barrier.open();
+    let answer = running.finish().await.unwrap();
+    let replay = ask(envoy, proto, &request).await;
+    assert!(
+        answer.ran() && replay.replays(&answer),
+        "{what}: {answer:?}, then {replay:?}"
+    );
+    let runs_at = |path: &str| {
+        origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
+    };
+    assert_eq!((runs_at(path), runs_at(target)), (1, 1), "{what}");
+
+    // A 303 turns the request into a GET without a body.
+    let seen = origin.requests().pop().expect("the second pass");
+    assert_eq!(seen.path, target, "{what}");
+    assert_eq!(
+        seen.method,
+        if status == 303 { "GET" } else { "POST" },
+        "{what}"
+    );
+    if status != 303 {
+        assert_eq!(seen.body, body.as_bytes(), "{what}");
+    }
+}
+
 /// See envoyproxy/envoy#5123 and envoyproxy/envoy#44128.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once() {
@@ -32,19 +106,14 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
     off["metadata"] = json!({"filter_metadata": {"idempotency": {"off": true}}});
     let builder = Envoy::builder().workers(4).routes(vec![off, route("/")]);
     let (envoy, origin) = builder.with_origin().await;
-    let ran = |key: &str, path: &str| {
-        origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
-    };
 
-    // Each row has the service's redirect, from where and to where. The filter is off below `/off`.
     let mut expected_handovers = 0;
-    for (status, path, target) in [
-        (302, "/from302", "/to302"),
-        (303, "/from303", "/to303"),
-        (307, "/from307", "/to307"),
-        (302, "/fromOff", "/off/302"),
-        (303, "/fromOff303", "/off/303"),
-    ] {
+    for case in REDIRECTS {
+        let Redirect {
+            status,
+            path,
+            target,
+        } = case;
         origin.on(path, redirect(status, target));
         for (proto, body) in Protocol::BOTH
             .into_iter()
@@ -56,43 +125,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             }
 
             let what = format!("{status} {path} {proto:?} {body:?}");
-            let barrier = origin.hold(target);
-            let key = unique_key();
-            let request = Request::post(path).key(&key).body(body);
-            let running = begin(&envoy, proto, &request).await;
-
-            // The claim blocks duplicates, but not its own second pass.
-            barrier.wait_arrived(1, PATIENCE).await;
-            for duplicate in burst(envoy.addr(), proto, vec![request.clone(); 2]).await {
-                let duplicate = duplicate.unwrap();
-                assert_eq!(
-                    duplicate.kind(),
-                    refusal(409, "in-flight"),
-                    "{what}: {duplicate:?}"
-                );
-            }
-            assert_eq!(envoy.metric("in_flight").await, 1, "{what}");
-
-            barrier.open();
-            let answer = running.finish().await.unwrap();
-            let replay = ask(&envoy, proto, &request).await;
-            assert!(
-                answer.ran() && replay.replays(&answer),
-                "{what}: {answer:?}, then {replay:?}"
-            );
-            assert_eq!((ran(&key, path), ran(&key, target)), (1, 1), "{what}");
-
-            // A 303 turns the request into a GET without a body.
-            let seen = origin.requests().pop().expect("the second pass");
-            assert_eq!(seen.path, target, "{what}");
-            assert_eq!(
-                seen.method,
-                if status == 303 { "GET" } else { "POST" },
-                "{what}"
-            );
-            if status != 303 {
-                assert_eq!(seen.body, body.as_bytes(), "{what}");
-            }
+            assert_one_exchange(&envoy, &origin, proto, case, body, &what).await;
 
             expected_handovers += 1;
             assert_eq!(
@@ -115,7 +148,83 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
     assert!(line.starts_with("302 internal_redirect"), "{line}");
 }
 
-/// The inner filter's scope is shared, so a second caller hits the first caller's record.
+/// Alice pays, and bob sends the same key during and after her payment. His requests are added to
+/// `requests_of_bob`.
+async fn assert_inner_refusal_and_replay_are_not_stored(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    requests_of_bob: &mut u64,
+) {
+    let barrier = origin.hold("/held");
+    let key = unique_key();
+    let request = |path: &str, account: &str| {
+        Request::post(path)
+            .key(&key)
+            .account(account)
+            .body("amount=1")
+    };
+    let send = async |path: &str, account: &str| ask(envoy, proto, &request(path, account)).await;
+
+    // While alice's request runs, the outer filter refuses her duplicate.
+    let running = begin(envoy, proto, &request("/held", "alice")).await;
+    barrier.wait_arrived(1, PATIENCE).await;
+    let by_the_outer = send("/held", "alice").await;
+    assert_eq!(by_the_outer.problem_type().as_deref(), Some("in-flight"));
+
+    // Bob gets a claim from the outer filter, and a refusal from the inner one. The outer filter
+    // releases his claim, so the same happens a second time.
+    for _ in 0..2 {
+        let by_the_inner = send("/held", "bob").await;
+        *requests_of_bob += 1;
+        assert_eq!(
+            by_the_inner.problem_type().as_deref(),
+            Some("in-flight"),
+            "{by_the_inner:?}"
+        );
+        assert_eq!(
+            by_the_inner.header_lines("x-idempotency-refusal"),
+            [b"in-flight"]
+        );
+    }
+    assert_eq!(envoy.metric("released.not_sent").await, *requests_of_bob);
+
+    // Afterwards alice gets the outer filter's replay, and bob the inner one's.
+    barrier.open();
+    let first = running.finish().await.unwrap();
+    assert_eq!(first.status, 200);
+    for account in ["alice", "bob", "bob"] {
+        assert_replayed(envoy, origin, proto, &request("/held", account), &first).await;
+        *requests_of_bob += u64::from(account == "bob");
+    }
+}
+
+/// Alice's payment fails. She then gets 424 from the outer filter, and bob from the inner one.
+async fn assert_inner_424_is_not_stored(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    requests_of_bob: &mut u64,
+) {
+    let failing_key = unique_key();
+    let failing = |account: &str| {
+        Request::post("/fails")
+            .key(&failing_key)
+            .account(account)
+            .body("amount=1")
+    };
+    assert_eq!(ask(envoy, proto, &failing("alice")).await.status, 500);
+    for account in ["alice", "bob"] {
+        let refused = ask(envoy, proto, &failing(account)).await;
+        assert_eq!(refused.kind(), refusal(424, "failed"), "{account}");
+        *requests_of_bob += u64::from(account == "bob");
+    }
+    assert_eq!(origin.executions_of(&failing_key), 1);
+    assert_eq!(envoy.metric("released.not_sent").await, *requests_of_bob);
+}
+
+/// One Envoy has two filters. The first, *outer* one has a record for each caller. The *inner* one has
+/// one record for all callers, so bob's key finds alice's record there.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_ones_answer() {
     let second = FilterSpec::new(
@@ -131,64 +240,14 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
     // The inner filter answers each of bob's requests, so the outer one releases its claim for each.
     let mut requests_of_bob = 0;
     for proto in Protocol::BOTH {
-        let barrier = origin.hold("/held");
-        let key = unique_key();
-        let request = |path: &str, account: &str| {
-            Request::post(path)
-                .key(&key)
-                .account(account)
-                .body("amount=1")
-        };
-        let send =
-            async |path: &str, account: &str| ask(&envoy, proto, &request(path, account)).await;
-
-        // While alice's request runs, the outer filter refuses her duplicate.
-        let running = begin(&envoy, proto, &request("/held", "alice")).await;
-        barrier.wait_arrived(1, PATIENCE).await;
-        let by_the_outer = send("/held", "alice").await;
-        assert_eq!(by_the_outer.problem_type().as_deref(), Some("in-flight"));
-
-        // The outer filter has a claim for bob, the inner one refuses: twice, so nothing was stored.
-        for _ in 0..2 {
-            let by_the_inner = send("/held", "bob").await;
-            requests_of_bob += 1;
-            assert_eq!(
-                by_the_inner.problem_type().as_deref(),
-                Some("in-flight"),
-                "{by_the_inner:?}"
-            );
-            assert_eq!(
-                by_the_inner.header_lines("x-idempotency-refusal"),
-                [b"in-flight"]
-            );
-        }
-        assert_eq!(envoy.metric("released.not_sent").await, requests_of_bob);
-
-        // Afterwards alice gets the outer filter's replay, and bob the inner one's.
-        barrier.open();
-        let first = running.finish().await.unwrap();
-        assert_eq!(first.status, 200);
-        for account in ["alice", "bob", "bob"] {
-            assert_replayed(&envoy, &origin, proto, &request("/held", account), &first).await;
-            requests_of_bob += u64::from(account == "bob");
-        }
-
-        // The same holds for a failure.
-        let failing_key = unique_key();
-        let failing = |account: &str| {
-            Request::post("/fails")
-                .key(&failing_key)
-                .account(account)
-                .body("amount=1")
-        };
-        assert_eq!(ask(&envoy, proto, &failing("alice")).await.status, 500);
-        for account in ["alice", "bob"] {
-            let refused = ask(&envoy, proto, &failing(account)).await;
-            assert_eq!(refused.kind(), refusal(424, "failed"), "{account}");
-            requests_of_bob += u64::from(account == "bob");
-        }
-        assert_eq!(origin.executions_of(&failing_key), 1);
-        assert_eq!(envoy.metric("released.not_sent").await, requests_of_bob);
+        assert_inner_refusal_and_replay_are_not_stored(
+            &envoy,
+            &origin,
+            proto,
+            &mut requests_of_bob,
+        )
+        .await;
+        assert_inner_424_is_not_stored(&envoy, &origin, proto, &mut requests_of_bob).await;
     }
 
     envoy
@@ -201,7 +260,8 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
     assert!(envoy.workers_that_served().await >= 2);
 }
 
-/// A retry is replayed by the outer hop, and doesn't reach the inner one.
+/// A retry is replayed by the outer hop, and doesn't reach the inner one. A *hop* is one of two
+/// Envoys in a row. `round` counts from 1 how often the test has run its checks on them.
 async fn assert_outer_hop_replays(
     outer: &Envoy,
     inner: &Envoy,
@@ -261,8 +321,8 @@ async fn assert_inner_claim_is_respected(
     assert_eq!(outer.metric("released.status").await, 2 * round, "{what}");
 
     let (_, request, first) = running.finish().await;
-    // The outer hop passes the inner one's replay on and stores it, without its mark. It
-    // replays the next retry itself.
+    // The outer hop passes the inner one's replay on, and stores it without `idempotent-replayed`.
+    // It replays the next retry itself.
     for replayed_by_outer in [outer_replays_before + 1, outer_replays_before + 2] {
         assert_replayed(outer, origin, proto, &request, &first).await;
         assert_eq!(outer.metric("replayed").await, replayed_by_outer, "{what}");
@@ -274,7 +334,8 @@ async fn assert_inner_claim_is_respected(
     );
 }
 
-/// Failed at the inner hop: it may have run, so the outer hop keeps that.
+/// The inner hop's 424 says that the request may have run, so the outer hop marks its own record as
+/// failed too.
 async fn assert_inner_failure_is_kept(
     outer: &Envoy,
     inner: &Envoy,

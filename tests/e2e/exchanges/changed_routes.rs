@@ -1,4 +1,5 @@
-//! An earlier filter removes the header that has selected a route: the module judges the route that the request takes.
+//! The filter applies the rule of the route that a request finally takes, even if an earlier filter
+//! removes the header that has selected its first route.
 //!
 //! Envoy chooses a route before the filters run, and again when one of them clears that choice. A
 //! route's metadata names its rule, or switches the filter off.
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use testkit::envoy::config::{http_filter, lua};
 use testkit::*;
 
-/// What the module removes from a request that a client sends with it.
+/// Headers that only the filter may set. It removes them from a client's request.
 const FORGED: [&str; 4] = [
     "x-idempotency-attempt",
     "idempotency-protection",
@@ -51,8 +52,15 @@ async fn start(in_front: Vec<Value>) -> (Envoy, Origin) {
         .await
 }
 
-/// Sends a request twice, and returns how often it took the strict route and how often another.
-async fn runs(envoy: &Envoy, origin: &Origin, route: &str, header: &str) -> [usize; 2] {
+/// How often a request has reached the service by each kind of route.
+#[derive(Debug, PartialEq)]
+struct Runs {
+    strict: usize,
+    lenient: usize,
+}
+
+/// Sends the same payment twice, with `x-route: <route>` and the further header `header`.
+async fn runs(envoy: &Envoy, origin: &Origin, route: &str, header: &str) -> Runs {
     let (key, request) = new_payment("/pay");
     let request = request.header("x-route", route).header(header, "1");
     for proto in Protocol::BOTH {
@@ -62,9 +70,10 @@ async fn runs(envoy: &Envoy, origin: &Origin, route: &str, header: &str) -> [usi
             "{route} {header}"
         );
     }
-    ["/pay", "/lenient/pay"].map(|path| {
+    let [strict, lenient] = ["/pay", "/lenient/pay"].map(|path| {
         origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
-    })
+    });
+    Runs { strict, lenient }
 }
 
 /// A `header_mutation` filter. Even without mutations, it makes Envoy choose a route if it has
@@ -83,7 +92,8 @@ async fn a_request_is_protected_on_the_route_that_an_earlier_filter_gives_it() {
     let mut in_front = vec![lua(
         "function envoy_on_request(h) h:headers():remove('x-route') end",
     )];
-    // Only the native module can ask Envoy for the new route.
+    // The native module asks Envoy for the new route itself. The Wasm module can't, so it needs
+    // another filter in front that does.
     if !native::is_asked_for(0) {
         in_front.push(mutation("choose-route", json!({})));
     }
@@ -93,13 +103,18 @@ async fn a_request_is_protected_on_the_route_that_an_earlier_filter_gives_it() {
     for route in ["off", "shadow", "plain"] {
         assert_eq!(
             runs(&envoy, &origin, route, "x-other").await,
-            [1, 0],
+            Runs {
+                strict: 1,
+                lenient: 0
+            },
             "{route}"
         );
     }
 }
 
-/// `header_mutation` leaves the route as it is, until a Wasm module changes a header.
+/// `header_mutation` removes `x-route`, but Envoy keeps the lenient route. Envoy chooses anew when a
+/// Wasm module changes a header. So the removal of a forged header could send a request that has no
+/// claim along the strict route.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forged_header_takes_no_request_without_a_claim_to_another_route() {
     let removal = mutation(
@@ -113,7 +128,10 @@ async fn a_forged_header_takes_no_request_without_a_claim_to_another_route() {
         for header in FORGED {
             assert_eq!(
                 runs(&envoy, &origin, route, header).await,
-                [0, 2],
+                Runs {
+                    strict: 0,
+                    lenient: 2
+                },
                 "{route} {header}"
             );
         }

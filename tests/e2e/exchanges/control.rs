@@ -1,11 +1,12 @@
 //! The service can decide about its own record by a response header, inline and detached.
 //!
-//! The *control header* completes, fails or releases the record, whatever the status, or omits the
-//! response. The header of `not_processed` only releases it.
+//! The *control header* completes, fails or releases the record, whatever the status, or keeps the
+//! response out of it. The rule's setting `not_processed` names a second header, which can only
+//! release the key.
 //!
 //! `origin` is the service, and counts how often each key has reached it.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use testkit::*;
 
@@ -13,6 +14,39 @@ use crate::execution::detached::{detached_plugin, with_direct_rule};
 
 const CONTROL: &str = "x-idempotency-control";
 const SHOULD_RETRY: &str = "stripe-should-retry";
+/// The host chooses how a request is executed: inline, detached through the execution listener, or
+/// detached with a direct call to the service.
+const HOSTS: [&str; 3] = [
+    "inline.example.com",
+    "listener.example.com",
+    "direct.example.com",
+];
+
+/// A response of the service, and what follows from it.
+struct Case {
+    status: u16,
+    /// The response's header lines, separated by `|`. `@` stands for the control header's name.
+    headers: &'static str,
+    retry_status: u16,
+    /// How often the service runs for the first request and its retry together.
+    runs: usize,
+}
+
+#[rustfmt::skip]
+const CASES: [Case; 8] = [
+    Case { status: 500, headers: "@: outcome=release", retry_status: 500, runs: 2 },
+    Case { status: 500, headers: "@: ttl=600|@: outcome=complete", retry_status: 500, runs: 1 },
+    Case { status: 200, headers: "@: outcome=fail", retry_status: 424, runs: 1 },
+    // This rule doesn't allow the release of a success, so the filter overrules the service.
+    Case { status: 200, headers: "@: outcome=release", retry_status: 200, runs: 1 },
+    // The record has no response to replay.
+    Case { status: 201, headers: "@: response=omit", retry_status: 409, runs: 1 },
+    // `ttl=soon` is malformed, so the filter ignores both lines.
+    Case { status: 500, headers: "@: outcome=release|@: ttl=soon", retry_status: 424, runs: 1 },
+    // Without a control header, a 500 leaves a failed record.
+    Case { status: 500, headers: "x-other: 1", retry_status: 424, runs: 1 },
+    Case { status: 409, headers: "stripe-should-retry: true", retry_status: 409, runs: 2 },
+];
 
 /// Answers with the status in the request's `x-status`, and with the headers in its `x-answer`,
 /// separated by `|`. It echoes a control header, if one gets through.
@@ -29,18 +63,15 @@ fn obliging_service() -> Behaviour {
     })
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_sets_that() {
-    let origin = Origin::start().await;
-    origin.on("/", obliging_service());
+/// Has the same rule for each of `HOSTS`. They differ only in how they execute a request.
+fn plugin_for_each_host() -> Value {
     let mut plugin = with_direct_rule(detached_plugin(json!({
         "control": {"header": CONTROL},
         "not_processed": {"header": SHOULD_RETRY, "value": "true"},
         "missing_key": "pass",
     })));
 
-    // The same rule three times, chosen by the host: inline, direct, and through the execution
-    // listener.
+    // The inline rule is a copy of the second rule, without `execution` and `execute_timeout`.
     let mut inline = plugin["rules"][1].clone();
     inline
         .as_object_mut()
@@ -51,66 +82,74 @@ async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_se
         &json!({"name": "inline", "match": {"hosts": ["inline.example.com"]}}),
     );
     plugin["rules"].as_array_mut().unwrap().insert(0, inline);
-    let builder = Envoy::builder().plugin(plugin).origin_addr(origin.addr());
+    plugin
+}
+
+/// Sends a request without a key, then with a key, and then its retry. Each has a control header of
+/// the client's own, which must have no effect.
+async fn assert_case(envoy: &Envoy, origin: &Origin, host: &str, case: Case) {
+    let Case {
+        status,
+        headers,
+        retry_status,
+        runs,
+    } = case;
+    let (key, what) = (unique_key(), format!("{host} {status} {headers}"));
+    let without_key = Request::post("/payments")
+        .authority(host)
+        .header("x-status", status.to_string())
+        .header("x-answer", headers.replace('@', CONTROL))
+        .header(CONTROL, "outcome=release")
+        .body("amount=1");
+    let with_key = without_key.clone().key(&key);
+
+    let keyless = ask(envoy, Protocol::Http1, &without_key).await;
+    let first = ask(envoy, Protocol::Http1, &with_key).await;
+    let retry = ask(envoy, Protocol::Http2, &with_key).await;
+
+    assert_eq!(
+        [keyless.status, first.status, retry.status],
+        [status, status, retry_status],
+        "{what}"
+    );
+    assert_eq!(origin.executions_of(&key), runs, "{what}");
+
+    // The client sees the header of `not_processed`, but never the control header.
+    assert_eq!(
+        first.header(SHOULD_RETRY).is_some(),
+        headers.starts_with(SHOULD_RETRY),
+        "{what}"
+    );
+    for response in [keyless, first, retry] {
+        assert_eq!(response.header(CONTROL), None, "{what}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_sets_that() {
+    let origin = Origin::start().await;
+    origin.on("/", obliging_service());
+    let builder = Envoy::builder()
+        .plugin(plugin_for_each_host())
+        .origin_addr(origin.addr());
     let envoy = with_execution(builder, &default_routes()).start().await;
 
-    for host in [
-        "inline.example.com",
-        "listener.example.com",
-        "direct.example.com",
-    ] {
-        // Each row has the service's status and headers, the status of the retry, and how often the
-        // service runs. `@` stands for the control header.
-        for (status, answer, retry, runs) in [
-            (500, "@: outcome=release", 500, 2),
-            (500, "@: ttl=600|@: outcome=complete", 500, 1),
-            (200, "@: outcome=fail", 424, 1),
-            // A success is not released unless the rule allows it: the service is overruled.
-            (200, "@: outcome=release", 200, 1),
-            (201, "@: response=omit", 409, 1),
-            // One malformed line voids the other.
-            (500, "@: outcome=release|@: ttl=soon", 424, 1),
-            (500, "x-other: 1", 424, 1),
-            (409, "stripe-should-retry: true", 409, 2),
-        ] {
-            let (key, what) = (unique_key(), format!("{host} {status} {answer}"));
-            // The client sends a control header of its own, which must have no effect.
-            let request = Request::post("/payments")
-                .authority(host)
-                .header("x-status", status.to_string())
-                .header("x-answer", answer.replace('@', CONTROL))
-                .header(CONTROL, "outcome=release")
-                .body("amount=1");
-            let keyless = ask(&envoy, Protocol::Http1, &request).await;
-            let request = request.key(&key);
-            let first = ask(&envoy, Protocol::Http1, &request).await;
-            let again = ask(&envoy, Protocol::Http2, &request).await;
-            assert_eq!(
-                [keyless.status, first.status, again.status],
-                [status, status, retry],
-                "{what}"
-            );
-            assert_eq!(origin.executions_of(&key), runs, "{what}");
-            assert_eq!(
-                first.header(SHOULD_RETRY).is_some(),
-                answer.starts_with(SHOULD_RETRY),
-                "{what}"
-            );
-            for response in [keyless, first, again] {
-                assert_eq!(response.header(CONTROL), None, "{what}");
-            }
+    for host in HOSTS {
+        for case in CASES {
+            assert_case(&envoy, &origin, host, case).await;
         }
     }
 
+    // The client's own control header has never reached the service.
     assert_eq!(origin.executions(|seen| seen.header(CONTROL).is_some()), 0);
 
     for (metric, count) in [
-        // Two rows release their key twice, on each of three hosts.
+        // The two cases with `runs: 2` release their key after each run, on three hosts.
         ("released.header", 12),
-        // One row each, on three hosts.
+        // One case is malformed and one is overruled, on three hosts.
         ("control.malformed", 3),
         ("control.overruled", 3),
-        // The rows have ten runs, on two detached hosts.
+        // The cases' `runs` add up to ten, and two of the hosts are detached.
         ("detached", 20),
         ("unexpected_events", 0),
         ("host_errors", 0),

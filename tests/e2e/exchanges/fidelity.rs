@@ -71,6 +71,7 @@ fn assert_replay(response: &Response, what: &str) {
     );
 
     let length = response.body.len().to_string();
+    // Only an empty body may lack a length, and a 204 or 304 must lack it.
     match response.header_lines("content-length").as_slice() {
         [] => assert!(response.body.is_empty(), "{what}: {response:?}"),
         lines => {
@@ -156,7 +157,7 @@ async fn bodies_are_replayed_byte_for_byte() {
         ("invalid-utf8", b"{\"name\": \"\xff\xfe\xc3\x28\"}".to_vec()),
         ("floats", b"{\"a\":1.0, \"b\":1e2 ,\"a\":2}".to_vec()),
         ("mebibyte", large.clone()),
-        ("g05", large[..25_246].to_vec()),
+        ("uneven-length", large[..25_246].to_vec()),
         ("one", b"x".to_vec()),
         ("zero-digit", b"0".to_vec()),
         ("null", b"null".to_vec()),
@@ -241,6 +242,20 @@ const MANY_LINES: &str = "201 Created\r\nlink: </a>; rel=a\r\nx-one: 1\r\nvary: 
     location: /pay/7\r\nvary: b, c\r\netag: W/\"7\"\r\nx-two:\r\nx-warning: 199 - \"b\"\r\nx-one: 1\r\n\
     x-idempotency-note: mine\r\ncontent-language: de\r\nlink: </a>; rel=a\r\ncontent-length: 2\r\n\r\nhi";
 
+/// The status of a raw response: the three digits that begin its last head, after any interim one.
+fn final_status(sent: &str) -> u16 {
+    let last_head = sent.rsplit("HTTP/1.1 ").next().unwrap();
+    last_head[..3].parse().unwrap()
+}
+
+/// The value of each `content-type` line of a raw response.
+fn content_types(sent: &str) -> Vec<&[u8]> {
+    sent.lines()
+        .filter_map(|line| line.strip_prefix("content-type:"))
+        .map(|value| value.trim().as_bytes())
+        .collect()
+}
+
 /// The replay of [`MANY_LINES`] has each repeated or empty header, in its order.
 fn assert_many_lines_are_kept(replay: &Response, what: &str) {
     assert_eq!(
@@ -293,14 +308,7 @@ async fn heads_are_replayed_line_by_line() {
                 first_and_replay(envoy.addr(), proto, &format!("/{row}"), &key).await;
             assert_eq!(origin.executions_of(&key), 1, "{what}");
 
-            // The status is that of the row's last head, after any interim one.
-            let status: u16 = sent.rsplit("HTTP/1.1 ").next().unwrap()[..3]
-                .parse()
-                .unwrap();
-            let types = sent
-                .lines()
-                .filter_map(|line| line.strip_prefix("content-type:"));
-            let types: Vec<&[u8]> = types.map(|value| value.trim().as_bytes()).collect();
+            let (status, types) = (final_status(sent), content_types(sent));
             for response in [&first, &replay] {
                 assert_eq!(
                     (response.status, response.text().as_str()),
@@ -381,7 +389,7 @@ async fn assert_response_trailers_are_replayed(envoy: &Envoy, origin: &Origin, p
     }
 }
 
-/// Request trailers: the claim is made at their end, with and without a body before them.
+/// A request that ends with trailers runs once and is replayed, with or without a body.
 async fn assert_request_trailers_end_the_request(envoy: &Envoy, origin: &Origin, proto: Protocol) {
     for body in ["amount=1", ""] {
         for upstream in UPSTREAMS {
@@ -409,6 +417,7 @@ async fn assert_request_trailers_end_the_request(envoy: &Envoy, origin: &Origin,
                 .find(|seen| seen.key() == Some(key.as_bytes()))
                 .unwrap();
             assert_eq!(seen.body, body.as_bytes(), "{path} {proto:?}");
+            // Only the cluster with HTTP/2 passes trailers on.
             if upstream == "/2/" {
                 assert_eq!(
                     seen.trailers,
@@ -452,7 +461,7 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
     envoy.assert_sound().await;
 }
 
-/// Capturing a response does not delay its chunks.
+/// The filter copies a response for the record, and passes each chunk on at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_response_is_not_delayed() {
     let origin = Origin::start().await;
@@ -482,9 +491,9 @@ async fn a_slow_response_is_not_delayed() {
                 let mut pending = begin(&envoy, proto, &request).await;
                 pending.head().await.unwrap();
                 for (chunk, barrier) in ["one", "two"].into_iter().zip(&barriers) {
-                    // The origin holds all that follows.
+                    // The chunk arrives while the service still holds back the next one.
                     assert_eq!(
-                        pending.read_exactly(3).await.unwrap(),
+                        pending.read_exactly(chunk.len()).await.unwrap(),
                         chunk.as_bytes(),
                         "{path}"
                     );
@@ -531,7 +540,8 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
         .await;
 
     for round in 0..ROUNDS {
-        // The rounds go through all combinations of client's protocol, service's and response.
+        // Every twelve rounds go through all combinations of the client's protocol, the service's
+        // protocol, and the kind of response.
         let proto = Protocol::BOTH[round % 2];
         let path = format!(
             "{}{}",
@@ -587,6 +597,7 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
 
         let first = client.send(&packed).await.unwrap();
         let replay = client.send(&packed).await.unwrap();
+        // Both are far shorter than the text, and begin with the two bytes that mark gzip.
         for response in [&first, &replay] {
             assert_eq!(
                 response.header("content-encoding"),
@@ -611,7 +622,8 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
     envoy.assert_sound().await;
 }
 
-/// A length that disagrees with the bytes is never kept, however Envoy takes it.
+/// The response's `content-length` is wrong. Depending on how Envoy reacts, the retry gets 409 because
+/// the response was not kept, or 424 because it broke off. It never gets a replay.
 /// See envoyproxy/envoy#35884 and envoyproxy/envoy#36227.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_content_length_over_http2_is_not_kept() {

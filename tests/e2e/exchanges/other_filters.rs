@@ -91,7 +91,7 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
             "{what}: {replay:?}"
         );
 
-        // Requests that the rewrite makes equal remain distinct here.
+        // The rewrite gives every request the same body and caller. The filter still tells them apart.
         let mismatch = ask(&envoy, proto, &request("alice").body("amount=2")).await;
         assert_eq!(
             (mismatch.kind(), runs()),
@@ -169,7 +169,7 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
     for proto in Protocol::BOTH {
         let what = format!("{proto:?}");
         let key = unique_key();
-        // The header `x-sub` is the client's own word, and must count for nothing.
+        // Every client claims to be alice in `x-sub`. The filter must believe only the token.
         let plain = Request::post("/pay")
             .key(&key)
             .header("x-sub", "alice")
@@ -230,8 +230,8 @@ const ACCOUNTS: [(&str, bool); 5] = [
     ),
 ];
 
-/// Envoy serializes object members in arbitrary order, so each retry would look like a new caller. It also
-/// reads 1152921504606846977 and …978 as one number.
+/// A *claim* is a field of the token here. Envoy writes an object's members in arbitrary order, so each
+/// retry would look like a new caller. It also rounds large numbers, so two callers would look like one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     let plugin =
@@ -269,7 +269,7 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     assert!(envoy.log_contains("rule payments, jwt claim account: not a string"));
 }
 
-/// Behind authentication and authorization a replay does not outlive the grant.
+/// Authentication and authorization run before the filter, so a caller who has lost access gets no replay.
 /// On revoked access, see MCKRUZ/microsoft-agentic-harness#127.
 /// On one-time tokens, see openid/authzen#664.
 #[tokio::test(flavor = "multi_thread")]
@@ -325,7 +325,57 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
     }
 }
 
-/// A CORS preflight has no key, and CORS headers are generated per exchange.
+/// A preflight has neither a key nor a caller.
+async fn assert_preflight_is_answered(envoy: &Envoy, proto: Protocol) {
+    let preflight = Request::get("/pay")
+        .method("OPTIONS")
+        .without("x-account-id")
+        .header("origin", "https://a.example")
+        .header("access-control-request-method", "POST")
+        .header("access-control-request-headers", "idempotency-key");
+    let answer = ask(envoy, proto, &preflight).await;
+    assert_eq!(
+        (answer.status, answer.header("access-control-allow-headers")),
+        (200, Some("idempotency-key"))
+    );
+}
+
+/// A browser lets a page read a response only if its CORS headers allow the page's origin.
+async fn assert_replays_and_refusals_are_readable(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+    let key = unique_key();
+    let request = |from: &str| {
+        Request::post("/pay")
+            .key(&key)
+            .header("origin", from)
+            .body("amount=1")
+    };
+    let first = ask(envoy, proto, &request("https://a.example")).await;
+    assert!(first.ran(), "{first:?}");
+
+    // Each replay allows the origin that asks, and not the one of the first request.
+    for from in ["https://a.example", "https://b.example"] {
+        let replay = ask(envoy, proto, &request(from)).await;
+        assert_eq!((replay.is_replay(), &replay.body), (true, &first.body));
+        assert_eq!(
+            replay.header_lines("access-control-allow-origin"),
+            [from.as_bytes()],
+            "{replay:?}"
+        );
+        let exposed = replay.header_lines("access-control-expose-headers");
+        assert_eq!(exposed, [b"idempotent-replayed, retry-after"], "{replay:?}");
+    }
+
+    // A refusal is readable too.
+    let refused = ask(envoy, proto, &request("https://a.example").body("amount=2")).await;
+    assert_eq!(refused.kind(), refusal(422, "mismatch"));
+    assert_eq!(
+        refused.header("access-control-allow-origin"),
+        Some("https://a.example")
+    );
+    assert_eq!(origin.executions_of(&key), 1);
+}
+
+/// Envoy's CORS filter is in front of this one. The checks share one Envoy.
 /// See superseriousbusiness/gotosocial#1664.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
@@ -346,54 +396,8 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
         .await;
 
     for proto in Protocol::BOTH {
-        let preflight = Request::get("/pay")
-            .method("OPTIONS")
-            .without("x-account-id")
-            .header("origin", "https://a.example")
-            .header("access-control-request-method", "POST")
-            .header("access-control-request-headers", "idempotency-key");
-        let answer = ask(&envoy, proto, &preflight).await;
-        assert_eq!(
-            (answer.status, answer.header("access-control-allow-headers")),
-            (200, Some("idempotency-key"))
-        );
-
-        let key = unique_key();
-        let request = |from: &str| {
-            Request::post("/pay")
-                .key(&key)
-                .header("origin", from)
-                .body("amount=1")
-        };
-        let first = ask(&envoy, proto, &request("https://a.example")).await;
-        assert!(first.ran(), "{first:?}");
-
-        // Each replay allows the origin that asks, and not the one of the first request.
-        for from in ["https://a.example", "https://b.example"] {
-            let replay = ask(&envoy, proto, &request(from)).await;
-            assert_eq!((replay.is_replay(), &replay.body), (true, &first.body));
-            assert_eq!(
-                replay.header_lines("access-control-allow-origin"),
-                [from.as_bytes()],
-                "{replay:?}"
-            );
-            let exposed = replay.header_lines("access-control-expose-headers");
-            assert_eq!(exposed, [b"idempotent-replayed, retry-after"], "{replay:?}");
-        }
-
-        // A refusal is readable too.
-        let refused = ask(
-            &envoy,
-            proto,
-            &request("https://a.example").body("amount=2"),
-        )
-        .await;
-        assert_eq!(refused.kind(), refusal(422, "mismatch"));
-        assert_eq!(
-            refused.header("access-control-allow-origin"),
-            Some("https://a.example")
-        );
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_preflight_is_answered(&envoy, proto).await;
+        assert_replays_and_refusals_are_readable(&envoy, &origin, proto).await;
     }
 }
 
@@ -468,8 +472,41 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     envoy.assert_sound().await;
 }
 
-/// A claim does not cover the router's retries. Retrying on a response runs the request again, but retrying
-/// an unsent request does not.
+/// The route retries a 503 twice, under one claim. The filter doesn't see the first two outcomes, so
+/// it marks the record as failed.
+async fn assert_retrying_route_runs_three_times(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+    let key = unique_key();
+    let request = Request::post("/busy")
+        .key(&key)
+        .header("x-route", "5xx")
+        .body("amount=1");
+    assert_eq!(ask(envoy, proto, &request).await.status, 503);
+    assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
+    let (retry, _) = ask_until_decided(envoy, proto, &request).await;
+    assert_eq!(retry.kind(), refusal(424, "failed"), "{proto:?}");
+    assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
+}
+
+/// The safe route doesn't retry a 503, so the filter releases the key.
+async fn assert_safe_route_runs_once_for_each_request(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+) {
+    let key = unique_key();
+    let request = Request::post("/busy")
+        .key(&key)
+        .header("x-route", "safe")
+        .body("amount=1");
+    for runs in 1..=2 {
+        let (answer, _) = ask_until_decided(envoy, proto, &request).await;
+        assert_eq!(answer.kind(), (503, None), "{proto:?}");
+        assert_eq!(origin.executions_of(&key), runs, "{proto:?}");
+    }
+}
+
+/// Without the retry guard, nothing stops Envoy's router from sending a claimed request again. A route
+/// is *safe* if it retries only requests that were not sent. The checks share one Envoy.
 /// See istio/istio#13851 and envoyproxy/envoy#68.
 #[tokio::test(flavor = "multi_thread")]
 async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
@@ -488,38 +525,60 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     origin.respond("/busy", Reply::status(503));
 
     for proto in Protocol::BOTH {
-        // The request runs three times under one claim. The first two outcomes are unknown, so the claim is
-        // kept.
-        let key = unique_key();
-        let request = Request::post("/busy")
-            .key(&key)
-            .header("x-route", "5xx")
-            .body("amount=1");
-        assert_eq!(ask(&envoy, proto, &request).await.status, 503);
-        assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
-        let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
-        assert_eq!(retry.kind(), refusal(424, "failed"), "{proto:?}");
-        assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
-
-        // The safe route doesn't retry a 503. The key is released, and each of the client's
-        // requests runs once.
-        let key = unique_key();
-        let request = Request::post("/busy")
-            .key(&key)
-            .header("x-route", "safe")
-            .body("amount=1");
-        for runs in 1..=2 {
-            let (answer, _) = ask_until_decided(&envoy, proto, &request).await;
-            assert_eq!(answer.kind(), (503, None), "{proto:?}");
-            assert_eq!(origin.executions_of(&key), runs, "{proto:?}");
-        }
+        assert_retrying_route_runs_three_times(&envoy, &origin, proto).await;
+        assert_safe_route_runs_once_for_each_request(&envoy, &origin, proto).await;
     }
 
     envoy.assert_sound().await;
 }
 
-/// A hedged or mirrored request is sent more than once for one claim. Retries still get one answer, and are
-/// not copied.
+/// The service holds the first try, so Envoy *hedges*: it sends a second one after 0.2 s.
+async fn assert_hedged_request_runs_twice(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+    let key = unique_key();
+    let request = Request::post("/slow")
+        .key(&key)
+        .header("x-route", "hedged")
+        .body("amount=1");
+    let first = ask(envoy, proto, &request).await;
+    assert!(first.ran(), "{proto:?}: {first:?}");
+    assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
+
+    let replay = ask(envoy, proto, &request).await;
+    assert_eq!(
+        (replay.is_replay(), replay.body),
+        (true, first.body),
+        "{proto:?}"
+    );
+    assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
+}
+
+/// The service `mirror` gets a copy of the first request, and none of the retry.
+async fn assert_only_the_first_request_is_mirrored(
+    envoy: &Envoy,
+    origin: &Origin,
+    mirror: &Origin,
+    proto: Protocol,
+) {
+    let key = unique_key();
+    let request = Request::post("/pay")
+        .key(&key)
+        .header("x-route", "mirrored")
+        .body("amount=1");
+    let first = ask(envoy, proto, &request).await;
+    mirror.wait_executions_of(&key, 1, PATIENCE).await;
+    let replay = ask(envoy, proto, &request).await;
+    assert_eq!(
+        (replay.is_replay(), replay.body),
+        (true, first.body),
+        "{proto:?}"
+    );
+    assert_eq!(
+        (origin.executions_of(&key), mirror.executions_of(&key)),
+        (1, 1)
+    );
+}
+
+/// A client's retry is still replayed, and reaches no service. The checks share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
     #[rustfmt::skip]
@@ -538,42 +597,8 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
     origin.on("/slow", Behaviour::first_waits(&slow));
 
     for proto in Protocol::BOTH {
-        // The first try is held, so Envoy sends a second one after 0.2 s.
-        let key = unique_key();
-        let request = Request::post("/slow")
-            .key(&key)
-            .header("x-route", "hedged")
-            .body("amount=1");
-        let first = ask(&envoy, proto, &request).await;
-        assert!(first.ran(), "{proto:?}: {first:?}");
-        assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
-
-        let replay = ask(&envoy, proto, &request).await;
-        assert_eq!(
-            (replay.is_replay(), replay.body),
-            (true, first.body),
-            "{proto:?}"
-        );
-        assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
-
-        // The mirror gets a copy of the first request, and none of the retry.
-        let key = unique_key();
-        let request = Request::post("/pay")
-            .key(&key)
-            .header("x-route", "mirrored")
-            .body("amount=1");
-        let first = ask(&envoy, proto, &request).await;
-        mirror.wait_executions_of(&key, 1, PATIENCE).await;
-        let replay = ask(&envoy, proto, &request).await;
-        assert_eq!(
-            (replay.is_replay(), replay.body),
-            (true, first.body),
-            "{proto:?}"
-        );
-        assert_eq!(
-            (origin.executions_of(&key), mirror.executions_of(&key)),
-            (1, 1)
-        );
+        assert_hedged_request_runs_twice(&envoy, &origin, proto).await;
+        assert_only_the_first_request_is_mirrored(&envoy, &origin, &mirror, proto).await;
     }
 
     slow.open();

@@ -14,7 +14,8 @@ use tokio::net::TcpStream;
 use testkit::client::Framing;
 use testkit::*;
 
-/// Upgrades and CONNECT are tunnels; nothing of them is held, and their bytes flow.
+/// Upgrades and CONNECT open tunnels, so the filter must not wait for the end of their bodies. The
+/// checks share one Envoy.
 /// See envoyproxy/envoy#47081 and envoyproxy/envoy#15790.
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_upgrades_and_connect_pass_promptly() {
@@ -137,24 +138,62 @@ async fn extended_connect(
     (send, answer.into_body())
 }
 
+/// What a route's metadata makes of two equal requests.
+#[derive(Clone, Copy)]
+enum Effect {
+    /// The first runs, and the second is a replay with this header, which shows the rule.
+    ReplayedWith(&'static str),
+    /// Both run.
+    Unprotected,
+    /// Neither runs.
+    Refused,
+}
+
+async fn assert_effect(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    path: &str,
+    effect: Effect,
+    what: &str,
+) {
+    let key = unique_key();
+    let request = Request::post(path).key(&key).body("b");
+    ask(envoy, proto, &request).await;
+    let second = ask(envoy, proto, &request).await;
+
+    let (kind, runs) = match effect {
+        Effect::ReplayedWith(_) => ((200, None), 1),
+        Effect::Unprotected => ((200, None), 2),
+        Effect::Refused => (refusal(500, "misconfigured"), 0),
+    };
+    assert_eq!(second.kind(), kind, "{what}: {second:?}");
+    if let Effect::ReplayedWith(header) = effect {
+        assert!(second.header(header).is_some(), "{what}: {second:?}");
+    }
+    assert_eq!(origin.executions_of(&key), runs, "{what}");
+}
+
 /// Route metadata selects a rule or none. Invalid metadata is refused, without falling back to the matchers.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_routes_metadata_overrides_the_rules_matchers() {
-    // The metadata, how often two equal requests run, and the header that marks the replay. Invalid
-    // metadata runs nothing.
     let cases = [
-        (json!({"off": false}), 1, "idempotent-replayed"),
-        (json!({"rule": "second"}), 1, "x-again"),
-        (json!({"off": true}), 2, ""),
-        (json!({"off": true, "rule": "second"}), 0, ""),
-        (json!({"off": "true"}), 0, ""),
-        (json!({"of": true}), 0, ""),
-        (json!({"rule": "nope"}), 0, ""),
-        (json!({"rule": 5}), 0, ""),
-        (json!({"rule": ""}), 0, ""),
+        (
+            json!({"off": false}),
+            Effect::ReplayedWith("idempotent-replayed"),
+        ),
+        (json!({"rule": "second"}), Effect::ReplayedWith("x-again")),
+        (json!({"off": true}), Effect::Unprotected),
+        (json!({"off": true, "rule": "second"}), Effect::Refused),
+        (json!({"off": "true"}), Effect::Refused),
+        (json!({"of": true}), Effect::Refused),
+        (json!({"rule": "nope"}), Effect::Refused),
+        (json!({"rule": 5}), Effect::Refused),
+        (json!({"rule": ""}), Effect::Refused),
     ];
 
-    let routes = cases.iter().enumerate().map(|(at, (metadata, ..))| {
+    // Each case has a route of its own: `/0/`, `/1/`, and so on.
+    let routes = cases.iter().enumerate().map(|(at, (metadata, _))| {
         json!({"match": {"prefix": format!("/{at}/")}, "route": {"cluster": "origin"},
                "metadata": {"filter_metadata": {"idempotency": metadata}}})
     });
@@ -168,29 +207,14 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
     let (envoy, origin) = builder.with_origin().await;
 
     for proto in Protocol::BOTH {
-        for (at, (metadata, runs, mark)) in cases.iter().enumerate() {
-            let key = unique_key();
-            let request = Request::post(&format!("/{at}/")).key(&key).body("b");
-            ask(&envoy, proto, &request).await;
-            let answer = ask(&envoy, proto, &request).await;
-
-            let kind = if *runs == 0 {
-                refusal(500, "misconfigured")
-            } else {
-                (200, None)
-            };
-            assert_eq!(answer.kind(), kind, "{metadata} {proto:?}: {answer:?}");
-            assert_eq!(
-                answer.header(mark).is_some(),
-                !mark.is_empty(),
-                "{metadata} {proto:?}: {answer:?}"
-            );
-            assert_eq!(origin.executions_of(&key), *runs, "{metadata} {proto:?}");
+        for (at, (metadata, effect)) in cases.iter().enumerate() {
+            let (path, what) = (format!("/{at}/"), format!("{metadata} {proto:?}"));
+            assert_effect(&envoy, &origin, proto, &path, *effect, &what).await;
         }
     }
 }
 
-/// If Envoy's limit is lower, its own 413 comes first and no key is claimed.
+/// If Envoy's buffer limit is below the rule's limit for a body, Envoy's own 413 comes first and no key is claimed.
 #[tokio::test(flavor = "multi_thread")]
 async fn envoys_own_limit_claims_nothing_either() {
     let options = Envoy::builder()
@@ -202,13 +226,13 @@ async fn envoys_own_limit_claims_nothing_either() {
         let key = unique_key();
         let path = format!("/{key}");
         let small = Request::post(&path).key(&key).body("small");
-        // On HTTP/2 the limit is that of the stream's window, which is far larger unless it is set.
-        let large = small.clone().body(vec![b'x'; 17 << 20]).chunked(&[16_384]);
-        let large = if proto == Protocol::Http1 {
-            large.body(vec![b'x'; 500_000])
-        } else {
-            large
+        let too_long = match proto {
+            // This is above the buffer's 32 KiB, and below the rule's 1 MiB.
+            Protocol::Http1 => 500_000,
+            // Envoy's limit is the stream's window of 16 MiB here, so the 413 may be the filter's.
+            Protocol::Http2 => 17 << 20,
         };
+        let large = small.clone().body(vec![b'x'; too_long]).chunked(&[16_384]);
 
         let answer = ask(&envoy, proto, &large).await;
         assert_eq!(answer.status, 413, "{proto:?}: {answer:?}");
@@ -250,7 +274,8 @@ async fn envoys_own_limit_claims_nothing_either() {
 async fn every_encoding_of_no_body_is_one_request() {
     let (envoy, origin) = Envoy::builder().with_origin().await;
     let framings = [Framing::Length, Framing::NoLength, Framing::Chunks(vec![1])];
-    // A length of 0, no length, and no chunks, on both protocols. Each is the retry of each.
+    // An empty body has a length of 0, no length, or chunked encoding without a chunk. Each of these
+    // ways, on each protocol, is sent first once, and then all ways are sent as its retries.
     let ways = Protocol::BOTH
         .into_iter()
         .flat_map(|proto| framings.clone().map(|framing| (proto, framing)));
@@ -289,7 +314,53 @@ async fn every_encoding_of_no_body_is_one_request() {
     }
 }
 
-/// A large body is held until the claim, then forwarded intact. A duplicate's body is not.
+/// The service gets the body unchanged, and the fingerprint covers it to its last byte.
+async fn assert_arrives_whole(
+    envoy: &Envoy,
+    origin: &Origin,
+    proto: Protocol,
+    body: Vec<u8>,
+    framing: Framing,
+) {
+    let key = unique_key();
+    let length = body.len();
+    let request = Request {
+        framing: framing.clone(),
+        ..Request::post("/large").key(&key).body(&body)
+    };
+
+    let first = ask(envoy, proto, &request).await;
+    assert_eq!(
+        first.status, 200,
+        "{proto:?} {length} {framing:?}: {first:?}"
+    );
+    assert_eq!(origin.executions_of(&key), 1);
+    assert!(
+        origin.requests().pop().unwrap().body == body,
+        "{proto:?} {length} {framing:?}"
+    );
+
+    // Different chunking is still the same request.
+    let again = request.clone().chunked(&[8192]);
+    assert_replayed(envoy, origin, proto, &again, &first).await;
+
+    // Only the last byte differs.
+    let mut changed = body.clone();
+    *changed.last_mut().unwrap() ^= 1;
+    let other = ask(
+        envoy,
+        proto,
+        &Request {
+            body: changed,
+            ..request.clone()
+        },
+    )
+    .await;
+    assert_eq!(other.kind(), refusal(422, "mismatch"), "the last byte");
+    assert_eq!(origin.executions_of(&key), 1);
+}
+
+/// A large body is held until the claim, then forwarded intact. A duplicate is never forwarded.
 /// On the last byte of a large body, see MisskeyIO/misskey#683.
 /// On chunks and frames, see corazawaf/coraza-proxy-wasm#252 and tetratelabs/proxy-wasm-go-sdk#414.
 #[tokio::test(flavor = "multi_thread")]
@@ -299,48 +370,14 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
     let mut rng = Rng::new(6);
 
     for proto in Protocol::BOTH {
+        // The last body is exactly as long as the rule's limit, 1 MiB.
         for (length, framing) in [
             (900 << 10, Framing::Length),
             (900 << 10, Framing::Chunks(vec![16_384])),
             (160_000, Framing::Chunks(vec![1, 8191, 16_000])),
             (1 << 20, Framing::Length),
         ] {
-            let key = unique_key();
-            let body = rng.bytes(length);
-            let request = Request {
-                framing: framing.clone(),
-                ..Request::post("/large").key(&key).body(&body)
-            };
-
-            let first = ask(&envoy, proto, &request).await;
-            assert_eq!(
-                first.status, 200,
-                "{proto:?} {length} {framing:?}: {first:?}"
-            );
-            assert_eq!(origin.executions_of(&key), 1);
-            assert!(
-                origin.requests().pop().unwrap().body == body,
-                "{proto:?} {length} {framing:?}"
-            );
-
-            // Different chunking is still the same request.
-            let again = request.clone().chunked(&[8192]);
-            assert_replayed(&envoy, &origin, proto, &again, &first).await;
-
-            // Only the last byte differs.
-            let mut other = body.clone();
-            *other.last_mut().unwrap() ^= 1;
-            let other = ask(
-                &envoy,
-                proto,
-                &Request {
-                    body: other,
-                    ..request.clone()
-                },
-            )
-            .await;
-            assert_eq!(other.kind(), refusal(422, "mismatch"), "the last byte");
-            assert_eq!(origin.executions_of(&key), 1);
+            assert_arrives_whole(&envoy, &origin, proto, rng.bytes(length), framing).await;
         }
     }
 
@@ -362,15 +399,12 @@ async fn assert_duplicates_are_held_back(
 
     let before = envoy.stat("cluster.origin.upstream_rq_total").await;
     for proto in Protocol::BOTH {
-        for length in [900 << 10, 160_000] {
+        for (length, kind) in [
+            (held.body.len(), refusal(409, "in-flight")),
+            (160_000, refusal(422, "mismatch")),
+        ] {
             let mut request = held.clone();
             request.body.truncate(length);
-            let is_same = length == held.body.len();
-            let kind = if is_same {
-                refusal(409, "in-flight")
-            } else {
-                refusal(422, "mismatch")
-            };
             assert_eq!(ask(envoy, proto, &request).await.kind(), kind);
         }
     }
@@ -387,8 +421,8 @@ async fn assert_duplicates_are_held_back(
     .await;
 }
 
-/// A client that waits for 100 (Continue) gets it, and every answer, without a deadlock.
-/// HTTP/1.1 only: the HTTP/2 clients that there are don't wait.
+/// The filter waits for the body, while the client waits for 100 (Continue) before it sends that.
+/// This is tested only on HTTP/1.1, because common HTTP/2 clients don't wait.
 /// See envoyproxy/envoy#2560 and lalinsky/dusty#163.
 #[tokio::test(flavor = "multi_thread")]
 async fn expect_100_continue_does_not_deadlock() {
@@ -433,7 +467,8 @@ async fn expect_100_continue_does_not_deadlock() {
     assert_eq!(origin.executions_of(&key), 1);
 }
 
-/// Shadow mode does not buffer, so it sees each chunk only once.
+/// In shadow mode the filter only observes, and forwards each chunk at once. Its fingerprint must
+/// still cover the whole body.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shadow_knows_a_body_that_it_does_not_hold() {
     let plugin = plugin_with(json!({"mode": "shadow"}));

@@ -1,8 +1,8 @@
 //! The first answer of an execution reaches its client whole, whatever Envoy's buffers hold.
 //!
 //! With `commit: before_response_end`, the filter holds a response's end until its record is
-//! written. Each limit of the buffers, store and `commit` has a listener, and each of those gets
-//! every length.
+//! written. Envoy has a listener for each combination of buffer limit, store and `commit`. A response
+//! of each length goes through each listener.
 //!
 //! `origin` is the service, and counts how often each key has reached it.
 
@@ -18,7 +18,7 @@ const KIB: usize = 1024;
 const BOUNDS: [Option<usize>; 4] = [Some(16 * KIB), Some(64 * KIB), Some(KIB * KIB), None];
 const LENGTHS: [usize; 6] = [0, 1, 16 * KIB, 66 * KIB, KIB * KIB, 8 * KIB * KIB];
 const COMMITS: [&str; 2] = ["before_response_end", "after_response"];
-/// The service's write sizes in bytes.
+/// How the service writes a body: the first part of the path, and the most bytes in one write.
 const WRITES: [(&str, usize); 2] = [("whole", usize::MAX), ("pieces", 10_000)];
 
 /// Builds a body of 8 MiB, in words of four bytes that all differ, so that lost, duplicated or
@@ -26,6 +26,7 @@ const WRITES: [(&str, usize); 2] = [("whole", usize::MAX), ("pieces", 10_000)];
 fn longest_body() -> Bytes {
     let mut bytes = Vec::with_capacity(8 * KIB * KIB);
     for word in 0..2 * KIB as u32 * KIB as u32 {
+        // Multiplying by an odd number keeps the words distinct, and varies all four bytes.
         bytes.extend_from_slice(&word.wrapping_mul(0x9e37_79b1).to_be_bytes());
     }
     bytes.into()
@@ -52,6 +53,19 @@ fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> Lis
         }});
     }
     listener
+}
+
+/// Makes the service answer `/<writes>/<length>` with the first `length` bytes of `body`.
+fn serve_every_length(origin: &Origin, body: &Bytes) {
+    for length in LENGTHS {
+        for (writes, most) in WRITES {
+            let (mut reply, mut rest) = (Reply::status(201), body.slice(..length));
+            while !rest.is_empty() {
+                reply = reply.chunk(rest.split_to(most.min(rest.len())));
+            }
+            origin.respond(&format!("/{writes}/{length}"), reply);
+        }
+    }
 }
 
 /// Requests each length twice from one listener, and returns the keys.
@@ -103,17 +117,9 @@ async fn try_every_length(
 async fn every_first_answer_arrives_whole() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let body = longest_body();
-    for length in LENGTHS {
-        for (writes, most) in WRITES {
-            let (mut reply, mut rest) = (Reply::status(201), body.slice(..length));
-            while !rest.is_empty() {
-                reply = reply.chunk(rest.split_to(most.min(rest.len())));
-            }
-            origin.respond(&format!("/{writes}/{length}"), reply);
-        }
-    }
+    serve_every_length(&origin, &body);
 
-    // This sets the size of Envoy's upstream reads.
+    // Envoy may read a whole body from the service at once, so a last chunk can be large.
     let large_reads: Value = json!({"per_connection_buffer_limit_bytes": 8 * KIB * KIB});
     let mut builder = Envoy::builder()
         .origin_addr(origin.addr())
@@ -130,20 +136,19 @@ async fn every_first_answer_arrives_whole() {
     }
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
 
-    let clients = names
-        .iter()
-        .flat_map(|name| Protocol::BOTH.map(|proto| (name, proto)));
-    let clients: Vec<_> = clients
-        .map(|(name, proto)| {
+    // One client for each listener and protocol runs at the same time.
+    let mut clients = Vec::new();
+    for name in &names {
+        for proto in Protocol::BOTH {
             let what = format!("{name} {proto:?}");
-            tokio::spawn(try_every_length(
+            clients.push(tokio::spawn(try_every_length(
                 envoy.addr_of(name),
                 proto,
                 body.clone(),
                 what,
-            ))
-        })
-        .collect();
+            )));
+        }
+    }
 
     for client in clients {
         for key in client.await.unwrap() {

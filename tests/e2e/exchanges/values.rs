@@ -31,12 +31,49 @@ fn pay(key: &str, body: &str) -> Request {
         .body(body)
 }
 
-/// Old and new Envoys share a Redis while clients retry, so adjacent rollout steps overlap.
+const CLIENTS: usize = 4;
+const PAYMENTS_OF_A_CLIENT: usize = 24;
+
+/// Two Envoys that run at the same time during a rollout.
+struct Pair<'a> {
+    /// It gets the first request, and so creates the record.
+    first: &'a Envoy,
+    other: &'a Envoy,
+    /// The retries' body.
+    retried: &'static str,
+}
+
+/// A payment runs once, both Envoys replay it, and another payment with its key is a mismatch.
+async fn assert_both_replay(pair: &Pair<'_>, origin: &Origin, proto: Protocol) {
+    let key = unique_key();
+    for (envoy, body, is_replay) in [
+        (pair.first, WRITTEN[0], false),
+        (pair.other, pair.retried, true),
+        (pair.first, pair.retried, true),
+    ] {
+        let answer = send_once(envoy.addr(), proto, &pay(&key, body))
+            .await
+            .unwrap();
+        assert_eq!(
+            (answer.status, answer.is_replay()),
+            (200, is_replay),
+            "{answer:?}"
+        );
+    }
+
+    let refused = send_once(pair.other.addr(), proto, &pay(&key, OTHER))
+        .await
+        .unwrap();
+    assert_eq!(refused.kind(), refusal(422, "mismatch"));
+    assert_eq!(origin.executions_of(&key), 1, "{key}");
+}
+
+/// A rollout changes the recipe in three steps. Envoys of two adjacent steps run at the same time,
+/// and share a Redis.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
-    const KEYS: usize = 24;
     let (redis, origin) = (Redis::start().await, Origin::start().await);
-    let envoy = async |fingerprint: Value| {
+    let start = async |fingerprint: Value| {
         let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
         plugin["rules"][0]["fingerprint"] = fingerprint;
         let builder = Envoy::builder()
@@ -46,48 +83,35 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
         linked(builder, redis.addr(), Pace::PATIENT).start().await
     };
 
-    // The three steps of a rollout: bytes only, bytes while knowing values, and values while
-    // knowing bytes.
+    // `old` knows only bytes. `changing` hashes bytes, and also understands records of values. `new`
+    // hashes values, and also understands records of bytes.
     let (old, changing, new) = tokio::join!(
-        envoy(json!({})),
-        envoy(json!({"previous": [{"body": body()}]})),
-        envoy(json!({"body": body(), "previous": [{}]}))
+        start(json!({})),
+        start(json!({"previous": [{"body": body()}]})),
+        start(json!({"body": body(), "previous": [{}]}))
     );
 
-    for pair in [[&old, &changing], [&changing, &new]] {
-        // Four clients run at once, two on each protocol.
-        let lanes = (0..4).map(async |lane| {
-            let (addrs, new) = (pair.map(Envoy::addr), new.addr());
-            for number in 0..KEYS {
-                let key = unique_key();
-                // Both Envoys make records, and both replay each of them.
-                let [first, other] = [addrs[number % 2], addrs[(number + 1) % 2]];
-                let send = async |addr, body| {
-                    send_once(addr, Protocol::BOTH[lane % 2], &pay(&key, body))
-                        .await
-                        .unwrap()
-                };
-
-                // Only records of the new recipe match a re-encoded body.
-                let retried = WRITTEN[usize::from(first == new)];
-                for (addr, body, is_replay) in [
-                    (first, WRITTEN[0], false),
-                    (other, retried, true),
-                    (first, retried, true),
-                ] {
-                    let answer = send(addr, body).await;
-                    assert_eq!(
-                        (answer.status, answer.is_replay()),
-                        (200, is_replay),
-                        "{answer:?}"
-                    );
-                }
-
-                assert_eq!(send(other, OTHER).await.kind(), refusal(422, "mismatch"));
-                assert_eq!(origin.executions_of(&key), 1, "{key}");
+    // Only a record that `new` has created matches a retry in another spelling.
+    #[rustfmt::skip]
+    let stages = [
+        [
+            Pair { first: &old, other: &changing, retried: WRITTEN[0] },
+            Pair { first: &changing, other: &old, retried: WRITTEN[0] },
+        ],
+        [
+            Pair { first: &changing, other: &new, retried: WRITTEN[0] },
+            Pair { first: &new, other: &changing, retried: WRITTEN[1] },
+        ],
+    ];
+    for pairs in &stages {
+        // The clients run at once, half of them on each protocol. Each alternates between the pairs.
+        let clients = (0..CLIENTS).map(async |client| {
+            let proto = Protocol::BOTH[client % 2];
+            for number in 0..PAYMENTS_OF_A_CLIENT {
+                assert_both_replay(&pairs[number % 2], &origin, proto).await;
             }
         });
-        all_at_once(lanes).await;
+        all_at_once(clients).await;
     }
 
     // No Envoy has met a record whose recipe it doesn't know.
@@ -100,6 +124,40 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
 mod also_native {
     use super::*;
 
+    async fn assert_each_spelling_is_replayed(setup: &Deployment, proto: Protocol) {
+        let key = unique_key();
+        let send = async |request: &Request| {
+            send_once(setup.first().addr(), proto, request)
+                .await
+                .unwrap()
+        };
+
+        let first = send(&pay(&key, WRITTEN[0])).await;
+        assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
+        // The service gets the bytes as the client has written them.
+        assert_eq!(
+            setup.origin.requests().pop().unwrap().body,
+            WRITTEN[0].as_bytes()
+        );
+
+        // Each spelling is a retry: whole, in chunks of arbitrary sizes, and with a trailer.
+        for written in WRITTEN {
+            for request in [
+                pay(&key, written),
+                pay(&key, written).chunked(&[1, 30, 7]),
+                pay(&key, written).chunked(&[40]).trailer("x-sum", "1"),
+            ] {
+                assert!(send(&request).await.is_replay(), "{request:?}");
+            }
+        }
+
+        assert_eq!(
+            send(&pay(&key, OTHER)).await.kind(),
+            refusal(422, "mismatch")
+        );
+        assert_eq!(setup.origin.executions_of(&key), 1);
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn a_retry_in_other_words_is_replayed_on_both_stores_inline_and_detached() {
         for store in [Store::SharedData, Store::Redis] {
@@ -110,35 +168,7 @@ mod also_native {
                 })
                 .await;
                 for proto in Protocol::BOTH {
-                    let key = unique_key();
-                    let send = async |request: &Request| {
-                        send_once(setup.first().addr(), proto, request)
-                            .await
-                            .unwrap()
-                    };
-
-                    let first = send(&pay(&key, WRITTEN[0])).await;
-                    assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
-                    assert_eq!(
-                        setup.origin.requests().pop().unwrap().body,
-                        WRITTEN[0].as_bytes()
-                    );
-
-                    for written in WRITTEN {
-                        for request in [
-                            pay(&key, written),
-                            pay(&key, written).chunked(&[1, 30, 7]),
-                            pay(&key, written).chunked(&[40]).trailer("x-sum", "1"),
-                        ] {
-                            assert!(send(&request).await.is_replay(), "{request:?}");
-                        }
-                    }
-
-                    assert_eq!(
-                        send(&pay(&key, OTHER)).await.kind(),
-                        refusal(422, "mismatch")
-                    );
-                    assert_eq!(setup.origin.executions_of(&key), 1);
+                    assert_each_spelling_is_replayed(&setup, proto).await;
                 }
             }
         }

@@ -117,6 +117,78 @@ async fn start_on_each_store(
     vec![("embedded", embedded, None), ("redis", shared, Some(redis))]
 }
 
+async fn assert_runs_once_and_is_replayed(
+    envoy: &Envoy,
+    origin: &Origin,
+    kind: Kind,
+    proto: Protocol,
+    what: &str,
+) {
+    let key = unique_key();
+    let request = kind.of(Request::payment(&key));
+
+    let first = ask(envoy, proto, &request).await;
+    assert_eq!(
+        (first.status, first.header("x-made")),
+        (201, Some("1")),
+        "{what}: {first:?}"
+    );
+    assert!(
+        first.header_lines("idempotent-replayed").is_empty(),
+        "{what}"
+    );
+
+    let again = ask(envoy, proto, &request).await;
+    assert_eq!(
+        (again.status, &again.body, again.is_replay()),
+        (201, &first.body, true),
+        "{what}"
+    );
+
+    // No internal header of the filter reaches the client.
+    let mut lines = first.headers.iter().chain(&again.headers);
+    assert!(
+        !lines.any(|(name, _)| name.starts_with(b"x-idempotency")),
+        "{what}: {first:?} {again:?}"
+    );
+
+    let other = ask(envoy, proto, &request.body("amount=2")).await;
+    assert_eq!(other.kind(), refusal(422, "mismatch"), "{what}");
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
+}
+
+async fn assert_four_executions_are_counted(envoy: &Envoy, store: &str) {
+    assert_eq!(envoy.metric("detached").await, 4, "{store}");
+    assert_eq!(envoy.metric("executed").await, 4, "{store}");
+    // Only two of the four went through the execution listener.
+    assert_eq!(
+        envoy
+            .stat(&format!("cluster.{CLUSTER}.upstream_rq_total"))
+            .await,
+        2,
+        "{store}"
+    );
+    assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");
+}
+
+async fn assert_execution_is_logged(envoy: &Envoy) {
+    let line = envoy
+        .wait_access_log(|line| line.contains(" executed rule=payments"), PATIENCE)
+        .await;
+    // Only the Wasm module sends the response as a local reply, for which Envoy logs details.
+    let details = if native::is_asked_for(0) {
+        ""
+    } else {
+        "idempotency_executed"
+    };
+    assert!(
+        line.starts_with(&format!(
+            "201 {details} executed rule=payments attempt=1 key="
+        )),
+        "{line}"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_detached_request_is_executed_once_answered_and_replayed() {
     let origin = Origin::start().await;
@@ -125,7 +197,7 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         Behaviour::func(|_, _| async {
             Reply::echo(201)
                 .header("x-made", "1")
-                // The upstream cannot forge or echo the execution listener's headers.
+                // The service sends two of the execution listener's own headers. They must have no effect.
                 .header("x-idempotency-execution-redirected", "/forged")
                 .header("x-idempotency-execution-details", "idempotency_in_flight")
         }),
@@ -134,70 +206,16 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
     for (store, envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| builder).await {
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
-            let key = unique_key();
-            let request = kind.of(Request::payment(&key));
-
-            let first = ask(&envoy, proto, &request).await;
-            assert_eq!(
-                (first.status, first.header("x-made")),
-                (201, Some("1")),
-                "{what}: {first:?}"
-            );
-            assert!(
-                first.header_lines("idempotent-replayed").is_empty(),
-                "{what}"
-            );
-
-            let again = ask(&envoy, proto, &request).await;
-            assert_eq!(
-                (again.status, &again.body, again.is_replay()),
-                (201, &first.body, true),
-                "{what}"
-            );
-            let mut lines = first.headers.iter().chain(&again.headers);
-            assert!(
-                !lines.any(|(name, _)| name.starts_with(b"x-idempotency")),
-                "{what}: {first:?} {again:?}"
-            );
-
-            let other = ask(&envoy, proto, &request.body("amount=2")).await;
-            assert_eq!(other.kind(), refusal(422, "mismatch"), "{what}");
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            assert_runs_once_and_is_replayed(&envoy, &origin, kind, proto, &what).await;
         }
 
-        assert_eq!(envoy.metric("detached").await, 4, "{store}");
-        assert_eq!(envoy.metric("executed").await, 4, "{store}");
-        // Only two of the four went through the execution listener.
-        assert_eq!(
-            envoy
-                .stat(&format!("cluster.{CLUSTER}.upstream_rq_total"))
-                .await,
-            2,
-            "{store}"
-        );
-        assert_eq!(envoy.metric("unexpected_events").await, 0, "{store}");
-
-        let line = envoy
-            .wait_access_log(|line| line.contains(" executed rule=payments"), PATIENCE)
-            .await;
-        // Envoy accepts details only for local replies.
-        let details = if native::is_asked_for(0) {
-            ""
-        } else {
-            "idempotency_executed"
-        };
-        assert!(
-            line.starts_with(&format!(
-                "201 {details} executed rule=payments attempt=1 key="
-            )),
-            "{line}"
-        );
-
+        assert_four_executions_are_counted(&envoy, store).await;
+        assert_execution_is_logged(&envoy).await;
         envoy.settled().await;
     }
 }
 
-/// Half of the body was sent, nothing is claimed, and the retry is the first execution.
+/// The client leaves in the middle of its body. Nothing is claimed, so its retry is the first execution.
 async fn leave_before_the_execution(
     envoy: &Envoy,
     origin: &Origin,
@@ -227,7 +245,7 @@ async fn leave_before_the_execution(
     assert_eq!(origin.executions_of(&key), 1, "{what}");
 }
 
-/// The upstream works on, duplicates are in flight, and then there is a replay.
+/// The client leaves while the service works. Its retry gets 409 until that ends, and then a replay.
 async fn leave_while_it_runs(
     envoy: &Envoy,
     origin: &Origin,
@@ -332,6 +350,25 @@ async fn send_all_held(envoy: &Envoy, keys: &[String]) -> Vec<(H2, Vec<H2Stream>
     pending
 }
 
+/// Retries each key, expects 200, and returns how many of the responses are replays.
+async fn retry_all(envoy: &Envoy, keys: &[String]) -> usize {
+    let mut replays = 0;
+    for part in keys.chunks(100) {
+        let answers = burst(
+            envoy.addr(),
+            Protocol::Http2,
+            part.iter().map(|key| held_payment(key)).collect(),
+        )
+        .await;
+        for answer in answers {
+            let answer = answer.unwrap();
+            assert_eq!(answer.status, 200, "{answer:?}");
+            replays += usize::from(answer.is_replay());
+        }
+    }
+    replays
+}
+
 /// When 2,000 clients disconnect at once, the executions that fit run once, and no claim or memory leaks.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing() {
@@ -372,7 +409,8 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     })
     .await;
     let running = barrier.arrived();
-    // One caller gets three quarters of a worker's room, and four workers have four rooms.
+    // One caller may use three quarters of a worker's room, which is 300 executions. Each of the four
+    // workers has a room of its own.
     assert!(running >= 300, "{running} run");
     assert!(
         envoy.metric("detached_bytes").await <= 4 * room,
@@ -401,20 +439,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     );
 
     // Every retry is a replay, or the first execution of what was refused.
-    let mut replays = 0;
-    for part in keys.chunks(100) {
-        let answers = burst(
-            envoy.addr(),
-            Protocol::Http2,
-            part.iter().map(|key| held_payment(key)).collect(),
-        )
-        .await;
-        for answer in answers {
-            let answer = answer.unwrap();
-            assert_eq!(answer.status, 200, "{answer:?}");
-            replays += usize::from(answer.is_replay());
-        }
-    }
+    let replays = retry_all(&envoy, &keys).await;
     assert_eq!((replays, CLIENTS - replays), (running, refused_clients));
     for key in &keys {
         assert_eq!(origin.executions_of(key), 1);
@@ -422,6 +447,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
 
     assert!(envoy.workers_that_served().await >= 2);
     envoy.settled().await;
+    // The bound is generous, and only catches memory that grows without a limit.
     let grown = envoy.rss_bytes().saturating_sub(before) / 1024 / 1024;
     assert!(grown < 250, "{grown} MiB more than before");
 }
@@ -598,6 +624,7 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_answer_is_delivered_and_not_kept() {
     let origin = Origin::start().await;
+    // 5 MiB is more than a record keeps. The pattern's length is a prime, so that a moved part shows.
     let body: Vec<u8> = (0..5 * 1024 * 1024_u32)
         .map(|index| (index % 251) as u8)
         .collect();
@@ -629,6 +656,81 @@ async fn a_large_answer_is_delivered_and_not_kept() {
     }
 }
 
+/// A way in which the service gives no whole response.
+struct Fault {
+    reply: RawReply,
+    /// The status and problem type that a client gets if it stays, for each kind of execution.
+    by_listener: (u16, Option<String>),
+    direct: (u16, Option<String>),
+    /// The reason in the failed record.
+    reason: &'static str,
+}
+
+fn faults() -> [Fault; 4] {
+    [
+        Fault {
+            reply: RawReply::hang(),
+            by_listener: refusal(504, "failed"),
+            direct: refusal(504, "failed"),
+            reason: "timeout",
+        },
+        // The execution listener answers a reset itself, with Envoy's plain 503.
+        Fault {
+            reply: RawReply::reset_before_response(),
+            by_listener: (503, None),
+            direct: refusal(502, "failed"),
+            reason: "reset",
+        },
+        Fault {
+            reply: RawReply::truncated(100, b"half", End::Close),
+            by_listener: refusal(502, "failed"),
+            direct: refusal(502, "failed"),
+            reason: "reset",
+        },
+        Fault {
+            reply: RawReply::truncated(100, b"half", End::HangForever),
+            by_listener: refusal(504, "failed"),
+            direct: refusal(504, "failed"),
+            reason: "timeout",
+        },
+    ]
+}
+
+/// The payment meets the fault, and its retry gets 424.
+async fn assert_unknown(
+    envoy: &Envoy,
+    origin: &RawOrigin,
+    fault: &Fault,
+    kind: Kind,
+    client_stays: bool,
+) {
+    let what = format!("{kind:?} {:?}, client stays: {client_stays}", fault.reply);
+    let key = unique_key();
+    let request = kind.of(Request::payment(&key));
+    let pending = begin(envoy, Protocol::Http1, &request).await;
+    eventually("the execution", async || origin.executions_of(&key) == 1).await;
+
+    if client_stays {
+        let told = pending.finish().await.unwrap();
+        let expected = match kind {
+            Kind::Listener => &fault.by_listener,
+            Kind::Direct => &fault.direct,
+        };
+        assert_eq!(
+            &(told.status, told.problem_type()),
+            expected,
+            "{what}: {told:?}"
+        );
+    } else {
+        pending.abort();
+    }
+
+    let retry = ask_until_decided(envoy, Protocol::Http1, &request).await.0;
+    assert_eq!(retry.kind(), refusal(424, "failed"), "{what}");
+    assert_eq!(retry.json()["reason"], fault.reason, "{what}");
+    assert_eq!(origin.executions_of(&key), 1, "{what}");
+}
+
 /// Timeouts, resets and truncated responses are unknown outcomes, with or without a client.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_execution_without_a_whole_answer_is_unknown() {
@@ -642,54 +744,12 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
         .origin_addr(origin.addr());
     let envoy = with_execution(builder, &routes).start().await;
 
-    // Each row has what the service does, the status for a client that stays, and the reason in the
-    // record.
-    for (reply, status, reason) in [
-        (RawReply::hang(), 504, "timeout"),
-        (RawReply::reset_before_response(), 503, "reset"),
-        (RawReply::truncated(100, b"half", End::Close), 502, "reset"),
-        (
-            RawReply::truncated(100, b"half", End::HangForever),
-            504,
-            "timeout",
-        ),
-    ] {
-        let what = format!("{reply:?}");
-        origin.set(reply);
-        for (kind, client_stays) in Kind::BOTH
-            .into_iter()
-            .flat_map(|kind| [(kind, true), (kind, false)])
-        {
-            let what = format!("{kind:?} {what}");
-            // Only the execution listener responds with Envoy's own 503.
-            let status = if kind == Kind::Direct && status == 503 {
-                502
-            } else {
-                status
-            };
-
-            let key = unique_key();
-            let request = kind.of(Request::payment(&key));
-            let pending = begin(&envoy, Protocol::Http1, &request).await;
-            eventually("the execution", async || origin.executions_of(&key) == 1).await;
-            if client_stays {
-                let told = pending.finish().await.unwrap();
-                assert_eq!(told.status, status, "{what}: {told:?}");
-                // The execution listener responds to a reset, and the filter to the other faults.
-                let own = (reason != "reset" || status == 502).then(|| "failed".to_owned());
-                assert_eq!(told.problem_type(), own, "{what}: {told:?}");
-            } else {
-                pending.abort();
+    for fault in faults() {
+        origin.set(fault.reply.clone());
+        for kind in Kind::BOTH {
+            for client_stays in [true, false] {
+                assert_unknown(&envoy, &origin, &fault, kind, client_stays).await;
             }
-
-            let retry = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
-            assert_eq!(retry.kind(), refusal(424, "failed"), "{what}");
-            assert_eq!(
-                retry.json()["reason"],
-                reason,
-                "{what}, client stays: {client_stays}"
-            );
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
         }
     }
 
@@ -729,7 +789,7 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
     assert_eq!(
         origin.executions(|seen| seen.key() == Some(key.as_bytes())),
         2,
-        "once each"
+        "one request to `/first`, and one to `/second`"
     );
 }
 

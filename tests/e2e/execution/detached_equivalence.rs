@@ -17,8 +17,8 @@ use testkit::*;
 #[rustfmt::skip]
 const REQUEST_DIFFERENCES: [(&str, &str); 4] = [
     ("x-envoy-expected-rq-timeout-ms", "what is left of the route's time after a retry"),
-    ("transfer-encoding", "a callout knows the length of its body"),
-    ("content-length", "the same"),
+    ("transfer-encoding", "the filter sends a detached body whole, with its length"),
+    ("content-length", "it replaces `transfer-encoding`"),
     ("x-request-id", "new for every request"),
 ];
 
@@ -27,15 +27,16 @@ const REQUEST_DIFFERENCES: [(&str, &str); 4] = [
 const RESPONSE_DIFFERENCES: [(&str, &str); 6] = [
     ("connection", "Envoy closes an HTTP/1.1 connection after some failing statuses that it sends itself"),
     ("transfer-encoding", "the whole answer is there before it is sent"),
-    ("content-length", "the same"),
-    ("date", "another second"),
-    ("x-envoy-upstream-service-time", "a measurement"),
+    ("content-length", "it replaces `transfer-encoding`"),
+    ("date", "the two responses may come in different seconds"),
+    ("x-envoy-upstream-service-time", "it is measured for each request"),
     ("x-idempotency-refused-key", "each way is tried with a key of its own"),
 ];
 
-/// The cases that depend on the route's timeout or retries, or get the filter's answer in place of Envoy's.
+/// Direct execution is not compared on these paths. It lacks the route's timeout and retries, and the
+/// filter answers a refused connection itself.
 const NOT_DIRECT: [&str; 3] = ["/hang", "/retried", "/refused"];
-/// What the route adds, and a direct execution skips.
+/// The headers that the route adds, and a direct execution skips.
 const OF_THE_ROUTE: [&str; 2] = ["x-route", "x-from-route"];
 
 struct Case {
@@ -105,7 +106,7 @@ fn cases() -> Vec<Case> {
             made(),
         ),
         case(
-            "the limit",
+            "the longest request body that the rule allows",
             Request::post("/limit").body(every_byte(1 << 20)),
             made(),
         ),
@@ -176,7 +177,7 @@ fn cases() -> Vec<Case> {
             Reply::status(304).header("etag", "\"1\""),
         ),
         case(
-            "over the limit",
+            "a response that is too large to keep",
             post("/large"),
             Reply::ok(every_byte(600_000)),
         ),
@@ -281,6 +282,48 @@ fn assert_same_at_the_service(
     assert_eq!(lines(inline, inline_key), lines(detached, key), "{what}");
 }
 
+/// What a request and its retry have led to on one listener.
+struct Side {
+    key: String,
+    first: Response,
+    /// The first request as the service got it, if it did.
+    seen: Option<Seen>,
+    retry: Response,
+}
+
+async fn send_twice(
+    envoy: &Envoy,
+    origin: &Origin,
+    listener: &str,
+    case: &Case,
+    kind: Kind,
+    proto: Protocol,
+    what: &str,
+) -> Side {
+    let key = unique_key();
+    let request = kind.of(case.request.clone().key(&key));
+    let first = send_once(envoy.addr_of(listener), proto, &request)
+        .await
+        .unwrap();
+    assert_eq!(first.status, case.status, "{what}, {listener}: {first:?}");
+
+    eventually(what, async || origin.executions_of(&key) == case.executions).await;
+    let seen = origin
+        .requests()
+        .into_iter()
+        .rfind(|seen| seen.key() == Some(key.as_bytes()));
+
+    let retry = send_once(envoy.addr_of(listener), proto, &request)
+        .await
+        .unwrap();
+    Side {
+        key,
+        first,
+        seen,
+        retry,
+    }
+}
+
 /// Sends a case and its retry to the inline listener, then to the detached one, and compares them.
 async fn assert_same_both_ways(
     envoy: &Envoy,
@@ -294,76 +337,41 @@ async fn assert_same_both_ways(
         case.name, case.request.path
     );
 
-    let mut sides = Vec::new();
-    for listener in ["inline", "main"] {
-        let key = unique_key();
-        let request = kind.of(case.request.clone().key(&key));
-        let answer = send_once(envoy.addr_of(listener), proto, &request)
-            .await
-            .unwrap();
-        assert_eq!(answer.status, case.status, "{what}, {listener}: {answer:?}");
+    let inline = send_twice(envoy, origin, "inline", case, kind, proto, &what).await;
+    let detached = send_twice(envoy, origin, "main", case, kind, proto, &what).await;
 
-        eventually(&what, async || {
-            origin.executions_of(&key) == case.executions
-        })
-        .await;
-        let mut seen: Vec<Seen> = origin
-            .requests()
-            .into_iter()
-            .filter(|seen| seen.key() == Some(key.as_bytes()))
-            .collect();
-
-        let retry = send_once(envoy.addr_of(listener), proto, &request)
-            .await
-            .unwrap();
-        sides.push((key, answer, seen.pop(), retry));
-    }
-
-    let [
-        (inline_key, inline, inline_seen, inline_retry),
-        (key, detached, seen, retry),
-    ] = <[_; 2]>::try_from(sides).ok().unwrap();
     let lines = |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES, kind);
-    assert_eq!(lines(&inline), lines(&detached), "{what}");
-    assert!(inline.body == detached.body, "{what}: the body");
+    assert_eq!(lines(&inline.first), lines(&detached.first), "{what}");
+    assert!(inline.first.body == detached.first.body, "{what}: the body");
 
-    // Retries also get the same response.
-    assert_eq!(inline_retry.kind(), retry.kind(), "{what}");
-    assert_eq!(lines(&inline_retry), lines(&retry), "{what}: the retry");
+    assert_eq!(inline.retry.kind(), detached.retry.kind(), "{what}");
     assert_eq!(
-        origin.executions_of(&inline_key),
-        origin.executions_of(&key),
+        lines(&inline.retry),
+        lines(&detached.retry),
+        "{what}: the retry"
+    );
+    assert_eq!(
+        origin.executions_of(&inline.key),
+        origin.executions_of(&detached.key),
         "{what}"
     );
 
-    match (inline_seen, seen) {
+    match (&inline.seen, &detached.seen) {
         (None, None) => assert_eq!(case.executions, 0, "{what}"),
-        (Some(inline), Some(detached)) => {
-            assert_same_at_the_service((&inline, &inline_key), (&detached, &key), kind, &what);
+        (Some(seen_inline), Some(seen_detached)) => {
+            assert_same_at_the_service(
+                (seen_inline, &inline.key),
+                (seen_detached, &detached.key),
+                kind,
+                &what,
+            );
         }
-        (inline, detached) => panic!("{what}: {inline:?} and {detached:?}"),
+        (seen_inline, seen_detached) => panic!("{what}: {seen_inline:?} and {seen_detached:?}"),
     }
 }
 
-/// The same requests through the same routes, inline and detached, on both protocols.
-#[tokio::test(flavor = "multi_thread")]
-async fn inline_and_detached_look_the_same_to_both_sides() {
-    let origin = Origin::start().await;
-    let refused = Port::new();
-    let hanging = origin.hold("/hang");
-    for case in cases() {
-        if let Some(reply) = case.reply {
-            let path = case
-                .request
-                .path
-                .split('?')
-                .next()
-                .unwrap_or_default()
-                .to_owned();
-            origin.respond(&path, reply);
-        }
-    }
-
+/// Starts Envoy with both listeners. Nothing listens on the port `refused`.
+async fn start_envoy(origin: &Origin, refused: &Port) -> Envoy {
     let routes = routes();
     let mut half = envoy::config::cluster("half", refused.addr(), false);
     half["load_assignment"]["endpoints"] =
@@ -389,9 +397,31 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                 Some(FilterSpec::new("idempotency_inline", inline)),
             )
         });
-    let envoy = with_execution(with_direct_execution(builder), &routes)
+    with_execution(with_direct_execution(builder), &routes)
         .start()
-        .await;
+        .await
+}
+
+/// The same requests through the same routes, inline and detached, on both protocols.
+#[tokio::test(flavor = "multi_thread")]
+async fn inline_and_detached_look_the_same_to_both_sides() {
+    let origin = Origin::start().await;
+    let refused = Port::new();
+    let hanging = origin.hold("/hang");
+    for case in cases() {
+        if let Some(reply) = case.reply {
+            let path = case
+                .request
+                .path
+                .split('?')
+                .next()
+                .unwrap_or_default()
+                .to_owned();
+            origin.respond(&path, reply);
+        }
+    }
+
+    let envoy = start_envoy(&origin, &refused).await;
 
     for (kind, proto) in Kind::with_each_protocol() {
         let applies = |case: &Case| {
@@ -404,8 +434,9 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
 
     hanging.open();
 
-    // About 33 cases have run detached, in both kinds and on both protocols.
+    // At least 30 cases have run detached, in both kinds and on both protocols.
     assert!(envoy.metric("detached").await >= 120);
-    // The two cases without a cluster, each with its retry, on both protocols.
+    // The filter leaves a request without a cluster to Envoy, and counts it here: `/nowhere` and
+    // `/direct`, each with its retry, on both protocols.
     assert_eq!(envoy.metric("detached_inline").await, 8);
 }

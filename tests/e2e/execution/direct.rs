@@ -46,17 +46,12 @@ async fn assert_caller_is_not_internal(envoy: &Envoy, origin: &Origin) {
     let forwarded = value("x-forwarded-for").unwrap();
     let hops: Vec<_> = forwarded.split(',').collect();
     // Envoy adds its own address to what a native module sends.
-    assert_eq!(
-        (hops[0], hops.len()),
-        ("192.0.2.1", 1 + usize::from(native::is_asked_for(0)))
-    );
+    let expected_hops = if native::is_asked_for(0) { 2 } else { 1 };
+    assert_eq!((hops[0], hops.len()), ("192.0.2.1", expected_hops));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_misleads_nobody() {
-    let (origin, other, refused) = (Origin::start().await, Origin::start().await, Port::new());
-    origin.respond("/busy", Reply::status(503).chunk("busy"));
-    origin.respond("/broken", Reply::status(500).chunk("no healthy upstream"));
+/// Starts Envoy with a route for each of `CASES`. Nothing listens on the port `refused`.
+async fn start_envoy(origin: &Origin, other: &Origin, refused: &Port) -> Envoy {
     let weights = json!([{"name": "origin", "weight": 0}, {"name": "other", "weight": 1}]);
     let routes = vec![
         json!({"match": {"prefix": "/tier", "headers": [{"name": "x-tier"}]}, "route": {"cluster": "other"}}),
@@ -68,6 +63,7 @@ async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_mislea
         ),
         route("/refused", json!({"cluster": "refused"})),
         route("/original", json!({"cluster": "original"})),
+        // All other paths lead to `origin`, except those that start with `/n`, which have no route.
         json!({"match": {"safe_regex": {"regex": "/[^n].*"}}, "route": {"cluster": "origin"}}),
     ];
     // Lua removes `x-tier`, and this filter then makes Envoy choose the route anew.
@@ -85,49 +81,83 @@ async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_mislea
         .extra_cluster(cluster("refused", refused.addr(), false))
         .extra_cluster(json!({"name": "original", "type": "ORIGINAL_DST", "lb_policy": "CLUSTER_PROVIDED",
             "original_dst_lb_config": {"use_http_header": true}}));
-    let envoy = with_direct_execution(builder).start().await;
+    with_direct_execution(builder).start().await
+}
 
-    // The statuses of the first answer and of a retry, and how often `origin` and `other` ran.
-    for (path, expected) in [
-        ("/pay", ([200, 200], [1, 0])),
-        ("/weighted", ([200, 200], [0, 1])),
-        // The header that chose `other` was removed before the filter.
-        ("/tier", ([200, 200], [1, 0])),
-        // A 503 releases the key. A 500 doesn't, although its body looks like Envoy's.
-        ("/busy", ([503, 503], [2, 0])),
-        ("/broken", ([500, 424], [1, 0])),
-        // The cluster can't be reached, or only through the client's header.
-        ("/refused", ([503, 503], [0, 0])),
-        ("/original", ([503, 503], [0, 0])),
-        // These have no cluster.
-        ("/tea", ([418, 418], [0, 0])),
-        ("/moved", ([308, 308], [0, 0])),
-        ("/nowhere", ([404, 404], [0, 0])),
-    ] {
-        let (key, request) = new_payment(path);
-        // The client claims to be internal, and asks for retries and for a host of its choice. None
-        // of that may be obeyed.
-        let request = request
-            .header("x-forwarded-for", "10.0.0.1")
-            .header("x-tier", "admin")
-            .header("x-envoy-retry-on", "5xx")
-            .header("x-envoy-max-retries", "3")
-            .header("x-envoy-original-dst-host", other.addr().to_string());
-        let first = ask(&envoy, Protocol::Http1, &request).await;
-        let retry = ask_until_decided(&envoy, Protocol::Http1, &request).await.0;
-        let runs = [origin.executions_of(&key), other.executions_of(&key)];
-        assert_eq!(
-            ([first.status, retry.status], runs),
-            expected,
-            "{path}: {first:?} {retry:?}"
-        );
-    }
-    // `/refused` and `/original`, each with its retry.
+struct Case {
+    path: &'static str,
+    first_status: u16,
+    retry_status: u16,
+    origin_runs: usize,
+    other_runs: usize,
+}
+
+#[rustfmt::skip]
+const CASES: [Case; 10] = [
+    Case { path: "/pay", first_status: 200, retry_status: 200, origin_runs: 1, other_runs: 0 },
+    Case { path: "/weighted", first_status: 200, retry_status: 200, origin_runs: 0, other_runs: 1 },
+    // `x-tier` would choose `other`, but Lua removes it before the filter runs.
+    Case { path: "/tier", first_status: 200, retry_status: 200, origin_runs: 1, other_runs: 0 },
+    // A 503 releases the key. A 500 doesn't, although its body looks like an error of Envoy.
+    Case { path: "/busy", first_status: 503, retry_status: 503, origin_runs: 2, other_runs: 0 },
+    Case { path: "/broken", first_status: 500, retry_status: 424, origin_runs: 1, other_runs: 0 },
+    // Nothing listens at this cluster's address.
+    Case { path: "/refused", first_status: 503, retry_status: 503, origin_runs: 0, other_runs: 0 },
+    // This cluster's only address is in the client's `x-envoy-original-dst-host`.
+    Case { path: "/original", first_status: 503, retry_status: 503, origin_runs: 0, other_runs: 0 },
+    // Envoy answers these itself: a direct response, a redirect, and no route.
+    Case { path: "/tea", first_status: 418, retry_status: 418, origin_runs: 0, other_runs: 0 },
+    Case { path: "/moved", first_status: 308, retry_status: 308, origin_runs: 0, other_runs: 0 },
+    Case { path: "/nowhere", first_status: 404, retry_status: 404, origin_runs: 0, other_runs: 0 },
+];
+
+/// Sends a payment and its retry. The client claims to be internal, and asks Envoy for retries and
+/// for a host of its choice. None of that may be obeyed.
+async fn assert_case(envoy: &Envoy, origin: &Origin, other: &Origin, case: Case) {
+    let (key, request) = new_payment(case.path);
+    let request = request
+        .header("x-forwarded-for", "10.0.0.1")
+        .header("x-tier", "admin")
+        .header("x-envoy-retry-on", "5xx")
+        .header("x-envoy-max-retries", "3")
+        .header("x-envoy-original-dst-host", other.addr().to_string());
+
+    let first = ask(envoy, Protocol::Http1, &request).await;
+    let (retry, _) = ask_until_decided(envoy, Protocol::Http1, &request).await;
+
+    let runs = [origin.executions_of(&key), other.executions_of(&key)];
+    assert_eq!(
+        ([first.status, retry.status], runs),
+        (
+            [case.first_status, case.retry_status],
+            [case.origin_runs, case.other_runs]
+        ),
+        "{}: {first:?} {retry:?}",
+        case.path
+    );
+}
+
+/// The metric counts four requests: those to `/refused` and `/original`, and their retries.
+async fn assert_unreachable_clusters_are_reported(envoy: &Envoy) {
     assert_eq!(envoy.metric("execution_unavailable").await, 4);
     envoy
         .wait_log("the cluster of a route can't be reached", PATIENCE)
         .await;
+}
 
+/// Neither the client's headers nor the service's body mislead the filter, and the filter doesn't
+/// mislead the service about the caller. The checks share one Envoy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_misleads_nobody() {
+    let (origin, other, refused) = (Origin::start().await, Origin::start().await, Port::new());
+    origin.respond("/busy", Reply::status(503).chunk("busy"));
+    origin.respond("/broken", Reply::status(500).chunk("no healthy upstream"));
+    let envoy = start_envoy(&origin, &other, &refused).await;
+
+    for case in CASES {
+        assert_case(&envoy, &origin, &other, case).await;
+    }
+    assert_unreachable_clusters_are_reported(&envoy).await;
     assert_caller_is_not_internal(&envoy, &origin).await;
     envoy.settled().await;
 }

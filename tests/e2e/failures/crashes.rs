@@ -46,6 +46,7 @@ pub fn traps(envoy: &Envoy) -> usize {
 /// Waits until all trapped VMs have reloaded, which Envoy does on a request after a back-off.
 async fn all_alive(envoy: &Envoy) {
     eventually("every VM loaded anew", async || {
+        // Eight new connections are likely to reach each of the four workers.
         let probes = vec![Request::get("/uncovered"); 8];
         let answers = burst(envoy.addr(), Protocol::Http1, probes).await;
         assert!(
@@ -76,7 +77,8 @@ enum Crash {
     AtTheResponse,
 }
 
-/// Retries until six refusals have come, or three quarters of the lease are over.
+/// Retries get 409 during the lease. Six refusals are enough, and two are required. The retries stop
+/// after three quarters of the lease, so that none arrives after its end.
 async fn assert_refused_within_the_lease(
     envoy: &Envoy,
     proto: Protocol,
@@ -105,6 +107,18 @@ async fn assert_refused_within_the_lease(
     );
 }
 
+/// After the lease, a rule that retains the key refuses every retry.
+fn assert_abandoned(answers: [Response; 2], what: &str) {
+    for answer in answers {
+        assert_eq!(
+            answer.kind(),
+            refusal(424, "abandoned"),
+            "{what}: {answer:?}"
+        );
+        assert_eq!(answer.header("retry-after"), None, "{what}");
+    }
+}
+
 /// Crashes between claim and completion, and checks the key's responses until it settles.
 async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: Crash, path: &str) {
     let what = format!("{proto:?} {crash:?} {path}");
@@ -131,7 +145,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     assert_refused_within_the_lease(envoy, proto, &request, claimed, &what).await;
     assert_eq!(origin.executions_of(&key), ran, "{what}");
 
-    // The refusals end with the lease, and not before.
+    // The refusals end with the lease, and not before. The upper bound allows for a busy machine.
     let healed = poll_until(PATIENCE, "the lease to run out", async || {
         let answer = ask(envoy, proto, &request).await;
         (answer.problem_type().as_deref() != Some("in-flight")).then_some(answer)
@@ -158,14 +172,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     // The rule now decides: `/retain` refuses for good, and `/takeover` runs once more.
     let again = ask(envoy, proto, &request).await;
     if path.starts_with("/retain") {
-        for answer in [healed, again] {
-            assert_eq!(
-                answer.kind(),
-                refusal(424, "abandoned"),
-                "{what}: {answer:?}"
-            );
-            assert_eq!(answer.header("retry-after"), None, "{what}");
-        }
+        assert_abandoned([healed, again], &what);
         assert_eq!(origin.executions_of(&key), ran, "{what}");
         return;
     }
@@ -196,8 +203,8 @@ async fn connections_by_worker(envoy: &Envoy) -> BTreeMap<String, u64> {
         .collect()
 }
 
-/// The response to each request, or `None` if it hangs or breaks. The `survivors` may take their
-/// time to get 200. The others are given up two seconds after that.
+/// The response to each request, or `None` if it hangs or breaks. It waits until as many requests as
+/// `survivors` have got 200, and then two more seconds for the others.
 async fn answers_of(held: Vec<Pending>, survivors: usize) -> Vec<Option<Response>> {
     let answered = &AtomicUsize::new(0);
     let give_up = async || {
@@ -224,7 +231,43 @@ async fn answers_of(held: Vec<Pending>, survivors: usize) -> Vec<Option<Response
 mod wasm_only {
     use super::*;
 
-    // After a crash, the key recovers when the lease expires, a day before the record would.
+    /// How many payments are running when a worker's VM traps.
+    const HELD: usize = 12;
+
+    /// Traps the VM of one worker, and returns that worker's key in `before`, which has the open
+    /// connections of each worker. It also returns the connection of the fault, so that it stays open.
+    async fn trap_a_worker(
+        envoy: &Envoy,
+        proto: Protocol,
+        before: &BTreeMap<String, u64>,
+    ) -> (String, Client) {
+        // The worker that gains a connection is the one that will get the fault.
+        let mut victim = Client::connect(envoy.addr(), proto).await;
+        let after = poll_until(PATIENCE, "the connection's worker", async || {
+            let after = connections_by_worker(envoy).await;
+            (after.values().sum::<u64>() == before.values().sum::<u64>() + 1).then_some(after)
+        })
+        .await;
+        let trapped = before
+            .keys()
+            .find(|name| before[*name] < after[*name])
+            .expect("a worker");
+
+        let traps_before = traps(envoy);
+        let fault = Request::post("/retain/victim")
+            .key(unique_key())
+            .header(TRAP.0, TRAP.1);
+        let answer = victim.send_within(&fault, Duration::from_secs(1)).await;
+        assert!(
+            !matches!(&answer, Ok(answer) if answer.status != 503),
+            "{answer:?}"
+        );
+        eventually("the trap", async || traps(envoy) > traps_before).await;
+
+        (trapped.clone(), victim)
+    }
+
+    /// After a crash, the key is blocked only until the lease ends, not until the record expires.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
         let (envoy, origin) = trapping_envoy().await;
@@ -274,7 +317,6 @@ mod wasm_only {
             let first = ask(&envoy, proto, &done).await;
             assert_eq!(first.status, 200);
 
-            const HELD: usize = 12;
             let keys: Vec<String> = (0..HELD).map(|_| unique_key()).collect();
             let mut held = Vec::new();
             for key in &keys {
@@ -288,32 +330,11 @@ mod wasm_only {
             );
             assert_eq!(before.values().sum::<u64>(), HELD as u64);
 
-            // Connect before sending the fault, to identify the worker.
-            let mut victim = Client::connect(envoy.addr(), proto).await;
-            let after = poll_until(PATIENCE, "the connection's worker", async || {
-                let after = connections_by_worker(&envoy).await;
-                (after.values().sum::<u64>() == HELD as u64 + 1).then_some(after)
-            })
-            .await;
-            let trapped = before
-                .keys()
-                .find(|name| before[*name] < after[*name])
-                .expect("a worker");
-
-            let traps_before = traps(&envoy);
-            let fault = Request::post("/retain/victim")
-                .key(unique_key())
-                .header(TRAP.0, TRAP.1);
-            let answer = victim.send_within(&fault, Duration::from_secs(1)).await;
-            assert!(
-                !matches!(&answer, Ok(answer) if answer.status != 503),
-                "{answer:?}"
-            );
-            eventually("the trap", async || traps(&envoy) > traps_before).await;
+            let (trapped, _connection) = trap_a_worker(&envoy, proto, &before).await;
 
             // Only the payments on the trapped worker are lost.
             barrier.open();
-            let survivors = HELD - before[trapped] as usize;
+            let survivors = HELD - before[&trapped] as usize;
             let answers = answers_of(held, survivors).await;
 
             let mut finished = Vec::new();
@@ -348,9 +369,10 @@ mod wasm_only {
         assert!(envoy.workers_that_served().await >= 2);
     }
 
-    /// A body reader in a VM of its own reports each body to a filter's queue. After a trap, Envoy
-    /// delivers such a report to the new VM, under the ID that the queue's owner had in the old
-    /// one. There, that ID is a running payment's.
+    /// A *body reader* is an instance of the module in front of the filter, here in a VM of its own.
+    /// It reports each body to a queue that the filter owns. After a trap, Envoy delivers such a
+    /// report to the new VM, under the ID that the queue's owner had in the old VM. In the new VM, a
+    /// running payment has that ID, and must not be affected.
     #[tokio::test(flavor = "multi_thread")]
     async fn an_upload_from_before_a_trap_does_no_harm_to_the_next_vm() {
         let filter = |name: &str| {
@@ -358,7 +380,8 @@ mod wasm_only {
             FilterSpec {
                 vm_id: Some("filters".to_owned()),
                 wasm: Wasm::TestHooks,
-                // Both filters return with the first request after the trap, so that its stream gets the id that matters.
+                // With this short back-off, the first request after the trap reloads both filters. Its
+                // stream then gets the ID to which the old report is addressed.
                 patch: json!({"reload_config": {"backoff": {"base_interval": "0.002s"}}}),
                 ..FilterSpec::new(name, plugin)
             }

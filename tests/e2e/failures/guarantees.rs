@@ -1,5 +1,5 @@
 //! The truth table of `docs/reference/guarantees.md`: for each situation of the store and each event, what the retry gets and
-//! how often the upstream ran. What other files prove already is not here.
+//! how often the upstream ran. Cases that other files test are left out.
 //!
 //! A `HeldRequest` has reached the service, which holds it until `finish`; with `leave`, its client
 //! disconnects. A `Pace` sets the timeouts for Redis, short enough for the test's lease. A
@@ -99,13 +99,32 @@ async fn assert_abandoned(
     (answer, refused)
 }
 
-// ---- each store
+const WAITERS: usize = 200;
+
+/// Sends `WAITERS` duplicates on four connections, two to each Envoy.
+async fn send_duplicates(
+    world: &Deployment,
+    request: &Request,
+) -> Vec<tokio::task::JoinHandle<Response>> {
+    let mut waiting = Vec::new();
+    for envoy in [world.first(), world.other()] {
+        for _ in 0..2 {
+            let connection = H2::connect(envoy.addr()).await.unwrap();
+            for _ in 0..WAITERS / 4 {
+                let (connection, request) = (connection.clone(), request.clone());
+                waiting.push(tokio::spawn(async move {
+                    connection.send(&request).await.unwrap()
+                }));
+            }
+        }
+    }
+    waiting
+}
 
 /// All waiters receive the execution's failure, and none of them runs.
 /// See novuhq/novu#12418.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
-    const WAITERS: usize = 200;
     for store in Store::EACH {
         let rule =
             plugin_with(json!({"in_flight": "wait", "wait_timeout": "60s", "lock_ttl": "60s"}));
@@ -123,24 +142,15 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
             let first = begin(world.first(), Protocol::Http1, &request).await;
             barrier.wait_arrived(1, PATIENCE).await;
 
-            // The duplicates come on four connections, two to each Envoy.
-            let mut waiting = Vec::new();
-            for envoy in [world.first(), world.other()] {
-                for _ in 0..2 {
-                    let connection = H2::connect(envoy.addr()).await.unwrap();
-                    for _ in 0..WAITERS / 4 {
-                        let (connection, request) = (connection.clone(), request.clone());
-                        waiting.push(tokio::spawn(async move { connection.send(&request).await }));
-                    }
-                }
-            }
+            let waiting = send_duplicates(&world, &request).await;
+            // The metric adds up over both rounds.
             world.wait_metric("waited", round * WAITERS as u64).await;
             assert_eq!(world.origin.executions_of(&key), 1, "{what}");
 
             barrier.open();
             assert_eq!(first.finish().await.unwrap().status, status, "{what}");
             for answer in waiting {
-                let answer = answer.await.unwrap().unwrap();
+                let answer = answer.await.unwrap();
                 if status == 200 {
                     assert_eq!(
                         (answer.status, answer.is_replay()),
@@ -159,9 +169,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
     }
 }
 
-// ---- crashes, and owners that fall silent
-
-/// The claim is in Redis, its reply never came, and its Envoy is dead: nothing ran.
+/// Redis stores a claim, but its reply is lost, so the request is not forwarded. Then Envoy dies.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
@@ -172,7 +180,8 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
         envoy_on_redis(redis.addr(), 1, &origin, &plugin, Pace::STEADY)
     );
 
-    // A claim is one command once Redis knows the scripts, and the connection's worker knows Redis's clock.
+    // A first payment on each connection loads the scripts into Redis, and tells the worker Redis's
+    // time. After that, a claim is a single command, which needs no earlier reply.
     let mut clients =
         all_at_once(Protocol::BOTH.map(|proto| Client::connect(doomed.addr(), proto))).await;
     for client in &mut clients {
@@ -198,19 +207,22 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     doomed.kill9();
 
     // The other Envoy refuses the retries until the leases end.
-    let mut seen_alive = 0;
+    let mut refused_in_flight = 0;
     for (rule, key, request, pending) in claimed {
         pending.finish().await.unwrap_err();
         assert_eq!(origin.executions_of(&key), 0, "{rule}");
         let (healed, refused) =
             assert_abandoned(&envoy, &origin, Protocol::Http1, &request, 0).await;
-        seen_alive += refused;
+        refused_in_flight += refused;
         if rule == "takeover" {
             assert_replayed(&envoy, &origin, Protocol::Http2, &request, &healed).await;
         }
     }
 
-    assert!(seen_alive > 0, "the leases were never seen alive");
+    assert!(
+        refused_in_flight > 0,
+        "no retry came before the leases had ended"
+    );
 }
 
 /// Why an executing Envoy stops renewing its lease.
@@ -220,6 +232,15 @@ enum Silence {
     Asleep,
     /// The process runs but cannot reach Redis.
     CutOff,
+}
+
+/// An execution of the silent Envoy whose lease has ended.
+struct Expired {
+    what: String,
+    proto: Protocol,
+    is_taken_over: bool,
+    /// What the other Envoy has answered a retry: the takeover's response, or 424.
+    answer: Response,
 }
 
 /// One Envoy falls silent during four executions. Another finds their leases ended, and then the
@@ -249,17 +270,26 @@ async fn a_silent_owner(silence: Silence) {
     }
 
     // The other Envoy takes over two keys, and refuses the other two as abandoned.
-    let mut seen_alive = 0;
+    let mut refused_in_flight = 0;
     let mut decided = Vec::new();
     for (proto, rule, owner) in running {
         let what = format!("{silence:?} {proto:?} {rule}");
         let (answer, refused) = assert_abandoned(&envoy, &origin, proto, &owner.request, 1).await;
-        seen_alive += refused;
-        decided.push((what, proto, rule, owner, answer));
+        refused_in_flight += refused;
+        let is_taken_over = rule == "/takeover";
+        decided.push((
+            owner,
+            Expired {
+                what,
+                proto,
+                is_taken_over,
+                answer,
+            },
+        ));
     }
     assert!(
-        seen_alive > 0,
-        "{silence:?}: the leases were never seen alive"
+        refused_in_flight > 0,
+        "{silence:?}: no retry came before the leases had ended"
     );
 
     // The owner comes back after its leases have ended.
@@ -269,9 +299,8 @@ async fn a_silent_owner(silence: Silence) {
 
     // The first client still gets its own response.
     let mut ended = Vec::new();
-    for (what, proto, rule, owner, answer) in decided {
-        let (key, request, first) = owner.finish().await;
-        ended.push((what, proto, rule, key, request, first, answer));
+    for (owner, expired) in decided {
+        ended.push((owner.finish().await, expired));
     }
     if silence == Silence::CutOff {
         silent.wait_metric("outbox_queued", 1, PATIENCE).await;
@@ -282,8 +311,14 @@ async fn a_silent_owner(silence: Silence) {
     silent.settled().await;
 
     // A takeover's response is kept. Where nobody took over, the owner's late one is.
-    for (what, proto, rule, key, request, first, answer) in ended {
-        let (kept, runs) = if rule == "/takeover" {
+    for ((key, request, first), expired) in ended {
+        let Expired {
+            what,
+            proto,
+            is_taken_over,
+            answer,
+        } = expired;
+        let (kept, runs) = if is_taken_over {
             (answer, 2)
         } else {
             (first.clone(), 1)
@@ -294,7 +329,7 @@ async fn a_silent_owner(silence: Silence) {
         }
         assert_eq!(
             first.execution() != kept.execution(),
-            rule == "/takeover",
+            is_taken_over,
             "{what}"
         );
         assert_eq!(origin.executions_of(&key), runs, "{what}");
@@ -303,15 +338,13 @@ async fn a_silent_owner(silence: Silence) {
     assert_eq!(envoy.metric("takeovers").await, 2);
 }
 
-/// The late completion of an owner that lost its lease is fenced off; every later retry gets one and the same
-/// answer.
+/// After a takeover, the store rejects the first owner's late result. Every later retry gets the
+/// takeover's response.
 /// See ArcadeData/arcadedb#5174.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
     a_silent_owner(Silence::Asleep).await;
 }
-
-// ---- Redis outage without data loss
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
@@ -367,8 +400,6 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     }
 }
 
-// ---- Envoy restarts
-
 /// Asserts that Redis has three records and a fourth key, `idem:open`. That is the *ring*, a list
 /// of unresolved records for the record commands.
 async fn assert_names_and_lives_of_three_records(redis: &Redis) {
@@ -393,14 +424,9 @@ async fn assert_names_and_lives_of_three_records(redis: &Redis) {
             hash == "open" || hash.len() == 64 && hash.bytes().all(|byte| byte.is_ascii_hexdigit()),
             "{name}"
         );
-        let life: u64 = redis
-            .command(&format!("PTTL {name}"))
-            .await
-            .lines()
-            .next()
-            .unwrap()[1..]
-            .parse()
-            .unwrap();
+        // Redis answers with a colon and the milliseconds that are left.
+        let reply = redis.command(&format!("PTTL {name}")).await;
+        let life: u64 = reply.lines().next().unwrap()[1..].parse().unwrap();
         assert!(
             (DAY_MS - MINUTE_MS..=DAY_MS).contains(&life) || hash == "open" && life > DAY_MS,
             "{name}: {life} ms"
@@ -504,11 +530,8 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
     }
 }
 
-// ---- listener updates
-
 /// A listener update, or *push*, cuts off four requests. Their results must reach Redis although no
-/// With `is_renamed`, the new configuration reaches the same Redis under another name.
-/// request follows.
+/// request follows. With `is_renamed`, the new configuration reaches the same Redis under another name.
 async fn push_without_requests(is_renamed: bool) {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let mut plugin = on_redis(leases("1600ms"), Pace::BRISK);
@@ -520,7 +543,8 @@ async fn push_without_requests(is_renamed: bool) {
 
     let mut running = Vec::new();
     for proto in Protocol::BOTH {
-        // The first retry wakes a worker. Under `takeover` it would get 409 until a late result is written.
+        // `/retain` is retried first. A retry wakes a worker, which could then write a result late.
+        // Under `/takeover`, the retry would wait for that with 409, and hide the delay.
         for rule in ["/retain", "/takeover"] {
             running.push(HeldRequest::start(&envoy, &origin, proto, rule).await);
         }
@@ -547,6 +571,7 @@ async fn push_without_requests(is_renamed: bool) {
     })
     .await;
     redis.command("CONFIG SET min-replicas-to-write 0").await;
+    // Two leases of 1.6 s pass.
     let drained = std::time::Instant::now();
     eventually("two leases without a request", async || {
         drained.elapsed().as_millis() > 3200
@@ -585,6 +610,7 @@ mod also_native {
             assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
 
             let running = run_each(&envoy, &origin).await;
+            // Any change makes Envoy replace the listener.
             plugin["rules"][2]["replay_header"] = json!("x-new");
             envoy.reload_listener(plugin).await.unwrap();
 
@@ -604,7 +630,7 @@ mod also_native {
                 updated.elapsed().as_millis() > 2500
             })
             .await;
-            // That is more than two rounds of four.
+            // Each of the four executions was checked more than twice.
             assert!(refused > 8, "{store:?}: {refused}");
 
             for (.., owner) in running {
@@ -632,8 +658,6 @@ mod also_native {
         tokio::join!(push_without_requests(false), push_without_requests(true));
     }
 }
-
-// ---- each kind of record, made on the first Envoy and asked for on the other
 
 /// All Envoys report the key as in flight. A mismatch takes precedence and leaves the claim intact.
 async fn assert_in_flight_and_then_replayed(world: &Deployment, proto: Protocol, what: &str) {

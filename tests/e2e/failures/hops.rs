@@ -12,6 +12,7 @@ use testkit::*;
 /// An Envoy without the filter. The first part of a request's path chooses the format of its local replies.
 /// A path that ends in `/closed` leads to a port where nothing listens.
 async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
+    // The message comes only after several kilobytes of style sheet.
     let page = format!(
         "<html><style>{}</style><p>%LOCAL_REPLY_BODY%</p></html>",
         "p{margin:0}".repeat(500)
@@ -55,6 +56,65 @@ fn plugins() -> [Value; 2] {
     ]
 }
 
+/// The path that chooses the format of the sidecar's error, and the error's `content-encoding`.
+type Format = (&'static str, Option<&'static str>);
+const FORMATS: [Format; 4] = [
+    ("/json", None),
+    ("/html", None),
+    ("/details", None),
+    ("/json", Some("gzip")),
+];
+
+/// How the sidecar loses a request, and what follows from that.
+struct Loss {
+    /// The end of the request's path.
+    suffix: &'static str,
+    retry_status: u16,
+    runs: usize,
+}
+
+const LOSSES: [Loss; 2] = [
+    // The service has got the request, so the record is failed.
+    Loss {
+        suffix: "/lost",
+        retry_status: 424,
+        runs: 1,
+    },
+    // The connection is refused, so the key is released, and the retry meets the same error.
+    Loss {
+        suffix: "/closed",
+        retry_status: 503,
+        runs: 0,
+    },
+];
+
+async fn assert_loss(
+    envoy: &Envoy,
+    service: &RawOrigin,
+    (format, encoding): Format,
+    loss: Loss,
+    what: &str,
+) {
+    let (key, request) = new_payment(&format!("{format}{}", loss.suffix));
+    let request = request.header("accept-encoding", encoding.unwrap_or("identity"));
+
+    // The sidecar's error has the chosen format, and is not Envoy's default plain text.
+    let first = ask(envoy, Protocol::Http1, &request).await;
+    assert_eq!(
+        (first.status, first.header("content-encoding")),
+        (503, encoding),
+        "{what}"
+    );
+    assert_ne!(first.header("content-type"), Some("text/plain"), "{what}");
+
+    let (retry, _) = ask_until_decided(envoy, Protocol::Http1, &request).await;
+    assert_eq!(
+        (retry.status, service.executions_of(&key)),
+        (loss.retry_status, loss.runs),
+        "{what}"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its_error() {
     // The service takes each request, and resets the connection.
@@ -69,45 +129,20 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
             .plugin(plugin.clone())
             .origin_addr(sidecar.addr());
         let envoy = with_execution(builder, &default_routes()).start().await;
-        for (path, encoding) in [
-            ("/json", None),
-            ("/html", None),
-            ("/details", None),
-            ("/json", Some("gzip")),
-        ] {
-            // Each row has the retry's status and the service's runs. A lost request may have run.
-            // A refused connection shows that nothing ran, so its retry is forwarded.
-            for (suffix, retry_status, runs) in [("/lost", 424, 1), ("/closed", 503, 0)] {
-                let what = format!(
-                    "{path}{suffix} {encoding:?} {}",
-                    plugin["rules"][0]["execution"]
-                );
-                let (key, request) = new_payment(&format!("{path}{suffix}"));
-                let request = request.header("accept-encoding", encoding.unwrap_or("identity"));
-
-                let first = ask(&envoy, Protocol::Http1, &request).await;
-                assert_eq!(
-                    (first.status, first.header("content-encoding")),
-                    (503, encoding),
-                    "{what}"
-                );
-                assert_ne!(first.header("content-type"), Some("text/plain"), "{what}");
-
-                let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
-                assert_eq!(
-                    (retry.status, service.executions_of(&key)),
-                    (retry_status, runs),
-                    "{what}"
-                );
+        let execution = &plugin["rules"][0]["execution"];
+        for (format, encoding) in FORMATS {
+            for loss in LOSSES {
+                let what = format!("{format}{} {encoding:?} {execution}", loss.suffix);
+                assert_loss(&envoy, &service, (format, encoding), loss, &what).await;
             }
         }
 
-        // One lost request for each of the four formats.
+        // The filter has kept the key of each `/lost` request, one for each of the four formats.
         assert_eq!(envoy.metric("retained.intermediary").await, 4);
     }
 }
 
-/// Envoy reports such a timeout like that of a request which it has sent.
+/// Envoy reports the same timeout whether a request still waited for a connection or was sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
     let hasty =

@@ -1,9 +1,9 @@
 //! Each way in which an inline execution ends without a usable response: what the retry gets, and
+//! how often the service runs.
 //!
 //! A claim is *released* if the request provably wasn't sent. Otherwise it is *retained* as failed,
 //! with a reason, and retries get 424. A request's header `x-fault` chooses its fault, and the
 //! retry comes without that header.
-//! how often the service runs.
 //!
 //! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
@@ -43,121 +43,47 @@ struct Fault {
     reason: Option<&'static str>,
 }
 
-const fn fault(
-    name: &'static str,
-    status: Option<u16>,
-    details: &'static str,
-    attempts: &'static str,
-    ran: usize,
-    reason: Option<&'static str>,
-) -> Fault {
-    Fault {
-        name,
-        status,
-        details,
-        attempts,
-        ran,
-        reason,
-    }
-}
-
 const CONNECT: &str = "upstream_reset_before_response_started{remote_connection_failure";
 const CONNECT_TIMEOUT: &str = "upstream_reset_before_response_started{connection_timeout";
 const CLOSED: &str = "upstream_reset_before_response_started{connection_termination";
 const MALFORMED: &str = "upstream_reset_before_response_started{protocol_error";
 const CUT: &str = "upstream_reset_after_response_started{protocol_error";
 
-/// The columns are name, status, details, attempts, runs and reason, as [`Fault`] describes them.
+#[rustfmt::skip]
 const FAULTS: &[Fault] = &[
     // Nothing is sent.
-    fault("no_route", Some(404), "route_not_found", "0", 0, None),
-    fault("no_cluster", Some(503), "cluster_not_found", "0", 0, None),
-    fault("no_host", Some(503), "no_healthy_upstream", "1", 0, None),
-    fault("direct", Some(409), "direct_response", "0", 0, None),
-    fault(
-        "drop_overload",
-        Some(503),
-        "unconditional_drop_overload",
-        "0",
-        0,
-        None,
-    ),
-    fault("rbac", Some(403), "rbac_access_denied", "0", 0, None),
-    fault("lua_respond", Some(402), "lua_response", "0", 0, None),
-    fault("fault_abort", Some(418), "fault_filter_abort", "0", 0, None),
-    fault("refused", Some(503), CONNECT, "1", 0, None),
-    fault("connect_timeout", Some(503), CONNECT_TIMEOUT, "1", 0, None),
-    // What an earlier attempt did is not known.
-    fault("refused_retried", Some(503), CONNECT, "2", 0, Some("reset")),
+    Fault { name: "no_route", status: Some(404), details: "route_not_found", attempts: "0", ran: 0, reason: None },
+    Fault { name: "no_cluster", status: Some(503), details: "cluster_not_found", attempts: "0", ran: 0, reason: None },
+    Fault { name: "no_host", status: Some(503), details: "no_healthy_upstream", attempts: "1", ran: 0, reason: None },
+    Fault { name: "direct", status: Some(409), details: "direct_response", attempts: "0", ran: 0, reason: None },
+    Fault { name: "drop_overload", status: Some(503), details: "unconditional_drop_overload", attempts: "0", ran: 0, reason: None },
+    Fault { name: "rbac", status: Some(403), details: "rbac_access_denied", attempts: "0", ran: 0, reason: None },
+    Fault { name: "lua_respond", status: Some(402), details: "lua_response", attempts: "0", ran: 0, reason: None },
+    Fault { name: "fault_abort", status: Some(418), details: "fault_filter_abort", attempts: "0", ran: 0, reason: None },
+    Fault { name: "refused", status: Some(503), details: CONNECT, attempts: "1", ran: 0, reason: None },
+    Fault { name: "connect_timeout", status: Some(503), details: CONNECT_TIMEOUT, attempts: "1", ran: 0, reason: None },
+    // The route retries. The filter learns only how the last attempt ended, so it keeps the key.
+    Fault { name: "refused_retried", status: Some(503), details: CONNECT, attempts: "2", ran: 0, reason: Some("reset") },
     // The service has the request, and never answers.
-    fault(
-        "route_timeout",
-        Some(504),
-        "response_timeout",
-        "1",
-        1,
-        Some("timeout"),
-    ),
-    fault(
-        "try_timeout",
-        Some(504),
-        "upstream_per_try_timeout",
-        "1",
-        1,
-        Some("timeout"),
-    ),
-    fault(
-        "idle_timeout",
-        Some(504),
-        "stream_idle_timeout",
-        "1",
-        1,
-        Some("timeout"),
-    ),
-    fault(
-        "max_duration",
-        Some(504),
-        "max_duration_timeout",
-        "1",
-        1,
-        Some("timeout"),
-    ),
-    fault(
-        "upstream_max_duration",
-        Some(504),
-        "upstream_max_stream_duration_reached",
-        "1",
-        1,
-        Some("timeout"),
-    ),
+    Fault { name: "route_timeout", status: Some(504), details: "response_timeout", attempts: "1", ran: 1, reason: Some("timeout") },
+    Fault { name: "try_timeout", status: Some(504), details: "upstream_per_try_timeout", attempts: "1", ran: 1, reason: Some("timeout") },
+    Fault { name: "idle_timeout", status: Some(504), details: "stream_idle_timeout", attempts: "1", ran: 1, reason: Some("timeout") },
+    Fault { name: "max_duration", status: Some(504), details: "max_duration_timeout", attempts: "1", ran: 1, reason: Some("timeout") },
+    Fault { name: "upstream_max_duration", status: Some(504), details: "upstream_max_stream_duration_reached", attempts: "1", ran: 1, reason: Some("timeout") },
     // It breaks the connection, or sends no valid head.
-    fault("rst", Some(503), CLOSED, "1", 1, Some("reset")),
-    fault("close", Some(503), CLOSED, "1", 1, Some("reset")),
-    fault("garbage", Some(502), MALFORMED, "1", 1, Some("reset")),
-    fault("half_head", Some(502), MALFORMED, "1", 1, Some("reset")),
+    Fault { name: "rst", status: Some(503), details: CLOSED, attempts: "1", ran: 1, reason: Some("reset") },
+    Fault { name: "close", status: Some(503), details: CLOSED, attempts: "1", ran: 1, reason: Some("reset") },
+    Fault { name: "garbage", status: Some(502), details: MALFORMED, attempts: "1", ran: 1, reason: Some("reset") },
+    Fault { name: "half_head", status: Some(502), details: MALFORMED, attempts: "1", ran: 1, reason: Some("reset") },
     // Its response is cut off after the head.
-    fault("cut_length_fin", None, CUT, "1", 1, Some("truncated")),
-    fault("cut_length_rst", None, CUT, "1", 1, Some("truncated")),
-    fault("cut_chunked_fin", None, CUT, "1", 1, Some("truncated")),
-    fault("cut_chunked_rst", None, CUT, "1", 1, Some("truncated")),
-    fault("cut_garbage", None, CUT, "1", 1, Some("truncated")),
-    fault(
-        "cut_idle",
-        None,
-        "stream_idle_timeout",
-        "1",
-        1,
-        Some("truncated"),
-    ),
+    Fault { name: "cut_length_fin", status: None, details: CUT, attempts: "1", ran: 1, reason: Some("truncated") },
+    Fault { name: "cut_length_rst", status: None, details: CUT, attempts: "1", ran: 1, reason: Some("truncated") },
+    Fault { name: "cut_chunked_fin", status: None, details: CUT, attempts: "1", ran: 1, reason: Some("truncated") },
+    Fault { name: "cut_chunked_rst", status: None, details: CUT, attempts: "1", ran: 1, reason: Some("truncated") },
+    Fault { name: "cut_garbage", status: None, details: CUT, attempts: "1", ran: 1, reason: Some("truncated") },
+    Fault { name: "cut_idle", status: None, details: "stream_idle_timeout", attempts: "1", ran: 1, reason: Some("truncated") },
     // A later filter can't buffer the response, and Envoy replaces it.
-    fault(
-        "lua_buffer",
-        Some(500),
-        "response_payload_too_large",
-        "1",
-        1,
-        Some("replaced"),
-    ),
+    Fault { name: "lua_buffer", status: Some(500), details: "response_payload_too_large", attempts: "1", ran: 1, reason: Some("replaced") },
 ];
 
 /// What the raw upstream does, by `x-fault`.
@@ -393,6 +319,7 @@ impl Faulty {
         // The log shows that the intended fault has happened, and what the filter made of it.
         let details = details_of(&line);
         assert!(details.starts_with(fault.details), "{what}: {line}");
+        // The attempts are the fifth word of the format `LOG`.
         let attempts = line.split(' ').nth(4).unwrap();
         assert_eq!(
             attempts,
@@ -488,27 +415,85 @@ async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
     faulty.envoy.assert_sound().await;
 }
 
-/// With two chained Envoys, the inner one's local replies are recognised.
+/// A fault of [`FAULTS`] that happens in an *inner* Envoy without the filter. An *outer* Envoy with
+/// the filter is in front of it.
+#[derive(Clone, Copy)]
+struct InnerFault {
+    name: &'static str,
+    /// The status of the inner Envoy's error.
+    status: u16,
+    is_retained: bool,
+    /// How often the service has got the first request.
+    ran: usize,
+}
+
+#[rustfmt::skip]
+const INNER_FAULTS: [InnerFault; 13] = [
+    InnerFault { name: "rst", status: 503, is_retained: true, ran: 1 },
+    InnerFault { name: "close", status: 503, is_retained: true, ran: 1 },
+    InnerFault { name: "garbage", status: 502, is_retained: true, ran: 1 },
+    InnerFault { name: "half_head", status: 502, is_retained: true, ran: 1 },
+    // The outcome is unknown, so `on_failure` does not apply.
+    InnerFault { name: "route_timeout", status: 504, is_retained: true, ran: 1 },
+    InnerFault { name: "try_timeout", status: 504, is_retained: true, ran: 1 },
+    InnerFault { name: "upstream_max_duration", status: 504, is_retained: true, ran: 1 },
+    InnerFault { name: "idle_timeout", status: 504, is_retained: true, ran: 1 },
+    InnerFault { name: "max_duration", status: 504, is_retained: true, ran: 1 },
+    // An attempt before the last one may have run.
+    InnerFault { name: "refused_retried", status: 503, is_retained: true, ran: 0 },
+    InnerFault { name: "refused", status: 503, is_retained: false, ran: 0 },
+    InnerFault { name: "connect_timeout", status: 503, is_retained: false, ran: 0 },
+    InnerFault { name: "no_host", status: 503, is_retained: false, ran: 0 },
+];
+
+/// Injects one fault in the inner Envoy, then retries without it.
+async fn assert_inner_fault(
+    outer: &Envoy,
+    inner: &Faulty,
+    fault: InnerFault,
+    proto: Protocol,
+    setting: &str,
+) {
+    let InnerFault {
+        name,
+        status,
+        is_retained,
+        ran,
+    } = fault;
+    let what = format!("{name} {setting}");
+    let (key, clean) = new_payment("/pay");
+    let faulty = clean
+        .clone()
+        .header("x-fault", name)
+        .header("x-cluster", "nowhere");
+
+    let first = ask(outer, proto, &faulty).await;
+    assert_eq!(first.status, status, "{what}");
+    let line = inner
+        .envoy
+        .wait_access_log(|line| line.starts_with(&key), PATIENCE)
+        .await;
+    let expected = FAULTS.iter().find(|row| row.name == name).unwrap().details;
+    assert!(details_of(&line).starts_with(expected), "{what}: {line}");
+
+    // For the outer Envoy, it is an ordinary response of its upstream.
+    let line = outer
+        .wait_access_log(|line| line.starts_with(&key), PATIENCE)
+        .await;
+    assert!(line.contains("via_upstream"), "{what}: {line}");
+
+    let retry = ask(outer, proto, &clean).await;
+    if is_retained {
+        assert_failed(&retry, "intermediary", &what);
+        assert_eq!(inner.ran(&key), ran, "{what}");
+    } else {
+        assert_eq!((retry.status, inner.ran(&key)), (200, ran + 1), "{what}");
+    }
+}
+
+/// The filter tells from the inner Envoy's error whether the request may have run.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
-    // The inner Envoy's fault, its status, whether the outer one keeps the claim, how often the service ran.
-    const CASES: [(&str, u16, bool, usize); 13] = [
-        ("rst", 503, true, 1),
-        ("close", 503, true, 1),
-        ("garbage", 502, true, 1),
-        ("half_head", 502, true, 1),
-        // The outcome is unknown, so `on_failure` does not apply.
-        ("route_timeout", 504, true, 1),
-        ("try_timeout", 504, true, 1),
-        ("upstream_max_duration", 504, true, 1),
-        ("idle_timeout", 504, true, 1),
-        ("max_duration", 504, true, 1),
-        // An attempt before the last one may have run.
-        ("refused_retried", 503, true, 0),
-        ("refused", 503, false, 0),
-        ("connect_timeout", 503, false, 0),
-        ("no_host", 503, false, 0),
-    ];
     // The outer filter's `on_failure`, and whether the hops speak HTTP/2.
     for (on_failure, http2) in [("release", false), ("retain", true)] {
         let inner = Faulty::start(Envoy::builder().without_filter()).await;
@@ -521,43 +506,18 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
             .await;
 
         for proto in Protocol::BOTH {
-            let plays = CASES.map(async |(fault, status, keeps, ran)| {
-                let what = format!("{fault} {proto:?} on_failure: {on_failure}");
-                let (key, clean) = new_payment("/pay");
-                let faulty = clean
-                    .clone()
-                    .header("x-fault", fault)
-                    .header("x-cluster", "nowhere");
-
-                let first = ask(&outer, proto, &faulty).await;
-                assert_eq!(first.status, status, "{what}");
-                let line = inner
-                    .envoy
-                    .wait_access_log(|line| line.starts_with(&key), PATIENCE)
-                    .await;
-                let expected = FAULTS.iter().find(|row| row.name == fault).unwrap().details;
-                assert!(details_of(&line).starts_with(expected), "{what}: {line}");
-
-                // For the outer Envoy, it is an ordinary response of its upstream.
-                let line = outer
-                    .wait_access_log(|line| line.starts_with(&key), PATIENCE)
-                    .await;
-                assert!(line.contains("via_upstream"), "{what}: {line}");
-
-                let retry = ask(&outer, proto, &clean).await;
-                if keeps {
-                    assert_failed(&retry, "intermediary", &what);
-                    assert_eq!(inner.ran(&key), ran, "{what}");
-                } else {
-                    assert_eq!((retry.status, inner.ran(&key)), (200, ran + 1), "{what}");
-                }
-            });
+            let what = format!("{proto:?} on_failure: {on_failure}");
+            let plays =
+                INNER_FAULTS.map(|fault| assert_inner_fault(&outer, &inner, fault, proto, &what));
             all_at_once(plays).await;
         }
 
         // Each case has run on two protocols.
-        let kept = 2 * CASES.iter().filter(|(_, _, keeps, _)| *keeps).count() as u64;
-        let released = 2 * CASES.len() as u64 - kept;
+        let kept = 2 * INNER_FAULTS
+            .iter()
+            .filter(|fault| fault.is_retained)
+            .count() as u64;
+        let released = 2 * INNER_FAULTS.len() as u64 - kept;
         assert_eq!(
             ended_claims(&outer).await,
             BTreeMap::from([
@@ -567,6 +527,37 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
         );
         outer.assert_sound().await;
     }
+}
+
+/// Starts as many requests as the cluster's circuit breaker allows. The first runs, and a second
+/// waits for a connection.
+async fn fill_breaker(
+    envoy: &Envoy,
+    proto: Protocol,
+    path: &str,
+    cluster: &str,
+    fillers: usize,
+) -> Vec<Pending> {
+    let mut filling = vec![];
+    for nth in 1..=fillers {
+        filling.push(
+            begin(
+                envoy,
+                proto,
+                &Request::post(path).key(unique_key()).body("a"),
+            )
+            .await,
+        );
+        let stat = if nth == 1 {
+            "upstream_rq_active"
+        } else {
+            "upstream_rq_pending_active"
+        };
+        envoy
+            .wait_stat(&format!("cluster.{cluster}.{stat}"), 1, PATIENCE)
+            .await;
+    }
+    filling
 }
 
 /// A request rejected by a circuit breaker was not sent.
@@ -598,26 +589,7 @@ async fn an_overflow_is_released() {
             let path = format!("{path}/{proto:?}");
             let barrier = origin.hold(&path);
 
-            // These requests use up what the circuit breaker allows.
-            let mut filling = vec![];
-            for nth in 1..=fillers {
-                filling.push(
-                    begin(
-                        &envoy,
-                        proto,
-                        &Request::post(&path).key(unique_key()).body("a"),
-                    )
-                    .await,
-                );
-                let stat = if nth == 1 {
-                    "upstream_rq_active"
-                } else {
-                    "upstream_rq_pending_active"
-                };
-                envoy
-                    .wait_stat(&format!("cluster.{cluster}.{stat}"), 1, PATIENCE)
-                    .await;
-            }
+            let filling = fill_breaker(&envoy, proto, &path, cluster, fillers).await;
             barrier.wait_arrived(1, PATIENCE).await;
 
             // One more overflows, and its key is released.
@@ -664,102 +636,139 @@ enum Leaving {
     Close,
 }
 
+/// What the retry of a client that has left gets.
+#[derive(Clone, Copy)]
+enum Retry {
+    Failed,
+    /// The record is completed, but has no whole response to replay.
+    NotKept,
+    Runs,
+}
+
+/// When a client leaves, and what follows from that.
+#[derive(Clone, Copy)]
+struct Departure {
+    /// The status that the client has seen, or `None` if it leaves before the response's head.
+    status: Option<u16>,
+    /// What the filter writes to the access log.
+    word: &'static str,
+    /// The counter of retained or released claims that rises.
+    counter: Option<&'static str>,
+    retry: Retry,
+    /// How often the service runs for the request and its retry together.
+    ran: usize,
+}
+
+#[rustfmt::skip]
+const DEPARTURES: [Departure; 6] = [
+    Departure { status: None, word: "failed.client_gone", counter: Some("retained.client_gone"), retry: Retry::Failed, ran: 1 },
+    Departure { status: Some(200), word: "executed", counter: None, retry: Retry::NotKept, ran: 1 },
+    Departure { status: Some(404), word: "executed", counter: None, retry: Retry::NotKept, ran: 1 },
+    Departure { status: Some(500), word: "failed.client_gone", counter: Some("retained.client_gone"), retry: Retry::Failed, ran: 1 },
+    Departure { status: Some(503), word: "released.status", counter: Some("released.status"), retry: Retry::Runs, ran: 2 },
+    Departure { status: Some(429), word: "released.status", counter: Some("released.status"), retry: Retry::Runs, ran: 2 },
+];
+
+/// Lets a client leave before the response's end, and checks the access log and the retry.
+async fn assert_departure(
+    envoy: &Envoy,
+    origin: &Origin,
+    case: Departure,
+    proto: Protocol,
+    how: Leaving,
+) {
+    let Departure {
+        status, word, ran, ..
+    } = case;
+    let what = format!("{status:?} {proto:?} {how:?}");
+    let path = format!("/{}/{proto:?}{how:?}", status.unwrap_or(0));
+    // The service holds its head if the client is to leave before it, and always the
+    // rest of its body.
+    let (head, rest) = (Barrier::new(), Barrier::new());
+    if status.is_some() {
+        head.open();
+    }
+    let reply = Reply::status(status.unwrap_or(200)).no_content_length();
+    let reply = reply.chunk("first").wait(&rest).chunk("rest");
+    origin.on(
+        &path,
+        Behaviour::first_waits_and_gets(&head, move || reply.clone()),
+    );
+    let (key, request) = new_payment(&path);
+
+    let client = Client::connect(envoy.addr(), proto).await;
+    // An HTTP/2 connection is kept at hand, to close it later.
+    let connection = if let Client::Http2(h2) = &client {
+        Some(h2.clone())
+    } else {
+        None
+    };
+    let mut pending = client.start(&request).await.unwrap();
+    if let Some(status) = status {
+        assert_eq!(pending.head().await.unwrap().status, status, "{what}");
+        assert_eq!(
+            pending.read_exactly("first".len()).await.unwrap(),
+            b"first",
+            "{what}"
+        );
+    } else {
+        head.wait_arrived(1, PATIENCE).await;
+    }
+
+    if how == Leaving::Reset {
+        pending.abort();
+    } else {
+        connection.into_iter().for_each(H2::abort);
+        drop(pending);
+    }
+
+    let line = envoy
+        .wait_access_log(|line| line.starts_with(&key), PATIENCE)
+        .await;
+    assert!(
+        line.contains(&format!(" {word} rule=payments attempt=1 key=")),
+        "{what}: {line}"
+    );
+    let details = details_of(&line);
+    // A client that closes an HTTP/2 connection may get to reset its streams first.
+    let left: &[&str] = match (proto, how) {
+        (Protocol::Http1, _) => &["downstream_remote_disconnect"],
+        (Protocol::Http2, Leaving::Reset) => &["http2.remote_reset"],
+        (Protocol::Http2, Leaving::Close) => {
+            &["downstream_remote_disconnect", "http2.remote_reset"]
+        }
+    };
+    assert!(left.contains(&details), "{what}: {line}");
+
+    let retry = ask(envoy, proto, &request).await;
+    match case.retry {
+        Retry::Failed => assert_failed(&retry, "client_gone", &what),
+        Retry::NotKept => assert_eq!(
+            retry.problem_type().as_deref(),
+            Some("response-not-kept"),
+            "{what}"
+        ),
+        Retry::Runs => assert_eq!(retry.status, 200, "{what}"),
+    }
+    assert_eq!(origin.executions_of(&key), ran, "{what}");
+
+    head.open();
+    rest.open();
+}
+
 /// A disconnect after forwarding leaves the outcome unknown, unless the status has arrived.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decided() {
     let (envoy, origin) = Envoy::builder().access_log_format(LOG).with_origin().await;
-    // The status that the client saw before it left, what the access log says, how often the service runs in all.
-    let cases = [
-        (None, "failed.client_gone", 1),
-        (Some(200), "executed", 1),
-        (Some(404), "executed", 1),
-        (Some(500), "failed.client_gone", 1),
-        (Some(503), "released.status", 2),
-        (Some(429), "released.status", 2),
-    ];
     let mut expected = BTreeMap::<String, u64>::new();
 
     for proto in Protocol::BOTH {
         for how in [Leaving::Reset, Leaving::Close] {
-            for (status, word, ran) in cases {
-                let what = format!("{status:?} {proto:?} {how:?}");
-                let path = format!("/{}/{proto:?}{how:?}", status.unwrap_or(0));
-                // The service holds its head if the client is to leave before it, and always the
-                // rest of its body.
-                let (head, rest) = (Barrier::new(), Barrier::new());
-                if status.is_some() {
-                    head.open();
+            for case in DEPARTURES {
+                assert_departure(&envoy, &origin, case, proto, how).await;
+                if let Some(counter) = case.counter {
+                    *expected.entry(counter.to_owned()).or_default() += 1;
                 }
-                let reply = Reply::status(status.unwrap_or(200)).no_content_length();
-                let reply = reply.chunk("first").wait(&rest).chunk("rest");
-                origin.on(
-                    &path,
-                    Behaviour::first_waits_and_gets(&head, move || reply.clone()),
-                );
-                let (key, request) = new_payment(&path);
-
-                let client = Client::connect(envoy.addr(), proto).await;
-                // An HTTP/2 connection is kept at hand, to close it later.
-                let connection = if let Client::Http2(h2) = &client {
-                    Some(h2.clone())
-                } else {
-                    None
-                };
-                let mut pending = client.start(&request).await.unwrap();
-                if let Some(status) = status {
-                    assert_eq!(pending.head().await.unwrap().status, status, "{what}");
-                    assert_eq!(pending.read_exactly(5).await.unwrap(), b"first", "{what}");
-                } else {
-                    head.wait_arrived(1, PATIENCE).await;
-                }
-
-                if how == Leaving::Reset {
-                    pending.abort();
-                } else {
-                    connection.into_iter().for_each(H2::abort);
-                    drop(pending);
-                }
-
-                let line = envoy
-                    .wait_access_log(|line| line.starts_with(&key), PATIENCE)
-                    .await;
-                assert!(
-                    line.contains(&format!(" {word} rule=payments attempt=1 key=")),
-                    "{what}: {line}"
-                );
-                let details = details_of(&line);
-                // A client that closes an HTTP/2 connection may get to reset its streams first.
-                let left: &[&str] = match (proto, how) {
-                    (Protocol::Http1, _) => &["downstream_remote_disconnect"],
-                    (Protocol::Http2, Leaving::Reset) => &["http2.remote_reset"],
-                    (Protocol::Http2, Leaving::Close) => {
-                        &["downstream_remote_disconnect", "http2.remote_reset"]
-                    }
-                };
-                assert!(left.contains(&details), "{what}: {line}");
-
-                let retry = ask(&envoy, proto, &request).await;
-                match word.strip_prefix("failed.") {
-                    Some(reason) => assert_failed(&retry, reason, &what),
-                    // The status is kept; the body was not whole.
-                    None if word == "executed" => {
-                        assert_eq!(
-                            retry.problem_type().as_deref(),
-                            Some("response-not-kept"),
-                            "{what}"
-                        );
-                    }
-                    None => assert_eq!(retry.status, 200, "{what}"),
-                }
-                assert_eq!(origin.executions_of(&key), ran, "{what}");
-
-                if word != "executed" {
-                    *expected
-                        .entry(word.replace("failed.", "retained."))
-                        .or_default() += 1;
-                }
-                head.open();
-                rest.open();
             }
         }
     }

@@ -35,21 +35,22 @@ fn malformed() -> [(Value, &'static str); 6] {
     ]
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
-    let (mut envoy, _origin, canary) = one_worker(default_plugin()).await;
-
+async fn assert_malformed_settings_are_refused(envoy: &mut Envoy) {
     for (plugin, says) in malformed() {
-        let shown = plugin.to_string();
-        let shown = &shown[..shown.len().min(200)];
+        let text = plugin.to_string();
+        // A failure shows only the start of a long configuration.
+        let shown = &text[..text.len().min(200)];
         let refused = envoy.reload_listener(plugin.clone()).await;
         let log = refused.expect_err(&format!("accepted: {shown}"));
         assert!(log.contains(says), "{shown}: no {says:?} in\n{log}");
         assert!(!log.contains("Function: proxy_on_"), "{shown}\n{log}");
     }
-    canary.check_at_the_end(&envoy).await;
+}
 
-    // Configurations of another message type, or missing entirely.
+/// Envoy passes the configuration as a protobuf message of any type, usually a `StringValue`.
+async fn assert_other_message_types_are_refused(envoy: &mut Envoy) {
+    // Each row has the filter's `configuration`, and what the log must say of it. The first is
+    // bytes that are not UTF-8, the second lacks `rules`, and the last is no configuration at all.
     #[rustfmt::skip]
     let cases = [
         (json!({"@type": "type.googleapis.com/google.protobuf.BytesValue", "value": "//79AAECAw=="}), "configuration: "),
@@ -73,6 +74,18 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
             "{configuration}: {log}"
         );
     }
+}
+
+/// The log names the path of the wrong setting, such as `rules[0].lock_tll`. The checks share one
+/// Envoy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
+    let (mut envoy, _origin, canary) = one_worker(default_plugin()).await;
+
+    assert_malformed_settings_are_refused(&mut envoy).await;
+    canary.check_at_the_end(&envoy).await;
+
+    assert_other_message_types_are_refused(&mut envoy).await;
     canary.check_at_the_end(&envoy).await;
 
     // A good configuration is still accepted afterwards.
@@ -83,7 +96,8 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
     canary.check(&envoy, "a good one").await;
 }
 
-/// A `Struct` has only doubles for numbers; it means the same as the text.
+/// The configuration comes as a protobuf `Struct` instead of JSON text. There, each number is a
+/// double, which the filter must accept where it expects an integer.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_struct_configures_the_filter_as_the_text_does() {
     let mut plugin = plugin_with(json!({
@@ -109,7 +123,7 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
             "{again:?}"
         );
 
-        // The status for a mismatch and both limits apply as configured.
+        // A mismatch gets the configured 409. The body and the key are each one byte above their limit.
         #[rustfmt::skip]
         let cases = [
             (request.clone().header("content-type", "a/b"), 409, "mismatch"),

@@ -11,6 +11,15 @@ use serde_json::{Value, json};
 use super::{Canary, one_worker};
 use testkit::*;
 
+/// Each of these is invalid as UTF-8.
+const NOT_UTF8: [&[u8]; 5] = [
+    b"a\xffb",
+    b"\xff",
+    b"\x80\x81",
+    b"\xc3",
+    b"caf\xe9, \xed\xa0\x80;q=\"\xf8\"",
+];
+
 /// Sends bytes on a connection of their own, and waits until the peer answers or closes.
 async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
     let mut client = H1::connect(envoy.addr()).await.unwrap();
@@ -21,7 +30,7 @@ async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
         .expect("an answer or a close");
 }
 
-/// In an ordinary header, such bytes change nothing.
+/// With `value` in any of these headers, a request runs once and is replayed.
 async fn assert_ordinary_headers_pass(
     envoy: &Envoy,
     origin: &Origin,
@@ -60,7 +69,8 @@ async fn assert_ordinary_headers_pass(
     }
 }
 
-/// Caller names may contain any bytes and must stay distinct. The paths choose the test's rules.
+/// Caller names may contain any bytes and must stay distinct. All four callers use one key,
+/// and the paths choose among the rules of `plugin_with_three_scopes`.
 async fn assert_callers_stay_distinct(
     envoy: &Envoy,
     origin: &Origin,
@@ -83,7 +93,8 @@ async fn assert_callers_stay_distinct(
         let before = origin.executions_of(&key);
         let first = ask(envoy, proto, &request).await;
         let again = ask(envoy, proto, &request).await;
-        // A space or comma in a header part is refused, as in ASCII.
+        // The filter may refuse a caller's name, as it does one with a space or a comma. Each
+        // caller that it accepts must run once.
         let ran = usize::from(first.status == 200);
         assert!([200, 400].contains(&first.status), "{what}: {first:?}");
         assert_eq!(
@@ -95,7 +106,7 @@ async fn assert_callers_stay_distinct(
     }
 }
 
-/// Such bytes are invalid in a key.
+/// A key is invalid with `value` in it, whether alone, in quotes or after a letter.
 async fn assert_keys_are_refused(envoy: &Envoy, origin: &Origin, proto: Protocol, value: &[u8]) {
     for key in [
         value.to_vec(),
@@ -140,11 +151,24 @@ async fn send_in_framing_headers(envoy: &Envoy, proto: Protocol, value: &[u8]) {
     }
 }
 
-/// The SDK's own getters trap on such bytes; the filter's must not, in whatever header they come.
-#[tokio::test(flavor = "multi_thread")]
-async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
-    // The filter reads headers for the fingerprint, and for three kinds of scope: `x-account-id` by
-    // default, `authorization` below `/auth`, and a property below `/property`.
+/// Envoy itself refuses a header whose name is not UTF-8. The filter then sees a response without
+/// having seen its request.
+async fn assert_header_names_are_refused(envoy: &Envoy, origin: &Origin) {
+    let start =
+        b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: alice\r\nidempotency-key: odd-name\r\nx-";
+    for name in NOT_UTF8 {
+        send_raw(
+            envoy,
+            &[start, name, b": a\r\nconnection: close\r\n\r\n"].concat(),
+        )
+        .await;
+    }
+    assert_eq!(origin.executions_of("odd-name"), 0);
+}
+
+/// The caller is `x-account-id` by default, `authorization` below `/auth`, and `x-tenant`, read as a
+/// property of Envoy, below `/property`. The default rule's fingerprint has two headers.
+fn plugin_with_three_scopes() -> Value {
     let mut plugin = plugin_with(json!({"fingerprint": {"headers": ["content-type", "x-listed"]}}));
     let rules = plugin["rules"].as_array_mut().unwrap();
     let mut add_rule = |path: &str, scope: Value| {
@@ -159,17 +183,17 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
         "/property",
         json!([{"property": ["request", "headers", "x-tenant"]}]),
     );
-    let (envoy, origin, canary) = one_worker(plugin).await;
+    plugin
+}
 
-    let values: [&[u8]; 5] = [
-        b"a\xffb",
-        b"\xff",
-        b"\x80\x81",
-        b"\xc3",
-        b"caf\xe9, \xed\xa0\x80;q=\"\xf8\"",
-    ];
+/// The proxy-wasm crate's functions that read headers as text trap on such bytes, so the filter must
+/// avoid them for every header. The checks share one Envoy.
+#[tokio::test(flavor = "multi_thread")]
+async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
+    let (envoy, origin, canary) = one_worker(plugin_with_three_scopes()).await;
+
     for proto in Protocol::BOTH {
-        for value in values {
+        for value in NOT_UTF8 {
             assert_ordinary_headers_pass(&envoy, &origin, proto, value).await;
             assert_callers_stay_distinct(&envoy, &origin, proto, value).await;
             assert_keys_are_refused(&envoy, &origin, proto, value).await;
@@ -181,25 +205,66 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
         }
     }
 
-    // Envoy refuses such bytes in a name, and its response passes a filter that has seen no request.
-    let start =
-        b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: alice\r\nidempotency-key: odd-name\r\nx-";
-    for name in values {
-        send_raw(
-            &envoy,
-            &[start, name, b": a\r\nconnection: close\r\n\r\n"].concat(),
-        )
-        .await;
-    }
-    assert_eq!(origin.executions_of("odd-name"), 0);
+    assert_header_names_are_refused(&envoy, &origin).await;
     canary.check_at_the_end(&envoy).await;
 }
 
+/// Each request runs once, and its retry is replayed.
+async fn assert_many_headers_are_protected(envoy: &Envoy, origin: &RawOrigin, proto: Protocol) {
+    // Each row has a path, a number of headers, and the length of each value.
+    for (path, lines, length) in [
+        ("/pay", 1500, 10),
+        ("/pass", 1500, 10),
+        ("/pay", 4000, 0),
+        ("/pass", 40, 30_000),
+        ("/pay", 1, 60_000),
+    ] {
+        let key = unique_key();
+        let what = format!("{proto:?} {path}: {lines} lines of {length} bytes");
+        let mut request = Request::post(path);
+        for nth in 0..lines {
+            request = request.header(format!("x-many-{nth}"), "v".repeat(length));
+        }
+        // The key comes after all of them, so the filter finds it only if it reads to the end.
+        let request = request.key(&key).body("b");
+
+        for replayed in [None, Some("true")] {
+            let answer = ask(envoy, proto, &request).await;
+            let found = (answer.status, answer.header("idempotent-replayed"));
+            assert_eq!(found, (200, replayed), "{what}: {answer:?}");
+            assert_eq!(origin.executions_of(&key), 1, "{what}");
+        }
+    }
+}
+
+async fn assert_huge_keys_and_callers_are_refused(
+    envoy: &Envoy,
+    origin: &RawOrigin,
+    proto: Protocol,
+) {
+    #[rustfmt::skip]
+    let cases = [
+        (Request::post("/pay").key("k".repeat(60_000)), "invalid-key"),
+        (Request::post("/pay").key(format!("\"{}\"", "\\\"".repeat(10_000))), "invalid-key"),
+        (Request::post("/pay").key(format!("\"k\";{}", "a=1;".repeat(15_000))), "invalid-key"),
+        (Request::post("/pay").key(unique_key()).account("a".repeat(60_000)), "invalid-scope"),
+    ];
+    for (request, kind) in cases {
+        let before = origin.requests().len();
+        let answer = ask(envoy, proto, &request.body("b")).await;
+        assert_eq!(answer.kind(), refusal(400, kind), "{answer:?}");
+        // The refusal is short, so it doesn't quote the value.
+        assert!(answer.body.len() < 1000, "{answer:?}");
+        assert_eq!(origin.requests().len(), before);
+    }
+}
+
+/// The checks share one Envoy, whose own limits for headers are raised.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
     let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
     let mut plugin = plugin_with(json!({}));
-    // If the filter missed the key, this rule would let the request pass, and run twice.
+    // This rule covers `/pass`. If the filter missed the key, a request there would run twice.
     let pass = rule_for("pass", json!({"scope": "shared", "missing_key": "pass"}));
     plugin["rules"].as_array_mut().unwrap().insert(0, pass);
     let limits = json!({"max_request_headers_kb": 4096, "common_http_protocol_options": {"max_headers_count": 5000}});
@@ -208,47 +273,8 @@ async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
     let canary = Canary::new(&envoy).await;
 
     for proto in Protocol::BOTH {
-        // Each row has a path, a number of headers, and the length of each value.
-        for (path, lines, length) in [
-            ("/pay", 1500, 10),
-            ("/pass", 1500, 10),
-            ("/pay", 4000, 0),
-            ("/pass", 40, 30_000),
-            ("/pay", 1, 60_000),
-        ] {
-            let key = unique_key();
-            let what = format!("{proto:?} {path}: {lines} lines of {length} bytes");
-            let mut request = Request::post(path);
-            for nth in 0..lines {
-                request = request.header(format!("x-many-{nth}"), "v".repeat(length));
-            }
-            // The key comes last, beyond any header limit.
-            let request = request.key(&key).body("b");
-
-            for replayed in [None, Some("true")] {
-                let answer = ask(&envoy, proto, &request).await;
-                let found = (answer.status, answer.header("idempotent-replayed"));
-                assert_eq!(found, (200, replayed), "{what}: {answer:?}");
-                assert_eq!(origin.executions_of(&key), 1, "{what}");
-            }
-        }
-
-        // A key and a caller of absurd size.
-        #[rustfmt::skip]
-        let cases = [
-            (Request::post("/pay").key("k".repeat(60_000)), "invalid-key"),
-            (Request::post("/pay").key(format!("\"{}\"", "\\\"".repeat(10_000))), "invalid-key"),
-            (Request::post("/pay").key(format!("\"k\";{}", "a=1;".repeat(15_000))), "invalid-key"),
-            (Request::post("/pay").key(unique_key()).account("a".repeat(60_000)), "invalid-scope"),
-        ];
-        for (request, kind) in cases {
-            let before = origin.requests().len();
-            let answer = ask(&envoy, proto, &request.body("b")).await;
-            assert_eq!(answer.kind(), refusal(400, kind), "{answer:?}");
-            assert!(answer.body.len() < 1000, "{answer:?}");
-            assert_eq!(origin.requests().len(), before);
-        }
-
+        assert_many_headers_are_protected(&envoy, &origin, proto).await;
+        assert_huge_keys_and_callers_are_refused(&envoy, &origin, proto).await;
         canary.check(&envoy, "headers in thousands").await;
     }
     canary.check_at_the_end(&envoy).await;

@@ -97,6 +97,24 @@ fn fuzzed_plugin() -> Value {
     plugin
 }
 
+/// How a request of HTTP/1.1 delimits its body.
+#[derive(Clone, Copy, PartialEq)]
+enum BodyForm {
+    Absent,
+    DeclaredLength,
+    /// One chunk. In a third of the requests, an invalid chunk size follows it.
+    Chunked,
+    /// One byte less than the declared length.
+    CutShort,
+}
+
+const BODY_FORMS: [BodyForm; 4] = [
+    BodyForm::Absent,
+    BodyForm::DeclaredLength,
+    BodyForm::Chunked,
+    BodyForm::CutShort,
+];
+
 /// The bytes of a request, and whether its body is shorter than it declares.
 fn random_http1_request(rng: &mut Rng) -> (Vec<u8>, bool) {
     let mut raw = rng
@@ -121,15 +139,13 @@ fn random_http1_request(rng: &mut Rng) -> (Vec<u8>, bool) {
         raw.extend_from_slice(b"\r\n");
     }
 
-    // The body is absent (0), of a declared length (1), chunked and at times broken (2), or cut
-    // short (3).
     let length = rng.below(3000);
     let body = rng.bytes(length);
-    let framing = rng.below(4);
-    let is_cut_short = framing == 3;
-    raw.extend(match framing {
-        0 => b"\r\n".to_vec(),
-        2 => {
+    let form = BODY_FORMS[rng.below(BODY_FORMS.len())];
+    let is_cut_short = form == BodyForm::CutShort;
+    raw.extend(match form {
+        BodyForm::Absent => b"\r\n".to_vec(),
+        BodyForm::Chunked => {
             let head = format!("transfer-encoding: chunked\r\n\r\n{length:x}\r\n");
             [
                 head.as_bytes(),
@@ -142,8 +158,7 @@ fn random_http1_request(rng: &mut Rng) -> (Vec<u8>, bool) {
             ]
             .concat()
         }
-        // A request that is cut short sends less than declared, then disconnects.
-        _ => {
+        BodyForm::DeclaredLength | BodyForm::CutShort => {
             let declared = length + usize::from(is_cut_short);
             [
                 format!("content-length: {declared}\r\n\r\n").into_bytes(),
@@ -183,7 +198,8 @@ async fn random_http1_requests_never_trap_the_filter() {
         };
         if let Ok(Ok(read)) = tokio::time::timeout(wait, stream.read(&mut answer)).await {
             answered += usize::from(read > 0);
-            let status = String::from_utf8_lossy(&answer[..read.min(12)]).into_owned();
+            let status =
+                String::from_utf8_lossy(&answer[..read.min("HTTP/1.1 200".len())]).into_owned();
             assert!(
                 !status.starts_with("HTTP/1.1 5"),
                 "round {round}: {status}\n{}",
@@ -263,6 +279,7 @@ async fn random_http2_requests_never_trap_the_filter() {
         let Ok(mut stream) = client.open(&request, true).await else {
             continue;
         };
+        // The client resets one request in six, stalls in another, and completes the rest.
         match rng.below(6) {
             0 => {
                 // Reset after part of the body.
@@ -296,7 +313,8 @@ async fn random_http2_requests_never_trap_the_filter() {
         }
     }
 
-    // Of the 300 rounds, about 200 send a whole request, and about 50 reset it.
+    // Of the 300 rounds, about 200 send a whole request, and about 50 reset it. The bounds leave room
+    // for chance, and for requests that the client refuses to send.
     assert!(answered > 120 && reset > 20, "{answered} {reset}");
     canary.check_at_the_end(&envoy).await;
 }

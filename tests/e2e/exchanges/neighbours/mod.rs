@@ -26,7 +26,7 @@ const SMALL_WINDOW: u32 = 65_535;
 const REFUSAL: &str = "x-idempotency-refusal";
 const LARGE: usize = 100_000;
 const EXECUTIONS: [&str; 3] = ["inline", "detached", "detached_direct"];
-/// A lost end of a response shows as a timeout.
+/// How long a client waits. If a filter loses the end of a response, this time runs out.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The service's responses, by the last part of their path.
@@ -86,7 +86,8 @@ struct Setting {
     has_small_buffers: bool,
     /// Whether Envoy holds the request for the module, or a body reader does.
     body_way: BodyWay,
-    /// Only with Redis does the module hold a response, and answer outside a stream's callbacks.
+    /// The embedded store answers at once. With Redis, the module must pause the request and the
+    /// response until Redis has answered.
     store: Store,
 }
 
@@ -138,7 +139,8 @@ impl Chain {
             filter: Some(filter),
             ..without.clone()
         };
-        // Even a neighbour between the module and its Lua filter must do no harm.
+        // The module needs this Lua filter for gRPC. It comes last, so a neighbour behind the module
+        // stands between the two.
         with.filters_after.push(grpc_lua());
 
         Self {
@@ -208,13 +210,40 @@ async fn send(addr: SocketAddr, proto: Protocol, request: &Request) -> Result<Re
     answer.await.map_err(|error| format!("{error:?}"))
 }
 
-/// Sends a request to both listeners of a chain, and repeats it. Returns whether the neighbour alone passes the response, or what is wrong.
+/// Some responses reach the client before their record is written, so an early retry can get 409.
+async fn retry_while_in_flight(
+    addr: SocketAddr,
+    proto: Protocol,
+    request: &Request,
+) -> Result<Response, String> {
+    let deadline = Instant::now() + TIMEOUT;
+    let mut retry = send(addr, proto, request).await;
+    while retry
+        .as_ref()
+        .is_ok_and(|response| response.header(REFUSAL) == Some("in-flight"))
+        && Instant::now() < deadline
+    {
+        retry = send(addr, proto, request).await;
+    }
+
+    retry
+}
+
+/// A comparison that has found no fault of the module.
+enum Verdict {
+    SameWithTheModule,
+    /// The neighbour alone already breaks the response, so there is nothing to compare.
+    FailsWithoutTheModule,
+}
+
+/// Sends a request to both listeners of a chain, and retries it on the one with the module. An error
+/// says what the module did wrong.
 async fn compare(
     [with, without]: [SocketAddr; 2],
     origin: &Origin,
     proto: Protocol,
     path: &str,
-) -> Result<bool, String> {
+) -> Result<Verdict, String> {
     let request = if path.ends_with("grpc") {
         Request::grpc(path, "pay")
     } else {
@@ -229,16 +258,7 @@ async fn compare(
     let key = unique_key();
     let request = request.key(&key);
     let first = send(with, proto, &request).await;
-    // Not every response waits for its record.
-    let deadline = Instant::now() + TIMEOUT;
-    let mut retry = send(with, proto, &request).await;
-    while retry
-        .as_ref()
-        .is_ok_and(|response| response.header(REFUSAL) == Some("in-flight"))
-        && Instant::now() < deadline
-    {
-        retry = send(with, proto, &request).await;
-    }
+    let retry = retry_while_in_flight(with, proto, &request).await;
 
     let runs = origin.executions_of(&key);
     if runs != 1 {
@@ -251,7 +271,7 @@ async fn compare(
         content.status < 300 && grpc_status.as_deref().is_none_or(|code| code == "0")
     };
     let Some(expected) = expected.ok().filter(is_passed) else {
-        return Ok(false);
+        return Ok(Verdict::FailsWithoutTheModule);
     };
 
     let (first, retry) = (
@@ -270,7 +290,7 @@ async fn compare(
         || (path.ends_with("events") && !path.starts_with("/inline"));
     let is_refused = retry.header(REFUSAL) == Some("response-not-kept");
     if (retry.is_replay() && Content::of(&retry) == expected) || (is_refused && is_never_kept) {
-        return Ok(true);
+        return Ok(Verdict::SameWithTheModule);
     }
     Err(format!(
         "the retry got {:?}, not {expected:?}",
@@ -285,7 +305,8 @@ fn cases(origin: &Origin) -> Vec<(Protocol, String)> {
         for (column, (name, reply)) in responses().into_iter().enumerate() {
             let path = format!("/{execution}/{name}");
             origin.respond(&path, reply);
-            // The protocols alternate like the squares of a chessboard. gRPC needs HTTP/2.
+            // The protocol alternates from one response to the next, and from one execution to the
+            // next. gRPC needs HTTP/2.
             let is_http2 = name.ends_with("grpc") || (row + column) % 2 == 0;
             cases.push((
                 if is_http2 {
@@ -339,8 +360,9 @@ async fn check(chains: Vec<Chain>) {
                 let may_overflow =
                     path.contains("large") && with.per_connection_buffer_limit_bytes.is_some();
                 let fault = match compare(addrs, &origin, proto, &path).await {
-                    Ok(is_passed) if is_passed || may_overflow => continue,
-                    Ok(_) => "it fails without the module".to_owned(),
+                    Ok(Verdict::SameWithTheModule) => continue,
+                    Ok(Verdict::FailsWithoutTheModule) if may_overflow => continue,
+                    Ok(Verdict::FailsWithoutTheModule) => "it fails without the module".to_owned(),
                     Err(fault) => fault,
                 };
                 faults.push(format!("{label} {proto:?} {path}: {fault}"));
@@ -363,9 +385,11 @@ async fn check(chains: Vec<Chain>) {
     envoy.assert_sound().await;
 }
 
-/// Each neighbour meets each place and size of buffers, and in each place both ways to a body and both stores.
+/// Each neighbour is tested in four chains: in front of the module and behind it, each with default
+/// and with small buffers.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
+    // Older versions of Envoy have a bug with a full-duplex `ext_proc` in front of another filter.
     let [_, minor, patch] = envoy::binary_version();
     let takes_duplex_in_front = matches!(
         (minor, patch),
@@ -382,7 +406,8 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
                 continue;
             }
 
-            // Store and way alternate, so that four chains do for a neighbour in place of sixteen.
+            // All combinations would take sixteen chains. Instead, the two chains of each place differ
+            // in both the store and the `BodyWay`, and the next neighbour gets the opposite choice.
             let is_odd = has_small_buffers ^ (at % 2 == 1);
             let body_way = if is_odd ^ is_behind {
                 BodyWay::Reader
@@ -408,8 +433,8 @@ async fn no_neighbour_changes_what_clients_get_or_how_often_the_service_runs() {
     check(chains).await;
 }
 
-/// Such a filter can empty a replay, or crash an Envoy with small buffers, so it meets every store
-/// and size.
+/// A filter that delays bodies could make a replay lose its body, or crash an Envoy with small
+/// buffers. So it is tested with each store and each size of buffers.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_filter_that_delays_bodies_behind_the_module_leaves_its_replies_whole() {
     let chains = Store::EACH.into_iter().flat_map(|store| {
