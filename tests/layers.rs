@@ -123,7 +123,8 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
     let mut violations = Vec::new();
     for module in &modules {
         for import in &module.imports {
-            // A re-export of `lib.rs` has no height, and would hide the layer that it comes from.
+            // A name that `lib.rs` re-exports is in no layer. Importing it is a violation too, because
+            // it could come from a higher layer.
             if height(import).is_none() || height(import) > height(&module.path) {
                 violations.push(format!(
                     "{} imports {}",
@@ -140,7 +141,7 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
         "not from a lower layer:\n{}",
         violations.join("\n")
     );
-    // The floor only shows that the imports were found.
+    // `src/` has more than 100 such imports, so fewer would mean that the search is broken.
     assert!(downward > 100, "only {downward} imports were found");
 }
 
@@ -149,6 +150,7 @@ fn every_module_is_in_a_layer_and_imports_only_what_is_below_it() {
 #[test]
 fn no_modules_of_a_folder_import_each_other_in_a_circle() {
     let modules = modules("src");
+    // `src/` has more than 80 files, so fewer would mean that the search is broken.
     assert!(
         modules.len() > 80,
         "only {} files were found",
@@ -275,7 +277,7 @@ fn the_first_picture_of_the_architecture_shows_these_wings_and_arrows() {
         labels.insert(id, label);
     }
 
-    // The thick arrows, from `cli` and to the filter, have another form.
+    // Only arrows written as `-->` count. Those from `cli` and to the filter are written otherwise.
     let arrows: BTreeSet<(&str, &str)> = picture
         .lines()
         .filter_map(|line| line.trim().split_once(" --> "))

@@ -85,7 +85,8 @@ pub fn fields_of(redis: &RedisServer, key: &str) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// Changes a number of a record, and keeps the parts of its upload.
+/// Sets a numeric field in a record of either form. A large response is written in parts, which a
+/// compact record has after its fields. Those bytes stay as they are.
 pub fn set_field(redis: &RedisServer, key: &str, field: &str, number: &str) {
     let Some(mut value) = get_string(redis, key) else {
         redis.command(&["HSET", key, field, number]);

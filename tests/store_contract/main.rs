@@ -97,7 +97,7 @@ fn the_reference_store_keeps_the_contract() {
 
 #[test]
 fn the_shared_data_store_keeps_the_contract() {
-    // Try one bucket and many, since collisions must not matter.
+    // A table of 64 records has one bucket, which all keys share. One of 10,000 has many.
     for max_records in [64, 10_000] {
         for when_full in [WhenFull::Reject, WhenFull::EvictCompleted] {
             let store = open(
@@ -107,7 +107,7 @@ fn the_shared_data_store_keeps_the_contract() {
             let mut subject = Clocked::of([store]);
             for _ in 0..3 {
                 suite::run_all(&mut subject);
-                // Time frees the one bucket for the next round.
+                // After 12 days, all records have expired, so the small table has room again.
                 subject.advance(Duration::from_secs(1 << 20));
             }
         }

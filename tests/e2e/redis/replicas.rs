@@ -2,7 +2,8 @@
 //!
 //! A claim counts only once that many replicas have it. `lose_writes_in_a_failover` starts one
 //! payment, cuts replication, lets that payment end, and begins three more. It then fails over,
-//! retries all four, and returns what became of them.
+//! retries all four, and returns `Losses`: the statuses of the three payments during the cut, how
+//! often each of them has run, and how often the payment that ended during the cut has run.
 
 use serde_json::json;
 
@@ -56,7 +57,8 @@ async fn with_min_replicas_the_same_failover_runs_nothing_twice() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
-    // With `retain`, a key that is left blocked stays so.
+    // With `retain`, a claim that a refused request left in Redis would block its key to the end of
+    // the test. `first_payment` waits until a payment runs.
     let (redis, envoy, origin) = start(1, "retain", "deny").await;
     first_payment(&envoy).await;
     let (_, done) = new_payment("/pay");
@@ -96,7 +98,8 @@ async fn with_too_few_replicas_the_result_of_an_unprotected_request_stops_its_re
     let (redis, envoy, origin) = start(1, "takeover", "allow").await;
     first_payment(&envoy).await;
     redis.cut_replication().await;
-    // The first claim is written and begins the shortage. The second is not written.
+    // Two payments run unprotected, because no replica confirms their claims. The first claim still
+    // reaches the primary. The filter then knows that replicas are missing, and writes no second.
     for _ in 0..2 {
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 200);
