@@ -1,7 +1,7 @@
 //! What `observability/` and its documents say agrees with the source, and with each other.
 //!
 //! Nothing runs here: the tests read the alert rules, the dashboard and the runbooks as text.
-//! `tests/e2e/monitoring/` plays them on a real Prometheus.
+//! `tests/e2e/monitoring/` runs them on a real Prometheus.
 
 #![allow(
     clippy::unwrap_used,
@@ -44,7 +44,7 @@ fn series() -> BTreeSet<String> {
     names.insert("envoy_server_uptime".to_owned());
     // Only the native module has this metric.
     names.insert(in_prometheus("panics"));
-    // `idempotency settle` serves these. The command's tests play their alerts.
+    // `idempotency settle` serves these. The command's tests check their alerts.
     names.extend(
         ["open_records", "oldest_open_record_age_seconds", "store_up"]
             .map(|end| format!("idempotency_settle_{end}")),
@@ -116,7 +116,7 @@ fn alerts() -> Vec<Alert> {
             }
         })
         .collect();
-    // The floor only shows that the alerts were found.
+    // The file has at least 18 alerts, so fewer would mean that this parser is broken.
     assert!(alerts.len() >= 18);
     alerts
 }
@@ -133,45 +133,8 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
             text,
         } = &alert;
 
-        // The runbook names its alert, and has some text in each section.
-        let page = read(&format!("docs/runbooks/{runbook}"));
-        assert!(
-            page.contains(&format!("`{name}`")),
-            "{runbook} does not name {name}"
-        );
-        for section in [
-            "First command",
-            "What it means",
-            "What to check",
-            "What to do",
-            "What not to do",
-        ] {
-            let (_, rest) = page
-                .split_once(&format!("\n## {section}\n"))
-                .unwrap_or_else(|| panic!("{runbook}: {section}"));
-            assert!(
-                rest.split("\n## ").next().unwrap().trim().len() > 40,
-                "{runbook}: {section}"
-            );
-        }
-
-        // Its first shell block begins with a tool that an operator has.
-        let command = page.split("```sh\n").nth(1).unwrap();
-        assert!(
-            ["idempotency ", "redis-cli ", "helm "]
-                .iter()
-                .any(|name| command.starts_with(name)),
-            "{runbook}"
-        );
-
-        // The index has a row for the alert, with its severity and a link to the runbook.
-        let row = index
-            .lines()
-            .find(|line| line.starts_with(&format!("| `{name}` | {severity} |")));
-        assert!(
-            row.is_some_and(|row| row.contains(&format!("({runbook})"))),
-            "{name}"
-        );
+        assert_runbook_is_complete(name, runbook);
+        assert_index_has_row(&index, name, severity, runbook);
         assert!(
             ["critical", "warning"].contains(&severity.as_str()),
             "{name}: {severity}"
@@ -190,6 +153,50 @@ fn every_alert_has_its_runbook_and_its_row_and_asks_for_metrics_that_exist() {
     assert_eq!(there.collect::<BTreeSet<_>>(), pages);
 }
 
+/// The runbook names its alert, and has more than 40 bytes, about a sentence, in each section.
+fn assert_runbook_is_complete(name: &str, runbook: &str) {
+    let page = read(&format!("docs/runbooks/{runbook}"));
+    assert!(
+        page.contains(&format!("`{name}`")),
+        "{runbook} does not name {name}"
+    );
+    for section in [
+        "First command",
+        "What it means",
+        "What to check",
+        "What to do",
+        "What not to do",
+    ] {
+        let (_, rest) = page
+            .split_once(&format!("\n## {section}\n"))
+            .unwrap_or_else(|| panic!("{runbook}: {section}"));
+        assert!(
+            rest.split("\n## ").next().unwrap().trim().len() > 40,
+            "{runbook}: {section}"
+        );
+    }
+
+    // Its first shell block begins with a tool that an operator has.
+    let command = page.split("```sh\n").nth(1).unwrap();
+    assert!(
+        ["idempotency ", "redis-cli ", "helm "]
+            .iter()
+            .any(|name| command.starts_with(name)),
+        "{runbook}"
+    );
+}
+
+/// The index has a row for the alert, with its severity and a link to the runbook.
+fn assert_index_has_row(index: &str, name: &str, severity: &str, runbook: &str) {
+    let row = index
+        .lines()
+        .find(|line| line.starts_with(&format!("| `{name}` | {severity} |")));
+    assert!(
+        row.is_some_and(|row| row.contains(&format!("({runbook})"))),
+        "{name}"
+    );
+}
+
 /// Each counter `retained.REASON` counts the records that have failed for that reason.
 #[test]
 fn the_alert_on_failed_records_adds_up_every_reason() {
@@ -206,7 +213,7 @@ fn the_alert_on_failed_records_adds_up_every_reason() {
         assert_eq!(
             alert.text.matches(&term).count(),
             2,
-            "{term}: in the share, and in the number"
+            "{term} must be both in the alert's ratio of failures and in its count of them"
         );
     }
 }
@@ -246,7 +253,7 @@ fn the_dashboard_is_tied_to_no_data_source_and_shows_every_metric() {
     let dashboard: Value = serde_json::from_str(&read("observability/dashboard.json")).unwrap();
     assert!(
         dashboard.get("uid").is_none() && dashboard.get("id").is_none(),
-        "an import must not replace another's"
+        "with an ID, importing this dashboard could replace another one"
     );
 
     assert_data_source_is_a_variable(&dashboard);
@@ -276,7 +283,7 @@ fn assert_data_source_is_a_variable(dashboard: &Value) {
 
     let mut found = vec![];
     sources(dashboard, &mut found);
-    // The floor only shows that the data sources were found.
+    // The dashboard names a data source in over 60 places, so fewer would mean a broken search.
     assert!(found.len() > 60);
     assert!(
         found.iter().all(|source| source["uid"] == "${datasource}"),
@@ -308,25 +315,12 @@ fn sources<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
 /// Checks each panel's place, queries and link. Returns the names of the metrics that they show.
 fn check_panels(dashboard: &Value) -> BTreeSet<String> {
     let panels = dashboard["panels"].as_array().unwrap();
-    let ids: BTreeSet<u64> = panels
-        .iter()
-        .map(|panel| panel["id"].as_u64().unwrap())
-        .collect();
-    assert_eq!(ids.len(), panels.len());
+    assert_ids_are_unique(panels);
+    assert_panels_fit_the_grid(panels);
 
-    // The panels fit Grafana's 24 columns, and don't overlap.
-    let mut cells = BTreeSet::new();
     let (known, mut shown) = (series(), BTreeSet::new());
     for panel in panels {
         let title = panel["title"].as_str().unwrap();
-        let side = |name: &str| panel["gridPos"][name].as_u64().unwrap();
-        assert!(side("x") + side("w") <= 24, "{title}");
-        for x in side("x")..side("x") + side("w") {
-            for y in side("y")..side("y") + side("h") {
-                assert!(cells.insert((x, y)), "{title} lies on another panel");
-            }
-        }
-
         for target in panel["targets"].as_array().into_iter().flatten() {
             let expr = target["expr"].as_str().unwrap();
             let names = names_in(expr);
@@ -361,4 +355,27 @@ fn check_panels(dashboard: &Value) -> BTreeSet<String> {
     }
 
     shown
+}
+
+fn assert_ids_are_unique(panels: &[Value]) {
+    let ids: BTreeSet<u64> = panels
+        .iter()
+        .map(|panel| panel["id"].as_u64().unwrap())
+        .collect();
+    assert_eq!(ids.len(), panels.len());
+}
+
+/// The panels fit Grafana's 24 columns, and don't overlap.
+fn assert_panels_fit_the_grid(panels: &[Value]) {
+    let mut cells = BTreeSet::new();
+    for panel in panels {
+        let title = panel["title"].as_str().unwrap();
+        let side = |name: &str| panel["gridPos"][name].as_u64().unwrap();
+        assert!(side("x") + side("w") <= 24, "{title}");
+        for x in side("x")..side("x") + side("w") {
+            for y in side("y")..side("y") + side("h") {
+                assert!(cells.insert((x, y)), "{title} lies on another panel");
+            }
+        }
+    }
 }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use testkit::files::{files, project, read};
@@ -94,16 +94,11 @@ fn on_another_system_make_says_that_it_needs_linux() {
     assert!(said.contains("This needs Linux"), "{said}");
 }
 
-/// Cargo says nothing of a file that lacks its `mod`, and its tests would never run.
-#[test]
-fn each_file_with_a_test_is_a_target_or_a_module() {
-    let sources = ["src", "crates", "dev", "tests"]
-        .map(|folder| files(folder, "rs"))
-        .concat();
-
-    // `mod NAME;` declares a path beside its file, or in the folder that is named after the file.
+/// The paths, without `.rs`, that a `mod NAME;` in these files can mean: one beside its file, and
+/// one in the folder that is named after the file.
+fn declared_modules(sources: &[PathBuf]) -> BTreeSet<PathBuf> {
     let mut declared = BTreeSet::new();
-    for path in &sources {
+    for path in sources {
         let (folder, text) = (path.parent().unwrap(), read(path));
         for line in text.lines() {
             let mut words = line.trim_end_matches(';').rsplit(' ');
@@ -112,33 +107,44 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
             }
         }
     }
+    declared
+}
 
-    // Cargo builds these by itself: a file directly in `tests/`, a crate's root, or a file that the
-    // nearest `Cargo.toml` names.
-    let is_target = |path: &Path| {
-        let (folder, name) = (
-            path.parent().unwrap(),
-            path.file_name().unwrap().to_str().unwrap(),
-        );
-        let manifests = folder
-            .ancestors()
-            .map(|folder| project(folder).join("Cargo.toml"));
-        let manifest = read(
-            manifests
-                .into_iter()
-                .find(|manifest| manifest.is_file())
-                .unwrap(),
-        );
-        folder.ends_with("tests")
-            || ["main.rs", "lib.rs"].contains(&name)
-            || manifest.contains(&format!("{name}\""))
-    };
+/// Whether Cargo builds this file by itself: a file directly in `tests/`, a crate's root, or a file that the
+/// nearest `Cargo.toml` names.
+fn is_target(path: &Path) -> bool {
+    let (folder, name) = (
+        path.parent().unwrap(),
+        path.file_name().unwrap().to_str().unwrap(),
+    );
+    let manifests = folder
+        .ancestors()
+        .map(|folder| project(folder).join("Cargo.toml"));
+    let manifest = read(
+        manifests
+            .into_iter()
+            .find(|manifest| manifest.is_file())
+            .unwrap(),
+    );
+    folder.ends_with("tests")
+        || ["main.rs", "lib.rs"].contains(&name)
+        || manifest.contains(&format!("{name}\""))
+}
+
+/// Cargo says nothing of a file that lacks its `mod`, and its tests would never run.
+#[test]
+fn each_file_with_a_test_is_a_target_or_a_module() {
+    let sources = ["src", "crates", "dev", "tests"]
+        .map(|folder| files(folder, "rs"))
+        .concat();
+
+    let declared = declared_modules(&sources);
 
     let with_tests: Vec<_> = sources
         .iter()
         .filter(|path| read(path).contains("test]") || read(path).contains("::test("))
         .collect();
-    // The floor only shows that the tests were found.
+    // The project has more than 300 such files, so fewer would mean that the search is broken.
     assert!(with_tests.len() > 300, "{}", with_tests.len());
     for path in with_tests {
         let module = if path.ends_with("mod.rs") {
@@ -166,7 +172,7 @@ fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
             assert!(!text.contains(banned), "{path:?} has {banned}");
         }
 
-        // Any other folder is a program of its own, which can't reach its neighbours.
+        // A folder that `main.rs` doesn't declare is a program of its own, so it can't import another.
         let inner = path.strip_prefix(root).unwrap();
         let folder = inner.iter().next().unwrap().display();
         if !main.contains(&format!("mod {folder};")) {

@@ -5,6 +5,8 @@
 //! `claim_ref(1, 2)` is the claim of owner 2 on key 1. A write creates a record that is missing. A
 //! response of 300,000 bytes travels in parts.
 
+use std::collections::BTreeMap;
+
 use idempotency::record::{Provenance, Reason};
 use idempotency::store::redis::compact::{HEAD_BYTES, fields, head_fields};
 use idempotency::store::redis::script::{COMPACT_SCRIPTS, SCRIPTS, Scripts};
@@ -67,6 +69,31 @@ fn allow(redis: &RedisServer, rights: &str) {
     assert_eq!(redis.command(&acl.split(' ').collect::<Vec<_>>()), "OK");
 }
 
+/// A record's fields, without what may differ between the forms: the format's version `v`, empty
+/// fields, and the digits of the two times.
+fn comparable_fields(redis: &RedisServer, holder: &ClaimRef) -> BTreeMap<String, Vec<u8>> {
+    let mut found = fields_of(redis, &name(holder));
+    found.retain(|field, value| field != "v" && !value.is_empty());
+    for moment in ["created", "lease_until"] {
+        found
+            .entry(moment.to_owned())
+            .and_modify(|digits| digits.fill(b'0'));
+    }
+    found
+}
+
+/// Decoding and encoding a compact record gives the same bytes. Its first `HEAD_BYTES` bytes have
+/// all fields but the response.
+fn assert_decodes_without_loss(value: &[u8]) {
+    let mut all = fields(value).unwrap();
+    assert_eq!(encode(&all), value);
+    all.retain(|(field, _)| *field != "response");
+    assert_eq!(
+        head_fields(&value[..value.len().min(HEAD_BYTES)]),
+        Some(all)
+    );
+}
+
 #[test]
 fn a_compact_record_has_the_fields_of_a_hash() {
     let redis = RedisServer::start();
@@ -101,28 +128,12 @@ fn a_compact_record_has_the_fields_of_a_hash() {
                     > 0
             );
 
-            // The format's version, empty fields and the two moments may differ.
-            let mut found = fields_of(&redis, &name(&holder));
-            found.retain(|field, value| field != "v" && !value.is_empty());
-            for moment in ["created", "lease_until"] {
-                found
-                    .entry(moment.to_owned())
-                    .and_modify(|digits| digits.fill(b'0'));
-            }
-            found
+            comparable_fields(&redis, &holder)
         });
         assert_eq!(hash, compact);
 
-        // Redis still has the compact record. It survives decoding and encoding, and its first
-        // bytes give all fields but the response.
-        let value = get_string(&redis, &name(&holder)).unwrap();
-        let mut all = fields(&value).unwrap();
-        assert_eq!(encode(&all), value);
-        all.retain(|(field, _)| *field != "response");
-        assert_eq!(
-            head_fields(&value[..value.len().min(HEAD_BYTES)]),
-            Some(all)
-        );
+        // The compact record was written last, so Redis still has it.
+        assert_decodes_without_loss(&get_string(&redis, &name(&holder)).unwrap());
     }
 }
 
@@ -137,7 +148,7 @@ fn a_compact_record_with_a_response_of_300_bytes_takes_at_most_650() {
         worker.write(&claim_ref(1, 1), completion(&[7; 300])),
         APPLIED
     );
-    // The largest string in the allocator's class of 448 bytes. Redis needs 186 beside it.
+    // Redis allocates 448 bytes for a string of up to 442, and 186 more for the key. That is 634.
     assert!(get_string(&redis, &name(&claim_ref(1, 1))).unwrap().len() <= 442);
 }
 
@@ -151,13 +162,13 @@ fn a_record_keeps_its_form_whoever_writes_to_it(form: &Scripts) {
     let (mut first, mut second) = (writer(&redis, form), writer(&redis, &other));
 
     for (key, response) in [(1, vec![7; 10]), (2, vec![7; 300_000])] {
-        let (holder, heir) = (claim_ref(key, 1), claim_ref(key, 2));
+        let (holder, second_owner) = (claim_ref(key, 1), claim_ref(key, 2));
         assert_eq!(
             first.claim(claim(&holder)),
             Ok(ClaimReply::Claimed { attempt: 1 })
         );
         assert!(matches!(
-            second.claim(claim(&heir)),
+            second.claim(claim(&second_owner)),
             Ok(ClaimReply::InFlight { .. })
         ));
 
@@ -166,14 +177,14 @@ fn a_record_keeps_its_form_whoever_writes_to_it(form: &Scripts) {
         // The lease has ended, so the other writer takes over.
         set_field(&redis, &name(&holder), "lease_until", "1");
         assert_eq!(
-            second.claim(claim(&heir)),
+            second.claim(claim(&second_owner)),
             Ok(ClaimReply::Claimed { attempt: 2 })
         );
         assert_eq!(
             first.write(&holder, completion(b"late")),
             Ok(WriteReply::Stale)
         );
-        assert_eq!(second.write(&heir, completion(&response)), APPLIED);
+        assert_eq!(second.write(&second_owner, completion(&response)), APPLIED);
         assert_eq!(redis.command(&["TYPE", &name(&holder)]), kind);
 
         for worker in [&mut first, &mut second] {
@@ -307,7 +318,8 @@ fn the_documented_commands_suffice_for_compact_records() {
     assert!(worker.claim(claim(&claim_ref(1, 2))) == replay(&large));
 }
 
-/// The scripts' shortcuts let a claim and its completion get by with one `SET` each, and one read.
+/// In the usual case, the scripts need only one `SET` for the claim, one for the completion, and one
+/// `GETRANGE` in all.
 #[test]
 fn a_usual_execution_takes_the_shortcuts() {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));

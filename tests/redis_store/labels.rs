@@ -4,6 +4,8 @@
 //! completed, and its form is a hash or a compact string. `claim_ref(1, 2)` is the claim of owner 2
 //! on key 1. Setting `lease_until` to 1 ends a lease.
 
+use std::collections::BTreeMap;
+
 use idempotency::config::OnAbandoned;
 use idempotency::record::{Provenance, Reason};
 use idempotency::request::labels::{MAX_ERROR_BYTES, MAX_LABELS_BYTES};
@@ -39,6 +41,13 @@ fn labelled(holder: &ClaimRef, request: &str, labels: &str) -> Operation {
     Operation::Claim(claim)
 }
 
+/// A text as long as `plain_bytes` can become when `protect` encrypts them.
+fn longest_sealed_text(plain_bytes: usize) -> String {
+    let (framing, longest_key_id, owner_and_tag) = (8, 128, 32);
+    let in_base64 = (plain_bytes + owner_and_tag).div_ceil(3) * 4;
+    "s".repeat(framing + longest_key_id + in_base64)
+}
+
 /// Reads a field of the record of key 1.
 fn text(redis: &RedisServer, field: &str) -> Option<String> {
     fields_of(redis, &name(&claim_ref(1, 1)))
@@ -49,13 +58,12 @@ fn text(redis: &RedisServer, field: &str) -> Option<String> {
 fn an_open_record_keeps_its_labels_and_names_its_request(form: &Scripts) {
     let redis = RedisServer::start();
     let (mut worker, holder) = (writer(&redis, form), claim_ref(1, 1));
-    // As long as they can be when they are sealed: with the longest id of a key, the owner and the tag, in base64.
-    let sealed = |bytes: usize| "s".repeat(8 + 128 + (bytes + 32).div_ceil(3) * 4);
-    let (request, labels, error) = (
-        "r".repeat(128),
-        sealed(MAX_LABELS_BYTES),
-        sealed(2 * MAX_ERROR_BYTES + 2),
-    );
+    let request = "r".repeat(128);
+    let labels = longest_sealed_text(MAX_LABELS_BYTES);
+    // As a JSON string, an error can double in length by escapes, and has two quotes.
+    let error = longest_sealed_text(2 * MAX_ERROR_BYTES + 2);
+
+    // The labels survive a renewal.
     worker.claim(labelled(&holder, &request, &labels)).unwrap();
     worker
         .write(
@@ -112,7 +120,15 @@ fn an_open_record_keeps_its_labels_and_names_its_request(form: &Scripts) {
     );
 }
 
-/// The long response is uploaded in parts.
+/// What Redis holds of a completed record.
+#[derive(PartialEq)]
+struct Completed {
+    fields: BTreeMap<String, Vec<u8>>,
+    /// `None` for a hash.
+    compact_length: Option<usize>,
+}
+
+/// A response of 10 bytes is written by one command, and one of 300,000 bytes by several.
 fn a_completed_record_is_the_same_with_and_without_labels(form: &Scripts) {
     let redis = RedisServer::start();
     let (mut worker, holder) = (writer(&redis, form), claim_ref(1, 1));
@@ -125,19 +141,19 @@ fn a_completed_record_is_the_same_with_and_without_labels(form: &Scripts) {
                 record_ttl: LIFE,
             };
             assert_eq!(worker.write(&holder, write), Ok(WriteReply::Applied));
-            // The records are compared by their fields but the time of creation, and by a compact
-            // one's length.
             let mut fields = fields_of(&redis, &name(&holder));
+            // The two records are created at different times.
             fields.remove("created");
-            (
+            let compact_length = get_string(&redis, &name(&holder)).map(|value| value.len());
+            Completed {
                 fields,
-                get_string(&redis, &name(&holder)).map(|value| value.len()),
-            )
+                compact_length,
+            }
         });
         assert!(
-            with == without && with.0["request"] == b"r-1",
+            with == without && with.fields["request"] == b"r-1",
             "{:?}",
-            with.0.keys()
+            with.fields.keys()
         );
     }
 }
@@ -146,7 +162,13 @@ fn a_takeover_brings_its_own_labels(form: &Scripts) {
     let redis = RedisServer::start();
     let mut worker = writer(&redis, form);
     // Each owner takes over from the one before, so its number is also the attempt.
-    for (owner, labels) in (1..).zip(["", LABELS, "{}", ""]) {
+    // Each row has the owner, the labels of its claim, and the labels that the record then has.
+    for (owner, labels, stored) in [
+        (1, "", None),
+        (2, LABELS, Some(LABELS)),
+        (3, "{}", Some("{}")),
+        (4, "", None),
+    ] {
         let reply = worker.claim(labelled(&claim_ref(1, owner), "r-1", labels));
         assert_eq!(
             reply,
@@ -154,10 +176,7 @@ fn a_takeover_brings_its_own_labels(form: &Scripts) {
                 attempt: owner.into()
             })
         );
-        assert_eq!(
-            text(&redis, "labels").as_deref(),
-            Some(labels).filter(|labels| !labels.is_empty())
-        );
+        assert_eq!(text(&redis, "labels").as_deref(), stored);
         set_field(&redis, &name(&claim_ref(1, 1)), "lease_until", "1");
     }
 }

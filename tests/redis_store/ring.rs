@@ -13,7 +13,9 @@ use testkit::redis_store::fixture::{LIFE, PREFIX, claim_ref};
 
 const RING: &str = "idem:open";
 
-/// Notes the records with these numbers, under the ACL that 0.1.0 has asked for. Returns the script's word.
+/// Notes the records with these numbers, and asks that the ring lives for `life`. Returns the
+/// script's result, `noted` or `not_noted`. The script runs as a user with only the rights that
+/// version 0.1.0 documented, so it must not need more.
 fn note(redis: &RedisServer, numbers: impl IntoIterator<Item = u64>, life: Duration) -> String {
     let user = "ACL SETUSER filter on nopass ~idem:* +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
     redis.command(&user.split(' ').collect::<Vec<_>>());
@@ -25,8 +27,9 @@ fn note(redis: &RedisServer, numbers: impl IntoIterator<Item = u64>, life: Durat
     };
     let mut message = Vec::new();
     encode_command(&mut message, &["AUTH", "filter", "any"]);
-    // The 7 is the nonce, which the reply repeats.
-    encode_command(&mut message, &note.argv(PREFIX, 7));
+    // The reply repeats this number, which no test here checks.
+    let nonce = 7;
+    encode_command(&mut message, &note.argv(PREFIX, nonce));
 
     let replies = String::from_utf8(redis.call(&message)).unwrap();
     replies.lines().last().unwrap().to_owned()
@@ -49,8 +52,8 @@ fn entries_are_numbered_from_zero_and_wrap_around() {
     assert_eq!(redis.command(&["HGET", RING, COUNT_FIELD]), "2");
     assert_eq!([0, 1].map(|field| entry(&redis, field)), [1, 2].map(digits));
 
-    // The next entry goes into the ring's last field. Lua would print a count of this size with an
-    // exponent.
+    // The count is set to one less than a multiple of `CAPACITY`, so the next entry goes into the
+    // last field. It is so large that Lua's default format would print it with an exponent.
     let count = (CAPACITY << 32) - 1;
     redis.command(&["HSET", RING, COUNT_FIELD, &count.to_string()]);
     let batch = MAX_NOTE_KEYS as u64;
@@ -69,9 +72,11 @@ fn entries_are_numbered_from_zero_and_wrap_around() {
 #[test]
 fn the_life_of_the_ring_is_extended_and_never_shortened() {
     let redis = RedisServer::start();
+    // Three notes follow each other. Each row has the life asked for, and the ring's life afterwards.
     for (life, expected) in [(LIFE, LIFE), (LIFE / 10, LIFE), (LIFE * 2, LIFE * 2)] {
         assert_eq!(note(&redis, [1], life), "noted");
         let left = Duration::from_millis(redis.command(&["PTTL", RING]).parse().unwrap());
+        // The tolerance of 1 % covers the real time that passes.
         assert!(expected.abs_diff(left) < LIFE / 100, "{life:?}: {left:?}");
     }
 }

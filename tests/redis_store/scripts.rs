@@ -67,6 +67,7 @@ fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
             .iter()
             .all(|(_, answer)| matches!(answer, Answer::Claim(Ok(_))))
     );
+    // Only `EVAL` carries a script's text.
     assert!(
         redis
             .command(&["INFO", "commandstats"])
@@ -74,16 +75,23 @@ fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
     );
 }
 
-/// The names, fields and TTLs match exactly.
+/// One Redis shows a record in each state. Each of these records has 11 fields.
 /// See fullstackhero/docs#240.
 #[test]
 fn a_record_is_a_hash_that_an_operator_can_read() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
+    assert_fields_in_flight(&redis, &mut worker);
+    assert_fields_once_completed(&redis, &mut worker);
+    assert_fields_once_failed(&redis, &mut worker);
+    assert_a_release_leaves_nothing(&redis, &mut worker);
+}
+
+/// Claims key 1. The record's name has the key's 32 bytes, and its owner is 16 times 0xcd.
+fn assert_fields_in_flight(redis: &RedisServer, worker: &mut Worker<'_>) {
     let holder = claim_ref(1, 0xcd);
     let fields = |names: &[&str]| redis.command(&[&["HMGET", &name(&holder)], names].concat());
 
-    // In flight. The name has the 32 bytes of key 1, and the owner is 16 times 0xcd.
     worker.claim(claim(&holder)).unwrap();
     assert_eq!(redis.command(&["KEYS", "*"]), name(&holder));
     assert_eq!(
@@ -115,17 +123,25 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
         .duration_since(std::time::UNIX_EPOCH)
         .unwrap()
         .as_millis();
+    // `created` is Unix time in milliseconds. The 10 s allow for a slow machine.
     assert!(now.abs_diff(created) < 10_000, "{created}");
+}
 
-    // Completed. The response takes the place of the lease, so there are still 11 fields.
+/// Completes key 1. The response takes the place of the lease.
+fn assert_fields_once_completed(redis: &RedisServer, worker: &mut Worker<'_>) {
+    let holder = claim_ref(1, 0xcd);
+    let fields = |names: &[&str]| redis.command(&[&["HMGET", &name(&holder)], names].concat());
+
     worker.run(complete(&holder, b"kept"));
     assert_eq!(
         fields(&["state", "response", "lease_until", "reason"]),
         "completed\nkept\n\n"
     );
     assert_eq!(redis.command(&["HLEN", &name(&holder)]), "11");
+}
 
-    // Failed. The reason takes the place of the lease.
+/// Claims and fails key 2. The reason takes the place of the lease.
+fn assert_fields_once_failed(redis: &RedisServer, worker: &mut Worker<'_>) {
     let failed = claim_ref(2, 0xcd);
     worker.claim(claim(&failed)).unwrap();
     worker
@@ -143,12 +159,28 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
         "failed\nclient_gone"
     );
     assert_eq!(redis.command(&["HLEN", &name(&failed)]), "11");
+}
 
-    // Released. Nothing is left, and a release before the claim doesn't hinder it.
+/// Releases key 3 before and after its claim. The first release doesn't hinder the claim.
+fn assert_a_release_leaves_nothing(redis: &RedisServer, worker: &mut Worker<'_>) {
     worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     worker.claim(claim(&claim_ref(3, 1))).unwrap();
     worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     assert_eq!(redis.command(&["EXISTS", &name(&claim_ref(3, 1))]), "0");
+}
+
+/// Asserts that the key's record has this long to live, less at most 10 s for the test itself.
+#[track_caller]
+fn assert_lives(redis: &RedisServer, key: u64, expected: Duration) {
+    let left: i64 = redis
+        .command(&["PTTL", &name(&claim_ref(key, 1))])
+        .parse()
+        .unwrap();
+    let expected = i64::try_from(expected.as_millis()).unwrap();
+    assert!(
+        (expected - 10_000..=expected).contains(&left),
+        "key {key}: {left} instead of {expected}"
+    );
 }
 
 /// Every record expires, however it was created.
@@ -156,26 +188,15 @@ fn a_record_is_a_hash_that_an_operator_can_read() {
 fn every_write_sets_the_records_end() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
-    // Asserts that the key's record has this long to live, less at most 10 s for the test itself.
-    let assert_lives = |key: u64, expected: Duration| {
-        let left: i64 = redis
-            .command(&["PTTL", &name(&claim_ref(key, 1))])
-            .parse()
-            .unwrap();
-        let expected = i64::try_from(expected.as_millis()).unwrap();
-        assert!(
-            (expected - 10_000..=expected).contains(&left),
-            "key {key}: {left} instead of {expected}"
-        );
-    };
     let second = Duration::from_secs(1);
 
     // A record lives for its `record_ttl`, or for its lease if that is longer.
     worker.claim(claim(&claim_ref(1, 1))).unwrap();
-    assert_lives(1, LIFE);
+    assert_lives(&redis, 1, LIFE);
     worker.claim(claim_for(&claim_ref(2, 1), 2 * LIFE)).unwrap();
-    assert_lives(2, 2 * LIFE);
+    assert_lives(&redis, 2, 2 * LIFE);
 
+    // The same holds for a renewal. Each row has its `lock_ttl` and `record_ttl`, and the life.
     for (lock_ttl, record_ttl, life) in [(LEASE, 50 * second, LEASE), (LEASE, 5 * LIFE, 5 * LIFE)] {
         // The first renewal creates the record, and the second updates it.
         for _ in 0..2 {
@@ -189,7 +210,7 @@ fn every_write_sets_the_records_end() {
                 ),
                 Ok(WriteReply::Applied)
             );
-            assert_lives(3, life);
+            assert_lives(&redis, 3, life);
         }
         worker.write(&claim_ref(3, 1), Write::Release).unwrap();
     }
@@ -211,7 +232,7 @@ fn every_write_sets_the_records_end() {
             worker.write(&claim_ref(key, 1), write.clone()),
             Ok(WriteReply::Applied)
         );
-        assert_lives(key, 90 * second);
+        assert_lives(&redis, key, 90 * second);
     }
 }
 
@@ -278,30 +299,31 @@ fn a_record_ends_in_redis_own_time() {
     }
 }
 
+/// One write of each kind.
+fn every_write() -> [Write; 4] {
+    [
+        Write::Renew {
+            lock_ttl: LEASE,
+            record_ttl: LIFE,
+        },
+        Write::Complete {
+            response: (*b"kept").into(),
+            record_ttl: LIFE,
+        },
+        Write::Fail {
+            reason: Reason::Reset,
+            failed_ttl: LIFE,
+            error: None,
+        },
+        Write::Release,
+    ]
+}
+
 /// Whatever this version did not write is refused, and left as it is.
 #[test]
 fn what_is_unreadable_is_never_absent() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
-    let every_write = || {
-        [
-            Write::Renew {
-                lock_ttl: LEASE,
-                record_ttl: LIFE,
-            },
-            Write::Complete {
-                response: (*b"kept").into(),
-                record_ttl: LIFE,
-            },
-            Write::Fail {
-                reason: Reason::Reset,
-                failed_ttl: LIFE,
-                error: None,
-            },
-            Write::Release,
-        ]
-    };
-
     // Whether there is a claim first, and the command that damages its key.
     for (is_claimed, what) in [
         (false, "SET KEY 1"),
@@ -352,6 +374,7 @@ fn dump(redis: &RedisServer, key: &str) -> String {
     }
 }
 
+/// A record that lacks its response is refused in the same way, and is checked on the same Redis.
 /// See theam/facility#196 and constructorfabric/gears-rust#4712.
 #[test]
 fn fingerprints_of_another_version_are_not_compared() {
@@ -376,7 +399,14 @@ fn fingerprints_of_another_version_are_not_compared() {
         Ok(WriteReply::Applied)
     );
 
-    // A completed record without its response is unreadable too.
+    assert_a_completed_record_without_its_response_is_unreadable(&redis, &mut worker);
+}
+
+fn assert_a_completed_record_without_its_response_is_unreadable(
+    redis: &RedisServer,
+    worker: &mut Worker<'_>,
+) {
+    let holder = claim_ref(1, 1);
     worker.run(complete(&holder, b"kept"));
     redis.command(&["HDEL", &name(&holder), "response"]);
     assert_eq!(
@@ -466,6 +496,7 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
         answers.extend(worker.receive(replies));
     }
 
+    // Each of the eight operations has succeeded.
     assert_eq!(answers.len(), 8);
     for (_, answer) in answers {
         assert!(

@@ -68,11 +68,58 @@ fn reply(command: &Value<'_>) -> Vec<u8> {
     .into_bytes()
 }
 
+/// The direction from Redis to the filter.
+#[derive(Default)]
 struct Stream {
     /// Replies on their way, and when they arrive.
     on_the_way: Vec<(Timestamp, Vec<u8>)>,
-    // Whether the stream has ended.
+    /// Whether the stream has ended.
     ends: bool,
+}
+
+impl Stream {
+    /// Sends the reply `whole` behind those on their way, and applies its fate.
+    fn send(&mut self, whole: Vec<u8>, fate: Fate, now: Timestamp) {
+        let due = self
+            .on_the_way
+            .last()
+            .map_or(now, |(due, _)| (*due).max(now));
+        let replies = match fate {
+            Fate::Fine => vec![(due, whole)],
+            Fate::Dropped => vec![],
+            Fate::Repeated => vec![(due, whole.clone()), (due, whole)],
+            Fate::Swapped => {
+                let before = self.on_the_way.pop();
+                [vec![(due, whole)], before.into_iter().collect()].concat()
+            }
+            Fate::Delayed(by) => vec![(due.after(Duration::from_millis(by)), whole)],
+            Fate::Error(error) => vec![(due, error.as_bytes().to_vec())],
+            Fate::Garbage => vec![(due, b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec())],
+            Fate::StreamEnds => {
+                self.ends = true;
+                vec![]
+            }
+        };
+        self.on_the_way.extend(replies);
+    }
+
+    /// Removes the replies that have arrived by `now`, and returns their bytes.
+    fn take_arrived(&mut self, now: Timestamp) -> Vec<u8> {
+        let (due, later): (Vec<_>, Vec<_>) = std::mem::take(&mut self.on_the_way)
+            .into_iter()
+            .partition(|(due, _)| now >= *due);
+        self.on_the_way = later;
+        due.into_iter().flat_map(|(_, reply)| reply).collect()
+    }
+}
+
+/// Whether an answer at `now` is in time. The timeout counts from the question or from Redis's last
+/// reply, whichever is later, and the whole wait is at most nine timeouts.
+fn is_in_time(asked_at: Timestamp, replied_at: Timestamp, now: Timestamp) -> bool {
+    // An attempt that begins just before a limit still gets half a timeout. The 30 ms are three ticks.
+    let tolerance = TIMEOUT / 2 + Duration::from_millis(30);
+    now.since(asked_at.max(replied_at)) <= TIMEOUT + tolerance
+        && now.since(asked_at) <= 9 * TIMEOUT + tolerance
 }
 
 proptest! {
@@ -89,7 +136,7 @@ proptest! {
         let mut now = Timestamp::from_millis(1_000);
         let mut context = Context::new(PREFIX.to_owned(), SCRIPTS, TIMEOUT);
         let mut pipeline = Pipeline::default();
-        let mut stream = Stream { on_the_way: Vec::new(), ends: false };
+        let mut stream = Stream::default();
         let mut asked: BTreeMap<u64, Timestamp> = BTreeMap::new();
         let mut answered: BTreeMap<u64, Answer> = BTreeMap::new();
         let mut fates = fates.into_iter().cycle();
@@ -113,33 +160,12 @@ proptest! {
             while !rest.is_empty() {
                 let (command, after) = decode(rest).unwrap();
                 rest = after;
-                let due = stream.on_the_way.last().map_or(now, |(due, _)| (*due).max(now));
-                let whole = reply(&command);
-                let replies = match fates.next().unwrap() {
-                    Fate::Fine => vec![(due, whole)],
-                    Fate::Dropped => vec![],
-                    Fate::Repeated => vec![(due, whole.clone()), (due, whole)],
-                    Fate::Swapped => {
-                        let before = stream.on_the_way.pop();
-                        [vec![(due, whole)], before.into_iter().collect()].concat()
-                    }
-                    Fate::Delayed(by) => vec![(due.after(Duration::from_millis(by)), whole)],
-                    Fate::Error(error) => vec![(due, error.as_bytes().to_vec())],
-                    Fate::Garbage => vec![(due, b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec())],
-                    Fate::StreamEnds => {
-                        stream.ends = true;
-                        vec![]
-                    }
-                };
-                stream.on_the_way.extend(replies);
+                stream.send(reply(&command), fates.next().unwrap(), now);
             }
 
             // Deliver the replies that are due, and tick every 10 ms. A stream that goes wrong is
             // replaced.
-            let (due, later): (Vec<_>, Vec<_>) =
-                std::mem::take(&mut stream.on_the_way).into_iter().partition(|(due, _)| now >= *due);
-            stream.on_the_way = later;
-            let data: Vec<u8> = due.into_iter().flat_map(|(_, reply)| reply).collect();
+            let data = stream.take_arrived(now);
             let mut is_well = !stream.ends;
             for piece in data.chunks(cut) {
                 is_well = is_well && pipeline.on_data(piece.to_vec(), &mut context, now, &mut settled);
@@ -149,17 +175,12 @@ proptest! {
             }
             if !is_well {
                 pipeline.on_end(Cause::NoAnswer, &mut context, now, &mut settled);
-                stream = Stream { on_the_way: Vec::new(), ends: false };
+                stream = Stream::default();
             }
 
             for settled in settled {
                 let Settled::Answered(ticket, answer, _) = settled else { panic!("{settled:?}") };
-                // A last attempt gets its whole time, which is half the timeout.
-                let is_within = |since, limit| now.since(since) <= limit + TIMEOUT / 2 + Duration::from_millis(30);
-                // The timeout counts from Redis's last reply, and the whole wait is at most nine
-                // timeouts.
-                let in_time =
-                    is_within(asked[&ticket].max(replied_at), TIMEOUT) && is_within(asked[&ticket], 9 * TIMEOUT);
+                let in_time = is_in_time(asked[&ticket], replied_at, now);
                 prop_assert!(in_time, "{ticket}: {:?}", now.since(asked[&ticket]));
                 match &answer {
                     Answer::Claim(Ok(claimed)) => {
@@ -172,7 +193,7 @@ proptest! {
                 prop_assert!(answered.insert(ticket, answer).is_none(), "{} was answered twice", ticket);
             }
 
-            // Only a claim's reply or NOSCRIPT shows that Redis answers.
+            // Only a claim's reply or NOSCRIPT shows that Redis answers. Both are found by 7 bytes.
             if data.windows(7).any(|word| word == b"claimed" || word == b"NOSCRIP") {
                 replied_at = now;
             }

@@ -1,4 +1,4 @@
-//! A large response goes to Redis and back in parts, after the fact that its request has run.
+//! A large response is written to Redis in parts, which is an upload, and is read back in parts.
 //!
 //! The first step completes the record with a tombstone: the response without its body. The parts
 //! follow, in fields named `part…`, and retries wait for them until `response_until`.
@@ -33,7 +33,8 @@ in_both_forms![
 /// The size of a body that is too large for one command.
 const IN_PARTS: usize = 300_000;
 
-/// An encoded response whose body has `size` bytes.
+/// An encoded response whose body has `size` bytes. Their value changes every 256 bytes, so that a
+/// misplaced part shows.
 fn response_of(size: usize) -> Vec<u8> {
     let mut encoder =
         ResponseEncoder::begin(201, [(&b"location"[..], &b"/payments/1"[..])], None).unwrap();
@@ -48,6 +49,12 @@ fn response_of(size: usize) -> Vec<u8> {
 /// The names of the record's fields.
 fn fields(redis: &RedisServer, holder: &ClaimRef) -> Vec<String> {
     fields_of(redis, &name(holder)).into_keys().collect()
+}
+
+#[track_caller]
+fn assert_no_part_is_left(redis: &RedisServer, holder: &ClaimRef) {
+    let names = fields(redis, holder);
+    assert!(names.iter().all(|field| !field.starts_with("part")));
 }
 
 /// Claims a key, and abandons the upload of its response after the first part.
@@ -146,11 +153,7 @@ fn a_renewal_keeps_retries_waiting_until_one_has_got_the_tombstone(form: &Script
     let late = writer(&redis, form).run(complete(&holder, &response_of(IN_PARTS)));
     assert_eq!(write_reply(late), Ok(WriteReply::AppliedAsTombstone));
     assert_eq!(stored(&redis), tombstone);
-    assert!(
-        fields(&redis, &holder)
-            .iter()
-            .all(|field| !field.starts_with("part"))
-    );
+    assert_no_part_is_left(&redis, &holder);
 }
 
 fn a_redis_that_refuses_writes_still_shows_that_a_cut_off_upload_has_run(form: &Scripts) {
@@ -170,11 +173,7 @@ fn a_full_redis_ends_a_cut_off_upload(form: &Scripts) {
     end_the_wait(&redis, &holder);
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert_eq!(StoredResponse::decode(&stored(&redis)).unwrap().body, None);
-    assert!(
-        fields(&redis, &holder)
-            .iter()
-            .all(|field| !field.starts_with("part"))
-    );
+    assert_no_part_is_left(&redis, &holder);
 }
 
 fn only_the_owner_goes_on_with_an_upload_or_ends_it(form: &Scripts) {
@@ -238,6 +237,7 @@ fn an_upload_survives_a_lost_reply_or_an_emptied_redis_at_any_step(form: &Script
             if is_emptied {
                 redis.command(&["FLUSHALL"]);
             } else {
+                // Redis runs the next command, but its reply is lost with the stream.
                 worker.send();
                 assert_eq!(worker.lose(), []);
             }
@@ -258,7 +258,7 @@ fn a_response_that_changes_while_it_is_read_is_not_replayed(form: &Scripts) {
 
     let mut reader = writer(&redis, form);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
-    // The reader goes on until it has got a first part of the body.
+    // The reader goes on until it has got a first part of the body. No other reply has 10,000 bytes.
     let mut replies = Vec::new();
     while replies.len() < 10_000 {
         replies = reader.send();
@@ -283,7 +283,8 @@ fn the_documented_commands_suffice_for_parts() {
     assert!(stored(&redis) == response_of(IN_PARTS));
 }
 
-/// The parts come from a temporary copy, which is gone afterwards.
+/// Redis makes a temporary copy of the response, and sends the parts from that. So it reads the
+/// record's field with only two calls of `HGET`, and the copy is gone afterwards.
 #[test]
 fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     let redis = RedisServer::start();
@@ -297,7 +298,7 @@ fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     );
     assert_eq!(redis.command(&["DBSIZE"]), "1");
 
-    // A Redis that takes no copy still replays.
+    // A Redis without memory for the copy still replays.
     redis.command(&["CONFIG", "SET", "maxmemory", "1"]);
     assert!(stored(&redis) == response_of(3_000_000));
 }
@@ -316,6 +317,7 @@ async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover(
         assert_eq!(reader.receive(&replies), []);
     }
 
+    // The replica has all of the primary's writes, and still only the record.
     redis.catch_up().await;
     assert_eq!(replica.command(&["DBSIZE"]), "1");
     assert!(matches!(

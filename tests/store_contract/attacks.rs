@@ -18,12 +18,13 @@ use simulation::fake_cas::FakeCas;
 
 use crate::{config, open};
 
-/// `IDEMPOTENCY_ATTACK_TRIES=1000000` repeats this with a million tries.
+/// How many keys the attacker sends in a flood. `IDEMPOTENCY_ATTACK_TRIES` sets another number.
 fn tries() -> u64 {
     std::env::var("IDEMPOTENCY_ATTACK_TRIES").map_or(4_000, |tries| tries.parse().unwrap())
 }
 
-/// Gives the operation's key the second half of `target`, by which 0.1.0 placed records.
+/// Copies the last 16 bytes of `target` into the operation's key. Version 0.1.0 chose a record's
+/// bucket by those bytes, so there the two keys would share a bucket.
 fn aimed_at(target: &StoreKey, operation: Operation) -> Operation {
     let mut bytes = *operation.key().bytes();
     bytes[16..].copy_from_slice(&target.bytes()[16..]);
@@ -65,8 +66,10 @@ fn aimed_keys_of_many_accounts_are_spread_over_the_table() {
             "{number}"
         );
     }
-    // The victim's first key, the target, still has room, with a body of 100 bytes.
-    run_and_retry(&mut store, 0, 100);
+
+    // The victim's first key is the target, and it still has room.
+    let (first_key, body_bytes) = (0, 100);
+    run_and_retry(&mut store, first_key, body_bytes);
 }
 
 #[test]
@@ -80,20 +83,23 @@ fn large_answers_of_one_caller_leave_room_for_the_others() {
 #[test]
 fn workers_that_open_a_table_at_once_place_records_alike() {
     let cas = FakeCas::default();
-    let (other, mut is_first) = (cas.another_worker(), true);
+    let (other_worker, mut is_first_write) = (cas.another_worker(), true);
     let settings = table(WhenFull::Reject);
-    let theirs = settings.clone();
+    let other_settings = settings.clone();
     // Just before the worker with seed 2 writes the table, one with seed 1 opens it and claims key
     // 1.
     cas.before_each_step(move |step, _| {
-        if step == simulation::fake_cas::Step::Swap && std::mem::take(&mut is_first) {
-            let mut store = SharedDataStore::open(other.clone(), "n", &theirs, [1; 16]).unwrap();
+        if step == simulation::fake_cas::Step::Swap && std::mem::take(&mut is_first_write) {
+            let mut store =
+                SharedDataStore::open(other_worker.clone(), "n", &other_settings, [1; 16]).unwrap();
             claim(1, 1).run(&mut store, at(0));
         }
     });
     let mut store = SharedDataStore::open(cas.clone(), "n", &settings, [2; 16]).unwrap();
+    // This removes the hook above.
     cas.reset();
-    // A third worker comes later. Both must find that claim.
+
+    // A worker with seed 3 opens the table later. The workers with seeds 2 and 3 both find the claim.
     let mut reopened = SharedDataStore::open(cas, "n", &settings, [3; 16]).unwrap();
     for store in [&mut store, &mut reopened] {
         let reply = claim(1, 2).run(store, at(0));
@@ -108,7 +114,8 @@ fn workers_that_open_a_table_at_once_place_records_alike() {
 #[test]
 fn a_table_of_an_earlier_version_is_refused() {
     let cas = FakeCas::default();
-    // The table's descriptor: a magic, then format 1, buckets, ways, groups and `max_records`.
+    // The value that describes a table: `IDMG`, the format's version 1, and four sizes of the table.
+    // The old version is what matters here.
     let made_by_0_1_0 = [
         &b"IDMG"[..],
         &[1, 18, 64, 1, 1_000].map(u32::to_le_bytes).concat(),

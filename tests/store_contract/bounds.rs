@@ -13,7 +13,7 @@ use idempotency::clock::Timestamp;
 use idempotency::config::WhenFull;
 use idempotency::record::Reason;
 use idempotency::record::codec::ResponseEncoder;
-use idempotency::store::embedded::{Geometry, StoreEvents};
+use idempotency::store::embedded::{Geometry, SharedDataStore, StoreEvents};
 use idempotency::store::{ClaimReply, Store as _, StoreError, Write, WriteReply};
 use simulation::Rng;
 use simulation::contract::operation::{
@@ -81,11 +81,12 @@ fn the_oldest_completed_record_makes_room_and_no_other() {
         assert_eq!(claim(number, number).run(&mut store, at(number)), CLAIMED);
     }
 
-    // 0 will be abandoned, 1 has failed, 5 is alive. Of the others, the oldest is the one that was claimed first.
-    let bare: Rc<[u8]> = ResponseEncoder::tombstone(204, []).unwrap().into();
+    // Key 1 fails. Keys 4, 3 and 2 complete in that order, but age counts from the claim, so 2 is
+    // the oldest. At `now`, the lease of key 0 has ended, and that of key 5 has not.
+    let bodiless: Rc<[u8]> = ResponseEncoder::tombstone(204, []).unwrap().into();
     write(1, 1, fail()).run(&mut store, at(6));
     complete(4, 4, &response(4, 10)).run(&mut store, at(6));
-    complete(3, 3, &bare).run(&mut store, at(7));
+    complete(3, 3, &bodiless).run(&mut store, at(7));
     complete(2, 2, &response(2, 10)).run(&mut store, at(8));
 
     let now = at(LEASE.as_secs() + 2);
@@ -156,21 +157,28 @@ fn a_response_without_room_is_a_tombstone_with_its_location() {
         }
     );
 
-    // If even that does not fit, only the status is kept.
-    let mut bare = 0;
-    for key in 3..8 {
-        claim(key, key).run(&mut store, at(1));
-        complete(key, key, &response(key, 700)).run(&mut store, at(1));
-        let (status, body, location) = replayed(&claim(key, 9).run(&mut store, at(1)));
-        assert_eq!((status, body), (201, None));
-        bare += usize::from(location.is_none());
-    }
-    assert!(bare > 0);
+    assert_later_tombstones_lose_their_location(&mut store);
+    assert_an_expired_body_frees_its_room(&mut store);
+}
 
-    // The first body expires and frees space for the next.
+/// Five more tombstones follow. Once there is no room for a `location`, only the status is kept.
+fn assert_later_tombstones_lose_their_location(store: &mut SharedDataStore<FakeCas>) {
+    let mut without_location = 0;
+    for key in 3..8 {
+        claim(key, key).run(store, at(1));
+        complete(key, key, &response(key, 700)).run(store, at(1));
+        let (status, body, location) = replayed(&claim(key, 9).run(store, at(1)));
+        assert_eq!((status, body), (201, None));
+        without_location += usize::from(location.is_none());
+    }
+    assert!(without_location > 0);
+}
+
+/// After an hour, the body of key 1 has expired, so a new one of that size is kept.
+fn assert_an_expired_body_frees_its_room(store: &mut SharedDataStore<FakeCas>) {
     let now = at(LIFE.as_secs());
-    claim(11, 11).run(&mut store, now);
-    let reply = complete(11, 11, &response(11, 700)).run(&mut store, now);
+    claim(11, 11).run(store, now);
+    let reply = complete(11, 11, &response(11, 700)).run(store, now);
     assert_eq!(reply, Reply::Write(Ok(WriteReply::Applied)));
 }
 
@@ -180,6 +188,7 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
     let config = config(2_000, index + 10_000, WhenFull::EvictCompleted);
     let cas = FakeCas::default();
     let mut store = open(&cas, &config);
+    // The table has many buckets, so room must be taken from other buckets than a body's own.
     assert!(store.geometry().buckets() > 30);
 
     // 200 responses of 1,000 bytes pass through room for 10,000.
@@ -190,8 +199,8 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
         assert!(cas.bytes() <= config.max_bytes);
     }
 
-    // Every key is still replayed. At most nine have their bodies, since each also has a head and a
-    // mark.
+    // Every key is still replayed. Seven to nine have their bodies, and not ten, because each is
+    // stored with its headers and the name of its record.
     let mut bodies = 0;
     for key in 0..200 {
         let (status, body, _) = replayed(&claim(key, 999).run(&mut store, at(200)));
@@ -203,7 +212,7 @@ fn the_oldest_bodies_make_room_and_their_keys_are_not_run_again() {
     assert_eq!((events.evictions, events.tombstones), (0, 0));
     assert_eq!(events.evicted_bodies, 200 - bodies as u64);
 
-    // A response that can never fit evicts nothing.
+    // A response of twice the room becomes a tombstone, and evicts at most one body.
     claim(300, 300).run(&mut store, at(201));
     let reply = complete(300, 300, &response(1, 20_000)).run(&mut store, at(201));
     assert_eq!(reply, Reply::Write(Ok(WriteReply::AppliedAsTombstone)));
@@ -224,11 +233,20 @@ fn random_operation(random: &mut Rng) -> Operation {
     }
 }
 
+/// The bytes of all stored responses. Their names in the host contain `:s`.
+fn bytes_of_bodies(cas: &FakeCas) -> u64 {
+    let names = cas.names().into_iter().filter(|name| name.contains(":s"));
+    names
+        .filter_map(|name| Some(cas.get(&name)?.len() as u64))
+        .sum()
+}
+
 /// `make test` leaves these tests to `make test-rest`, because of their sizes.
 mod large {
     use super::*;
 
-    /// Unused bucket grants waste body space, so few may remain when space is scarce.
+    /// Buckets reserve room for bodies in advance. When room is scarce, they must give back what
+    /// they don't use, so that bodies fill at least 95 % of it.
     #[test]
     fn a_table_without_room_is_full_of_bodies() {
         const BUDGET: u64 = 1_500_000;
@@ -245,7 +263,7 @@ mod large {
             let mut least = BUDGET;
             for key in 0..12_000 {
                 let store = &mut stores[random.below(2)];
-                // 200 requests a second with a ten-second TTL need twice the capacity.
+                // 200 requests a second live for 10 s, with 1,500 bytes on average: twice `BUDGET`.
                 let now = Timestamp::from_millis(1_000_000 + 5 * key);
                 let Operation::Claim(mut wanted) = claim(key, key) else {
                     unreachable!()
@@ -260,14 +278,9 @@ mod large {
                 };
                 write(key, key, write_down).run(store, now);
 
-                // Once the table has filled, the bytes in its body slots (`:s`) are sampled.
+                // After 20 s, the table has long been full. From then on, every 50th key is a sample.
                 if key > 4_000 && key.is_multiple_of(50) {
-                    let names = cas.names().into_iter().filter(|name| name.contains(":s"));
-                    least = least.min(
-                        names
-                            .filter_map(|name| Some(cas.get(&name)?.len() as u64))
-                            .sum(),
-                    );
+                    least = least.min(bytes_of_bodies(&cas));
                 }
             }
 
@@ -279,22 +292,13 @@ mod large {
         }
     }
 
-    /// Claims and completes eighty times the capacity, one key in eight with a body.
-    #[test]
-    fn a_flood_of_keys_leaves_what_it_found() {
-        const ALIVE: u64 = u64::MAX;
-        const ABANDONED: u64 = u64::MAX - 1;
-        const FAILED: u64 = u64::MAX - 2;
+    // The keys of three records that no flood may evict.
+    const ALIVE: u64 = u64::MAX;
+    const ABANDONED: u64 = u64::MAX - 1;
+    const FAILED: u64 = u64::MAX - 2;
 
-        let config = config(512, 1 << 20, WhenFull::EvictCompleted);
-        let cas = FakeCas::default();
-        let mut store = open(&cas, &config);
-        let geometry = *store.geometry();
-        let (body, bare): (_, Rc<[u8]>) = (
-            response(7, 500),
-            ResponseEncoder::tombstone(204, []).unwrap().into(),
-        );
-
+    /// Adds a record whose lease lasts, one whose lease will end, and a failed one.
+    fn add_three_open_records(store: &mut SharedDataStore<FakeCas>) {
         let beyond_the_test = std::time::Duration::from_secs(1 << 20);
         // A claim whose record outlives the test.
         let keeping = |key: u64| {
@@ -305,19 +309,52 @@ mod large {
             keeping
         };
 
-        // Three records must survive: one with a lease that lasts, one whose lease ends, and a
-        // failed one.
         let mut alive = keeping(ALIVE);
         alive.terms.lock_ttl = beyond_the_test;
         for keeping in [alive, keeping(ABANDONED), keeping(FAILED)] {
-            assert_eq!(Operation::Claim(keeping).run(&mut store, at(0)), CLAIMED);
+            assert_eq!(Operation::Claim(keeping).run(store, at(0)), CLAIMED);
         }
         let failure = Write::Fail {
             reason: Reason::Reset,
             failed_ttl: beyond_the_test,
             error: None,
         };
-        write(FAILED, FAILED, failure).run(&mut store, at(0));
+        write(FAILED, FAILED, failure).run(store, at(0));
+    }
+
+    /// Claims the three keys again, after the floods and after the lease of `ABANDONED` has ended.
+    fn assert_the_three_records_remain(store: &mut SharedDataStore<FakeCas>) {
+        let now = at(2_000);
+        let alive = claim(ALIVE, 1).run(store, now);
+        assert!(
+            matches!(alive, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
+            "{alive:?}"
+        );
+        let failed = claim(FAILED, 1).run(store, now);
+        assert!(
+            matches!(failed, Reply::Claim(Ok(ClaimReply::Failed { .. }))),
+            "{failed:?}"
+        );
+        let takeover = claim(ABANDONED, 1).run(store, now);
+        assert_eq!(
+            takeover,
+            Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 }))
+        );
+    }
+
+    /// Two floods claim and complete 42,000 keys in a table of 512, one key in eight with a body.
+    #[test]
+    fn a_flood_of_keys_leaves_what_it_found() {
+        let config = config(512, 1 << 20, WhenFull::EvictCompleted);
+        let cas = FakeCas::default();
+        let mut store = open(&cas, &config);
+        let geometry = *store.geometry();
+        let (body, bare): (_, Rc<[u8]>) = (
+            response(7, 500),
+            ResponseEncoder::tombstone(204, []).unwrap().into(),
+        );
+
+        add_three_open_records(&mut store);
 
         // Returns the host's keys and bytes afterwards, and the store's events.
         let mut flood = |from: u64, keys: u64| {
@@ -332,6 +369,7 @@ mod large {
 
         let (keys, bytes, events) = flood(0, 30_000);
         println!("after the first flood: {keys} host keys, {bytes} bytes, {events:?}");
+        // All of the 30,000 were evicted, except those that the table still holds.
         assert!(events.evictions > 28_000);
         assert!(keys as u64 <= geometry.host_keys() && cas.peak_bytes() <= config.max_bytes);
 
@@ -341,22 +379,7 @@ mod large {
         assert_eq!(keys_again, keys);
         assert!(bytes_again.abs_diff(bytes) < bytes / 10 && cas.peak_bytes() <= config.max_bytes);
 
-        let now = at(2_000);
-        let beside = claim(ALIVE, 1).run(&mut store, now);
-        assert!(
-            matches!(beside, Reply::Claim(Ok(ClaimReply::InFlight { .. }))),
-            "{beside:?}"
-        );
-        let failed = claim(FAILED, 1).run(&mut store, now);
-        assert!(
-            matches!(failed, Reply::Claim(Ok(ClaimReply::Failed { .. }))),
-            "{failed:?}"
-        );
-        let takeover = claim(ABANDONED, 1).run(&mut store, now);
-        assert_eq!(
-            takeover,
-            Reply::Claim(Ok(ClaimReply::Claimed { attempt: 2 }))
-        );
+        assert_the_three_records_remain(&mut store);
     }
 
     #[test]
@@ -438,7 +461,7 @@ mod large {
                 assert!(cas.keys() as u64 <= Geometry::for_records(max_records).host_keys());
             }
 
-            // The floor only shows that the load did write.
+            // Some of the 1,500 operations must have written, or the limits were never tested.
             assert!(applied > 100, "seed {seed}: {applied}");
         }
     }

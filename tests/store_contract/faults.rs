@@ -9,7 +9,7 @@
 use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::record::Reason;
-use idempotency::store::embedded::Geometry;
+use idempotency::store::embedded::{Geometry, SharedDataStore};
 use idempotency::store::{ClaimReply, Write, WriteReply};
 use simulation::contract::operation::{
     LEASE, LIFE, Operation, Reply, at, claim, complete, replayed, response, write,
@@ -54,6 +54,16 @@ fn slots_in_use(cas: &FakeCas) -> Vec<String> {
         .collect()
 }
 
+/// The body that a retry of this key gets, or `None` if its record has lost it.
+fn replayed_body(
+    store: &mut SharedDataStore<FakeCas>,
+    key: u64,
+    now: Timestamp,
+) -> Option<Vec<u8>> {
+    let (_, body, _) = replayed(&claim(key, 9).run(store, now));
+    body
+}
+
 fn applied(reply: &Reply) -> bool {
     *reply == Reply::Write(Ok(WriteReply::Applied))
 }
@@ -87,7 +97,7 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
             let reply = claim(1, 2).run(&mut other, at(2));
             let done = !matches!(reply, Reply::Claim(Ok(ClaimReply::InFlight { .. })));
             if let Reply::Claim(Ok(ClaimReply::Completed { .. })) = &reply {
-                // An entry must never lack its body.
+                // A completed record always has its body.
                 assert_eq!(replayed(&reply).1, Some(vec![1; 100]), "step {step}");
             }
             // If a crash leaves the operation done, so does every later one.
@@ -102,8 +112,8 @@ fn a_worker_that_dies_leaves_the_operation_done_or_not() {
     }
 }
 
-/// A trapped VM's unpublished reservations and writes are reclaimed when space is needed. A body is
-/// published once its record refers to it.
+/// A worker reserves room for a body, writes it, and then publishes it by making its record refer to
+/// it. If the worker dies before that, the room is taken back when another body needs it.
 #[test]
 fn a_leaked_reservation_is_found_within_half_a_minute() {
     let config = table_with_room_for(1, 100, WhenFull::Reject);
@@ -146,6 +156,7 @@ fn a_leaked_reservation_is_found_within_half_a_minute() {
         }
     }
 
+    // The loop has also reached the steps after which the body is published.
     assert!(published > 0);
 }
 
@@ -177,7 +188,7 @@ fn nothing_is_left_of_a_dead_worker_when_its_record_is_gone() {
                 operation.run(&mut other, at(LEASE.as_secs() + 2));
             }
 
-            // Another record's write drops what is expired.
+            // Long after key 1 has expired, a claim of key 2 removes it from their bucket.
             claim(2, 9).run(&mut other, at(3 * LIFE.as_secs()));
             assert_eq!(
                 slots_in_use(&cas),
@@ -192,6 +203,7 @@ fn nothing_is_left_of_a_dead_worker_when_its_record_is_gone() {
 fn a_stale_completion_takes_its_bytes_and_its_reservation_back() {
     let config = table_with_room_for(1, 100, WhenFull::Reject);
     let mut stale = 0;
+    // The takeover is tried at each of the completion's first 12 steps.
     for step in 0..12 {
         let cas = FakeCas::default();
         let mut other = open(&cas, &config);
@@ -221,6 +233,7 @@ fn a_stale_completion_takes_its_bytes_and_its_reservation_back() {
         assert!(cas.peak_bytes() <= config.max_bytes);
     }
 
+    // The takeover must have come in time at several steps, or the loop has checked too little.
     assert!(stale > 4, "{stale}");
 }
 
@@ -247,7 +260,7 @@ fn a_slot_with_other_bytes_answers_a_tombstone_with_the_status() {
     // record loses its body.
     for value in [&other[..], &torn, &one[1..], &one[..50], b"x", b""] {
         cas.overwrite(first, value);
-        let replays = [1, 2].map(|key| replayed(&claim(key, 9).run(&mut store, at(1))).1);
+        let replays = [1, 2].map(|key| replayed_body(&mut store, key, at(1)));
         assert_eq!(
             replays.iter().filter(|body| body.is_none()).count(),
             1,
@@ -255,14 +268,15 @@ fn a_slot_with_other_bytes_answers_a_tombstone_with_the_status() {
         );
     }
     for key in [1, 2] {
-        assert_eq!(replayed(&claim(key, 9).run(&mut store, at(1))).0, 201);
+        let (status, _, _) = replayed(&claim(key, 9).run(&mut store, at(1)));
+        assert_eq!(status, 201);
     }
 
     // With its bytes restored, both bodies are back.
     cas.overwrite(first, &one);
     for key in [1, 2] {
         assert_eq!(
-            replayed(&claim(key, 9).run(&mut store, at(1))).1,
+            replayed_body(&mut store, key, at(1)),
             Some(vec![key as u8; 100])
         );
     }
@@ -291,7 +305,7 @@ fn a_reused_slot_replays_its_own_record_only() {
         for key in 1..=8 {
             let number = round * 8 + key;
             assert_eq!(
-                replayed(&claim(number, 9).run(&mut store, now)).1,
+                replayed_body(&mut store, number, now),
                 Some(vec![number as u8; 100])
             );
         }
@@ -307,7 +321,7 @@ fn a_ledger_that_cannot_be_read_gives_no_room() {
     let config = table_with_room_for(8, 100, WhenFull::EvictCompleted);
     let cas = FakeCas::default();
     let mut store = open(&cas, &config);
-    // This body is too large for a bucket without a ledger grant.
+    // A body of 400 bytes makes the bucket ask the ledger for room, which creates the ledger.
     claim(1, 1).run(&mut store, at(0));
     complete(1, 1, &response(1, 400)).run(&mut store, at(0));
     let ledger = cas
@@ -322,10 +336,7 @@ fn a_ledger_that_cannot_be_read_gives_no_room() {
         claim(key, key).run(&mut store, at(0));
         let reply = complete(key, key, &response(key, 400)).run(&mut store, at(0));
         assert_eq!(reply, Reply::Write(Ok(WriteReply::AppliedAsTombstone)));
-        assert_eq!(
-            replayed(&claim(1, 9).run(&mut store, at(1))).1,
-            Some(vec![1; 400])
-        );
+        assert_eq!(replayed_body(&mut store, 1, at(1)), Some(vec![1; 400]));
         let (status, body, _) = replayed(&claim(key, 9).run(&mut store, at(1)));
         assert_eq!((status, body), (201, None));
     }

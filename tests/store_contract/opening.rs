@@ -2,8 +2,9 @@
 //!
 //! A namespace names one table in Envoy's shared data, here a `FakeCas`. Its geometry is the number
 //! and size of its buckets, which follow from `max_records`, and is stored as
-//! `idem:NAMESPACE:geometry`. A bucket (`:b`) holds records, and the index is all but their
-//! responses. `claim(1, 2)` is the claim of owner 2 on key 1, and `at` counts seconds.
+//! `idem:NAMESPACE:geometry`. A bucket holds records. The index is the memory that the table needs
+//! for everything except responses. `claim(1, 2)` is the claim of owner 2 on key 1, and `at(1)` is
+//! the time 1 s.
 
 use idempotency::config::WhenFull;
 use idempotency::store::Store as _;
@@ -50,7 +51,7 @@ fn another_geometry_under_a_known_namespace_is_refused_with_the_ways_out() {
         assert!(message.contains(part), "{part:?} is not in: {message}");
     }
 
-    // Another namespace is one of the ways out.
+    // As the message suggests, another namespace can have the new geometry.
     open(&cas, "orders-2", 4_000).unwrap();
 }
 
@@ -111,7 +112,7 @@ fn a_geometry_that_cannot_be_read_is_never_started_over() {
 #[test]
 fn an_index_beyond_max_bytes_is_refused_with_both_numbers() {
     let index = Geometry::for_records(1_000).index_bytes();
-    let open = |max_bytes| {
+    let open_with_max_bytes = |max_bytes| {
         SharedDataStore::open(
             FakeCas::default(),
             "n",
@@ -122,33 +123,23 @@ fn an_index_beyond_max_bytes_is_refused_with_both_numbers() {
     };
 
     // An index that takes all of `max_bytes` is refused, and one byte more is enough.
-    let message = open(index).unwrap_err().to_string();
+    let message = open_with_max_bytes(index).unwrap_err().to_string();
     assert!(message.contains(&format!("max_bytes {index}")), "{message}");
     assert!(message.contains("max_records 1000"), "{message}");
-    assert_eq!(open(index + 1), Ok(()));
+    assert_eq!(open_with_max_bytes(index + 1), Ok(()));
 }
 
-/// To take such a bucket for empty would run its keys again.
-#[test]
-fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
-    let cas = FakeCas::default();
-    let mut store = SharedDataStore::open(
-        cas.clone(),
-        "n",
-        &config(4, MEBIBYTE, WhenFull::EvictCompleted),
-        SEED,
-    )
-    .unwrap();
-
-    claim(1, 1).run(&mut store, at(0));
-    let name = cas
-        .names()
+/// The name of the one bucket of a small table.
+fn only_bucket(cas: &FakeCas) -> String {
+    cas.names()
         .into_iter()
         .find(|name| name.contains(":b"))
-        .unwrap();
+        .unwrap()
+}
 
-    // The bucket is replaced, changed in one of its first bytes, or cut off at each length.
-    let sound = cas.get(&name).unwrap();
+/// Values that are no bucket: foreign ones, `sound` with a bit changed in one of its first 8 bytes,
+/// `sound` cut off at each length, and random bytes.
+fn damaged_versions(sound: &[u8]) -> Vec<Vec<u8>> {
     let mut damaged = vec![
         Vec::new(),
         vec![0],
@@ -166,9 +157,28 @@ fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
     }
     let mut random = Rng::new(7);
     damaged.extend((0..300).map(|length| random.bytes(length)));
+    damaged
+}
+
+/// If the store treated a damaged bucket as empty, the keys in it would run a second time.
+#[test]
+fn a_bucket_that_cannot_be_read_refuses_and_is_left_alone() {
+    let cas = FakeCas::default();
+    let mut store = SharedDataStore::open(
+        cas.clone(),
+        "n",
+        &config(4, MEBIBYTE, WhenFull::EvictCompleted),
+        SEED,
+    )
+    .unwrap();
+
+    claim(1, 1).run(&mut store, at(0));
+    let name = only_bucket(&cas);
+
+    let sound = cas.get(&name).unwrap();
 
     // The table has one bucket, so the known key 1 and the new key 2 are both refused.
-    for value in damaged {
+    for value in damaged_versions(&sound) {
         cas.overwrite(&name, &value);
         for key in [1, 2] {
             let Operation::Claim(operation) = claim(key, 2) else {
@@ -205,11 +215,7 @@ fn a_fingerprint_of_another_version_refuses_its_key_only() {
 
     // Key 1 is the bucket's first entry, and its fingerprint gets another version.
     claim(1, 1).run(&mut store, at(0));
-    let name = cas
-        .names()
-        .into_iter()
-        .find(|name| name.contains(":b"))
-        .unwrap();
+    let name = only_bucket(&cas);
     let mut value = cas.get(&name).unwrap();
     value[BUCKET_HEADER_BYTES + VERSION_AT] ^= 0x80;
     cas.overwrite(&name, &value);
@@ -222,7 +228,7 @@ fn a_fingerprint_of_another_version_refuses_its_key_only() {
         claim(2, 2).run(&mut store, at(1)),
         Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 }))
     );
-    // The record has expired, so no comparison is needed.
+    // At 9,999 s, the record of key 1 has expired, so its fingerprint no longer matters.
     assert_eq!(
         claim(1, 2).run(&mut store, at(9_999)),
         Reply::Claim(Ok(ClaimReply::Claimed { attempt: 1 }))

@@ -1,12 +1,11 @@
 //! Races every pair of operations, running the second at each step of the first.
 //!
-//! The map's steps are atomic, so this covers every two-worker schedule in which one worker is uninterrupted. A third
-//! worker adds a second interruption. All replies, including later ones, must match some serial order on the
-//! reference store.
+//! The embedded table lives in a `FakeCas`, and a step is one atomic read or swap of it. A race
+//! pauses one operation before a step, and lets another worker run a whole operation there: that is
+//! an interruption. The replies, and those of later claims, must be the same as if the operations
+//! had run one after the other, in some order, on the reference store, a plain map.
 //!
-//! A step is one read or swap of the `FakeCas` under the embedded table. The operations that
-//! interrupt the first are `let_in`. `claim(1, 2)` is the claim of owner 2 on key 1, and `at`
-//! counts seconds.
+//! `claim(1, 2)` is the claim of owner 2 on key 1, and `at(1)` is the time 1 s.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -90,6 +89,7 @@ fn operations(keys: &[u64], owners: &[u64]) -> Vec<Operation> {
     for &key in keys {
         for &owner in owners {
             operations.push(claim(key, owner));
+            // Each owner's response has another length.
             operations.push(complete(
                 key,
                 owner,
@@ -109,22 +109,22 @@ struct Outcome {
     after: Vec<Reply>,
 }
 
-/// Probes two keys, now and after all leases have expired.
+/// Shows the state of keys 1 and 2, by claiming them as a new owner: now, and a lease later.
 fn probe_both_keys(store: &mut dyn Store, now: Timestamp) -> Vec<Reply> {
     let probe = |now| [1, 2].map(|key| claim(key, 1_000).run(store, now));
     [now, now.after(LEASE)].map(probe).concat()
 }
 
-/// Returns the outcomes of all serial orders that preserve the order of `let_in`.
-fn serial_outcomes(scene: &Scene, first: &Operation, let_in: &[&Operation]) -> Vec<Outcome> {
-    (0..=let_in.len())
+/// Returns the outcomes of all serial orders that preserve the order of `interruptions`.
+fn serial_outcomes(scene: &Scene, first: &Operation, interruptions: &[&Operation]) -> Vec<Outcome> {
+    (0..=interruptions.len())
         .map(|place| {
             let mut store = ReferenceStore::default();
             for (operation, now) in &scene.before {
                 operation.run(&mut store, *now);
             }
 
-            let mut order = let_in.to_vec();
+            let mut order = interruptions.to_vec();
             order.insert(place, first);
             let mut replies: Vec<_> = order
                 .iter()
@@ -171,7 +171,11 @@ fn set_up(scene: &Scene) -> Race {
 }
 
 /// Runs `first`, inserting the others before the given steps. Returns `None` if it has fewer steps.
-fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Option<Outcome> {
+fn race(
+    scene: &Scene,
+    first: &Operation,
+    interruptions: &[(usize, &Operation)],
+) -> Option<Outcome> {
     let Race {
         mut worker,
         handle,
@@ -180,7 +184,7 @@ fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Opt
 
     let replies = Rc::new(RefCell::new(Vec::new()));
     let (now, mut step) = (scene.now, 0);
-    let mut waiting: Vec<(usize, Operation)> = let_in
+    let mut waiting: Vec<(usize, Operation)> = interruptions
         .iter()
         .map(|(at, run)| (*at, (*run).clone()))
         .collect();
@@ -200,7 +204,7 @@ fn race(scene: &Scene, first: &Operation, let_in: &[(usize, &Operation)]) -> Opt
     let reply = first.run(&mut worker, now);
     handle.reset();
     let mut replies = replies.borrow().clone();
-    if replies.len() < let_in.len() {
+    if replies.len() < interruptions.len() {
         return None;
     }
 
@@ -233,8 +237,33 @@ fn two_operations_come_out_as_if_one_had_followed_the_other() {
     }
 
     println!("{races} races of two");
-    // The floor only shows that the steps were found.
+    // Far fewer races would mean that the interruptions no longer happen.
     assert!(races > 10_000);
+}
+
+/// Runs `second` before each step of `first`, and `third` before the same or each later step.
+/// Returns the two steps and the outcome of each race.
+fn races_of_three(
+    scene: &Scene,
+    first: &Operation,
+    second: &Operation,
+    third: &Operation,
+) -> Vec<([usize; 2], Outcome)> {
+    let mut outcomes = Vec::new();
+    for step in 0.. {
+        let races_before = outcomes.len();
+        for later in step.. {
+            let Some(found) = race(scene, first, &[(step, second), (later, third)]) else {
+                break;
+            };
+            outcomes.push(([step, later], found));
+        }
+        // If no race was added, `step` is beyond the last step of `first`.
+        if outcomes.len() == races_before {
+            break;
+        }
+    }
+    outcomes
 }
 
 #[test]
@@ -243,30 +272,18 @@ fn three_operations_come_out_as_if_one_had_followed_the_other() {
     let mut races = 0;
 
     for (number, scene) in scenes().iter().enumerate() {
-        // The longest operation, between two others.
+        // A completion or a new owner's claim is interrupted twice.
         for first in [complete(1, 1, &response(1, 37)), claim(1, 3)] {
             for second in &operations {
                 for third in &operations {
                     let expected = serial_outcomes(scene, &first, &[second, third]);
-                    'second: for step in 0.. {
-                        for later in step.. {
-                            let Some(found) =
-                                race(scene, &first, &[(step, second), (later, third)])
-                            else {
-                                // The first operation has no such step. If it lacks `step` too, all
-                                // schedules are done.
-                                if later == step {
-                                    break 'second;
-                                }
-                                break;
-                            };
-                            assert!(
-                                expected.contains(&found),
-                                "scene {number}, steps {step} and {later}:\n{first:?}\n{second:?}\n{third:?}\n\
-                                 {found:?}\nis none of {expected:?}"
-                            );
-                            races += 1;
-                        }
+                    for (steps, found) in races_of_three(scene, &first, second, third) {
+                        assert!(
+                            expected.contains(&found),
+                            "scene {number}, steps {steps:?}:\n{first:?}\n{second:?}\n{third:?}\n\
+                             {found:?}\nis none of {expected:?}"
+                        );
+                        races += 1;
                     }
                 }
             }
@@ -274,6 +291,7 @@ fn three_operations_come_out_as_if_one_had_followed_the_other() {
     }
 
     println!("{races} races of three");
+    // Far fewer races would mean that the interruptions no longer happen.
     assert!(races > 10_000);
 }
 
@@ -316,10 +334,14 @@ fn a_lost_swap_changes_no_reply() {
 
 #[test]
 fn endless_contention_ends_as_unavailable() {
+    let empty_table = Scene {
+        before: Vec::new(),
+        now: at(0),
+    };
     let Race {
         mut worker, handle, ..
-    } = set_up(&scenes()[0]);
-    // Every swap is lost. The store must give up long before these run out.
+    } = set_up(&empty_table);
+    // Every swap is lost. The store must give up long before the 100,000 losses run out.
     (0..100_000).for_each(|step| handle.lose_at(step));
     for operation in [claim(1, 1), complete(1, 1, &response(1, 10))] {
         let reply = operation.run(&mut worker, at(0));

@@ -40,15 +40,16 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
     // Beside the light callers, the heavy one gets a little less than the three quarters that it
     // would get alone.
     assert!((LIMIT * 2 / 3..LIMIT * 3 / 4).contains(&held), "{held}");
+    // The count needs less than 8 KiB of shared data, although it has seen 20,000 callers.
     assert!(shared.peak_bytes() < 8 << 10);
     assert!(
         !worker().take(heavy, 100, ttl, now),
-        "a new configuration knows the count"
+        "a new worker reads the shared count, so it refuses the heavy caller too"
     );
 
-    // The responses have expired, and each worker has a large one at the same time.
+    // Bytes are counted until at most an eighth of `ttl` after they expire, so now all are free.
     let later = now.after(ttl * 9 / 8);
-    // After two thirds of the limit, the caller has no share for a third response.
+    // The heavy caller asks each worker for a third of the limit, and only the first two grant it.
     assert_eq!(
         workers.map(|mut worker| worker.take(heavy, LIMIT / 3, ttl, later)),
         [true, true, false, false]
@@ -58,14 +59,20 @@ fn workers_share_the_bytes_in_redis_fairly_in_bounded_memory() {
 #[test]
 fn the_bytes_that_version_0_2_counted_still_count() {
     let (shared, now) = (FakeCas::default(), Timestamp::from_millis(1));
-    // One period that ends after a minute, with 900 bytes of one caller.
-    // The numbers are the period's end, its total, the count of callers, and that caller's hash and
-    // bytes.
+    // Version 0.2 has counted 900 bytes of one caller, which expire after a minute.
+    let (expires_at_ms, total_bytes, callers, caller_hash, caller_bytes) =
+        (60_000_u64, 900, 1, 7, 900);
     shared.overwrite(
         "idem:usage:redis",
-        [60_000_u64, 900, 1, 7, 900]
-            .map(u64::to_le_bytes)
-            .as_flattened(),
+        [
+            expires_at_ms,
+            total_bytes,
+            callers,
+            caller_hash,
+            caller_bytes,
+        ]
+        .map(u64::to_le_bytes)
+        .as_flattened(),
     );
 
     let take = |bytes| {
@@ -73,7 +80,18 @@ fn the_bytes_that_version_0_2_counted_still_count() {
         usage.take(Caller::UNKNOWN, bytes, Duration::from_secs(60), now)
     };
     // Of 1,000 bytes, exactly 100 are left.
-    assert_eq!([101, 100, 1].map(take), [false, true, false]);
+    assert!(!take(101));
+    assert!(take(100));
+    assert!(!take(1));
+}
+
+/// What the finished record with this number adds to a count of records.
+fn one_record(number: u64, now: Timestamp) -> Charge {
+    // The write is built only for its reference to a claim.
+    let Operation::Write(claim, _) = write(number, number, Write::Release) else {
+        unreachable!()
+    };
+    Charge::of_ended(&claim, 1, LIFE, now)
 }
 
 /// A witness is a counted record that a worker looks up, to learn whether Redis has lost records.
@@ -82,34 +100,29 @@ fn a_loss_that_one_worker_finds_makes_room_for_all() {
     let (shared, now) = (FakeCas::default(), Timestamp::from_millis(1));
     let [mut one, mut other] =
         [(); 2].map(|()| Usage::of("records", Box::new(shared.another_worker()), "redis", 4));
-    let charge = |number| {
-        let Operation::Write(claim, _) = write(number, number, Write::Release) else {
-            unreachable!()
-        };
-        Charge::of_ended(&claim, 1, LIFE, now)
-    };
 
     // Four records fill the limit of 4.
-    assert!((0..4).all(|number| one.admit(charge(number), now).is_ok()));
-    assert_eq!(other.admit(charge(4), now), Err(QuotaError::Full));
+    assert!((0..4).all(|number| one.admit(one_record(number, now), now).is_ok()));
+    assert_eq!(other.admit(one_record(4, now), now), Err(QuotaError::Full));
 
-    // The refusal starts a search, and its first witness turns out to be lost.
+    // After the refusal, the worker wants to look up a witness. `lose` reports that Redis no longer
+    // has it, and `flush` writes that into the shared count.
     let oldest = other.due_witnesses(now)[0];
     assert!(
         other.due_witnesses(now).is_empty(),
-        "a search follows a pause"
+        "the worker pauses before it looks up more witnesses"
     );
     other.lose(oldest.owner);
     other.flush(now);
     assert_eq!(
         other.due_witnesses(now).len(),
         3,
-        "after a loss, all others are doubted"
+        "after one loss, the worker looks up the other three records at once"
     );
 
     // That makes room for exactly one record, on the other worker too.
     assert_eq!(
-        [5, 6].map(|number| one.admit(charge(number), now)),
+        [5, 6].map(|number| one.admit(one_record(number, now), now)),
         [Ok(()), Err(QuotaError::Full)]
     );
 }

@@ -43,6 +43,7 @@ fn a_body_streams_once_its_claim_is_granted_however_small_the_memory() {
         assert_eq!(proxy.executions, [id], "{body_from}");
         assert!(proxy.forwarded[&id].body == part, "{body_from}");
         proxy.request_body(id, "more", false);
+        // The new part follows the last byte of the first, a 7.
         assert!(
             proxy.forwarded[&id].body.ends_with(b"\x07more"),
             "{body_from}"
@@ -99,6 +100,7 @@ fn a_slow_upload_has_no_deadline_by_default_and_keeps_its_claim() {
 
 #[test]
 fn an_upload_that_misses_the_deadline_of_its_rule_ends_with_an_unknown_outcome() {
+    // Each row has the rule's `on_unknown`, what a retry gets, and how often the service has run.
     for (on_unknown, outcome, executions) in
         [(None, "424 failed", 1), (Some("release"), "forwarded", 2)]
     {
@@ -236,10 +238,25 @@ fn a_duplicate_that_waits_in_mid_upload_gets_the_replay_or_takes_over() {
 
 #[test]
 fn a_reply_waits_for_the_end_of_an_upload_but_not_for_a_silent_or_slow_client() {
-    // Each row has the bytes sent in each tenth of a second, and the tenths until the reply. The
-    // first two send the whole million. A silent client is answered after 1 s, and a slow one after
-    // 5 s.
-    for (rate, tenths) in [(100_000, 10), (250_000, 4), (0, 10), (1, 50)] {
+    struct Upload {
+        bytes_per_tenth: usize,
+        tenths_until_reply: u32,
+    }
+    // The body has a million bytes, and the client sends a part every tenth of a second.
+    #[rustfmt::skip]
+    let uploads = [
+        // These two clients are answered when they have sent the whole body.
+        Upload { bytes_per_tenth: 100_000, tenths_until_reply: 10 },
+        Upload { bytes_per_tenth: 250_000, tenths_until_reply: 4 },
+        // A silent client is answered after 1 s, and a slow one after 5 s.
+        Upload { bytes_per_tenth: 0, tenths_until_reply: 10 },
+        Upload { bytes_per_tenth: 1, tenths_until_reply: 50 },
+    ];
+    for Upload {
+        bytes_per_tenth,
+        tenths_until_reply,
+    } in uploads
+    {
         for (key, outcome) in [("k", "replayed 201 done"), ("", "400 invalid-key")] {
             let mut proxy = with_rule(any_size(json!({})));
             let upload =
@@ -249,15 +266,15 @@ fn a_reply_waits_for_the_end_of_an_upload_but_not_for_a_silent_or_slow_client() 
 
             // This upload is a retry or has an empty key, so the filter answers it itself.
             let id = proxy.begin(&upload(key));
-            for _ in 0..tenths {
-                assert_eq!(proxy.outcome(id), "held", "{rate}");
-                proxy.request_body(id, vec![0; rate], false);
+            for _ in 0..tenths_until_reply {
+                assert_eq!(proxy.outcome(id), "held", "{bytes_per_tenth}");
+                proxy.request_body(id, vec![0; bytes_per_tenth], false);
                 proxy.pass(SECOND / 10);
             }
             assert_eq!(
                 (&*proxy.outcome(id), proxy.executions.len()),
                 (outcome, 1),
-                "{rate}"
+                "{bytes_per_tenth}"
             );
         }
     }
@@ -278,13 +295,14 @@ fn a_client_that_waits_for_100_continue_gets_its_replay_at_once() {
 
 #[test]
 fn a_client_that_leaves_in_mid_upload_frees_its_key_only_if_nothing_was_forwarded() {
-    for (is_forwarded, outcome) in [(false, "forwarded"), (true, "424 failed")] {
+    // Either the retry runs or the first request did, so the service runs once in both cases.
+    for (was_first_forwarded, retry_outcome) in [(false, "forwarded"), (true, "424 failed")] {
         let (mut proxy, mut store) = (
             with_remote_store(any_size(json!({}))),
             ReferenceStore::default(),
         );
         let id = begin_upload(&mut proxy);
-        if is_forwarded {
+        if was_first_forwarded {
             proxy.serve_from(&mut store);
         }
 
@@ -297,7 +315,7 @@ fn a_client_that_leaves_in_mid_upload_frees_its_key_only_if_nothing_was_forwarde
         let retry = proxy.claim_from(&mut store, "first");
         assert_eq!(
             (&*proxy.outcome(retry), proxy.executions.len()),
-            (outcome, 1)
+            (retry_outcome, 1)
         );
     }
 }

@@ -220,7 +220,8 @@ fn a_caller_whose_duplicates_wait_leaves_places_for_others() {
         // 49 of the 100 wait: three quarters of the 64 places, and the one that crosses that line.
         assert_eq!(refused, 51, "{setting:?}");
 
-        // Larger batches would exceed the victim's own share.
+        // The victim's duplicates all get places. It sends ten at a time, to stay within its share
+        // of the 15 places that are left.
         for begin in (0..REQUESTS).step_by(10) {
             let duplicates: Vec<_> = (begin..begin + 10)
                 .map(|number| {
@@ -285,7 +286,7 @@ fn a_caller_whose_bodies_never_end_leaves_room_for_others() {
 
         target.assert_that_the_victim_is_served();
 
-        // Many callers together can fill it.
+        // Ten other callers together fill the rest of `held_bytes`, and the last is refused.
         let outcomes: Vec<_> = (0..10)
             .map(|number| begin(&mut target, &number.to_string()))
             .collect();
@@ -334,6 +335,7 @@ fn the_redirects_of_a_caller_count_towards_its_share() {
         }
 
         target.pass_a_second();
+        // No write is left waiting, Redis is within its limit, and the victim still gets a record.
         assert_eq!(target.proxy.gauge(Gauge::Outbox), 0, "{setting:?}");
         assert!(
             target
@@ -353,7 +355,8 @@ fn the_redirects_of_a_caller_count_towards_its_share() {
 /// The bytes arrive during the claim, after it, or while the request waits as a duplicate.
 #[test]
 fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
-    // Each row has the sizes of the body's parts before and after the store's answer.
+    // Each row says whether all 40 requests have one key, and has the sizes of the body's parts
+    // before and after the store's answer. The share of 1.5 MiB holds fewer than half of the bodies.
     for (is_duplicate, early, late) in
         [(false, 100_000, 1), (false, 1, 100_000), (true, 1, 100_000)]
     {
@@ -388,7 +391,7 @@ fn bodies_that_are_not_compared_count_towards_the_share_while_they_are_held() {
         assert_eq!(
             target.send(&Request::post("a39", "")).1,
             "forwarded",
-            "a refused request keeps no claim"
+            "the key of a refused request is free"
         );
         assert_eq!(target.send(&Target::victims(0)).1, "forwarded");
     }
@@ -421,15 +424,15 @@ fn a_spelling_does_not_lead_to_an_equally_strict_rule() {
         );
     }
 
-    // A service that doesn't resolve `..` runs the handler of the other rule.
-    let between = proxy.send(
+    // This path is under `hook` if the service resolves `..`, and under `rest` if it doesn't.
+    let ambiguous = proxy.send(
         &Request::post("f", "b")
             .with("webhook-id", "evt_2")
             .with(":path", "/x/../hook"),
     );
 
     assert_eq!(
-        (proxy.outcome(between).as_str(), proxy.executions.len()),
+        (proxy.outcome(ambiguous).as_str(), proxy.executions.len()),
         ("400 invalid-request", 1)
     );
 }
@@ -479,7 +482,7 @@ mod large {
 
     #[test]
     fn a_caller_that_fills_the_store_with_keys_is_refused_alone() {
-        // How a request is executed makes no difference here.
+        // Inline execution is enough here. Redis has no `when_full`, so its value is unused.
         for (setting, when_full) in [(EMBEDDED, "evict_completed"), (REDIS, "")] {
             let store = json!({"shared_data": {"max_records": RECORDS, "when_full": when_full}});
             let mut target = Target::with_store(setting, store, json!({}), json!({}));
@@ -488,7 +491,7 @@ mod large {
             // The attacker sends 1.75 times as many keys as the store holds.
             for number in 0..RECORDS * 7 / 4 {
                 if number % 16 == 0 {
-                    // Unprocessed requests use no space.
+                    // Now and then the service answers 503, which releases the key and takes no room.
                     let (busy, _) = target.attack(&format!("busy{number}"));
                     target.respond(busy, 503, "");
                 }
@@ -498,6 +501,7 @@ mod large {
                 target.respond(id, 500, "");
             }
 
+            // The attacker has reached its share, and many of its keys were refused.
             assert!(refused > RECORDS / 8, "{setting:?}: {refused}");
             target.assert_that_the_victim_is_served();
             let counters =

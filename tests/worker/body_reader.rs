@@ -39,7 +39,8 @@ fn json_request(body: &str) -> Request {
 
 #[test]
 fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
-    // `hides_held_body` is an Envoy without `allow_on_headers_stop_iteration`.
+    // `hides_held_body` simulates an Envoy that doesn't show the filter a body while it holds the
+    // request's head, as happens without `allow_on_headers_stop_iteration`.
     for hides_held_body in [true, false] {
         for has_trailers in [true, false] {
             let mut proxy = with_reader(json!({}));
@@ -72,7 +73,7 @@ fn a_body_runs_once_and_shares_its_record_with_a_filter_without_a_reader() {
 #[test]
 fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
     // Each row has the filter state that the request comes with, and the cause that the log names.
-    // No row has a valid offer.
+    // No row has a valid offer: the state is missing, has the invalid version 0, or is past the offer.
     for (state, cause) in [
         (None, "no body reader is in front"),
         (Some("offer 0 1"), "no body reader is in front"),
@@ -85,6 +86,7 @@ fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
         let forged = Request::post("k", "b").with(STATE, "offer 1 1");
         let request = state.map_or(forged.clone(), |state| forged.attribute(STATE, state));
 
+        // Both requests are refused and counted, but only one warning is logged.
         for _ in 0..2 {
             let id = proxy.begin(&request);
             assert_eq!(proxy.outcome(id), "500 misconfigured");
@@ -96,7 +98,7 @@ fn without_a_reader_in_front_a_body_is_refused_at_its_head() {
                 Counter::RejectedMisconfigured,
                 Counter::StopIterationMissing
             ]
-            .map(|it| proxy.count(it)),
+            .map(|counter| proxy.count(counter)),
             [2, 2]
         );
         assert!(
@@ -182,7 +184,8 @@ fn unfinished_bodies_count_in_their_callers_share() {
     );
     let part = "x".repeat(100);
 
-    // Alice's share is three quarters of the 1,000 bytes, so her ninth body of 100 is refused.
+    // Alice's share is 750 of the 1,000 bytes. Her eighth body of 100 crosses it and is still held.
+    // Her ninth is refused.
     let uploads = [(); 9].map(|()| upload(&mut proxy, &Request::post("k", ""), &[&part]));
     assert_eq!(
         [uploads[7], uploads[8]].map(|id| proxy.outcome(id)),
@@ -294,9 +297,13 @@ fn a_thousand_bodies_that_end_together_overflow_no_callback() {
         .map(|number| proxy.post(&format!("k{}", number / 2), "b"))
         .collect();
     proxy.deliver_reports();
-    assert!(ids.chunks(2).all(
-        |pair| [pair[0], pair[1]].map(|id| proxy.outcome(id)) == ["forwarded", "409 in-flight"]
-    ));
+    for pair in ids.chunks(2) {
+        let (first, duplicate) = (pair[0], pair[1]);
+        assert_eq!(
+            [first, duplicate].map(|id| proxy.outcome(id)),
+            ["forwarded", "409 in-flight"]
+        );
+    }
     assert_eq!(proxy.executions.len(), 500);
 }
 
@@ -337,7 +344,7 @@ fn a_detached_execution_sends_the_copy_also_after_waiting() {
         (1, "held".to_owned())
     );
 
-    // "Not processed" frees the key for the waiter.
+    // The service's 429 releases the key. The duplicate then claims it, and is sent with its body.
     proxy.answer_callout(
         &[(":status", "429"), ("x-envoy-upstream-service-time", "1")],
         "",
@@ -347,6 +354,7 @@ fn a_detached_execution_sends_the_copy_also_after_waiting() {
     proxy.answer_from(&mut store);
 
     assert_eq!(proxy.host().callouts[0].body, b"body");
+    // `executions` counts only the requests that Envoy forwards itself, and no callouts.
     assert_eq!((proxy.host().callouts_sent, proxy.executions.len()), (2, 0));
 }
 

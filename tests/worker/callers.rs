@@ -3,8 +3,8 @@
 //!
 //! A `Proxy` is a simulated worker with one rule, `payments`, for each POST. `Request::post` takes
 //! a key and a body, and makes alice's `POST /pay`. The service answers only when a test says so. A
-//! mark is a header that only the filter may set, such as `x-idempotency-attempt`. A claim in the
-//! first test is one of a JWT.
+//! mark is a header that only the filter may set, such as `x-idempotency-attempt`. In the first
+//! two tests, a claim is a field of a JWT, which names the caller.
 
 use idempotency::metrics::Counter;
 use prost::Message;
@@ -64,23 +64,28 @@ fn outcomes<const N: usize>(proxy: &mut Proxy, requests: [Request; N]) -> [Strin
     })
 }
 
+/// 2^53, from which on a double can't hold every integer.
+const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
+
+/// A worker that tells callers apart by the JWT claim `account`.
+fn scoped_by_jwt_claim() -> Proxy {
+    with_rule(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}))
+}
+
+/// Envoy's serialization of a map with one entry: the count, both lengths, the name, and the value
+/// `a`.
+fn serialized(name: &str) -> Vec<u8> {
+    [
+        &[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0][..],
+        name.as_bytes(),
+        b"\0a\0",
+    ]
+    .concat()
+}
+
 #[test]
 fn a_claim_that_can_not_tell_callers_apart_is_refused() {
-    /// 2^53, from which on a double can't hold every integer.
-    const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
-    let mut proxy =
-        with_rule(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
-    // Envoy's serialization of a map with one entry: the count, both lengths, the name, and the
-    // value `a`.
-    let serialized = |name: &str| {
-        [
-            &[1, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0, 0][..],
-            name.as_bytes(),
-            b"\0a\0",
-        ]
-        .concat()
-    };
-
+    let mut proxy = scoped_by_jwt_claim();
     let list = ListValue {
         values: vec![Value {
             kind: Some(Kind::StringValue("a".to_owned())),
@@ -95,7 +100,7 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
         // Accounts 9007199254740992 and …993 round to this double.
         number(FIRST_INEXACT),
         number(-FIRST_INEXACT),
-        // All bytes of this double are letters.
+        // The bytes of this double are those of the string `aaaaaaaa`.
         number(f64::from_le_bytes(*b"aaaaaaaa")),
         number(0.5),
     ];
@@ -105,14 +110,18 @@ fn a_claim_that_can_not_tell_callers_apart_is_refused() {
     }
     assert!(proxy.executions.is_empty());
     let [warning] = proxy.host().warnings.as_slice() else {
-        panic!("one warning in ten seconds")
+        panic!("the six refusals must log only one warning")
     };
     assert!(
         warning.contains("rule payments, jwt claim account: not a string"),
         "{warning}"
     );
+}
 
-    // Strings, exact integers and booleans are accepted, and each is another caller.
+#[test]
+fn each_string_exact_integer_or_boolean_in_a_claim_is_another_caller() {
+    let mut proxy = scoped_by_jwt_claim();
+    // All have the same key, so each runs only if it has a caller of its own.
     let accepted = [
         text("alice"),
         text("aaaaaaaa"),
@@ -152,25 +161,27 @@ fn a_method_in_another_case_is_refused() {
     );
 }
 
-/// On the outcome of a call in its trailers, see the specification "gRPC over HTTP/2".
+fn with_content_type(media_type: &str) -> Request {
+    Request::post("k", "b").with("content-type", media_type)
+}
+
+/// The requests that the filter can't protect: a gRPC call, a gRPC-Web call, and an upgrade.
+fn unprotectable_requests() -> [Request; 3] {
+    [
+        with_content_type("application/grpc"),
+        with_content_type("Application/gRPC-Web+proto; a=b"),
+        Request::post("k", "b")
+            .with("upgrade", "websocket")
+            .with("connection", "upgrade"),
+    ]
+}
+
+/// A gRPC client gets its refusal with HTTP's status 200: see the specification "gRPC over HTTP/2".
 #[test]
 fn no_header_takes_a_request_out_of_its_rule() {
-    let grpc = |media_type| Request::post("k", "b").with("content-type", media_type);
-    let upgrade = Request::post("k", "b")
-        .with("upgrade", "websocket")
-        .with("connection", "upgrade");
-    let odd = || {
-        [
-            grpc("application/grpc"),
-            grpc("Application/gRPC-Web+proto; a=b"),
-            upgrade.clone(),
-        ]
-    };
-
-    // By default, gRPC and upgrades are refused. A gRPC client gets its refusal with HTTP's 200.
     let mut reject = proxy();
     assert_eq!(
-        outcomes(&mut reject, odd()),
+        outcomes(&mut reject, unprotectable_requests()),
         [
             "200 grpc-not-protected",
             "415 grpc-not-protected",
@@ -187,15 +198,20 @@ fn no_header_takes_a_request_out_of_its_rule() {
     );
 
     // A media type that only resembles gRPC is protected as usual.
-    let not_grpc = [grpc("application/grpcx"), grpc("application/grpcx")];
+    let not_grpc = [
+        with_content_type("application/grpcx"),
+        with_content_type("application/grpcx"),
+    ];
     assert_eq!(
         outcomes(&mut reject, not_grpc),
         ["forwarded", "409 in-flight"]
     );
+}
 
-    // Only the rule can let them pass.
+#[test]
+fn a_rule_can_let_grpc_and_upgrades_pass() {
     let mut pass = with_rule(json!({"grpc": "pass", "upgrade": "pass"}));
-    let [first, ..] = odd().map(|request| pass.send(&request));
+    let [first, ..] = unprotectable_requests().map(|request| pass.send(&request));
     assert_eq!(pass.executions.len(), 3);
     assert_eq!(
         (
@@ -247,7 +263,7 @@ fn spellings_of_one_host_are_one_host() {
     assert_eq!(proxy.executions, [first]);
 }
 
-/// Envoy runs such a request three times under one claim.
+/// With these headers, Envoy's router would send a request up to three times under one claim.
 #[test]
 fn a_client_can_not_make_envoy_send_a_covered_request_again() {
     let lines = [
@@ -340,36 +356,26 @@ fn no_spelling_of_a_path_leads_to_a_more_lenient_rule() {
     let top = json!({"rules": rules, "defaults": {"scope": [{"header": "x-account-id"}]}});
     let mut proxy = Proxy::new(&Default::default(), &crate::configuration(&top, &json!({})));
 
-    // These have no key, which only `rest` allows. A path that a service may read in two ways is
-    // invalid.
-    let outcomes = [
-        "/pay/charges;x",
-        "/pay//../charges",
-        "/orders/1/pay",
-        "/other",
-    ]
-    .map(|path| {
+    // The requests have no key, which only the rule `rest` allows.
+    for (path, expected) in [
+        ("/pay/charges;x", "400 missing-key"),
+        // A service may read this path in two ways.
+        ("/pay//../charges", "400 invalid-request"),
+        ("/orders/1/pay", "400 missing-key"),
+        ("/other", "forwarded"),
+    ] {
         let id = proxy.send(
             &Request::post("", "b")
                 .without("idempotency-key")
                 .with(":path", path),
         );
-        proxy.outcome(id)
-    });
-
-    assert_eq!(
-        outcomes,
-        [
-            "400 missing-key",
-            "400 invalid-request",
-            "400 missing-key",
-            "forwarded"
-        ]
-    );
+        assert_eq!(proxy.outcome(id), expected, "{path}");
+    }
 }
 
 #[test]
 fn a_request_that_its_rule_lets_pass_loses_forged_marks_and_shows_an_ignored_key() {
+    // Each row has the rule, and how many keys are counted as ignored. Shadow mode counts none.
     for (rule, ignored) in [(json!({"mode": "shadow"}), 0), (json!({"grpc": "pass"}), 1)] {
         let mut proxy = with_rule(rule);
         let request = Request::post("k", "b").with("content-type", "application/grpc");
@@ -379,7 +385,8 @@ fn a_request_that_its_rule_lets_pass_loses_forged_marks_and_shows_an_ignored_key
     }
 }
 
-/// Envoy chooses the route again after a Wasm module has changed a header, and the module can't see which.
+/// If a Wasm module changes a header, Envoy chooses the route again, and the module can't see the
+/// new one. So where routes name rules, the filter changes only requests that have claimed a key.
 #[test]
 fn a_request_without_a_claim_is_not_changed_where_routes_choose_rules() {
     const ROUTE: &str = "xds/route_metadata/filter_metadata/idempotency";
@@ -420,6 +427,7 @@ fn a_request_without_a_claim_is_not_changed_where_routes_choose_rules() {
         );
     }
 
+    // All five requests have run, and the last still holds the key.
     assert_eq!(
         (proxy.retry("b").as_str(), proxy.executions.len()),
         ("409 in-flight", 5)

@@ -63,7 +63,8 @@ fn retry_after_follows_the_usual_execution_time() {
     proxy.post("k", "b");
     proxy.pass(SECOND * 2);
     let duplicate = proxy.post("k", "b");
-    // 1 s, smoothed ten times towards 10 s with weight 1/8, is 7.6 s; 2 s of it are over.
+    // The expected time starts at 1 s, and each execution moves it an eighth of the way to 10 s.
+    // After ten, it is 7.6 s. The first request has run for 2 s, and 5.6 s round up to 6.
     assert_eq!(proxy.received[&duplicate].line("retry-after"), Some("6"));
 }
 
@@ -132,7 +133,7 @@ fn the_409_after_a_crash_promises_no_response() {
     assert_eq!(next.retry("b"), "424 abandoned");
 }
 
-/// The first attempt may have run, whatever becomes of the second.
+/// The first attempt may have run, so releasing the second must not delete the record.
 #[test]
 fn a_takeover_that_is_given_back_is_no_new_beginning() {
     let mut proxy = proxy();
@@ -157,7 +158,7 @@ fn a_takeover_that_is_given_back_is_no_new_beginning() {
 fn a_slow_execution_keeps_its_lease_while_its_exchange_lives() {
     let mut proxy = with_rule(json!({"lock_ttl": "3s"}));
     let slow = proxy.post("k", "b");
-    // 63 seconds pass, which are 21 leases.
+    // A duplicate comes every 0.7 s, for 63 s, which are 21 leases.
     for _ in 0..90 {
         proxy.pass(SECOND * 7 / 10);
         assert_eq!(proxy.retry("b"), "409 in-flight");
@@ -189,12 +190,8 @@ fn an_owner_that_lost_its_lease_says_so_and_never_overwrites() {
     assert_eq!(slow.count(Counter::StaleWrites), 2);
 }
 
-/// Returns what a request gets if the store answers its claim like this. `answer` is given the
-/// request's own fingerprint.
-fn outcome_after(
-    on_store_error: &str,
-    answer: &dyn Fn(Fingerprint) -> Result<ClaimReply, StoreError>,
-) -> String {
+/// Returns what a request gets if the store answers its claim like this.
+fn outcome_after(on_store_error: &str, answer: StoreAnswer) -> String {
     let (top, rule) = (
         json!({"on_store_error": on_store_error}),
         json!({"on_abandoned": "retain"}),
@@ -216,95 +213,68 @@ fn outcome_after(
     proxy.outcome(id)
 }
 
+/// Makes the store's answer to a claim, given the request's own fingerprint.
+type StoreAnswer = fn(Fingerprint) -> Result<ClaimReply, StoreError>;
+
+/// An encoded 201 without headers or body.
+fn empty_201() -> Vec<u8> {
+    ResponseEncoder::begin(201, [], None)
+        .map(ResponseEncoder::finish)
+        .unwrap()
+}
+
 #[test]
 fn every_answer_to_a_claim_has_its_reaction() {
-    let response = ResponseEncoder::begin(201, [], None)
-        .map(ResponseEncoder::finish)
-        .unwrap();
+    #[rustfmt::skip]
+    let cases: [(StoreAnswer, &str); 9] = [
+        (|_| Ok(ClaimReply::Claimed { attempt: 1 }), "forwarded"),
+        (|fingerprint| Ok(ClaimReply::InFlight { fingerprint, elapsed: Duration::ZERO, remaining: SECOND }), "409 in-flight"),
+        (|fingerprint| Ok(ClaimReply::Abandoned { fingerprint, request: String::new() }), "424 abandoned"),
+        (|fingerprint| Ok(ClaimReply::Failed { fingerprint, reason: Reason::Reset, request: String::new() }), "424 failed"),
+        (|fingerprint| Ok(ClaimReply::Completed { fingerprint, response: empty_201() }), "replayed 201"),
+        // The record has another request's fingerprint.
+        (|_| Ok(ClaimReply::Completed { fingerprint: Fingerprint::from_bytes([0; 32]), response: empty_201() }), "422 mismatch"),
+        // These bytes are no encoded response. That must not count as a missing record.
+        (|fingerprint| Ok(ClaimReply::Completed { fingerprint, response: vec![99; 9] }), "503 store-unavailable"),
+        (|_| Err(StoreError::Unreadable), "503 store-unavailable"),
+        (|_| Err(StoreError::Full), "503 store-full"),
+    ];
 
-    let other = Fingerprint::from_bytes([0; 32]);
-    let (elapsed, remaining) = (Duration::ZERO, SECOND);
-    let completed = |fingerprint, response| {
-        Ok(ClaimReply::Completed {
-            fingerprint,
-            response,
-        })
-    };
-
-    for on_store_error in ["deny", "allow"] {
-        let outcome = |answer: &dyn Fn(Fingerprint) -> _| outcome_after(on_store_error, answer);
+    // `on_store_error` decides only if the store is unavailable.
+    for (on_store_error, if_unavailable) in
+        [("deny", "503 store-unavailable"), ("allow", "forwarded")]
+    {
+        for (row, (answer, expected)) in cases.into_iter().enumerate() {
+            assert_eq!(
+                outcome_after(on_store_error, answer),
+                expected,
+                "{on_store_error}, row {row}"
+            );
+        }
         assert_eq!(
-            outcome(&|_| Ok(ClaimReply::Claimed { attempt: 1 })),
-            "forwarded"
+            outcome_after(on_store_error, |_| Err(StoreError::Unavailable)),
+            if_unavailable
         );
-
-        let in_flight = |fingerprint| {
-            Ok(ClaimReply::InFlight {
-                fingerprint,
-                elapsed,
-                remaining,
-            })
-        };
-        assert_eq!(outcome(&in_flight), "409 in-flight");
-
-        assert_eq!(
-            outcome(&|fingerprint| Ok(ClaimReply::Abandoned {
-                fingerprint,
-                request: String::new()
-            })),
-            "424 abandoned"
-        );
-
-        let reason = Reason::Reset;
-        assert_eq!(
-            outcome(&|fingerprint| Ok(ClaimReply::Failed {
-                fingerprint,
-                reason,
-                request: String::new()
-            })),
-            "424 failed"
-        );
-
-        assert_eq!(
-            outcome(&|fingerprint| completed(fingerprint, response.clone())),
-            "replayed 201"
-        );
-        assert_eq!(
-            outcome(&|_| completed(other, response.clone())),
-            "422 mismatch"
-        );
-
-        let unreadable = |fingerprint| completed(fingerprint, vec![99; 9]);
-        assert_eq!(
-            outcome(&unreadable),
-            "503 store-unavailable",
-            "it is not the same as no record"
-        );
-        assert_eq!(
-            outcome(&|_| Err(StoreError::Unreadable)),
-            "503 store-unavailable"
-        );
-        assert_eq!(outcome(&|_| Err(StoreError::Full)), "503 store-full");
-
-        // Only a store that is unavailable lets `on_store_error` decide.
-        let expected = if on_store_error == "deny" {
-            "503 store-unavailable"
-        } else {
-            "forwarded"
-        };
-        assert_eq!(outcome(&|_| Err(StoreError::Unavailable)), expected);
     }
 }
 
 #[test]
 fn a_store_that_does_not_answer_denies_or_allows_as_configured() {
+    assert_a_failing_store_denies_by_default();
+    assert_a_failing_store_allows_if_configured();
+}
+
+fn assert_a_failing_store_denies_by_default() {
     let mut deny = proxy();
     // The embedded store fails from its next step on.
     deny.shared_data().die_at(0);
     let refused = deny.post("k", "b");
     assert_eq!(deny.outcome(refused), "503 store-unavailable");
     assert!(deny.received[&refused].line("retry-after").is_some());
+}
 
+/// The request runs and is marked as unprotected. Its response is still stored.
+fn assert_a_failing_store_allows_if_configured() {
     let mut allow = Proxy::new(
         &Memory::default(),
         &configuration(&json!({"on_store_error": "allow"}), &json!({})),
@@ -327,7 +297,7 @@ fn a_store_that_does_not_answer_denies_or_allows_as_configured() {
     assert_eq!(
         allow.retry("b"),
         "replayed 200 x",
-        "it kept its owner, so its end was written all the same"
+        "the response is stored although the claim had failed"
     );
 }
 
@@ -354,7 +324,11 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
         let gone = proxy.post("k", "b");
         let claim = proxy.next_request().unwrap();
         proxy.disconnect(gone);
-        assert_eq!(proxy.worker.exchanges(), 1, "its answer is still to come");
+        assert_eq!(
+            proxy.worker.exchanges(),
+            1,
+            "the worker keeps the exchange until the store answers its claim"
+        );
 
         // The store grants the claim to a request that is gone. The answer may even arrive twice.
         let answer = carry_out(&mut store, &claim.operation, proxy.memory.now());
@@ -363,14 +337,9 @@ fn a_claim_that_is_answered_after_its_client_left_is_released() {
             proxy.answer(claim.ticket, answer);
         }
 
-        assert_eq!(
-            (
-                proxy.worker.exchanges(),
-                proxy.executions.len(),
-                store.0.len()
-            ),
-            (0, 0, 1)
-        );
+        assert_eq!(proxy.worker.exchanges(), 0);
+        assert_eq!(proxy.executions.len(), 0);
+        assert_eq!(store.0.len(), 1, "the store still has the claim's record");
 
         // The release goes through the outbox, and deletes the record.
         proxy.pass(SECOND);
@@ -409,7 +378,7 @@ fn an_end_waits_for_the_renewal_that_is_out() {
     proxy.post("k", "b");
     assert!(
         matches!(proxy.next_request().unwrap().operation, Operation::Claim(_)),
-        "nothing else is out"
+        "no write is waiting before this claim"
     );
 }
 
@@ -418,6 +387,7 @@ fn an_end_waits_for_the_renewal_that_is_out() {
 fn a_renewal_asks_for_the_whole_lease() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
     proxy.claim_from(&mut store, "b");
+    // A renewal is due after a third of the lease.
     proxy.pass(SECOND * 21);
     let renewal = proxy.next_request().unwrap();
     // The defaults: a minute and a day.
@@ -437,6 +407,7 @@ fn gauges_show_the_age_of_running_executions() {
     ];
 
     // At the end, the executions are 62, 12 and 2 seconds old.
+    // Each row has a key, and the seconds that pass after its request.
     let running = [("a", 50), ("b", 10), ("c", 2)].map(|(key, seconds)| {
         let id = proxy.post(key, "b");
         proxy.pass(SECOND * seconds);

@@ -29,7 +29,7 @@ use crate::redis::on_redis;
 use crate::{SECOND, configuration};
 
 const LOCATION: (&str, &str) = ("location", "/orders/7");
-const SUM: (&str, &str) = ("x-sum", "1");
+const TRAILER: (&str, &str) = ("x-sum", "1");
 
 /// A response body that compresses well.
 fn order() -> String {
@@ -82,6 +82,52 @@ fn response_in(store: &mut ReferenceStore) -> &mut Vec<u8> {
     response
 }
 
+/// A worker with `format` stores a response, and only `compact` shrinks it to less than half. A
+/// worker of each format then replays it.
+fn assert_both_formats_replay(format: &str, is_sealed: bool, has_trailers: bool) {
+    let case = format!("{format}, sealed: {is_sealed}, trailers: {has_trailers}");
+    let (mut writer, mut store) = (worker(format, is_sealed), ReferenceStore::default());
+
+    let id = writer.claim_from(&mut store, "b");
+    if has_trailers {
+        writer.respond_with_trailers(id, 201, &[LOCATION], order(), &[TRAILER]);
+    } else {
+        writer.respond_with(id, 201, &[LOCATION], order());
+    }
+    writer.serve_from(&mut store);
+    assert_eq!(writer.executions.len(), 1);
+
+    let stored = response_in(&mut store);
+    assert_eq!(
+        stored.len() < order().len() / 2,
+        format == "compact",
+        "{case}"
+    );
+    if is_sealed {
+        let sealed = StoredResponse::decode(stored).unwrap();
+        assert_eq!(
+            (sealed.status, sealed.seal.is_some()),
+            (201, true),
+            "{case}"
+        );
+    }
+
+    for reader in ["compact", "hash"] {
+        let replay = retry(&mut worker(reader, is_sealed), &mut store);
+        assert_eq!(
+            (replay.status, replay.line(LOCATION.0)),
+            (201, Some(LOCATION.1)),
+            "{case}"
+        );
+        assert_eq!(
+            replay.trailer(TRAILER.0),
+            has_trailers.then_some(TRAILER.1),
+            "{case}"
+        );
+        assert_eq!(replay.body, order().as_bytes(), "{case}");
+    }
+}
+
 #[test]
 fn either_format_replays_what_either_format_stored() {
     for (format, is_sealed) in [
@@ -91,47 +137,7 @@ fn either_format_replays_what_either_format_stored() {
         ("hash", true),
     ] {
         for has_trailers in [false, true] {
-            let case = format!("{format}, sealed: {is_sealed}, trailers: {has_trailers}");
-            let (mut writer, mut store) = (worker(format, is_sealed), ReferenceStore::default());
-
-            let id = writer.claim_from(&mut store, "b");
-            if has_trailers {
-                writer.respond_with_trailers(id, 201, &[LOCATION], order(), &[SUM]);
-            } else {
-                writer.respond_with(id, 201, &[LOCATION], order());
-            }
-            writer.serve_from(&mut store);
-            assert_eq!(writer.executions.len(), 1);
-
-            let stored = response_in(&mut store);
-            assert_eq!(
-                stored.len() < order().len() / 2,
-                format == "compact",
-                "{case}"
-            );
-            if is_sealed {
-                let sealed = StoredResponse::decode(stored).unwrap();
-                assert_eq!(
-                    (sealed.status, sealed.seal.is_some()),
-                    (201, true),
-                    "{case}"
-                );
-            }
-
-            for reader in ["compact", "hash"] {
-                let replay = retry(&mut worker(reader, is_sealed), &mut store);
-                assert_eq!(
-                    (replay.status, replay.line(LOCATION.0)),
-                    (201, Some(LOCATION.1)),
-                    "{case}"
-                );
-                assert_eq!(
-                    replay.trailer(SUM.0),
-                    has_trailers.then_some(SUM.1),
-                    "{case}"
-                );
-                assert_eq!(replay.body, order().as_bytes(), "{case}");
-            }
+            assert_both_formats_replay(format, is_sealed, has_trailers);
         }
     }
 }
@@ -191,13 +197,15 @@ fn a_response_that_is_shorter_than_its_tombstone_stays_completed_if_it_never_rea
 
 #[test]
 fn a_response_that_cannot_be_inflated_is_refused_even_where_store_errors_are_allowed() {
-    // The record is cut or extended, or gets wrong flags, another status or another length.
     let damages: [fn(&mut Vec<u8>); 7] = [
+        // The response is cut in its header, lacks its last byte, or has a byte too many.
         |stored| stored.truncate(5),
         |stored| stored.truncate(stored.len() - 1),
         |stored| stored.push(0),
+        // Byte 1 has the flags, and the status begins at byte 2.
         |stored| stored[1] = 1,
         |stored| stored[2] ^= 1,
+        // Bytes 4 to 7 have the length.
         |stored| stored[4] ^= 1,
         |stored| stored[4..8].fill(0xff),
     ];
@@ -248,7 +256,8 @@ fn max_bytes_counts_what_is_stored() {
     }
 }
 
-/// The response and its write don't fit the reservation together, so the client gets the body out of the write.
+/// A detached execution reserves memory for one response, here 210,000 bytes. The body of 200,000
+/// and its compressed copy don't fit together, so the filter keeps the copy and inflates it again.
 #[test]
 fn the_first_client_of_a_detached_execution_gets_the_inflated_body() {
     // Half of the body compresses to almost nothing, and half not at all.
@@ -267,6 +276,7 @@ fn the_first_client_of_a_detached_execution_gets_the_inflated_body() {
         proxy.finish_execution("201", &body);
         proxy.serve_from(&mut store);
 
+        // The store has little more than the half that doesn't compress.
         assert!(response_in(&mut store).len() < 110_000);
         assert!(proxy.received[&first].body == body && retry(&mut proxy, &mut store).body == body);
         assert_eq!((proxy.runs(), proxy.gauge(Gauge::DetachedBytes)), (1, 0));
@@ -372,13 +382,13 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
 
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
     let (_, write) = completion(&[vec![b'x'; 20_000], Rng::new(1).bytes(20_000)].concat());
-    let mut left = Outbox::new(64 << 20);
-    let mut taken = Outbox::new(64 << 20);
+    let mut of_old_worker = Outbox::new(64 << 20);
+    let mut of_next_worker = Outbox::new(64 << 20);
     let now = Memory::default().now();
 
     // A hundred results wait, of which none fits a spill of 10,000 bytes.
     for byte in 0..100 {
-        left.push(
+        of_old_worker.push(
             claim_ref(byte),
             write.clone(),
             &config.rules[0],
@@ -387,10 +397,11 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
         );
     }
 
-    taken.adopt(&left.spill(&[], 10_000, now).bytes, now, &mut |_| {});
+    let spill = of_old_worker.spill(&[], 10_000, now);
+    of_next_worker.adopt(&spill.bytes, now, &mut |_| {});
     // Only a response that was inflated leaves its one header in its tombstone.
     let mut by_header_count = [0; 2];
-    while let Some((_, _, Write::Complete { response, .. })) = taken.take_due(now) {
+    while let Some((_, _, Write::Complete { response, .. })) = of_next_worker.take_due(now) {
         let tombstone = StoredResponse::decode(&response).unwrap();
         assert_eq!((tombstone.status, tombstone.body), (201, None));
         by_header_count[tombstone.headers.len()] += 1;
@@ -401,7 +412,8 @@ fn a_full_spill_inflates_only_its_first_responses_for_their_tombstones() {
     );
 }
 
-/// The record may be a hash, which earlier versions must be able to replay.
+/// A record that is taken over may be a hash. Earlier versions of the filter read hashes, but can't
+/// inflate a response.
 #[test]
 fn the_response_of_a_takeover_is_not_compressed() {
     let (mut crashed, mut store) = (worker("compact", false), ReferenceStore::default());

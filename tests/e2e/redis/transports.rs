@@ -26,8 +26,9 @@ use testkit::*;
 
 const PREFIX: &str = "idem:";
 
-/// Gives each record a virtual clock in its own slot, since shards share no key. The scripts' hashes are unknown to
-/// Redis, so each operation is sent by hash and then by source.
+/// The filter's scripts, changed to read the time from the key `{RECORD}clock`. The braces put that
+/// key on the record's shard. Each script gets a hash that Redis doesn't know, so each operation is
+/// sent twice: by hash, and then with the script's source.
 fn on_virtual_time() -> Scripts {
     let clock = VIRTUAL_TIME
         .replace("'clock'", "'{' .. KEYS[1] .. '}clock'")
@@ -58,17 +59,17 @@ fn on_virtual_time() -> Scripts {
 
 /// The transport to Redis.
 #[derive(Clone, Copy)]
-enum Road {
+enum Transport {
     /// Envoy's `redis_proxy`.
     Proxy,
     Gateway(Dialect),
 }
 
 /// A worker whose operations are sent by hand.
-struct Way {
+struct ManualWorker {
     runtime: tokio::runtime::Handle,
     addr: SocketAddr,
-    road: Road,
+    transport: Transport,
     context: Context,
     /// The worker's own time, which stands still.
     now: Timestamp,
@@ -78,12 +79,12 @@ struct Way {
     keys: Vec<String>,
 }
 
-impl Way {
-    fn new(addr: SocketAddr, road: Road) -> Way {
-        Way {
+impl ManualWorker {
+    fn new(addr: SocketAddr, transport: Transport) -> ManualWorker {
+        ManualWorker {
             runtime: tokio::runtime::Handle::current(),
             addr,
-            road,
+            transport,
             context: Context::new(PREFIX.to_owned(), on_virtual_time(), PATIENCE),
             now: Timestamp::from_millis(1_000),
             clock: 1_790_000_000_123,
@@ -93,7 +94,7 @@ impl Way {
 
     /// The reply to one command.
     fn call(&self, argv: &[Cow<'_, [u8]>]) -> Vec<u8> {
-        let Road::Gateway(dialect) = self.road else {
+        let Transport::Gateway(dialect) = self.transport else {
             return self.call_proxy(argv);
         };
         let encoded = gateway::encode(dialect, argv);
@@ -169,7 +170,7 @@ impl Way {
     }
 }
 
-impl suite::Subject for Way {
+impl suite::Subject for ManualWorker {
     fn claim(&mut self, claim: &Claim) -> Result<ClaimReply, StoreError> {
         match self.run(Operation::Claim(claim.clone())) {
             Answer::Claim(answer) => answer,
@@ -193,17 +194,18 @@ impl suite::Subject for Way {
 }
 
 /// Runs the suite and returns the keys it used.
-async fn keeps_the_contract(addr: SocketAddr, road: Road) -> Vec<String> {
+async fn keeps_the_contract(addr: SocketAddr, transport: Transport) -> Vec<String> {
     tokio::task::spawn_blocking(move || {
-        let mut way = Way::new(addr, road);
-        suite::run_all(&mut way);
-        way.keys
+        let mut worker = ManualWorker::new(addr, transport);
+        suite::run_all(&mut worker);
+        worker.keys
     })
     .await
     .unwrap()
 }
 
-/// An Envoy with nothing but a link, and a port that leads to its `redis_proxy`.
+/// Starts an Envoy without the filter, and returns it with a port that leads to its `redis_proxy`.
+/// `change` adds the link, which is the configuration that connects that proxy to Redis.
 async fn link(change: impl FnOnce(envoy::Builder) -> envoy::Builder) -> (Envoy, Port) {
     let port = Port::new();
     let builder =
@@ -215,7 +217,7 @@ async fn link(change: impl FnOnce(envoy::Builder) -> envoy::Builder) -> (Envoy, 
 async fn the_contract_holds_over_the_link() {
     let redis = Redis::start().await;
     let (_envoy, port) = link(|builder| linked(builder, redis.addr(), Pace::PATIENT)).await;
-    keeps_the_contract(port.addr(), Road::Proxy).await;
+    keeps_the_contract(port.addr(), Transport::Proxy).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -234,7 +236,7 @@ async fn the_contract_holds_over_the_link_with_tls_and_a_password() {
         with_link(builder, tls.addr(), &patch)
     })
     .await;
-    keeps_the_contract(port.addr(), Road::Proxy).await;
+    keeps_the_contract(port.addr(), Transport::Proxy).await;
     assert!(envoy.stat("cluster.redis.ssl.handshake").await >= 1);
 }
 
@@ -243,7 +245,7 @@ async fn the_contract_holds_over_a_redis_cluster() {
     let cluster = RedisCluster::start(&[]).await;
     let (_envoy, port) =
         link(|builder| linked_to_cluster(builder, &cluster.addrs(), Pace::PATIENT)).await;
-    let keys = keeps_the_contract(port.addr(), Road::Proxy).await;
+    let keys = keeps_the_contract(port.addr(), Transport::Proxy).await;
 
     // The suite has used every shard.
     for shard in 0..SHARDS {
@@ -260,7 +262,7 @@ async fn the_contract_holds_over_a_redis_cluster() {
 async fn the_contract_holds_over_webdis() {
     let redis = Redis::start().await;
     let webdis = Webdis::start(redis.addr()).await;
-    keeps_the_contract(webdis.addr(), Road::Gateway(Dialect::Webdis)).await;
+    keeps_the_contract(webdis.addr(), Transport::Gateway(Dialect::Webdis)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -268,6 +270,6 @@ async fn the_contract_holds_over_the_rest_dialect_of_upstash() {
     let redis = Redis::start().await;
     let upstash = Upstash::start(redis.addr()).await;
     for dialect in [Dialect::UpstashResp2, Dialect::UpstashBase64] {
-        keeps_the_contract(upstash.addr(), Road::Gateway(dialect)).await;
+        keeps_the_contract(upstash.addr(), Transport::Gateway(dialect)).await;
     }
 }

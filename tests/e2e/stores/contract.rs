@@ -29,21 +29,22 @@ async fn driver() -> Envoy {
 }
 
 /// A blocking connection to the driver, because the suite is synchronous.
-struct Wire(Client, Handle);
+struct Wire {
+    client: Client,
+    runtime: Handle,
+}
 
 impl Wire {
     fn connect(addr: SocketAddr) -> Self {
         let runtime = Handle::current();
-        Self(
-            runtime.block_on(Client::connect(addr, Protocol::Http1)),
-            runtime,
-        )
+        let client = runtime.block_on(Client::connect(addr, Protocol::Http1));
+        Self { client, runtime }
     }
 
     fn call<T: DeserializeOwned>(&mut self, operation: &Value) -> T {
         let answer = self
-            .1
-            .block_on(self.0.send(&Request::post("/").json(operation)))
+            .runtime
+            .block_on(self.client.send(&Request::post("/").json(operation)))
             .expect("the driver answers");
         assert_eq!(answer.status, 200, "{answer:?}");
         serde_json::from_slice(&answer.body).expect("a reply")
@@ -159,6 +160,61 @@ fn winners(replies: &[Vec<ClaimReply>]) -> Vec<usize> {
     replies.iter().map(winner).collect()
 }
 
+/// A caller's claim on a key. Each caller is another owner in each round.
+fn claim_of(key: usize, round: usize, caller: usize) -> ClaimRef {
+    ClaimRef {
+        // Random bytes spread the keys over the table as evenly as real keys are.
+        key: StoreKey::from_bytes(Rng::new(key as u64).bytes(32).try_into().unwrap()),
+        ..record::claim_ref(0, u8::try_from(round * CALLERS + caller).unwrap())
+    }
+}
+
+/// All callers claim each key three times: when it is new, once released, and once completed.
+fn race_in_three_rounds(addr: SocketAddr) {
+    // In round 1, all callers claim each key.
+    let first_winners = winners(&fire(addr, |key, caller| {
+        record::claim(&claim_of(key, 1, caller))
+    }));
+    let different: std::collections::BTreeSet<_> = first_winners.iter().collect();
+    assert!(different.len() >= 2, "no race at all: {first_winners:?}");
+
+    // All callers release, but only the winner's release applies.
+    let released = fire::<WriteReply>(addr, |key, caller| {
+        Operation::Write(claim_of(key, 1, caller), Write::Release)
+    });
+    for (replies, winner) in released.iter().zip(&first_winners) {
+        assert_eq!(replies[*winner], WriteReply::Applied, "{replies:?}");
+    }
+
+    // In round 2, each released key has one winner again.
+    let second_winners = winners(&fire(addr, |key, caller| {
+        record::claim(&claim_of(key, 2, caller))
+    }));
+
+    // The winners of both rounds complete at the same time: the first round's are stale.
+    let response = record::response(b"done");
+    let completed = fire::<WriteReply>(addr, |key, caller| {
+        let (round, winner) = if caller % 2 == 0 {
+            (1, first_winners[key])
+        } else {
+            (2, second_winners[key])
+        };
+        record::complete(&claim_of(key, round, winner), &response)
+    });
+    for replies in completed {
+        assert_eq!(
+            replies,
+            [WriteReply::Stale, WriteReply::Applied].repeat(CALLERS / 2)
+        );
+    }
+
+    // In round 3, every claim finds the response.
+    let found = fire(addr, |key, caller| record::claim(&claim_of(key, 3, caller)));
+    for reply in found.iter().flatten() {
+        assert!(matches!(reply, ClaimReply::Completed { response: kept, .. } if *kept == response));
+    }
+}
+
 /// `HOST=native` skips these tests. With the native module:
 ///
 /// - The embedded store is a table of its own, which takes new limits at once.
@@ -185,67 +241,15 @@ mod wasm_only {
         assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);
     }
 
-    /// No claim is won twice, and a released key, whose place the host never forgets, is won once again.
+    /// Envoy's shared data can't delete a name, so a released key must be won again in its old place.
     /// See `shared_data.cc` in proxy-wasm/proxy-wasm-cpp-host.
     #[tokio::test(flavor = "multi_thread")]
     async fn of_racing_claims_exactly_one_is_claimed() {
         let envoy = driver().await;
         let addr = envoy.addr();
-        // Each caller has another owner in each round.
-        let hold = |key: usize, round: usize, caller: usize| ClaimRef {
-            // As evenly spread as real keys are.
-            key: StoreKey::from_bytes(Rng::new(key as u64).bytes(32).try_into().unwrap()),
-            ..record::claim_ref(0, u8::try_from(round * CALLERS + caller).unwrap())
-        };
-
-        tokio::task::spawn_blocking(move || {
-        // In round 1, all callers claim each key.
-        let first = winners(&fire(addr, |key, caller| {
-            record::claim(&hold(key, 1, caller))
-        }));
-        let different: std::collections::BTreeSet<_> = first.iter().collect();
-        assert!(different.len() >= 2, "no race at all: {first:?}");
-
-        // All callers release, but only the winner's release applies.
-        let released = fire::<WriteReply>(addr, |key, caller| {
-            Operation::Write(hold(key, 1, caller), Write::Release)
-        });
-        for (replies, winner) in released.iter().zip(&first) {
-            assert_eq!(replies[*winner], WriteReply::Applied, "{replies:?}");
-        }
-
-        // In round 2, each released key has one winner again.
-        let second = winners(&fire(addr, |key, caller| {
-            record::claim(&hold(key, 2, caller))
-        }));
-
-        // The winners of both rounds complete at the same time: the first round's are stale.
-        let response = record::response(b"done");
-        let completed = fire::<WriteReply>(addr, |key, caller| {
-            let (round, winner) = if caller % 2 == 0 {
-                (1, first[key])
-            } else {
-                (2, second[key])
-            };
-            record::complete(&hold(key, round, winner), &response)
-        });
-        for replies in completed {
-            assert_eq!(
-                replies,
-                [WriteReply::Stale, WriteReply::Applied].repeat(CALLERS / 2)
-            );
-        }
-
-        // In round 3, every claim finds the response.
-        let found = fire(addr, |key, caller| record::claim(&hold(key, 3, caller)));
-        for reply in found.iter().flatten() {
-            assert!(
-                matches!(reply, ClaimReply::Completed { response: kept, .. } if *kept == response)
-            );
-        }
-    })
-    .await
-    .unwrap();
+        tokio::task::spawn_blocking(move || race_in_three_rounds(addr))
+            .await
+            .unwrap();
 
         assert!(envoy.workers_that_served().await >= 2);
         assert_eq!(envoy.stat("http.main.downstream_rq_5xx").await, 0);

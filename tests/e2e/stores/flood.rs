@@ -19,7 +19,7 @@ const BODY: &str =
 /// response, and the duration.
 async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
     let (started, keys) = (Instant::now(), Vec::from_iter(0..count));
-    // There are enough callers that none exceeds its share.
+    // The keys are spread over 16 callers, so that none exceeds its share of the table.
     let request = |key: &u64| {
         Request::post("/flood")
             .account(format!("a{}", key % 16))
@@ -78,12 +78,12 @@ mod longest {
     #[tokio::test(flavor = "multi_thread")]
     async fn floods_of_distinct_keys_leave_memory_bounded_and_live_claims_alone() {
         const MAX_RECORDS: u64 = 10_000;
-        // The table is full after some 15,000 keys. From then on nothing may grow: not over the 90,000 keys that end the
-        // first flood, nor over the second flood.
-        const PARTS: [(&str, u64); 3] = [
-            ("the first quarter", 30_000),
-            ("the first flood", 90_000),
-            ("the second flood", 20_000),
+        // The first flood fills the table, which takes some 15,000 keys. During the other two,
+        // memory must not grow. Each row has a name, the prefix of its keys, and their number.
+        const FLOODS: [(&str, &str, u64); 3] = [
+            ("the first flood", "a", 30_000),
+            ("the second flood", "b", 90_000),
+            ("the third flood", "c", 20_000),
         ];
         // The lease is short, so the held claims depend on their renewals during the floods.
         let mut plugin = plugin_with(json!({"lock_ttl": "4s"}));
@@ -104,8 +104,8 @@ mod longest {
 
         let mut sent = 0;
         let mut memory = Vec::new();
-        for (number, (name, count)) in PARTS.into_iter().enumerate() {
-            let (served, took) = flood(envoy.addr(), ["a", "b", "c"][number], count).await;
+        for (name, prefix, count) in FLOODS {
+            let (served, took) = flood(envoy.addr(), prefix, count).await;
             assert_eq!(
                 served, count,
                 "{name}: every request is answered by the upstream"
@@ -144,7 +144,7 @@ mod longest {
             "{evictions} evictions of {sent}"
         );
 
-        // After the first part, memory grows by at most 4 %.
+        // After the first flood, memory grows by at most 4 %.
         for later in &memory[1..] {
             assert!(
                 *later <= memory[0] + memory[0] / 25,
@@ -152,6 +152,7 @@ mod longest {
             );
         }
 
+        // The held payments end, and their responses are stored.
         barrier.open();
         for (proto, _, request, pending) in live {
             let answer = pending.finish().await.unwrap();

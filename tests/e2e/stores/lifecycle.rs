@@ -118,7 +118,7 @@ async fn racing_duplicates_run_once_per_key_on_four_workers() {
 mod wasm_only {
     use super::*;
 
-    /// Starting empty would run live keys again.
+    /// If a new geometry silently got an empty table, the keys in the old one would run again.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
         const RUNS: bool = false;
@@ -215,64 +215,78 @@ mod wasm_only {
         );
 
         for proto in Protocol::BOTH {
-            let (key, request) = new_payment("/pay");
-            let mut runs = 0;
-            // One key goes to each listener in turn. Only the last finds a record, that of
-            // `joined`.
-            for (name, shared) in [
-                ("main", false),
-                ("by_name", false),
-                ("by_root", false),
-                ("joined", false),
-                ("joined_too", true),
-            ] {
-                let first = send_once(envoy.addr_of(name), proto, &request)
-                    .await
-                    .unwrap();
-                assert_eq!(
-                    (first.status, first.is_replay()),
-                    (200, shared),
-                    "{proto:?} {name}: {first:?}"
-                );
-                let retry = send_once(envoy.addr_of(name), proto, &request)
-                    .await
-                    .unwrap();
-                assert!(retry.replays(&first), "{proto:?} {name}");
-                runs += usize::from(!shared);
-                assert_eq!(origin.executions_of(&key), runs, "{proto:?} {name}");
-            }
-
-            // A key in flight in one namespace is free in another.
-            let barrier = origin.hold("/held");
-            let (key, request) = new_payment("/held");
-            let names = ["main", "by_name", "by_root", "joined"];
-            let start = async |name| {
-                Client::connect(envoy.addr_of(name), proto)
-                    .await
-                    .start(&request)
-                    .await
-            };
-            let running = all_at_once(names.map(start)).await;
-            barrier.wait_arrived(names.len(), PATIENCE).await;
-
-            for name in names.into_iter().chain(["joined_too"]) {
-                let refused = send_once(envoy.addr_of(name), proto, &request)
-                    .await
-                    .unwrap();
-                assert_eq!(
-                    refused.problem_type().as_deref(),
-                    Some("in-flight"),
-                    "{proto:?} {name}"
-                );
-            }
-
-            barrier.open();
-            for answer in running {
-                assert_eq!(answer.unwrap().finish().await.unwrap().status, 200);
-            }
-            assert_eq!(origin.executions_of(&key), names.len());
+            assert_only_one_namespace_shares_a_response(&envoy, &origin, proto).await;
+            assert_a_key_in_flight_is_free_in_other_namespaces(&envoy, &origin, proto).await;
         }
 
         envoy.settled().await;
+    }
+
+    /// One key goes to each listener in turn. Only `joined_too` finds a record, that of `joined`.
+    async fn assert_only_one_namespace_shares_a_response(
+        envoy: &Envoy,
+        origin: &Origin,
+        proto: Protocol,
+    ) {
+        let (key, request) = new_payment("/pay");
+        let mut runs = 0;
+        for (name, is_replayed) in [
+            ("main", false),
+            ("by_name", false),
+            ("by_root", false),
+            ("joined", false),
+            ("joined_too", true),
+        ] {
+            let first = send_once(envoy.addr_of(name), proto, &request)
+                .await
+                .unwrap();
+            assert_eq!(
+                (first.status, first.is_replay()),
+                (200, is_replayed),
+                "{proto:?} {name}: {first:?}"
+            );
+            let retry = send_once(envoy.addr_of(name), proto, &request)
+                .await
+                .unwrap();
+            assert!(retry.replays(&first), "{proto:?} {name}");
+            runs += usize::from(!is_replayed);
+            assert_eq!(origin.executions_of(&key), runs, "{proto:?} {name}");
+        }
+    }
+
+    /// One key runs in all four tables at once. Meanwhile, each of the five listeners refuses it.
+    async fn assert_a_key_in_flight_is_free_in_other_namespaces(
+        envoy: &Envoy,
+        origin: &Origin,
+        proto: Protocol,
+    ) {
+        let barrier = origin.hold("/held");
+        let (key, request) = new_payment("/held");
+        let names = ["main", "by_name", "by_root", "joined"];
+        let start = async |name| {
+            Client::connect(envoy.addr_of(name), proto)
+                .await
+                .start(&request)
+                .await
+        };
+        let running = all_at_once(names.map(start)).await;
+        barrier.wait_arrived(names.len(), PATIENCE).await;
+
+        for name in names.into_iter().chain(["joined_too"]) {
+            let refused = send_once(envoy.addr_of(name), proto, &request)
+                .await
+                .unwrap();
+            assert_eq!(
+                refused.problem_type().as_deref(),
+                Some("in-flight"),
+                "{proto:?} {name}"
+            );
+        }
+
+        barrier.open();
+        for answer in running {
+            assert_eq!(answer.unwrap().finish().await.unwrap().status, 200);
+        }
+        assert_eq!(origin.executions_of(&key), names.len());
     }
 }

@@ -61,12 +61,15 @@ async fn ten_callers_get_ten_records_in_redis_and_ten_more_when_it_is_empty() {
     envoy.settled().await;
     redis.command("FLUSHALL").await;
     // The filter takes a moment to notice the loss. Until then, new callers are refused.
+    // Callers from number 100 on try one at a time, each until it has run.
     let mut ran = 0;
     eventually("ten more payments have run", async || {
         ran += pay(&envoy, &origin, "/pay", 100 + ran..101 + ran).await;
         ran == 10
     })
     .await;
+
+    // The limit is reached again, so five new callers are all refused.
     assert_eq!(pay(&envoy, &origin, "/pay", 200..205).await, 0);
 }
 
@@ -106,6 +109,7 @@ async fn a_redirect_is_replayed_right_after_it_was_followed() {
                 let answer = ask(&envoy, Protocol::Http1, &payment(path, &key, "alice")).await;
                 answers.push((answer.status, answer.is_replay()));
             }
+            // The key runs once for each path, and the second request for `/from` is a replay.
             assert_eq!(
                 (answers, origin.executions_of(&key)),
                 (vec![(307, false), (200, false), (307, true)], 2)
@@ -132,7 +136,7 @@ async fn run_at_once(
             stream.send_rest(request).await.unwrap();
             streams.push(stream);
         }
-        // The service's queue of new connections is short.
+        // The service accepts only so many connections at once, so each 50 must arrive first.
         barrier.wait_arrived(streams.len(), PATIENCE).await;
     }
     let answers = streams.into_iter().map(async |mut stream| {
@@ -192,7 +196,7 @@ mod also_native {
         assert_all_are_served(&envoy, &origin, count, MAX_RESPONSE).await;
     }
 
-    /// These are more than Envoy's default circuit breakers allow.
+    /// Envoy's circuit breakers allow 1,024 requests by default, so the configuration must raise them.
     #[tokio::test(flavor = "multi_thread")]
     async fn the_shipped_configuration_runs_over_a_thousand_detached_payments_of_one_caller() {
         let origin = Origin::start().await;
@@ -202,7 +206,7 @@ mod also_native {
         ))
         .start()
         .await;
-        // There are 1,050 payments, with responses of 200 bytes. The breakers' default is 1,024.
-        assert_all_are_served(&envoy, &origin, 1_050, 200).await;
+        let (payments, response_bytes) = (1_050, 200);
+        assert_all_are_served(&envoy, &origin, payments, response_bytes).await;
     }
 }

@@ -24,10 +24,39 @@ async fn envoy(redis: &Redis, origin: &Origin, keys: &[&str], seal_with: &str) -
         .workers(2)
         .plugin(plugin)
         .origin_addr(origin.addr());
+    // A key is 64 hexadecimal digits. Key 0 is for hashing, and keys 1 and 2 are for sealing.
     for id in ["0", "1", "2"] {
         builder = builder.vm_env(&format!("KEY_{id}"), &id.repeat(64));
     }
     linked(builder, redis.addr(), Pace::PATIENT).start().await
+}
+
+/// Sends each payment to both Envoys at once, and then retries it at one of them, in turns. The
+/// retry must be a replay, whichever Envoy has sealed the response.
+async fn assert_each_payment_runs_once(pair: [&Envoy; 2], origin: &Origin) {
+    let lanes = (0..LANES).map(async |lane| {
+        for number in 0..KEYS_OF_A_LANE {
+            let (key, request) = new_payment("/pay");
+            let send = |envoy| ask(envoy, Protocol::BOTH[lane % 2], &request);
+            let (one, other) = tokio::join!(send(pair[0]), send(pair[1]));
+            let is_conflict = |answer: &Response| answer.status == 409;
+            assert!(
+                !is_conflict(&one) || !is_conflict(&other),
+                "{one:?} {other:?}"
+            );
+
+            let retry = send(pair[number % 2]).await;
+            assert_eq!(
+                (retry.status, retry.text().as_str()),
+                (201, SECRET),
+                "{retry:?}"
+            );
+            assert_eq!(retry.header("location"), Some("/cards/7"));
+            assert!(retry.is_replay());
+            assert_eq!(origin.executions_of(&key), 1, "{key}");
+        }
+    });
+    all_at_once(lanes).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,31 +76,9 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
         envoy(&redis, &origin, &["1", "2"], "2")
     );
 
-    // During a rollout, only neighbouring steps run together. Each payment goes to both at once.
+    // During a rollout, only neighbouring steps run together.
     for pair in [[&old, &changing], [&changing, &new]] {
-        let lanes = (0..LANES).map(async |lane| {
-            for number in 0..KEYS_OF_A_LANE {
-                let (key, request) = new_payment("/pay");
-                let send = |envoy| ask(envoy, Protocol::BOTH[lane % 2], &request);
-                let (one, other) = tokio::join!(send(pair[0]), send(pair[1]));
-                let is_conflict = |answer: &Response| answer.status == 409;
-                assert!(
-                    !is_conflict(&one) || !is_conflict(&other),
-                    "{one:?} {other:?}"
-                );
-
-                let retry = send(pair[number % 2]).await;
-                assert_eq!(
-                    (retry.status, retry.text().as_str()),
-                    (201, SECRET),
-                    "{retry:?}"
-                );
-                assert_eq!(retry.header("location"), Some("/cards/7"));
-                assert!(retry.is_replay());
-                assert_eq!(origin.executions_of(&key), 1, "{key}");
-            }
-        });
-        all_at_once(lanes).await;
+        assert_each_payment_runs_once(pair, &origin).await;
     }
 
     // Redis has the completed records of both pairs, and none shows its response.
@@ -92,6 +99,7 @@ async fn a_configuration_without_its_keys_is_refused_by_the_name_of_the_variable
     let mut plugin = default_plugin();
     plugin["protect"] =
         json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_0"});
+    // `s3cret` is no valid key. The log must name the variable without showing its value.
     let failed = Envoy::builder()
         .plugin(plugin)
         .vm_env("KEY_1", "s3cret")

@@ -6,13 +6,14 @@
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
-use serde_json::json;
+use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
 
 use super::{CONTROL, EXECUTIONS, Setup, redis};
 use crate::{SECOND, configuration};
 
-/// Sends a request with a control header to a service that sends one, too. Neither may arrive.
+/// The client and the service each send a control header, the service with the value `control`.
+/// Asserts that neither gets the other's. The service's response is a 201 with the body `it`.
 #[track_caller]
 fn assert_hidden(setup: &mut Setup, request: Request, control: &str) {
     let id = setup.send(&request.with(CONTROL, "outcome=release"));
@@ -71,8 +72,10 @@ fn a_request_without_a_claim_neither_brings_nor_gets_the_header() {
         assert_hidden(&mut setup, request, "ttl=600");
         assert_eq!(setup.runs(), 2);
     }
+}
 
-    // Nor has it one if it runs unprotected, because the store is down.
+#[test]
+fn a_request_that_runs_unprotected_neither_brings_nor_gets_the_header() {
     for execution in EXECUTIONS {
         let mut setup = Setup::new(
             json!({"store": redis(), "on_store_error": "allow"}),
@@ -91,7 +94,8 @@ fn the_header_is_obeyed_and_removed_after_an_internal_redirect() {
     let first = setup.post();
     let request = setup.proxy.redirect(first);
     let second = setup.send(&request);
-    // Without the header, a 500 would fail the record. The two runs are the two passes.
+    // Without the header, a 500 would fail the record. The service runs twice: before the
+    // redirect, and after it.
     setup.respond(second, 500, &[(CONTROL, "outcome=complete")], "it");
     assert_eq!(setup.proxy.received[&second].line(CONTROL), None);
     assert_eq!(
@@ -120,29 +124,30 @@ fn a_record_from_before_the_setting_does_not_replay_the_header() {
     }
 }
 
+/// Under this rule, a response begins before its request's body has ended, and a retry follows.
+/// Returns the four counters of shadow mode's verdicts.
+fn shadow_counts_after_an_early_response(rule: Value) -> [u64; 4] {
+    let mut proxy = crate::with_rule(rule);
+    let id = proxy.begin(&Request::post("k", ""));
+    proxy.response_head(id, 201, &[], false);
+    proxy.request_body(id, "b", true);
+    proxy.response_body(id, "it", true);
+    proxy.post("k", "b");
+    [
+        Counter::ShadowExecuted,
+        Counter::ShadowConflicts,
+        Counter::ShadowFailedReplies,
+        Counter::ShadowReplayed,
+    ]
+    .map(|counter| proxy.count(counter))
+}
+
 #[test]
 fn in_shadow_mode_the_setting_changes_no_count_of_a_response_that_overtakes_its_request() {
-    let counts = [
-        json!({"mode": "shadow"}),
-        json!({"mode": "shadow", "control": {}}),
-    ]
-    .map(|rule| {
-        let mut proxy = crate::with_rule(rule);
-        let id = proxy.begin(&Request::post("k", ""));
-        // The response begins before the request's body has ended.
-        proxy.response_head(id, 201, &[], false);
-        proxy.request_body(id, "b", true);
-        proxy.response_body(id, "it", true);
-        proxy.post("k", "b");
-        [
-            Counter::ShadowExecuted,
-            Counter::ShadowConflicts,
-            Counter::ShadowFailedReplies,
-            Counter::ShadowReplayed,
-        ]
-        .map(|counter| proxy.count(counter))
-    });
-    assert_eq!(counts[0], counts[1]);
+    let without_control = shadow_counts_after_an_early_response(json!({"mode": "shadow"}));
+    let with_control =
+        shadow_counts_after_an_early_response(json!({"mode": "shadow", "control": {}}));
+    assert_eq!(without_control, with_control);
     // Each of the two requests is counted once.
-    assert_eq!(counts[0].iter().sum::<u64>(), 2);
+    assert_eq!(without_control.iter().sum::<u64>(), 2);
 }

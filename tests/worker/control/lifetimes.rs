@@ -11,52 +11,63 @@ use simulation::proxy::Request;
 use super::{CONTROL, Setup};
 use crate::SECOND;
 
+/// A response that asks for a `ttl`, under a rule with `record_ttl: 1h` and `failed_ttl: 10m`.
+struct Case {
+    /// A 201 completes the record, and a 500 fails it.
+    status: u16,
+    asked_seconds: u64,
+    max_ttl: Option<&'static str>,
+    lives_seconds: u64,
+}
+
 #[test]
 fn a_record_lives_as_long_as_asked_within_the_limits_of_its_rule() {
-    // Each row has the service's status and `ttl`, the rule's `max_ttl`, and the record's life.
-    for (status, asked, max_ttl, seconds) in [
-        (201, 300, None, 300),
-        (500, 300, None, 300),
+    #[rustfmt::skip]
+    let cases = [
+        Case { status: 201, asked_seconds: 300, max_ttl: None, lives_seconds: 300 },
+        Case { status: 500, asked_seconds: 300, max_ttl: None, lives_seconds: 300 },
         // Without `max_ttl`, the limit is the rule's `record_ttl` or `failed_ttl`.
-        (201, 9_000, None, 3_600),
-        (500, 9_000, None, 600),
-        (201, 7_000, Some("2h"), 7_000),
-        (500, 7_000, Some("2h"), 7_000),
-        (201, 999_999_999_999_999_u64, Some("2h"), 7_200),
-        // The least is two leases.
-        (201, 0, None, 120),
-    ] {
-        let mut rule =
-            json!({"record_ttl": "1h", "failed_ttl": "10m", "control": {"header": CONTROL}});
-        if let Some(max_ttl) = max_ttl {
-            rule["control"]["max_ttl"] = json!(max_ttl);
-        }
+        Case { status: 201, asked_seconds: 9_000, max_ttl: None, lives_seconds: 3_600 },
+        Case { status: 500, asked_seconds: 9_000, max_ttl: None, lives_seconds: 600 },
+        Case { status: 201, asked_seconds: 7_000, max_ttl: Some("2h"), lives_seconds: 7_000 },
+        Case { status: 500, asked_seconds: 7_000, max_ttl: Some("2h"), lives_seconds: 7_000 },
+        Case { status: 201, asked_seconds: 999_999_999_999_999, max_ttl: Some("2h"), lives_seconds: 7_200 },
+        // A record lives for at least two leases, which are 60 s each.
+        Case { status: 201, asked_seconds: 0, max_ttl: None, lives_seconds: 120 },
+    ];
+    for case in &cases {
+        assert_life(case);
+    }
+}
 
-        for mut setup in Setup::each(&rule) {
-            let control = format!("ttl={asked}");
-            setup.execute(status, &control);
+fn assert_life(case: &Case) {
+    let mut rule = json!({"record_ttl": "1h", "failed_ttl": "10m", "control": {"header": CONTROL}});
+    if let Some(max_ttl) = case.max_ttl {
+        rule["control"]["max_ttl"] = json!(max_ttl);
+    }
+    let control = format!("ttl={}", case.asked_seconds);
+    let while_it_lives = if case.status == 201 {
+        "replayed 201 it"
+    } else {
+        "424 failed"
+    };
 
-            // The record is there a second before its end, and gone a second after it.
-            setup.skip(seconds - 1);
-            setup.assert_retry(
-                if status == 201 {
-                    "replayed 201 it"
-                } else {
-                    "424 failed"
-                },
-                &control,
-            );
+    for mut setup in Setup::each(&rule) {
+        setup.execute(case.status, &control);
 
-            setup.skip(2);
-            setup.assert_retry("runs", &control);
+        // The record is there a second before its end, and gone a second after it.
+        setup.skip(case.lives_seconds - 1);
+        setup.assert_retry(while_it_lives, &control);
+        setup.skip(2);
+        setup.assert_retry("runs", &control);
 
-            let overruled = usize::from(asked != seconds);
-            assert_eq!(
-                setup.proxy.count(Counter::ControlOverruled),
-                overruled as u64
-            );
-            assert_eq!(setup.warnings().len(), overruled);
-        }
+        // If the filter has changed the life that was asked for, it counts that and warns once.
+        let overruled = usize::from(case.asked_seconds != case.lives_seconds);
+        assert_eq!(
+            setup.proxy.count(Counter::ControlOverruled),
+            overruled as u64
+        );
+        assert_eq!(setup.warnings().len(), overruled);
     }
 }
 
@@ -95,11 +106,12 @@ fn a_longer_life_outlasts_the_outbox_and_its_worker() {
             1,
             "the write outlives the rule's record_ttl"
         );
-        // The next worker writes the record, which lives about as long as the service has asked.
+
+        // The store works again, and the worker ends. The next worker writes the record.
         old.proxy.shared_data().reset();
         old.proxy.end();
 
-        // The record is there 590 s after the response, and gone after 620 s.
+        // The record is there 5 + 5 + 580 s after the response, and gone 30 s later.
         let mut new = old.proxy.another();
         new.pass(SECOND * 5);
         new.memory.pass(SECOND * 580);
@@ -130,6 +142,7 @@ fn a_response_takes_its_room_in_redis_for_as_long_as_it_lives() {
             setup.proxy.count(Counter::Tombstones) == before
         };
 
+        // 20 responses of 60,000 bytes are more than the 1 MiB of `max_bytes`.
         assert!(
             (0..20).any(|key| !is_kept(&mut setup, &key.to_string())),
             "the room is used up"

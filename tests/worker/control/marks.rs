@@ -37,10 +37,9 @@ fn a_client_cannot_set_the_mark_through_a_service_that_echoes_headers() {
     }
 }
 
-#[test]
-fn the_mark_in_an_inner_filters_refusal_releases_nothing_whatever_its_key() {
-    // The inner filter stands behind the service. A timeout makes it refuse another key with the
-    // mark.
+/// The headers of a refusal by an inner filter, which is a second filter behind the service. It
+/// refuses the key `another` with 504 after a timeout, and sets the mark because it releases that key.
+fn headers_of_an_inner_refusal() -> [(&'static str, String); 3] {
     let detached =
         json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": "release"});
     let whole = configuration(&json!({"execute_cluster": "execute"}), &detached);
@@ -49,10 +48,19 @@ fn the_mark_in_an_inner_filters_refusal_releases_nothing_whatever_its_key() {
     inner.pass(SECOND * 11);
     let refusal = &inner.received[&refused];
     assert_eq!((refusal.status, refusal.line(MARK)), (504, Some("true")));
-    let lines = [MARK, "x-idempotency-refusal", "x-idempotency-refused-key"]
-        .map(|name| (name, refusal.line(name).unwrap()));
-    // The service passes on that refusal, which fails the record. If it adds `outcome=complete`,
-    // the response is replayed, and so shows the inner refusal.
+    [MARK, "x-idempotency-refusal", "x-idempotency-refused-key"]
+        .map(|name| (name, refusal.line(name).unwrap().to_owned()))
+}
+
+#[test]
+fn the_mark_in_an_inner_filters_refusal_releases_nothing_whatever_its_key() {
+    let headers = headers_of_an_inner_refusal();
+    let lines = headers
+        .each_ref()
+        .map(|(name, value)| (*name, value.as_str()));
+
+    // The service passes on that refusal, which fails the record: a retry gets 424. If the service
+    // adds `outcome=complete`, the refusal is stored as its response: a retry gets that 504.
     for (control, retry) in [("", "424 failed"), ("outcome=complete", "504 failed")] {
         for mut setup in Setup::each(&rule()) {
             let id = setup.post();
