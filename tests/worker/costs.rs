@@ -2,8 +2,8 @@
 //! returns bytes makes Envoy enter the module once more for memory, which costs as much as ten
 //! calls that return none.
 //!
-//! A `Proxy` simulates one Envoy worker, and counts them. A cost is the pair of all calls and those
-//! that return bytes. The numbers are measured, and pinned so that no new call goes unnoticed.
+//! A `Proxy` simulates one Envoy worker, and counts these calls. The expected numbers are measured,
+//! not derived: they are here so that no new call goes unnoticed.
 
 use serde_json::json;
 use simulation::proxy::{Proxy, Request, grpc_frame};
@@ -15,8 +15,8 @@ use crate::redis::on_redis;
 #[test]
 fn each_kind_of_request_makes_exactly_these_host_calls() {
     let mut proxy = with_rule(json!({"match": {"methods": ["POST"], "path": {"prefix": "/pay"}}}));
-    // This runs the key `k`, which is replayed below, and pays the costs that a worker has only
-    // once.
+    // This runs the key `k`, which is replayed below, and makes the calls that only a worker's
+    // first request needs.
     proxy.execute(200, "warm");
 
     let mut cost =
@@ -61,8 +61,8 @@ fn each_kind_of_request_makes_exactly_these_host_calls() {
     );
 }
 
-/// A gRPC call has the five calls that return bytes of any first execution, and one for its
-/// trailers.
+/// A plain first execution makes five host calls that return bytes. A gRPC call makes one more, to
+/// read the response's trailers.
 #[test]
 fn a_call_that_succeeds_reads_only_its_trailers_more_than_a_request() {
     let mut proxy = with_rule(json!({"grpc": "protect"}));

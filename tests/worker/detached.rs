@@ -46,7 +46,7 @@ impl Kind {
     /// rule.
     pub fn configuration(self, top: &Value, rule: &Value) -> Value {
         let mut whole = configuration(top, rule);
-        // A direct rule must ignore it.
+        // A direct rule gets this setting too, to show that it ignores it.
         whole["execute_cluster"] = json!("execute");
         let execution = if self == Self::Direct {
             "detached_direct"
@@ -216,7 +216,7 @@ fn the_lease_is_renewed_without_a_client_but_not_beyond_the_time_out() {
         // Envoy never reports the callout's result.
         proxy.host().callouts.clear();
 
-        // Nine seconds are three leases.
+        // The 3 s lease is renewed throughout these nine seconds.
         for _ in 0..9 {
             proxy.pass(SECOND);
             assert_eq!(proxy.retry("amount=1"), "409 in-flight");
@@ -325,7 +325,8 @@ fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connec
 #[rustfmt::skip]
 fn what_is_known_of_the_execution_decides_as_inline() {
     let connect = "upstream_reset_before_response_started{remote_connection_failure}";
-    // `-` stands for a value that Envoy doesn't have.
+    // A row has the listener's headers `DETAILS` and `ATTEMPTS`, the status, the header `REDIRECTED`,
+    // and the retry's outcome. `-` stands for a value that Envoy doesn't have.
     for (details, attempts, status, redirected, retry) in [
         ("via_upstream", "1", "200", "-", "replayed 200 body"),
         ("via_upstream", "1", "503", "-", "held"),
@@ -782,7 +783,8 @@ fn a_request_that_turns_inline_by_its_trailers_forbids_retries_too() {
     assert_eq!(proxy.forwarded[&id].line("x-envoy-max-retries"), Some("0"));
 }
 
-/// An earlier decompressor adds trailers.
+/// Envoy's decompressor appends trailers with statistics. Unlike a client's trailers, they don't make
+/// the request run inline.
 #[test]
 fn trailers_that_envoy_added_to_a_request_change_nothing() {
     for kind in KINDS {
@@ -819,7 +821,8 @@ fn a_307_of_a_detached_execution_leaves_the_key_to_the_redirected_request() {
     }
 }
 
-/// A failed write goes to the outbox and frees nothing; the client has its answer.
+/// The client gets its response although the write fails. The key stays claimed until the outbox has
+/// repeated the write.
 #[test]
 fn a_lost_store_write_is_tried_again_and_the_client_is_answered() {
     for kind in KINDS {
@@ -904,7 +907,8 @@ fn a_client_that_leaves_before_the_claim_is_answered_runs_nothing() {
     }
 }
 
-/// The store hangs while the configuration is replaced.
+/// The worker is replaced while the store has not answered a renewal. The execution dies with the
+/// worker, and the record must still be marked as failed.
 #[test]
 fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
     for kind in KINDS {
@@ -978,13 +982,15 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
     );
 }
 
-/// The worker holds a large body once, in the write.
+/// The worker keeps only one copy of a large body, inside its write to the store. The client must get
+/// that body even if the write is encrypted, over a limit, or lost.
 #[test]
 fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
     for kind in KINDS {
         let sealing = json!({"protect": {
         "keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});
         let small = json!({"store": {"redis": {"cluster": "redis", "max_bytes": 1 << 20}}});
+        // The bytes repeat at a prime interval, so a misplaced piece would show.
         let body: Vec<u8> = (0..200_000_u32).map(|at| (at % 251) as u8).collect();
 
         // The record is stored plain or encrypted, or meets a small Redis or a tiny budget for
@@ -1013,6 +1019,7 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
                 }
 
                 assert!(proxy.received[&id].body == body, "{top} {number}");
+                // The first response fits every store, so its retry gets it too.
                 if number == 0 {
                     let retry = proxy.post("k0", "amount=1");
                     proxy.answer_from(&mut store);
@@ -1025,7 +1032,8 @@ fn the_client_gets_a_large_response_whatever_happens_to_its_record() {
     }
 }
 
-/// The service, or an Envoy in front of it, may send anything that this Envoy says about a request that never left.
+/// A service can imitate the headers and texts with which Envoy reports a request that was never
+/// sent. The filter must treat them as an ordinary response.
 #[test]
 fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
     let text = |reason| {

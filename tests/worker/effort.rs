@@ -16,12 +16,13 @@ use crate::compression::{claim_ref, completion};
 use crate::redis::on_redis;
 use crate::{SECOND, configuration};
 
+/// The size of a large response. It repeats one byte, so it is tiny when compressed.
 const LARGE: usize = 256_000;
-/// This many large responses are the fewest that exceed 4 MiB.
+/// A callback stops after the response that takes it over 4 MiB, which is the 17th large one.
 const MAX_LARGE: usize = 17;
 
-/// A callback may do 64 actions. A reply is one, and so is each 64 KiB that is inflated, which no
-/// single response here reaches.
+/// A worker limits each callback to 64 units of work. A reply costs one unit, and inflating costs
+/// one per 64 KiB. Each response here is smaller than that, so the fractions must be added up.
 #[test]
 fn the_bytes_that_replays_inflate_add_up() {
     let (mut proxy, mut redis) = on_redis(json!({"format": "compact"}), json!({}));
@@ -33,7 +34,7 @@ fn the_bytes_that_replays_inflate_add_up() {
     proxy.host().refused.push(Call::Wake);
     redis.serve(&mut proxy);
 
-    // Each replay costs 1 + 60,000 / 65,536 actions, so the 34th uses up the 64.
+    // Each replay costs 1 + 60,000 / 65,536 units, so the 34th uses up the 64.
     assert_eq!(
         retries
             .iter()
@@ -62,7 +63,7 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
         .collect();
     redis.serve(&mut proxy);
 
-    // Every write of a response times out.
+    // Writes of more than 100 bytes time out, so Redis stores none of these responses.
     redis.longest = 100;
     for id in ids {
         proxy.respond_with(id, 201, &[("location", "/7")], "x".repeat(LARGE));

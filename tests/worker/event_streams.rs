@@ -2,7 +2,8 @@
 //!
 //! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
 //! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
-//! `replayed`, or gets the named refusal. Here the response is a stream of server-sent events.
+//! `replayed`, or gets the named refusal. `failed.REASON` is a 424 with that reason in the access
+//! log. Here the response is a stream of server-sent events.
 
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};
@@ -53,7 +54,8 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
                 .proxy
                 .response_body(id, format!("{rest}: bye"), MORE_FOLLOWS);
 
-            // Redis has yet to confirm the write, whereas the embedded store does so at once.
+            // The filter holds back the second piece until the record is stored. Redis confirms that
+            // only in `serve`, whereas the embedded store does so at once.
             assert_eq!(seen(&stream).ends_with(begin), stream.is_on_redis);
             stream.serve();
             assert_eq!(seen(&stream), format!("{TEXT}{DONE}: bye"));
@@ -171,7 +173,9 @@ fn shadow_mode_holds_nothing_and_counts_the_replay() {
     let mut rule = until_done();
     rule["mode"] = json!("shadow");
     for (last, counter) in [
+        // The client leaves after the last event, so the retry would be replayed.
         (DONE, Counter::ShadowReplayed),
+        // It leaves without having seen that event, so the retry would get 424.
         (TEXT, Counter::ShadowFailedReplies),
     ] {
         for mut stream in streams(&rule, "identity") {

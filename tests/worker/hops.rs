@@ -1,5 +1,6 @@
-//! A second Envoy in front of the service loses a request, and wraps its error in JSON. The filter
-//! has to find Envoy's text in that, because a plain 503 releases the key.
+//! A second Envoy stands between the filter and the service. When it loses a request, it answers
+//! 503, and may wrap its error text in JSON. An ordinary 503 releases the key, so the filter must
+//! find that text: if the request may have reached the service, a retry gets `424 failed`.
 //!
 //! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
 //! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
@@ -9,9 +10,9 @@ use idempotency::metrics::Counter;
 
 use crate::{LAST_PIECE, MORE_FOLLOWS, proxy};
 
-/// The request may have reached the service.
+/// Envoy's text, escaped for JSON, when the request may have reached the service.
 const LOST: &str = "upstream connect error or disconnect\\/reset before headers. reset reason: connection termination";
-/// The request has not reached the service.
+/// Envoy's text, escaped for JSON, when the request has not reached the service.
 const NOT_SENT: &str =
     "upstream connect error or disconnect\\/reset before headers. reset reason: overflow";
 
@@ -22,7 +23,8 @@ fn a_wrapped_error_decides_however_it_is_split() {
         (NOT_SENT, "forwarded", 2),
         ("busy", "forwarded", 2),
     ] {
-        // The padding moves the text back in the body, which arrives in chunks of this size.
+        // The text follows `padding` bytes of another field, and the body arrives in small, medium
+        // or large chunks.
         for (padding, chunk_size) in [(0, 1), (250, 7), (10_000, 4_096)] {
             let body = format!(
                 r#"{{"trace":"{}","message":"{text}"}}"#,
@@ -57,7 +59,8 @@ fn a_wrapped_error_decides_however_it_is_split() {
 
 #[test]
 fn a_wrapped_error_that_is_cut_off_before_its_text_is_unknown() {
-    // Only a 503 from an Envoy may be such an error.
+    // The client leaves before the text arrives. Only a 503 with `server: envoy` could have been the
+    // report of a lost request, so the other two responses release the key as usual.
     for (status, server, outcome, executions) in [
         (503, "envoy", "424 failed", 1),
         (503, "nginx", "forwarded", 2),

@@ -4,6 +4,8 @@
 //! record may have expired, the request gets 424 with the reason `forgotten`. Records last an hour
 //! here, and failed ones two. The filter allows five minutes each for a client whose clock is ahead
 //! and a proxy whose clock is behind, so a key is too old after 50 minutes.
+//!
+//! An outcome is `held` (in the filter), `forwarded` (to the service), or what the client got.
 
 use std::time::Duration;
 
@@ -31,7 +33,7 @@ enum Store {
 
 const STORES: [Store; 3] = [Store::Embedded, Store::Redis, Store::Remote];
 
-/// Returns a key that was born at this second.
+/// Returns a key that was born at this second. Its first 48 bits are that time in milliseconds.
 fn key_of(born: u64) -> String {
     let millis = born * 1000;
     let (high, low) = (millis >> 16, millis & 0xffff);
@@ -76,7 +78,8 @@ impl Shop {
         shop
     }
 
-    /// Sets the proxy's time of day, which it reads at a tick. A second passes for the store.
+    /// Lets one second pass, at the end of which the proxy's time of day is `time`. The worker reads
+    /// that clock in its timer, which runs meanwhile. The store's clock only advances by the second.
     fn set_clock(&mut self, time: u64) {
         self.proxy.host().unix_offset = time - self.memory.now().as_millis() / 1000 - 1;
         for _ in 0..20 {
@@ -85,7 +88,7 @@ impl Shop {
         }
     }
 
-    /// Lets time pass without a tick.
+    /// Lets time pass without running the worker's timer.
     fn pass(&mut self, seconds: u64) {
         self.memory.pass(Duration::from_secs(seconds));
     }
@@ -178,11 +181,13 @@ fn each_limit_holds_to_the_second() {
         // A key may be five minutes ahead.
         (json!({}), START + 5 * MINUTE + 1, "400 invalid-key"),
         (json!({}), START + 5 * MINUTE, "201 paid"),
+        // It is too old at the hour of `record_ttl`, less ten minutes for wrong clocks.
         (json!({}), START - 50 * MINUTE + 1, "201 paid"),
         (json!({}), START - 50 * MINUTE, "424 forgotten"),
         // Now the two hours of `failed_ttl` are the shorter time, less the ten minutes.
         (json!({"record_ttl": "9h"}), START - 110 * MINUTE + 1, "201 paid"),
         (json!({"record_ttl": "9h"}), START - 110 * MINUTE, "424 forgotten"),
+        // It must not be older than `not_before`, which is `START` here.
         (since_start.clone(), START, "201 paid"),
         (since_start, START - 1, "424 forgotten"),
     ] {
@@ -197,6 +202,7 @@ fn the_margin_covers_a_fast_client_together_with_a_slow_proxy() {
     for store in STORES {
         for (lag, executions) in [(5 * MINUTE, 1), (5 * MINUTE + 5, 2)] {
             let mut shop = Shop::open(store, &json!({}));
+            // The client's clock is five minutes ahead.
             let key = key_of(START + 5 * MINUTE);
             assert_eq!(shop.pay(&key), "201 paid");
 
@@ -248,7 +254,7 @@ fn a_key_that_has_grown_old_is_not_taken_over() {
     shop.send(&Request::post(&key, "b"));
     assert_eq!(shop.executions(), 1);
 
-    // The worker crashes while the request runs.
+    // The worker crashes while the request runs. The retry comes when the key is over 50 minutes old.
     shop.proxy = shop.proxy.another();
     shop.pass(55 * MINUTE);
     shop.set_clock(START + 55 * MINUTE);
@@ -296,7 +302,8 @@ fn an_old_key_does_not_run_unprotected() {
 fn a_body_that_arrives_while_the_failure_is_written_is_not_forwarded() {
     let mut shop = Shop::open(Store::Remote, &json!({"fingerprint": {"body": false}}));
     let id = shop.proxy.begin(&Request::post(&key_of(START - TTL), ""));
-    // The store grants the claim, and has yet to confirm the failure.
+    // The store grants the claim. The key is too old, so the worker writes a failed record, which the
+    // store confirms only in `serve`.
     shop.proxy.answer_from(&mut shop.remote);
     shop.proxy.request_body(id, "b", MORE_FOLLOWS);
     shop.proxy.request_trailers(id, &[("x-sum", "1")]);

@@ -38,7 +38,8 @@ fn keyless_post(media_type: &str, body: impl AsRef<[u8]>) -> Request {
     }
 }
 
-/// Asserts that `request` runs once under each kind of rule, and that its key is that of `plain`.
+/// Asserts that the sources `from` find a key in `request`, and that it is the same key as in the
+/// simpler request `plain`.
 fn assert_runs_once(from: &Value, request: &Request, plain: &Request) {
     for (missing_key, body) in [
         ("reject", json!(true)),
@@ -78,7 +79,8 @@ fn assert_runs_once(from: &Value, request: &Request, plain: &Request) {
     );
 }
 
-/// The sources for `CloudEvents`: the headers in binary mode, or else the body in structured mode.
+/// A `CloudEvent` is identified by its source and its ID. They are in headers (*binary mode*), or
+/// else in a JSON body (*structured mode*).
 fn cloud_events() -> Value {
     json!([
         {"all": [{"header": "ce-source"}, {"header": "ce-id"}]},
@@ -233,7 +235,7 @@ fn shadow_counts_by_the_key_in_the_body() {
     assert_eq!(counters.map(|counter| proxy.count(counter)), [2, 1, 2]);
 }
 
-/// Host calls dominate the cost of a request.
+/// Reading from Envoy is the main cost of a request, so the test counts the filter's reads.
 #[test]
 fn a_key_in_a_header_takes_no_more_calls_than_ever() {
     let reads = |rule: Value| {
@@ -311,6 +313,7 @@ fn a_cloud_event_in_binary_mode_is_known_by_its_headers() {
             "application/cloudevents+json",
             json!({"source": source, "id": "e1"}).to_string(),
         );
+        // The event's data may have members named `id` and `source`, which must not count.
         for data in [
             r#"{"id":17,"source":"web"}"#,
             r#"{"id":null}"#,
@@ -352,11 +355,12 @@ fn a_source_that_has_no_key_leaves_it_to_the_others() {
     let plain = event("{}").with("x-id", "k");
 
     for request in [
+        // The header has the key, and the value in the query or the body is malformed.
         plain.clone().with(":path", "/pay?id=a+b"),
         plain.clone().with(":path", "/pay?id=%zz"),
         event(r#"{"a":null}"#).with("x-id", "k"),
         event(r#"{"a":null,"b":1}"#).with("x-id", "k"),
-        // What only a search would find doesn't contradict the header.
+        // These bodies have other values, but are not declared as JSON, so the header decides.
         keyless_post("text/plain", r#"{"a":1,"b":2}"#).with("x-id", "k"),
         keyless_post(FORM, r#"{"a":1,"b":2}"#).with("x-id", "k"),
     ] {
@@ -369,6 +373,7 @@ fn a_source_that_has_no_key_leaves_it_to_the_others() {
     for request in [
         plain.with(":path", "/pay?id=k&id=l"),
         event(r#"{"a":1,"b":2}"#).with("x-id", "k,l"),
+        // A value is malformed, and no other source has a key.
         event(r#"{"a":null,"b":1}"#),
         event("{}").with(":path", "/pay?id=a+b"),
     ] {
@@ -504,6 +509,8 @@ fn a_body_that_certainly_has_no_key_is_left_to_missing_key() {
     }
 }
 
+/// The key is `id` together with `success`. The second source, `id` alone, applies only if `success`
+/// is missing, and not if it is malformed.
 #[test]
 fn a_part_of_a_source_stands_in_only_where_the_rest_is_missing() {
     let mut proxy =
@@ -527,6 +534,7 @@ fn a_part_of_a_source_stands_in_only_where_the_rest_is_missing() {
     assert_eq!(proxy.executions.len(), 3);
 }
 
+/// The second source is faulty: `a` is repeated, or `ref` is badly escaped. `id` is still the key.
 #[test]
 fn a_fault_at_one_place_of_a_body_leaves_the_key_at_another() {
     let from = json!([{"body": "/id"}, {"all": [{"body": "/a"}, {"body": "/b"}]}]);
@@ -542,6 +550,8 @@ fn a_fault_at_one_place_of_a_body_leaves_the_key_at_another() {
     );
 }
 
+/// The filter reads at most 100,000 names in a body. It finds a key before them, and refuses a
+/// request whose key comes after them.
 #[test]
 #[rustfmt::skip]
 fn a_search_ends_after_100_000_names() {

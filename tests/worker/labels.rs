@@ -140,7 +140,8 @@ fn a_caller_is_whole_and_never_a_credential() {
         .attribute("user", 42.0_f64.to_le_bytes());
     let account = json!({"header": "x-account-id"});
 
-    // A scope that all share has the caller null. One with a credential has no such label.
+    // A row has the rule's scope and the expected label `caller`. That is null if all clients share
+    // the scope, and absent (`None`) if any part of the scope is a credential.
     for (scope, caller) in [
         (json!("shared"), Some(Value::Null)),
         (json!([{"constant": "eu"}]), Some(Value::Null)),
@@ -231,6 +232,7 @@ fn a_failure_has_the_start_of_the_error_as_one_line() {
     assert_eq!(error_of(json!({}), json!(["key"]), 500, b"oops"), None);
 }
 
+/// To *seal* is to encrypt. A sealed value begins with the ID of its encryption key, here `1`.
 #[test]
 fn protect_seals_the_labels_and_the_error() {
     let top = json!({"protect": {"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});

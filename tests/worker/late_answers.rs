@@ -1,11 +1,12 @@
-//! `respond_timeout`: the client is told to retry, and its execution goes on.
+//! `respond_timeout`: a client that has waited too long is told to retry, while its detached
+//! execution goes on.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `KINDS` are the two kinds of detached execution: through the execution listener, and
-//! directly to the service. The client waits for at most 2 s (the first limit), and the execution
-//! for 10 s (the second). `finish_execution` is the service's answer, and `runs` counts the
-//! executions. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome.
+//! The *first limit* is the client's `respond_timeout`, 2 s. The *second limit* is the execution's
+//! `execute_timeout`, 10 s. `KINDS` are the two kinds of detached execution.
+//!
+//! A `Proxy` simulates one Envoy worker on a virtual clock. `post(key, body)` sends a payment, whose
+//! outcome is `held` until it is answered, and `retry(body)` sends one with the key `k`.
+//! `finish_execution` is the service's answer, and `runs` counts the executions.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::StoreError;
@@ -16,7 +17,7 @@ use simulation::proxy::{Memory, Proxy, Request};
 use crate::SECOND;
 use crate::detached::{Executions, KINDS, Kind};
 
-/// The lease is 3 s, and the execution may take 10 s.
+/// `Kind::configuration` adds a lease of 3 s and the `execute_timeout` of 10 s.
 fn configuration(kind: Kind, top: &Value) -> Value {
     kind.configuration(top, &json!({"respond_timeout": "2s", "grpc": "protect"}))
 }
@@ -111,7 +112,7 @@ fn a_call_gets_a_status_that_clients_retry() {
         let id = proxy.send(&Request::grpc("k", "amount=1"));
         proxy.pass(SECOND * 3);
         let response = &proxy.received[&id];
-        // The status 14 is `UNAVAILABLE`.
+        // gRPC's status 14 is `UNAVAILABLE`, and the client is told to retry in 1,000 ms.
         assert_eq!(
             (
                 response.grpc_status(),
@@ -123,8 +124,8 @@ fn a_call_gets_a_status_that_clients_retry() {
     }
 }
 
-/// The store has failed, so the request runs unprotected. A retry would run again, so none is asked
-/// for.
+/// The store has failed, and `on_store_error: allow` runs the request without a record. A retry
+/// would run the payment again, so the filter keeps the client waiting beyond the first limit.
 #[test]
 fn a_client_without_a_claim_waits_for_the_end() {
     let whole = configuration(Kind::Listener, &json!({"on_store_error": "allow"}));

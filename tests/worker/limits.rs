@@ -1,4 +1,5 @@
-//! Each limit admits at least nine tenths of what it says to many callers together, or to a scope that all share.
+//! A configured limit is usable: traffic gets at least nine tenths of it. The filter keeps some room
+//! back so that one caller can't take everything, which is why a test may accept less than all.
 //!
 //! A `Target` is a simulated Envoy worker with the store `EMBEDDED` or `REDIS`. `Target::new` takes
 //! the section `limits` and settings of the rule. Its `send` returns the request's ID and its
@@ -14,7 +15,8 @@ use simulation::proxy::{Memory, Proxy, Request};
 use crate::attacks::{EMBEDDED, EMBEDDED_DETACHED, MEBIBYTE, REDIS, Setting, Target};
 use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration};
 
-/// Rules under which the requests of [`payment`] come from many callers, or from one that stands for all.
+/// Three rules. Under the first, each account of [`payment`] is a caller of its own. Under the other
+/// two, all accounts share one scope.
 fn crowds() -> [Value; 3] {
     [
         json!({}),
@@ -98,7 +100,8 @@ fn max_records_of_the_embedded_table_fit() {
     for rule in crowds() {
         for limit in [1, 10, 64, 100, 1_000] {
             let mut target = limited(EMBEDDED, json!({"max_records": limit}), rule.clone());
-            // The table has spare places, so that no bucket overflows early.
+            // The embedded store's hash table is larger than the limit, by at most a factor of two, so
+            // that uneven hashes don't refuse a key early.
             let ran = target.fill(0, 10);
             assert!(
                 (limit..=limit * 2).contains(&ran),
@@ -283,6 +286,7 @@ fn a_record_in_redis_counts_for_as_long_as_it_stays() {
             target.respond(id, status, "");
         }
 
+        // The payments from 100 on, and from 200 on, have keys that are still unused.
         assert_eq!(target.fill(100, 1), at_once, "{status}");
         target.proxy.memory.pass(SECOND * 1_100);
         assert_eq!(
@@ -293,7 +297,8 @@ fn a_record_in_redis_counts_for_as_long_as_it_stays() {
     }
 }
 
-/// The records of one `record_ttl` are all in the table at once.
+/// The configuration states how many keys a second its store can sustain. The test sends that rate
+/// for one `record_ttl`, so that all records are in the store at once, and none may be lost.
 #[test]
 fn the_advertised_rates_of_the_embedded_store_are_replayed() {
     let store = json!({"max_records": 4_096, "max_bytes": 4 * MEBIBYTE});
@@ -311,6 +316,7 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
     // These are the note's two rates, 4.09 and 1.22 a second, for 1,000 s.
     for (keys, bytes) in [(4_090, 574), (1_220, 2_048)] {
         for accounts in [1, 100] {
+            // As the note says, a single caller gets three quarters of the rate.
             let keys = if accounts == 1 { keys * 3 / 4 } else { keys };
             let request =
                 |number| payment(number).with("x-account-id", format!("{}", number % accounts));
@@ -321,6 +327,7 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
                     target.pay(&request(number), bytes),
                     "{bytes} {accounts}: {number}"
                 );
+                // The payments are spread over 999 s, so the first record has not yet expired.
                 target.proxy.memory.pass(SECOND * 999 / keys as u32);
             }
 

@@ -1,12 +1,13 @@
-//! Records in Redis: the worker sends its operations over the link, on a stream (a *pipe*) that
-//! stays open.
+//! Records in Redis. The worker sends its operations on one stream that stays open, which the
+//! simulation calls a *pipe*. The store's timeout is 250 ms.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. The fake Redis answers only in its own `serve`, `retry` and `pass`, so `proxy.pass` is
-//! time in which it is silent. `redis.retry` sends a payment with the key `k`. `take` removes
-//! commands from the pipe, `answer` carries them out, and `receive_from` delivers the replies. The
-//! store's timeout is 250 ms. An outcome is `held` (in the filter), `forwarded` (to the service),
-//! or what the client got.
+//! A `Proxy` simulates one Envoy worker on a virtual clock. `post(key, body)` sends a payment. Its
+//! outcome is `held` (in the filter), `forwarded` (to the service), or what the client got.
+//!
+//! The fake Redis is silent during `proxy.pass`, and answers in `redis.serve` and `redis.pass`.
+//! `redis.retry` sends a payment with the key `k`, and serves it. Serving has three steps that a
+//! test can take itself: `take` removes commands from the pipe, `answer` carries them out, and
+//! `receive_from` delivers the replies.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
@@ -87,7 +88,7 @@ fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
         proxy.pass(SECOND);
         assert_eq!(proxy.outcome(id), "503 store-unavailable");
         if is_late {
-            // The worker has abandoned this stream.
+            // The reply arrives after the timeout, when the client has already been refused.
             proxy.receive_from(pipe, &replies);
         }
 
@@ -143,14 +144,15 @@ fn a_reply_that_nobody_asked_for_ends_the_stream() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
 
-    // The reply `claimed` to this claim is kept for later.
+    // Redis grants the claim of the key `a`, and the test keeps a copy of that reply.
     proxy.post("a", "b");
     let (pipe, commands) = redis.take(&mut proxy).unwrap();
     let stray = redis.answer(&commands, proxy.memory.now());
     proxy.receive_from(pipe, &stray);
     assert_eq!(proxy.executions.len(), 2);
 
-    // It arrives again in answer to a duplicate, which must not run on it.
+    // The copy arrives while a duplicate waits for its own reply. The worker must close the pipe and
+    // ask again, instead of running the duplicate.
     let in_flight = proxy.post("a", "b");
     let (pipe, _) = redis.take(&mut proxy).unwrap();
     proxy.receive_from(pipe, &stray);
@@ -159,6 +161,8 @@ fn a_reply_that_nobody_asked_for_ends_the_stream() {
     assert_eq!(proxy.outcome(in_flight), "409 in-flight");
 }
 
+/// A Redis that evicts keys can lose records. The worker logs a warning, and keeps the gauge
+/// `RedisEvicting` at 1 until it ends.
 #[test]
 fn a_redis_that_evicts_is_named_for_as_long_as_the_worker_lives() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
@@ -186,7 +190,8 @@ fn a_connection_that_refuses_writes_is_replaced_at_a_steady_pace() {
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let id = proxy.executions[0];
 
-    // Redis refuses the response for 10 s, and the worker reconnects about once a second.
+    // Redis refuses the response for 10 s, and the worker reconnects about once a second. The range
+    // allows half to twice that pace.
     redis.is_read_only = true;
     proxy.respond(id, 201, "paid");
     redis.pass(&mut proxy, SECOND * 10);
@@ -214,7 +219,8 @@ fn a_connection_that_refuses_writes_is_replaced_at_a_steady_pace() {
 fn a_lost_record_is_reported_once_and_an_expired_one_never() {
     for is_lost in [false, true] {
         let (mut proxy, mut redis) = on_redis(json!({}), json!({"record_ttl": "120s"}));
-        // The same key runs three times, since its record is gone each time: deleted, or expired.
+        // The same key runs three times, because its record is gone each time. The test either
+        // deletes it, as a Redis that loses data would, or lets its 120 s expire.
         for pause in [10, 0, 10] {
             assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
             let id = *proxy.executions.last().unwrap();

@@ -20,10 +20,12 @@ const STREAM: (&str, &str) = ("content-type", "text/event-stream");
 const RESULT: &str = r#"{"result": {"id": 1, "text": "\"id\":1}"}, "id": 1, "jsonrpc": "2.0"}"#;
 const QUESTION: &str =
     r#"{"jsonrpc":"2.0","id":1,"result":{"resultType":"input_required","requestState":"s"}}"#;
-/// A notification, a request of the server with the call's id, and an event that clients ignore.
+/// Events that may precede the result and must not be taken for it: a comment, a notification, a
+/// request of the server with the call's id, and an event of a type that clients ignore.
 const PRELUDE: &str = ": ping\n\ndata: {\"method\":\"notifications/progress\"}\n\n\
                        data: {\"id\":1,\"method\":\"roots/list\"}\n\nevent: other\ndata: {\"id\":1,\"result\":0}\n\n";
 
+/// Reads the rule from the file that is shipped to users.
 fn recipe() -> Value {
     let rules: Value = serde_saphyr::from_str(&testkit::files::read(
         "crates/envoy-config/recipes/mcp.yaml",
@@ -61,6 +63,7 @@ fn ask(scenario: &mut Scenario, request: &Request) -> (String, usize) {
     (scenario.proxy.outcome(id), scenario.proxy.executions.len())
 }
 
+/// Returns [`RESULT`] with `id` as its JSON-RPC id.
 fn result_for(id: &str) -> String {
     RESULT.replace(
         r#""id": 1, "jsonrpc""#,
@@ -176,6 +179,7 @@ fn the_round_after_a_question_runs_and_its_result_is_the_answer_to_every_round()
             scenario
                 .proxy
                 .respond_with(last, 200, &[JSON], result_for("2"));
+            // A retry of either round gets the final result.
             for retry in [answered("4"), call("4", "")] {
                 assert_eq!(
                     ask(&mut scenario, &retry),
@@ -204,6 +208,7 @@ fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
         (400, error(-32602), "replayed"),
         (200, quoted.to_string(), "replayed"),
         (400, "no JSON".to_owned(), "replayed"),
+        // A 500 fails the key, even if its body is a question.
         (500, QUESTION.to_owned(), "failed.status"),
         // Broken JSON, two ids, or no body can't be replayed under another id.
         (200, QUESTION.replace("}}", "}"), "response-not-kept"),
@@ -226,8 +231,10 @@ fn only_an_answer_after_which_the_protocol_retries_lets_the_call_run_again() {
 #[test]
 fn a_cancelled_call_has_an_unknown_outcome() {
     for (code, message, expected) in [
+        // A server reports a cancellation by this code, or by this message.
         (-32800, "stopped", "failed.client_gone"),
         (0, "Request cancelled", "failed.client_gone"),
+        // Any other error is an ordinary answer.
         (0, "no such account", "replayed"),
     ] {
         let error = json!({"jsonrpc": "2.0", "id": 1, "error": {"code": code, "message": message}});
@@ -271,8 +278,9 @@ fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
         for (request, id, code) in [
             (call("2", ""), json!(2), 409),
             (call(r#""a\"b""#, r#","amount":2"#), json!("a\"b"), 422),
-            // Without a caller the body is never read, and the other three ids are unusable.
+            // The filter refuses a request without a caller before it reads the id.
             (call("2", "").without("x-account-id"), Value::Null, 400),
+            // These ids are too long, neither string nor number, and invalid JSON.
             (call(&long, ""), Value::Null, 400),
             (call("{}", ""), Value::Null, 400),
             (call("01", ""), Value::Null, 400),
@@ -325,6 +333,7 @@ fn a_detached_rule_delivers_a_question_and_replays_under_the_new_id() {
         &Kind::Listener.configuration(&json!({}), &rule),
     );
 
+    // The question releases the key, so the second round runs too.
     for answer in [QUESTION, RESULT] {
         let round = proxy.send(&call("1", ""));
         proxy.finish_execution("200", answer);

@@ -123,6 +123,7 @@ fn a_rule_without_the_setting_neither_obeys_nor_removes_the_header() {
     );
 }
 
+/// `not_processed` names a header, the *mark*, with which the service says that it did nothing.
 #[test]
 fn the_mark_of_not_processed_releases_all_but_a_success_and_reaches_the_client() {
     let rule = json!({"not_processed": {"header": "Stripe-Should-Retry", "value": "true"},
@@ -156,6 +157,8 @@ fn the_mark_of_not_processed_releases_all_but_a_success_and_reaches_the_client()
     }
 }
 
+/// A proxy between the filter and the service has lost the request. A header on its 503 can't come
+/// from the service, so the filter ignores it and fails the key.
 #[test]
 fn the_error_of_an_intermediary_is_unknown_whatever_its_route_adds() {
     let rule = json!({"not_processed": {"header": SHOULD_RETRY, "value": "true"}});
@@ -177,6 +180,8 @@ fn the_error_of_an_intermediary_is_unknown_whatever_its_route_adds() {
     }
 }
 
+/// The body looks like the error of a proxy, for which `on_unknown` would release the key. The
+/// stated failure wins.
 #[test]
 fn a_service_that_states_a_failure_and_quotes_a_proxy_is_not_run_again() {
     for mut setup in Setup::each(&json!({"on_unknown": "release"})) {
@@ -202,7 +207,7 @@ fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
         .filter(|(name, _)| name.starts_with("x-idempotency-"))
         .collect();
 
-    // That refusal arrives with a control header, which is not even parsed: `(` is malformed.
+    // `(` is malformed. It is not counted as such, which shows that the header is not even parsed.
     for control in ["outcome=release", "outcome=complete", "("] {
         for mut setup in Setup::each(&json!({})) {
             let id = setup.post();
@@ -240,7 +245,7 @@ fn a_release_counts_only_from_the_service_and_at_its_only_attempt() {
         detached.post();
         detached.answer_callout((details, &attempts.to_string()), status, &lines, "");
 
-        // The first request has the same ID in both setups.
+        // Both workers number their requests alike, so `id` is the first request of each.
         for mut setup in [inline, detached] {
             assert_eq!(setup.proxy.received[&id].line(CONTROL), None);
             setup.assert_retry(retry, &format!("{details} {attempts} {status}"));
@@ -274,7 +279,8 @@ fn a_stated_outcome_stands_if_the_body_is_cut_off() {
     }
 }
 
-/// Only its body would show whether an Envoy in front of the service has made this 504.
+/// This 504 may come from the service or from another Envoy, and only its body would tell which.
+/// The client leaves before the body arrives, so the filter doesn't trust the release.
 #[test]
 fn a_release_that_is_cut_off_before_it_can_show_its_sender_is_unknown() {
     let mut setup = Setup::inline(&json!({}));
@@ -291,9 +297,9 @@ fn a_release_that_is_cut_off_before_it_can_show_its_sender_is_unknown() {
 
 #[test]
 fn shadow_mode_counts_what_the_header_would_have_done() {
-    // In shadow mode both requests run. `ShadowExecuted` is 2 if the retry would also run under
-    // `enforce`.
+    // In shadow mode both requests run, and a counter says what `enforce` would have done.
     for (status, control, counter, count) in [
+        // The first request and its retry would both have run.
         (500, "outcome=release", Counter::ShadowExecuted, 2),
         (500, "outcome=complete", Counter::ShadowReplayed, 1),
         (200, "outcome=fail", Counter::ShadowFailedReplies, 1),

@@ -1,9 +1,8 @@
-//! A detached response that can't be delivered is refused with what became of its record.
+//! The service has answered a detached execution with 200, but Envoy fails to give the filter the
+//! body. The client then gets the refusal `response-not-kept`, which must agree with the record.
 //!
-//! A simulated worker executes one payment, and Envoy fails to give it the body of the service's
-//! response, a 200. So the client gets the refusal `response-not-kept`, which this rule sends as
-//! 200 after a success and otherwise as 409. The service states the record's outcome in the header
-//! `CONTROL`.
+//! The service chooses the record's outcome in the response header `CONTROL`. `Setup` is a
+//! simulated Envoy worker, and its `assert_retry` sends the same payment again.
 
 use serde_json::json;
 use simulation::proxy::Call;

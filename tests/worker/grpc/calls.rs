@@ -14,7 +14,8 @@ use simulation::proxy::{Memory, Proxy, Request, grpc_frame};
 
 use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND, configuration};
 
-/// Returns a proxy that Envoy shows each body to, and one behind a body reader. `rule` is added to `protect`.
+/// Returns two workers that protect gRPC calls under `rule`: one reads bodies itself, and the other
+/// uses the body reader.
 pub(super) fn proxies(mut rule: Value) -> [Proxy; 2] {
     rule["grpc"] = json!("protect");
     [json!({}), json!({"body_from": "reader"})]
@@ -78,8 +79,6 @@ fn assert_not_unary(proxy: &Proxy, id: StreamId, cause: &str) {
 fn a_unary_call_runs_once_however_its_body_is_cut_and_ended() {
     let body = grpc_frame("\x0a\x03pay");
     for mut proxy in all_kinds() {
-        // The body comes in pieces of each size, and ends in three ways: with its last piece, with
-        // an empty piece, or with trailers.
         for size in 1..=body.len() {
             let (last, parts) = (body.chunks(size).last().unwrap(), body.chunks(size).count());
             let first = open(&mut proxy, &call(), body.chunks(size).take(parts - 1));
@@ -97,7 +96,6 @@ fn a_unary_call_runs_once_however_its_body_is_cut_and_ended() {
             assert!(size == 1 || verdict(&proxy, first) == "14 in-flight");
         }
 
-        // The service has the whole body, in a detached request or an inline one.
         assert_eq!(executions(&mut proxy), 1);
         let sent = proxy
             .host()
@@ -126,7 +124,7 @@ fn the_first_byte_of_a_second_message_is_refused_before_any_claim() {
         assert_not_unary(&proxy, finished, "second message");
         assert_eq!(executions(&mut proxy), 0);
 
-        // The seven sizes and the finished call make eight refusals.
+        // The first message has six bytes, so there were seven piece sizes, plus the finished call.
         assert_eq!(proxy.count(Counter::RejectedGrpc), 8);
         proxy.send(&Request::grpc("k", "c"));
         assert_eq!(executions(&mut proxy), 1, "the key is still free");
@@ -188,12 +186,14 @@ fn a_body_that_is_not_one_whole_message_is_refused() {
     for mut proxy in all_kinds() {
         for (body, expected) in [
             (&b""[..], "12 grpc-not-protected"),
-            // These have half a prefix, half a message, an unknown flag, no framing, and a length
-            // of 4 GiB.
+            // The five bytes in front of the message are incomplete.
             (b"\0\0\0", "3 invalid-request"),
+            // Two bytes are announced, and one follows.
             (b"\0\0\0\0\x02a", "3 invalid-request"),
+            // The flag 2 doesn't exist.
             (b"\x02\0\0\0\x01a", "3 invalid-request"),
             (b"{\"id\": 1}", "3 invalid-request"),
+            // The announced length is 4 GiB.
             (b"\0\xff\xff\xff\xffa", "8 payload-too-large"),
         ] {
             let whole = proxy.begin(&call());

@@ -1,10 +1,12 @@
 //! How a replay with gRPC messages or trailers reaches its client.
 //!
-//! A Wasm filter's own reply to a gRPC call can't have a body. So the filter marks it with the
-//! header `NEEDS_BODY`, a Lua filter behind gives it one, and the filter fills that in over further
-//! callbacks, for which it asks Envoy to *wake* it. A `Proxy` simulates one Envoy worker:
+//! Envoy drops the body of a Wasm filter's own reply to a gRPC call. So a replay takes three steps:
+//! the filter marks its reply with the header `NEEDS_BODY`, a Lua filter gives the reply a body, and
+//! the filter replaces that body with the stored messages.
+//!
+//! The filter asks Envoy to *wake* it for each further step. A `Proxy` simulates one Envoy worker:
 //! `host().chain` describes its other filters, and `host().refused` lists the calls into Envoy that
-//! fail.
+//! fail. With `Call::Wake` in that list, replays wait half done.
 
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency::metrics::Counter;
@@ -103,6 +105,7 @@ fn without_lua_the_client_gets_the_fallback_and_nothing_claims_a_replay() {
     assert_replay(&proxy, web, b"paid");
 }
 
+/// Only the filter may set `NEEDS_BODY`, so it removes that header from requests and responses.
 #[test]
 fn the_marker_of_a_client_or_a_service_goes_nowhere() {
     let rule = json!({"grpc": "protect", "keep_response_headers": [NEEDS_BODY]});
@@ -136,7 +139,7 @@ fn a_burst_is_resumed_in_parts_and_clients_may_leave_meanwhile() {
         .map(|_| proxy.send(&call()))
         .partition(|id| id.0 % 3 == 0);
     gone.iter().step_by(2).for_each(|id| proxy.disconnect(*id));
-    // Without wakes, a tick resumes the first heads, whose bodies then pause.
+    // The worker's timer sends the headers of some replays. Their bodies still wait for a wake.
     proxy.pass(SECOND);
     assert!(proxy.received.values().any(|answer| !answer.is_whole));
 
@@ -156,6 +159,7 @@ fn a_burst_is_resumed_in_parts_and_clients_may_leave_meanwhile() {
 
 #[test]
 fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
+    // Alice, the default caller, has a stored response of 1 MiB, and bob has a small one.
     let (message, bob) = (vec![7; MIB], call().with("x-account-id", "bob"));
     let store = json!({"shared_data": {"max_records": 64}});
     let mut proxy = after_call(json!({"store": store}), json!({}), &message);
@@ -172,6 +176,7 @@ fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
     );
     let refused = &proxy.received[&retries[49]];
     assert_eq!(refused.grpc_status(), Some(14));
+    // The usual text of this refusal says that nothing was executed, which would be untrue here.
     assert!(!refused.line("grpc-message").unwrap().contains("executed"));
     assert!(proxy.log(retries[49]).starts_with("replay_no_room "));
 
@@ -246,6 +251,8 @@ fn a_replay_with_trailers_waits_for_the_end_of_an_upload() {
     assert_eq!(proxy.executions, [first]);
 }
 
+/// Envoy's `local_reply_config` rewrites a filter's replies, which would give this replay a
+/// `grpc-message` that the service never sent.
 #[test]
 fn local_reply_config_gives_no_message_to_a_status_that_had_none() {
     let mut proxy = crate::with_rule(json!({"grpc": "protect"}));

@@ -2,10 +2,11 @@
 //!
 //! A [`Site`] has a simulated Envoy worker, and the test plays the client and the service. The
 //! worker's own request is a *callout*, and goes through the execution listener or directly to the
-//! service. `"14 passed on, held, 2"` is what the first client got, what its retry gets, and how
-//! often the call was sent. A retry that is `held` runs again. The statuses are 0 OK, 4 deadline
-//! exceeded, 5 not found, 6 already exists, 9 failed precondition, 13 internal, 14 unavailable and
-//! 16 unauthenticated.
+//! service. A call's outcome is its gRPC status and its source: `passed on` from the callout,
+//! `replayed`, or the name of a refusal. A retry that is `held` is running again.
+//!
+//! The statuses are 0 OK, 4 deadline exceeded, 5 not found, 6 already exists, 9 failed precondition,
+//! 13 internal, 14 unavailable and 16 unauthenticated.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::StreamId;
@@ -111,7 +112,7 @@ impl Site {
         format!("{} {source}", response.grpc_status().expect("a status"))
     }
 
-    /// What the first client got, what a retry gets, and how often the call was sent.
+    /// Sends a retry. Returns what the first client got, what the retry gets, and how often the call was sent.
     fn then_retry(&mut self, first: StreamId) -> String {
         let retry = self.call();
         format!(
@@ -166,7 +167,8 @@ fn a_client_whose_deadline_expires_gets_the_one_answer_on_its_retry() {
     }
 }
 
-/// The large message doesn't fit its reservation twice, so the first client gets it out of the write.
+/// This holds with and without encryption (`protect`), for either `commit`, and for a message so
+/// large that the worker has no room for a second copy of it.
 #[test]
 fn the_first_client_gets_the_messages_and_trailers_that_a_retry_gets() {
     let sealed = json!({"protect": {"keys": [{"id": "1", "env": "KEY_1"}], "hash_key_env": "KEY_hash", "seal_with": "1"}});
@@ -256,7 +258,8 @@ fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
     }
 }
 
-/// Envoy's router sends neither a body nor trailers.
+/// `no healthy upstream` would release the key if it came from Envoy. Envoy's own errors have neither
+/// a body nor trailers, so these responses are not Envoy's.
 #[test]
 fn envoys_words_in_a_longer_response_free_nothing() {
     let head = trailers_only("14", "no healthy upstream");
@@ -357,6 +360,7 @@ fn without_lua_a_call_runs_once_and_the_log_says_why_its_answer_is_lost() {
 
 #[test]
 fn an_http_response_keeps_its_trailers_except_the_filters_own_and_envoys_remarks() {
+    // Envoy's decompressor adds this trailer as a statistic, so it is not the service's.
     let remark = ("x-envoy-decompressor-gzip-compressed-bytes", "28");
     for (trailers, sum) in [
         (
@@ -388,6 +392,8 @@ fn an_http_response_keeps_its_trailers_except_the_filters_own_and_envoys_remarks
     }
 }
 
+/// First responses that wait for delivery count against `detached_bytes`. They must not use up the
+/// separate memory in which replays wait.
 #[test]
 fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
     const LARGE: usize = 22 << 20;
@@ -431,20 +437,22 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
     let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
     let (free, failed) = ("14 passed on, held, 2", "14 passed on, 9 failed, 1");
 
-    // An Envoy that made the error itself has `server` in front of the router's service time. The
-    // execution listener reports the `server` that it received in `SERVER`.
+    // Each response says `no healthy upstream`. That releases the key only if another Envoy made it,
+    // which shows in the order of the headers: `server: envoy` comes before the service time that
+    // our router appends. The execution listener overwrites `server`, and reports the original value
+    // in `SERVER`.
     for (kind, lines, expected) in [
         // The listener adds `server`, or replaces that of the service.
         (Kind::Listener, &[time, details, attempts, server][..], failed),
         (Kind::Listener, &[server, time, details, attempts], failed),
         (Kind::Listener, &[server, time, details, attempts, (SERVER, "Kestrel")], failed),
-        // It lacks the filter that reports.
+        // The listener sends no report at all.
         (Kind::Listener, &[time, server], failed),
         (Kind::Listener, &[server, time, details, attempts, (SERVER, "envoy")], free),
         (Kind::Listener, &[time, server, details, attempts, (SERVER, "envoy")], failed),
         (Kind::Direct, &[server, time], free),
         (Kind::Direct, &[time, server], failed),
-        // The bootstrap has a `header_prefix`.
+        // Envoy's `header_prefix` has renamed the service time.
         (Kind::Direct, &[("x-acme-upstream-service-time", "3")], failed),
     ] {
         for mut site in sites().into_iter().filter(|site| site.kind == kind) {
@@ -461,6 +469,7 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
 #[test]
 fn the_first_client_gets_a_response_that_has_trailers_and_no_body() {
     for (trailer, retried) in [
+        // A replay without a body has no trailers. It may omit `server-timing`, but not `x-sum`.
         ("server-timing", "replayed 201"),
         ("x-sum", "409 response-not-kept"),
     ] {

@@ -107,7 +107,7 @@ fn a_message_that_may_hide_a_key_never_passes() {
     let key = field(3, "k");
     let too_deep = [[0x0b; 101], [0x0c; 101]].concat();
 
-    // Each of these follows a valid key.
+    // Each of these follows a valid key, and makes the message ambiguous or malformed.
     let unreadable: [&[u8]; 11] = [
         // The key's field comes again: as a string, empty, and as a number.
         &key,
@@ -231,7 +231,7 @@ fn the_values_under_all_are_the_key_together() {
     );
 }
 
-/// Bytes that hardly compress.
+/// Returns pseudo-random bytes, which hardly compress.
 fn noise(size: usize) -> Vec<u8> {
     let states = std::iter::successors(Some(1_u32), |x| {
         Some(x.wrapping_mul(1_664_525).wrapping_add(1))
@@ -242,7 +242,8 @@ fn noise(size: usize) -> Vec<u8> {
         .collect()
 }
 
-/// A message may have 16 blocks, and one more for each KiB that it inflates to.
+/// Compressed data is a series of *blocks*, and even an empty one costs time to read. Before its
+/// last block, a message may have 16, and one more for each KiB that it inflates to.
 #[test]
 fn a_message_has_a_bounded_number_of_deflate_blocks() {
     const GZIP_HEADER: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03";
@@ -324,6 +325,7 @@ fn inflated_bytes_count_towards_the_work_of_a_callback() {
         "a callback ends after about 4 MiB"
     );
 
+    // Once all seven are handled, one runs and the other six are its duplicates.
     proxy.deliver_reports();
     assert_eq!(
         (proxy.executions.len(), proxy.count(Counter::Conflicts)),
@@ -357,13 +359,17 @@ fn no_fallback_stands_in_for_a_field_that_cannot_be_read() {
 
 #[test]
 fn a_number_in_one_field_hides_no_key_in_another_or_the_same() {
+    // This is field 3 with a number instead of a string, which is no usable key.
     let number = &b"\x18\x01"[..];
     assert_verdicts(
         keyed_by(json!([{"header": "idempotency-key"}, {"protobuf": 3}, {"protobuf": 4}])),
         &[
+            // Field 4 supplies the key.
             (keyless([number, number, &field(4, "k")].concat()), NEW),
             (keyless([number, number, &field(4, "k")].concat()), SAME),
+            // No other source has a key.
             (keyless(number), INVALID),
+            // The header says `l`, and the filter still finds the conflicting `m` beside the number.
             (
                 Request::grpc("l", [number, &field(3, "m")].concat()),
                 INVALID,
@@ -380,6 +386,7 @@ fn a_number_in_one_field_hides_no_key_in_another_or_the_same() {
                 Request::grpc("l", [number, &field(4, "l"), &field(4, "m")].concat()),
                 INVALID,
             ),
+            // The header supplies the key.
             (Request::grpc("l", number), NEW),
         ],
     );
@@ -458,6 +465,8 @@ fn what_is_no_protobuf_is_compared_by_its_bytes_and_counted() {
     }
 }
 
+/// `include` and `exclude` select parts of a JSON body. They don't apply to protobuf, so a change in
+/// either field makes another request.
 #[test]
 fn pointers_leave_nothing_out_of_a_message() {
     for selection in ["include", "exclude"] {

@@ -46,7 +46,8 @@ struct ErrorInfo {
     metadata: HashMap<String, String>,
 }
 
-/// Decodes the details, which must agree with the headers.
+/// Decodes the header `grpc-status-details-bin`, and asserts that it has the same message, status
+/// and kind of refusal as the plain headers.
 fn details(headers: &HeaderBlock) -> (Status, ErrorInfo) {
     let encoded = STANDARD_NO_PAD
         .decode(headers.first("grpc-status-details-bin").unwrap())
@@ -85,6 +86,7 @@ fn answer(proxy: &mut Proxy, request: &Request) -> Message {
     proxy.received[&id].clone()
 }
 
+/// A *passing* problem is a temporary one, after which a retry may succeed.
 #[test]
 #[rustfmt::skip]
 fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
@@ -100,6 +102,7 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
         end,
     };
 
+    // A row has the problem, its gRPC status, and its pushback in milliseconds.
     for (problem, code, pushback) in [
         (Problem::InFlight { retry_after: 3 }, 14, Some(3000)),
         (Problem::StoreUnavailable, 14, Some(1000)),
@@ -200,7 +203,7 @@ fn a_response_that_was_not_kept_is_named_by_its_grpc_status() {
     assert_eq!(proxy.executions, [id]);
 }
 
-/// Gives `outer` the one head with which an inner hop has answered.
+/// Delivers the inner hop's answer, which has only headers, to `outer` as the response to `id`.
 fn pass_on(outer: &mut Proxy, id: StreamId, head: &Message) {
     let lines = head
         .lines
@@ -228,12 +231,12 @@ fn through(outer: &mut Proxy, inner: &mut Proxy, call: &Request) -> String {
 
 #[test]
 fn an_outer_hop_does_not_take_an_inner_refusal_for_the_answer_of_the_service() {
-    // The inner hop replays the status 5, and fails the key after 13.
+    // The service's status 5 (not found) is replayed, and 13 fails the key. `retained` counts the keys
+    // that the outer hop fails because the inner one reported a failure.
     for (code, outcome, retained) in [(5, "replayed 200", 0), (13, "200 failed", 1)] {
         let [mut outer, mut inner] = [(); 2].map(|()| with_rule(json!({"grpc": "protect"})));
         let call = Request::grpc("k", "pay");
         let id = inner.send(&call);
-        // Its refusal of a duplicate leaves the key free at the outer hop.
         assert_eq!(through(&mut outer, &mut inner, &call), "200 in-flight");
 
         // The outer hop stores the inner one's replay or failure, and answers the second retry

@@ -84,9 +84,10 @@ fn an_http_response_is_replayed_with_its_trailers_in_order() {
     assert_eq!(replay.trailers, proxy.received[&id].trailers);
 }
 
+/// A response with trailers but no body can't be replayed. The refusal must not show the trailers.
 #[test]
 fn http_trailers_without_a_body_never_become_headers() {
-    // A gRPC response is stored whole, whatever the request was.
+    // The request is plain HTTP, and the response comes with and without the content type of gRPC.
     for head in [&[][..], &[GRPC]] {
         let mut proxy = protecting();
         let id = proxy.post("k", "b");
@@ -200,7 +201,7 @@ fn a_compressed_message_is_replayed_only_to_a_client_that_accepts_its_encoding()
     ] {
         let mut proxy = protecting();
         let id = proxy.send(&call().with("grpc-accept-encoding", "gzip"));
-        // The second message has the one byte 9, and is compressed if `flag` is 1.
+        // The second message is the flag, the length 1 in four bytes, and one arbitrary byte.
         let body = [grpc_frame("plain"), vec![flag, 0, 0, 0, 1, 9]].concat();
         proxy.respond_with_trailers(id, 200, &[GRPC, ("grpc-encoding", "gzip")], &body, &[OK]);
 
@@ -262,6 +263,7 @@ fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() 
             (answer.line("content-type"), !answer.body.is_empty()),
             (Some(GRPC.1), has_body)
         );
+        // After a message, the status is in the trailers instead of the head.
         assert_eq!(answer.line("grpc-status").is_none(), has_body);
     }
 
@@ -370,7 +372,8 @@ fn only_grpc_and_trailers_are_stored_in_a_version_that_the_releases_refuse() {
     );
 }
 
-/// Quotas, the outbox and transfers in parts all fall back to this tombstone.
+/// A *tombstone* is what the filter stores when it can't keep a response: the status, without the
+/// body.
 #[test]
 fn the_tombstone_of_a_stored_grpc_response_is_of_version_1_and_keeps_the_status() {
     let (_, mut store) = completed();
@@ -378,11 +381,12 @@ fn the_tombstone_of_a_stored_grpc_response_is_of_version_1_and_keeps_the_status(
     let stored = StoredResponse::decode(&tombstone).unwrap();
     assert_eq!((tombstone[0], stored.body), (1, None));
     assert_eq!(stored.headers, [(OK.0.as_bytes(), OK.1.as_bytes())]);
-    // A tombstone is its own tombstone.
+    // Making a tombstone of a tombstone changes nothing.
     assert_eq!(tombstone_of(&tombstone), Some(tombstone));
 }
 
-/// The releases copy every header of a tombstone into their refusal.
+/// Earlier releases of the filter copy every header of a tombstone into their refusal, where
+/// `grpc-status: 0` would claim a success.
 #[test]
 fn the_tombstone_of_an_http_response_has_no_grpc_status() {
     let status = (OK.0.as_bytes(), OK.1.as_bytes());

@@ -19,8 +19,8 @@ use crate::{LAST_PIECE, MORE_FOLLOWS};
 type Lines<'a> = [(&'a str, &'a str)];
 
 const GRPC: (&str, &str) = ("content-type", "application/grpc");
-/// Envoy's router adds this to a response that it has received. It spares the filter a look at the
-/// attempts of a success.
+/// The *router's mark*: Envoy's router appends this header to each response that it has received
+/// from a service.
 const ROUTERS_MARK: (&str, &str) = ("x-envoy-upstream-service-time", "3");
 const HEAD: [(&str, &str); 2] = [GRPC, ROUTERS_MARK];
 /// The length of `grpc_frame("paid")`.
@@ -73,8 +73,8 @@ fn check(rule: &Value, form: Form, trailers: &Lines<'_>, expected: &str) {
     }
 }
 
-/// grpcio, gRPC for Python, answers 8 when it is overloaded. The page adds that to the releasing
-/// statuses.
+/// grpcio, gRPC for Python, answers 8 when it is overloaded. `docs/reference/grpc.md` shows a
+/// setting under which that status releases the key, and this test reads the setting from there.
 #[test]
 fn a_call_that_grpcio_sheds_runs_on_its_retry_with_the_setting_that_the_page_shows() {
     let page = testkit::files::read("docs/reference/grpc.md");
@@ -150,6 +150,7 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
         &["4294967308"],
     ] {
         let mut lines: Vec<_> = values.iter().map(|value| ("grpc-status", *value)).collect();
+        // This keeps the trailers from being empty when there is no status.
         lines.push(("x-sum", "1"));
         for form in [TrailersOnly, WithMessage] {
             check(&rule, form, &lines, "failed.truncated");
@@ -168,8 +169,9 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
     }
 }
 
-/// A proof is an error of Envoy's own about a call that it never sent, or a pushback in the only
-/// head.
+/// The statuses 14 and 8 release the key only if the response proves that the call didn't run. That
+/// is either an Envoy's own error for a call that it never sent, or a `PUSHBACK` header. Both count
+/// only in the form `TrailersOnly`.
 #[test]
 #[rustfmt::skip]
 fn unavailable_and_exhausted_release_only_with_a_proof() {
@@ -180,7 +182,7 @@ fn unavailable_and_exhausted_release_only_with_a_proof() {
         (TrailersOnly, "8", &[("grpc-message", &overflow), ENVOY], "runs"),
         // A handler passes on the error of a call of its own.
         (TrailersOnly, "14", &[("grpc-message", "no healthy upstream")], "failed.status"),
-        // `server` after the router's mark was only added on the way.
+        // `server` comes after the router's mark, so the sender of the error didn't set it.
         (TrailersOnly, "14", &[("grpc-message", "no healthy upstream"), ROUTERS_MARK, ENVOY], "failed.status"),
         (TrailersOnly, "8", &[("grpc-message", &overflow), ("server", "nginx")], "failed.status"),
         (TrailersOnly, "14", &[(PUSHBACK, "0")], "runs"),
@@ -223,6 +225,8 @@ fn a_call_that_another_envoy_lost_is_never_released() {
     }
 }
 
+/// Each response has the router's mark, but a release also needs Envoy's report that the service
+/// answered at the first attempt.
 #[test]
 #[rustfmt::skip]
 fn the_routers_mark_releases_nothing() {
@@ -339,6 +343,7 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
         }
     }
 
+    // The response is gRPC.
     for mut call in calls(json!({})) {
         let head = [&HEAD[..], &copied].concat();
         call.proxy.respond_with_trailers(

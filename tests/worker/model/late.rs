@@ -1,5 +1,6 @@
-//! Enumerates delayed Redis messages and lost replies on the real worker and link. A claim or renewal applied after its release would
-//! block the key without an owner.
+//! Tries every way in which a few messages to Redis can be delayed or lose their replies. The danger
+//! is a claim or a renewal that Redis applies after its release: it would block the key although no
+//! request is running.
 //!
 //! Each run has two simulated Envoy workers (`Proxy`) and a fake Redis. The first worker gets a
 //! payment, and the second gets two retries. A *mishap* is a message to Redis that is delayed or
@@ -18,7 +19,8 @@ use crate::redis::{Redis, on_redis};
 
 /// The worker's tick: a tenth of its time-out.
 const STEP: Duration = Duration::from_millis(25);
-/// A message's delay in milliseconds, and whether its replies arrive. An operation is retried after 125 ms and times out after 250 ms.
+/// A message's delay in milliseconds, and whether its replies arrive. The first is no mishap. The
+/// delays lie around the worker's limits: it retries after 125 ms, and gives up after 250 ms.
 const FATES: [(u64, bool); 6] = [
     (0, true),
     (0, false),
@@ -271,7 +273,7 @@ fn run_all(mishaps: u8, is_careless: bool) -> Result<u32, String> {
 
 #[test]
 fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
-    // Two mishaps take half a minute.
+    // A run has one mishap. Two take half a minute in all, so only a raised `MODEL_RUNS` asks for them.
     let mishaps = if from_environment("MODEL_RUNS", RUNS) > RUNS {
         2
     } else {

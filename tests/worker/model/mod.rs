@@ -1,4 +1,5 @@
-//! Random interleavings of requests, store operations and faults on the shipped worker, against what must hold after every step.
+//! Plays random sequences of requests, store operations and faults on the shipped worker, and checks
+//! the filter's guarantees after every step.
 //!
 //! `MODEL_SEED`, `MODEL_RUNS` and `MODEL_STEPS` change the budget. A failure prints the seed that repeats it and the shortest sequence
 //! of steps found that still fails.

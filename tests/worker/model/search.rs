@@ -1,4 +1,5 @@
-//! Every reachable state of a few requests with one key, each on a worker of its own, with one of each fault.
+//! Checks the guarantees in every state that a few requests with the same key can reach. A [`Budget`]
+//! limits how often each kind of fault may happen.
 //!
 //! Each request has its own worker, so the order of events across workers does not affect the state. Workers cannot be cloned or
 //! compared, so a state stores their event logs and rebuilds them by replay. Time is discrete and budgets are finite, so every path
