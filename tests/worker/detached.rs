@@ -11,7 +11,7 @@
 
 use idempotency::http::header_names::{COPIES, ROUTE_ID_HEADER};
 use idempotency::metrics::{Counter, Gauge};
-use idempotency::worker::host::CalloutError;
+use idempotency::worker::host::{CalloutError, StreamId};
 use serde_json::{Value, json};
 use simulation::proxy::{Call, Memory, Proxy, Request};
 use simulation::reference::ReferenceStore;
@@ -114,7 +114,7 @@ impl Executions for Proxy {
     }
 
     fn runs(&mut self) -> u32 {
-        assert!(self.executions.is_empty(), "a stream went on");
+        assert!(self.executions.is_empty(), "a request was forwarded inline");
         self.host().callouts_sent
     }
 }
@@ -161,50 +161,55 @@ fn the_request_leaves_once_and_its_own_stream_goes_nowhere() {
     }
 }
 
-/// Envoy's local reply (an idle timeout) does not count as the upstream's response.
+/// How the client's stream ends before the filter has answered it.
+#[derive(Clone, Copy)]
+enum ClientEnd {
+    Disconnects,
+    /// Envoy answers 408 itself, which must not count as the service's response.
+    IdleTimeout,
+}
+
+impl ClientEnd {
+    fn happen(self, proxy: &mut Proxy, id: StreamId) {
+        match self {
+            Self::Disconnects => proxy.disconnect(id),
+            Self::IdleTimeout => proxy.respond_as(id, ("stream_idle_timeout", None), 408),
+        }
+    }
+}
+
 #[test]
 fn a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else() {
     for kind in KINDS {
-        for (is_saving, is_answered) in [(false, false), (false, true), (true, false), (true, true)]
-        {
+        for end in [ClientEnd::Disconnects, ClientEnd::IdleTimeout] {
+            // The client goes before the service answers.
             let (mut proxy, mut store) = kind.with_remote_store(json!({}));
             let id = proxy.claim_from(&mut store, "amount=1");
+            end.happen(&mut proxy, id);
+            proxy.finish_execution("201", "made");
+            assert_stored_and_replayed(&mut proxy, &mut store);
+            assert_eq!(proxy.count(Counter::FinishedWithoutClient), 1);
 
-            // The client goes either before the service answers, or while the record is being
-            // saved.
-            if is_saving {
-                proxy.finish_execution("201", "made");
-            }
-            if is_answered {
-                proxy.respond_as(id, ("stream_idle_timeout", None), 408);
-            } else {
-                proxy.disconnect(id);
-            }
-            if !is_saving {
-                proxy.finish_execution("201", "made");
-            }
-
-            proxy.answer_from(&mut store);
-            let retry = proxy.claim_from(&mut store, "amount=1");
-            assert_eq!(
-                (proxy.outcome(retry).as_str(), proxy.runs()),
-                ("replayed 201 made", 1)
-            );
-
-            assert_eq!(
-                proxy.count(Counter::FinishedWithoutClient),
-                u64::from(!is_saving)
-            );
-            assert_eq!(
-                (
-                    proxy.gauge(Gauge::DetachedBytes),
-                    proxy.count(Counter::UnexpectedEvents)
-                ),
-                (0, 0)
-            );
-            assert_eq!(proxy.worker.exchanges(), 0);
+            // The client goes after that answer, while the record is being saved.
+            let (mut proxy, mut store) = kind.with_remote_store(json!({}));
+            let id = proxy.claim_from(&mut store, "amount=1");
+            proxy.finish_execution("201", "made");
+            end.happen(&mut proxy, id);
+            assert_stored_and_replayed(&mut proxy, &mut store);
+            assert_eq!(proxy.count(Counter::FinishedWithoutClient), 0);
         }
     }
+}
+
+/// Lets the store confirm the write. A retry must be replayed, and the worker must hold nothing more.
+fn assert_stored_and_replayed(proxy: &mut Proxy, store: &mut ReferenceStore) {
+    proxy.answer_from(store);
+    let retry = proxy.claim_from(store, "amount=1");
+    assert_eq!(proxy.outcome(retry), "replayed 201 made");
+    assert_eq!(proxy.runs(), 1);
+    assert_eq!(proxy.gauge(Gauge::DetachedBytes), 0);
+    assert_eq!(proxy.count(Counter::UnexpectedEvents), 0);
+    assert_eq!(proxy.worker.exchanges(), 0);
 }
 
 #[test]
@@ -227,7 +232,7 @@ fn the_lease_is_renewed_without_a_client_but_not_beyond_the_time_out() {
         assert_eq!(
             (proxy.retry("amount=1").as_str(), proxy.runs()),
             ("424 abandoned", 1),
-            "a detached rule retains"
+            "by default, a detached rule does not run an abandoned key again"
         );
     }
 }
@@ -916,7 +921,10 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
         let id = old.claim_from(&mut store, "amount=1");
         old.disconnect(id);
         old.pass(SECOND * 2);
-        assert!(old.next_request().is_some(), "a renewal");
+        assert!(
+            old.next_request().is_some(),
+            "the worker has sent a renewal"
+        );
         old.end();
 
         // The successor writes the failure that the old worker still owed.
@@ -926,6 +934,12 @@ fn a_renewal_that_is_out_when_its_worker_ends_loses_no_end() {
         let retry = new.claim_from(&mut store, "amount=1");
         assert_eq!((new.outcome(retry).as_str(), new.runs()), ("424 failed", 0));
     }
+}
+
+/// Asserts that the client got 201 with `body`, and drops that response to save memory.
+fn assert_answered(target: &mut Target, id: StreamId, body: &[u8]) {
+    let received = target.proxy.received.remove(&id).unwrap();
+    assert!(received.status == 201 && received.body == body);
 }
 
 /// All responses arrive before the store has taken the first.
@@ -959,18 +973,14 @@ fn a_thousand_payments_of_one_caller_run_at_once_and_keep_the_largest_response()
     target.settle();
     target.proxy.finish_execution("201", &response);
     target.settle();
-    let assert_answered = |target: &mut Target, id| {
-        let received = target.proxy.received.remove(&id).unwrap();
-        assert!(received.status == 201 && received.body == response);
-    };
 
     // Each first request and each retry gets the whole response.
-    assert_answered(&mut target, other);
+    assert_answered(&mut target, other, &response);
     for (number, (first, _)) in sent[..running].iter().enumerate() {
-        assert_answered(&mut target, *first);
+        assert_answered(&mut target, *first, &response);
         let retry = target.proxy.send(&request(number));
         target.settle();
-        assert_answered(&mut target, retry);
+        assert_answered(&mut target, retry, &response);
     }
 
     assert_eq!(
@@ -1075,12 +1085,17 @@ fn a_direct_execution_takes_no_response_of_the_service_for_a_report() {
         );
         assert_eq!(proxy.count(Counter::ReleasedNotSent), 0, "{status} {body}");
     }
+}
 
-    // Where the rule keeps a 503, only this Envoy's own frees the key.
+/// The rule doesn't release on 503, and the body reports a failed connection. With `SERVICE_TIME`
+/// the response has come from the service. Without it, this Envoy has made it.
+#[test]
+fn only_this_envoys_own_connection_error_frees_a_direct_execution() {
+    let refused = "upstream connect error or disconnect/reset before headers. reset reason: remote connection failure";
     for (mark, retry) in [(SERVICE_TIME, "424 failed"), ("x-other", "held")] {
         let mut proxy = Kind::Direct.with_limit(json!({}), json!({"release_statuses": [429]}));
         proxy.post("k", "amount=1");
-        proxy.answer_callout(&[(":status", "503"), (mark, "3")], &refused);
+        proxy.answer_callout(&[(":status", "503"), (mark, "3")], refused);
         assert_eq!(proxy.retry("amount=1"), retry);
     }
 }

@@ -6,14 +6,15 @@
 //! time in which it is silent. A worker with work left asks Envoy to *wake* it for another
 //! callback. Refusing `Call::Wake` keeps the callbacks apart, so that a test sees the work of one.
 
+use idempotency::clock::Timestamp;
 use idempotency::config::load;
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::outbox::{MAX_AT_ONCE, Outbox};
 use serde_json::json;
-use simulation::proxy::{Call, Memory};
+use simulation::proxy::{Call, Memory, Proxy};
 
 use crate::compression::{claim_ref, completion};
-use crate::redis::on_redis;
+use crate::redis::{Redis, on_redis};
 use crate::{SECOND, configuration};
 
 /// The size of a large response. It repeats one byte, so it is tiny when compressed.
@@ -53,6 +54,42 @@ fn the_bytes_that_replays_inflate_add_up() {
     assert_eq!(proxy.executions.len(), 1);
 }
 
+/// The most work for tombstones that any one callback has done.
+struct Peak {
+    /// Writes that it sent to Redis without their response.
+    sent: usize,
+    /// Tombstones that it counted when Redis replied.
+    made: usize,
+}
+
+/// Lets Redis answer and the worker's timer run, in 9,000 steps of 10 ms.
+fn run_for_90_seconds(proxy: &mut Proxy, redis: &mut Redis) -> Peak {
+    let (mut most_sent, mut most_made) = (0, 0);
+    for _ in 0..9_000 {
+        while let Some((pipe, commands)) = redis.take(proxy) {
+            // A write that falls back to a tombstone starts with a command that has the word
+            // `outcome`.
+            let sent = commands
+                .windows(b"\noutcome".len())
+                .filter(|word| word == b"\noutcome")
+                .count();
+            let before = proxy.count(Counter::Tombstones);
+            proxy.receive_from(pipe, &redis.answer(&commands, proxy.memory.now()));
+            most_sent = most_sent.max(sent);
+            most_made = most_made.max((proxy.count(Counter::Tombstones) - before) as usize);
+        }
+        proxy.memory.pass(SECOND / 100);
+        proxy.worker.on_tick();
+    }
+
+    Peak {
+        sent: most_sent,
+        made: most_made,
+    }
+}
+
+/// A *tombstone* is a completed record without the response's body. The worker falls back to one
+/// when it can't store a response, and has to inflate the response to copy its `location`.
 #[test]
 fn failing_writes_get_their_tombstones_over_several_callbacks() {
     const WRITES: usize = 100;
@@ -70,27 +107,10 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
     }
     proxy.host().refused.push(Call::Wake);
 
-    // For 90 seconds, this notes the most work that any one callback does.
-    let (mut most_outcomes, mut most_degraded) = (0, 0);
-    for _ in 0..9_000 {
-        while let Some((pipe, commands)) = redis.take(&mut proxy) {
-            // A write that falls back to a tombstone starts with a command that has the word
-            // `outcome`.
-            let outcomes = commands
-                .windows(8)
-                .filter(|word| word == b"\noutcome")
-                .count();
-            let before = proxy.count(Counter::Tombstones);
-            proxy.receive_from(pipe, &redis.answer(&commands, proxy.memory.now()));
-            most_outcomes = most_outcomes.max(outcomes);
-            most_degraded = most_degraded.max((proxy.count(Counter::Tombstones) - before) as usize);
-        }
-        proxy.memory.pass(SECOND / 100);
-        proxy.worker.on_tick();
-    }
+    let peak = run_for_90_seconds(&mut proxy, &mut redis);
 
-    assert_eq!(most_outcomes, MAX_LARGE);
-    assert!((1..=MAX_LARGE).contains(&most_degraded), "{most_degraded}");
+    assert_eq!(peak.sent, MAX_LARGE);
+    assert!((1..=MAX_LARGE).contains(&peak.made), "{}", peak.made);
     assert_eq!(proxy.gauge(Gauge::Outbox), 0);
 
     // Each key ends with a tombstone, which keeps the `location`.
@@ -103,70 +123,58 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
     assert_eq!(proxy.executions.len(), WRITES);
 }
 
-/// A worker that ends leaves its outbox as bytes, the *spill*, and another worker *adopts* those.
-/// An outbox without room inflates each response to make its tombstone.
-#[test]
-fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
+/// Returns a *spill*: the bytes in which a worker that ends leaves its outbox, for another worker
+/// to *adopt*. This one has `count` compressed writes of a large response.
+fn spill_of_large_writes(count: u8, now: Timestamp) -> Vec<u8> {
+    const AMPLE_BYTES: u64 = 1 << 20;
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
     let (_, write) = completion(&vec![b'x'; LARGE]);
-    let mut left = Outbox::new(1 << 20);
-    let mut full = Outbox::new(1000);
-    let now = Memory::default().now();
-
-    for byte in 0..30 {
-        left.push(
-            claim_ref(byte),
+    let mut outbox = Outbox::new(AMPLE_BYTES);
+    for key in 0..count {
+        outbox.push(
+            claim_ref(key),
             write.clone(),
             &config.rules[0],
             now,
             &mut |_| {},
         );
     }
-    let spill = left.spill(&[], 1 << 20, now).bytes;
+    outbox.spill(&[], AMPLE_BYTES, now).bytes
+}
 
-    // Sixteen large responses fit into the 4 MiB of one callback. The next call goes on at `next`.
-    let next = full
+/// An outbox of this size has no room for the responses, so it inflates each to make a tombstone.
+const TOO_FEW_BYTES: u64 = 1000;
+
+#[test]
+fn a_full_outbox_adopts_compressed_writes_in_smaller_parts() {
+    let now = Memory::default().now();
+    let spill = spill_of_large_writes(30, now);
+    let mut full = Outbox::new(TOO_FEW_BYTES);
+
+    // Sixteen large responses fit into the 4 MiB of one callback.
+    let resume_at = full
         .adopt_part(&spill, 0, MAX_AT_ONCE, now, &mut |_| {})
         .unwrap();
     assert_eq!(full.len(), 16);
 
-    assert_eq!(
-        (
-            full.adopt_part(&spill, next, MAX_AT_ONCE, now, &mut |_| {}),
-            full.len()
-        ),
-        (None, 30)
-    );
+    // The second part has the other fourteen.
+    let remaining = full.adopt_part(&spill, resume_at, MAX_AT_ONCE, now, &mut |_| {});
+    assert_eq!(remaining, None);
+    assert_eq!(full.len(), 30);
 }
 
 /// A worker that ends has no further callback, so it takes all 200 writes at once, but stops
 /// inflating after 16 MiB.
 #[test]
 fn a_worker_that_ends_adopts_all_writes_and_inflates_only_some() {
-    let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();
-    let (_, write) = completion(&vec![b'x'; LARGE]);
-    let mut left = Outbox::new(1 << 20);
-    let mut full = Outbox::new(1000);
     let now = Memory::default().now();
+    let spill = spill_of_large_writes(200, now);
+    let mut full = Outbox::new(TOO_FEW_BYTES);
 
-    for byte in 0..200 {
-        left.push(
-            claim_ref(byte),
-            write.clone(),
-            &config.rules[0],
-            now,
-            &mut |_| {},
-        );
-    }
-    let spill = left.spill(&[], 1 << 20, now).bytes;
+    let remaining = full.adopt_part(&spill, 0, usize::MAX, now, &mut |_| {});
 
-    assert_eq!(
-        (
-            full.adopt_part(&spill, 0, usize::MAX, now, &mut |_| {}),
-            full.len()
-        ),
-        (None, 200)
-    );
-    // The shift turns bytes into MiB.
-    assert_eq!(full.take_inflated_bytes() >> 20, 16);
+    assert_eq!(remaining, None);
+    assert_eq!(full.len(), 200);
+    let inflated_mebibytes = full.take_inflated_bytes() / (1024 * 1024);
+    assert_eq!(inflated_mebibytes, 16);
 }

@@ -42,13 +42,29 @@ fn seen(stream: &Scenario) -> &str {
     std::str::from_utf8(&stream.proxy.received[&stream.first].body).unwrap()
 }
 
+/// What happens to a stream after the last piece that a test sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    StaysOpen,
+    ServiceEnds,
+    ClientLeaves,
+    ServiceResets,
+}
+use Ending::{ClientLeaves, ServiceEnds, ServiceResets, StaysOpen};
+
+/// The service resets the stream in the middle of its response.
+fn reset(stream: &mut Scenario) {
+    let details = "upstream_reset_after_response_started{remote_reset}";
+    stream.proxy.cut(stream.first, details, 0);
+}
+
 #[test]
 fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
-    for ending in ["open", "end", "disconnect", "reset"] {
+    for ending in [StaysOpen, ServiceEnds, ClientLeaves, ServiceResets] {
         for mut stream in streams(&until_done(), "identity") {
             let id = stream.first;
             // The last event comes in two pieces, and a comment follows it.
-            let (begin, rest) = DONE.split_at(9);
+            let (begin, rest) = DONE.split_at("data: [DO".len());
             stream.proxy.response_body(id, begin, MORE_FOLLOWS);
             stream
                 .proxy
@@ -62,17 +78,13 @@ fn the_last_event_waits_for_the_record_and_nothing_after_it_counts() {
 
             // However the stream ends now, the replay stops at the last event.
             match ending {
-                "end" => stream.proxy.response_body(id, "\n\n", LAST_PIECE),
-                "disconnect" => stream.proxy.disconnect(id),
-                "reset" => {
-                    stream
-                        .proxy
-                        .cut(id, "upstream_reset_after_response_started{remote_reset}", 0)
-                }
-                _ => {}
+                ServiceEnds => stream.proxy.response_body(id, "\n\n", LAST_PIECE),
+                ClientLeaves => stream.proxy.disconnect(id),
+                ServiceResets => reset(&mut stream),
+                StaysOpen => {}
             }
 
-            let retry = stream.assert_retry("replayed", ending);
+            let retry = stream.assert_retry("replayed", &format!("{ending:?}"));
             assert_eq!(
                 stream.proxy.received[&retry].body,
                 format!("{TEXT}{DONE}").as_bytes()
@@ -95,52 +107,99 @@ fn a_last_frame_that_is_too_large_to_hold_passes_and_is_kept() {
     }
 }
 
+/// How a stream that began with [`TEXT`] goes on, and what its retry is expected to get.
+struct Case {
+    last_piece: &'static str,
+    ending: Ending,
+    retry: &'static str,
+}
+
+/// Plays the case on each store, and asserts that the first client got all that was sent.
+fn assert_case(rule: &Value, coding: &str, case: Case) {
+    let Case {
+        last_piece,
+        ending,
+        retry,
+    } = case;
+    for mut stream in streams(rule, coding) {
+        let id = stream.first;
+        stream
+            .proxy
+            .response_body(id, last_piece, ending == ServiceEnds);
+        match ending {
+            ClientLeaves => stream.proxy.disconnect(id),
+            ServiceResets => reset(&mut stream),
+            StaysOpen | ServiceEnds => {}
+        }
+
+        stream.assert_retry(retry, &format!("{rule} {coding} {last_piece:?} {ending:?}"));
+        assert_eq!(seen(&stream), format!("{TEXT}{last_piece}"));
+    }
+}
+
 #[test]
 #[rustfmt::skip]
 fn only_a_complete_stream_is_kept_and_none_runs_again() {
-    let (any, off) = (json!({"event_streams": {}}), json!({}));
-    let mut short = until_done();
-    short["max_response_body_bytes"] = json!(TEXT.len() + DONE.len() - 1);
-
-    // A row has the rule, the encoding, the stream's last piece, how it ends, and what the retry
-    // gets.
-    for (rule, coding, last, ending, expected) in [
-        (&until_done(), "identity", "data: {\"error\": 1}\n\n", "end", "response-not-kept"),
-        (&until_done(), "identity", "data: say\ndata: [DONE]\n\n", "end", "response-not-kept"),
-        (&until_done(), "identity", "data: [DONE]\n", "end", "replayed"),
-        (&until_done(), "identity", "data: [DO", "disconnect", "failed.client_gone"),
-        (&until_done(), "identity", "data: [DONE]\n", "disconnect", "response-not-kept"),
-        // The last event can't be found in a compressed stream.
-        (&until_done(), "gzip", DONE, "disconnect", "failed.client_gone"),
-        (&until_done(), "identity", "data: [DO", "reset", "failed.truncated"),
-        (&until_done(), "gzip", DONE, "end", "response-not-kept"),
-        // The limit is one byte too small.
-        (&short, "identity", DONE, "open", "response-not-kept"),
-        // Without `last_event`, only the end of the response completes a stream.
-        (&any, "identity", DONE, "end", "replayed"),
-        (&any, "gzip", DONE, "end", "replayed"),
-        (&any, "identity", DONE, "open", "in-flight"),
-        (&any, "identity", DONE, "disconnect", "response-not-kept"),
-        (&any, "identity", DONE, "reset", "failed.truncated"),
-        (&off, "identity", DONE, "end", "response-not-kept"),
+    for case in [
+        // The stream ends with another event. The second one only contains the line of `DONE`.
+        Case { last_piece: "data: {\"error\": 1}\n\n", ending: ServiceEnds, retry: "response-not-kept" },
+        Case { last_piece: "data: say\ndata: [DONE]\n\n", ending: ServiceEnds, retry: "response-not-kept" },
+        // The last event lacks its closing empty line, which only the response's end can replace.
+        Case { last_piece: "data: [DONE]\n", ending: ServiceEnds, retry: "replayed" },
+        Case { last_piece: "data: [DONE]\n", ending: ClientLeaves, retry: "response-not-kept" },
+        // The stream breaks in the middle of the last event.
+        Case { last_piece: "data: [DO", ending: ClientLeaves, retry: "failed.client_gone" },
+        Case { last_piece: "data: [DO", ending: ServiceResets, retry: "failed.truncated" },
     ] {
-        for mut stream in streams(rule, coding) {
-            let id = stream.first;
-            stream.proxy.response_body(id, last, ending == "end");
-            match ending {
-                "disconnect" => stream.proxy.disconnect(id),
-                "reset" => {
-                    stream
-                        .proxy
-                        .cut(id, "upstream_reset_after_response_started{remote_reset}", 0)
-                }
-                _ => {}
-            }
-
-            stream.assert_retry(expected, &format!("{rule} {coding} {last:?} {ending}"));
-            assert_eq!(seen(&stream), format!("{TEXT}{last}"));
-        }
+        assert_case(&until_done(), "identity", case);
     }
+}
+
+#[test]
+#[rustfmt::skip]
+fn the_last_event_is_not_found_in_a_compressed_stream() {
+    for case in [
+        Case { last_piece: DONE, ending: ClientLeaves, retry: "failed.client_gone" },
+        Case { last_piece: DONE, ending: ServiceEnds, retry: "response-not-kept" },
+    ] {
+        assert_case(&until_done(), "gzip", case);
+    }
+}
+
+#[test]
+fn a_stream_one_byte_over_the_limit_is_not_kept() {
+    let mut rule = until_done();
+    rule["max_response_body_bytes"] = json!(TEXT.len() + DONE.len() - 1);
+    let case = Case {
+        last_piece: DONE,
+        ending: StaysOpen,
+        retry: "response-not-kept",
+    };
+    assert_case(&rule, "identity", case);
+}
+
+#[test]
+#[rustfmt::skip]
+fn without_last_event_only_the_end_of_the_response_completes_a_stream() {
+    for (coding, case) in [
+        ("identity", Case { last_piece: DONE, ending: ServiceEnds, retry: "replayed" }),
+        ("gzip", Case { last_piece: DONE, ending: ServiceEnds, retry: "replayed" }),
+        ("identity", Case { last_piece: DONE, ending: StaysOpen, retry: "in-flight" }),
+        ("identity", Case { last_piece: DONE, ending: ClientLeaves, retry: "response-not-kept" }),
+        ("identity", Case { last_piece: DONE, ending: ServiceResets, retry: "failed.truncated" }),
+    ] {
+        assert_case(&json!({"event_streams": {}}), coding, case);
+    }
+}
+
+#[test]
+fn a_rule_without_event_streams_keeps_no_stream() {
+    let case = Case {
+        last_piece: DONE,
+        ending: ServiceEnds,
+        retry: "response-not-kept",
+    };
+    assert_case(&json!({}), "identity", case);
 }
 
 #[test]

@@ -18,10 +18,12 @@ const NOT_SENT: &str =
 
 #[test]
 fn a_wrapped_error_decides_however_it_is_split() {
-    for (text, outcome, executions) in [
-        (LOST, "424 failed", 1),
-        (NOT_SENT, "forwarded", 2),
-        ("busy", "forwarded", 2),
+    // `retained` counts the keys that were failed because of another proxy's error.
+    for (text, outcome, executions, retained) in [
+        (LOST, "424 failed", 1, 1),
+        (NOT_SENT, "forwarded", 2, 0),
+        // This is the service's own 503.
+        ("busy", "forwarded", 2, 0),
     ] {
         // The text follows `padding` bytes of another field, and the body arrives in small, medium
         // or large chunks.
@@ -49,10 +51,7 @@ fn a_wrapped_error_decides_however_it_is_split() {
                 (outcome, executions),
                 "{text} {padding}"
             );
-            assert_eq!(
-                proxy.count(Counter::RetainedIntermediary),
-                u64::from(text == LOST)
-            );
+            assert_eq!(proxy.count(Counter::RetainedIntermediary), retained);
         }
     }
 }

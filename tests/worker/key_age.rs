@@ -81,7 +81,8 @@ impl Shop {
     /// Lets one second pass, at the end of which the proxy's time of day is `time`. The worker reads
     /// that clock in its timer, which runs meanwhile. The store's clock only advances by the second.
     fn set_clock(&mut self, time: u64) {
-        self.proxy.host().unix_offset = time - self.memory.now().as_millis() / 1000 - 1;
+        let elapsed_afterwards = self.memory.now().as_millis() / 1000 + 1;
+        self.proxy.host().unix_offset = time - elapsed_afterwards;
         for _ in 0..20 {
             self.proxy.pass(SECOND / 20);
             self.serve();
@@ -244,7 +245,7 @@ fn a_record_of_the_format_uuid_answers_under_uuid7_even_before_not_before() {
     shop.proxy = Proxy::new(&shop.memory, &configuration(&json!({}), &rule));
     shop.set_clock(START);
     assert_eq!(shop.pay(&key), "replayed 201 paid");
-    assert_eq!(shop.executions(), 0);
+    assert_eq!(shop.executions(), 0, "the new worker has run nothing");
 }
 
 #[test]
@@ -259,28 +260,45 @@ fn a_key_that_has_grown_old_is_not_taken_over() {
     shop.pass(55 * MINUTE);
     shop.set_clock(START + 55 * MINUTE);
     assert_eq!(shop.pay(&key), "424 forgotten");
-    assert_eq!(shop.executions(), 0);
+    assert_eq!(shop.executions(), 0, "the new worker has run nothing");
 }
 
 #[test]
 fn a_waiter_or_a_redirected_request_is_judged_at_its_own_claim() {
     for store in STORES {
-        // A 503 frees the key for the duplicate that waits, and a 307 for the redirected request.
-        for (in_flight, status) in [("wait", 503), ("reject", 307)] {
-            let mut shop = Shop::open(store, &json!({"in_flight": in_flight}));
-            let request = Request::post(&key_of(START), "b");
-            let first = shop.send(&request);
-            let waiter = (in_flight == "wait").then(|| shop.send(&request));
-
-            // The first request is answered only when its key is too old.
-            shop.set_clock(START + 55 * MINUTE);
-            shop.proxy.respond(first, status, "");
-            shop.set_clock(START + 56 * MINUTE);
-            let second = waiter.unwrap_or_else(|| shop.send(&request.with(":path", "/pay/")));
-            assert_eq!(shop.answer(second), "424 forgotten", "{store:?} {status}");
-            assert_eq!(shop.executions(), 1);
-        }
+        assert_waiter_is_too_old(store);
+        assert_redirected_request_is_too_old(store);
     }
+}
+
+/// A duplicate arrives while the key is new, and waits. A 503 releases the key after 55 minutes.
+fn assert_waiter_is_too_old(store: Store) {
+    let mut shop = Shop::open(store, &json!({"in_flight": "wait"}));
+    let request = Request::post(&key_of(START), "b");
+    let first = shop.send(&request);
+    let waiter = shop.send(&request);
+
+    shop.set_clock(START + 55 * MINUTE);
+    shop.proxy.respond(first, 503, "");
+    shop.set_clock(START + 56 * MINUTE);
+
+    assert_eq!(shop.answer(waiter), "424 forgotten", "{store:?}");
+    assert_eq!(shop.executions(), 1);
+}
+
+/// A 307 releases the key after 55 minutes, and the client follows the redirect.
+fn assert_redirected_request_is_too_old(store: Store) {
+    let mut shop = Shop::open(store, &json!({"in_flight": "reject"}));
+    let request = Request::post(&key_of(START), "b");
+    let first = shop.send(&request);
+
+    shop.set_clock(START + 55 * MINUTE);
+    shop.proxy.respond(first, 307, "");
+    shop.set_clock(START + 56 * MINUTE);
+    let redirected = shop.send(&request.with(":path", "/pay/"));
+
+    assert_eq!(shop.answer(redirected), "424 forgotten", "{store:?}");
+    assert_eq!(shop.executions(), 1);
 }
 
 #[test]
@@ -289,12 +307,13 @@ fn an_old_key_does_not_run_unprotected() {
     let mut shop = Shop::open_with(Store::Redis, top, &json!({}));
     shop.redis.is_down = true;
 
-    let ids = [START - TTL, START].map(|born| shop.send(&Request::post(&key_of(born), "b")));
+    let old = shop.send(&Request::post(&key_of(START - TTL), "b"));
+    let new = shop.send(&Request::post(&key_of(START), "b"));
+    // Within this second, the worker gives up on Redis.
     shop.set_clock(START + 1);
-    assert_eq!(
-        ids.map(|id| shop.answer(id)),
-        ["503 store-unavailable", "forwarded"]
-    );
+
+    assert_eq!(shop.answer(old), "503 store-unavailable");
+    assert_eq!(shop.answer(new), "forwarded");
     assert_eq!(shop.executions(), 1);
 }
 

@@ -41,6 +41,12 @@ fn keyless_post(media_type: &str, body: impl AsRef<[u8]>) -> Request {
 /// Asserts that the sources `from` find a key in `request`, and that it is the same key as in the
 /// simpler request `plain`.
 fn assert_runs_once(from: &Value, request: &Request, plain: &Request) {
+    assert_key_is_enforced(from, request, plain);
+    assert_key_is_found_in_shadow_mode(from, request);
+}
+
+fn assert_key_is_enforced(from: &Value, request: &Request, plain: &Request) {
+    // The rule compares bodies by their bytes, by their value, or not at all.
     for (missing_key, body) in [
         ("reject", json!(true)),
         ("pass", json!({"as": "value"})),
@@ -65,8 +71,9 @@ fn assert_runs_once(from: &Value, request: &Request, plain: &Request) {
         );
         assert_eq!(proxy.executions.len(), 1, "{request:?}");
     }
+}
 
-    // Shadow mode finds the same key.
+fn assert_key_is_found_in_shadow_mode(from: &Value, request: &Request) {
     let mut proxy =
         with_rule(json!({"mode": "shadow", "key": {"from": from}, "fingerprint": {"body": false}}));
     for _ in 0..2 {
@@ -118,13 +125,17 @@ fn an_event_is_known_by_its_id_in_the_body() {
         assert_eq!(outcome(&mut proxy, &event(body)), expected, "{body}");
     }
 
-    let other = event(r#"{"id":"evt_1","n":1}"#).with("x-account-id", "bob");
+    let of_another_caller = event(r#"{"id":"evt_1","n":1}"#).with("x-account-id", "bob");
     assert_eq!(
-        outcome(&mut proxy, &other),
+        outcome(&mut proxy, &of_another_caller),
         "forwarded",
-        "the scope counts as ever"
+        "each caller has its own keys"
     );
-    assert_eq!(proxy.count(Counter::RejectedMissingKey), 3);
+    assert_eq!(
+        proxy.count(Counter::RejectedMissingKey),
+        3,
+        "three rows above have no key"
+    );
 }
 
 #[test]
@@ -163,10 +174,14 @@ fn a_request_without_a_key_goes_on_whole_once_its_body_was_read() {
     }
 
     assert_eq!(proxy.count(Counter::BypassedNoKey), 2);
+}
 
-    // A number is a key by its value.
-    let with_key = proxy.send(&event(r#"{"id":1}"#));
-    proxy.respond(with_key, 200, "x");
+#[test]
+fn a_number_is_the_same_key_however_it_is_written() {
+    let rule = json!({"key": {"from": [{"body": "/id"}]}, "missing_key": "pass", "fingerprint": {"body": false}});
+    let mut proxy = with_rule(rule);
+    let first = proxy.send(&event(r#"{"id":1}"#));
+    proxy.respond(first, 200, "x");
     assert_eq!(
         outcome(&mut proxy, &event(r#"{"id":1.0}"#)),
         "replayed 200 x"
@@ -253,7 +268,7 @@ fn a_key_in_a_header_takes_no_more_calls_than_ever() {
     assert_eq!(
         reads(json!({"fingerprint": {"body": {"as": "value"}}})),
         usual,
-        "a body is read once"
+        "comparing by value must not read the body a second time"
     );
     // The number is measured, and pinned so that no new read goes unnoticed.
     assert_eq!(usual, 7);
@@ -366,12 +381,18 @@ fn a_source_that_has_no_key_leaves_it_to_the_others() {
     ] {
         assert_runs_once(&from, &request, &plain);
     }
+}
 
-    // Even under `pass`, a repeated value is refused, and so is a malformed one with no key beside
-    // it.
+#[test]
+fn a_repeated_value_or_a_lone_malformed_one_is_refused_even_under_pass() {
+    let from =
+        json!([{"query": "id"}, {"header": "x-id"}, {"all": [{"body": "/a"}, {"body": "/b"}]}]);
     let mut proxy = with_rule(json!({"key": {"from": from}, "missing_key": "pass"}));
     for request in [
-        plain.with(":path", "/pay?id=k&id=l"),
+        // The query or the header has two values.
+        event("{}")
+            .with("x-id", "k")
+            .with(":path", "/pay?id=k&id=l"),
         event(r#"{"a":1,"b":2}"#).with("x-id", "k,l"),
         // A value is malformed, and no other source has a key.
         event(r#"{"a":null,"b":1}"#),

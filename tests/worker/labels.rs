@@ -72,23 +72,34 @@ fn named(name: &str, from: Value) -> Value {
     json!({"name": name, "from": from})
 }
 
-#[test]
-fn a_claim_has_the_labels_that_its_rule_names() {
-    let request = Request::post(r#""k\"1""#, r#"{"order": {"id": "Å-17"}, "n": 4}"#)
+/// A request with values in its query, its body and a header. Its key is `k"1`, in quotes.
+fn order() -> Request {
+    Request::post(r#""k\"1""#, r#"{"order": {"id": "Å-17"}, "n": 4}"#)
         .with(":path", "/pay?token=s3cret&shop=a%20b")
         .with("content-type", "application/json")
-        .with("x-till", " 7 ");
+        .with("x-till", " 7 ")
+}
 
-    assert_eq!(labels_of(json!({}), &request), Value::Null);
+#[test]
+fn a_claim_has_no_labels_unless_its_rule_names_a_part_of_the_request() {
+    assert_eq!(labels_of(json!({}), &order()), Value::Null);
     assert_eq!(
-        labels_of(json!({"labels": ["error"]}), &request),
+        labels_of(json!({"labels": ["error"]}), &order()),
         Value::Null
     );
+}
+
+#[test]
+fn the_label_path_has_no_query() {
     assert_eq!(
-        labels_of(json!({"labels": ["path"]}), &request),
+        labels_of(json!({"labels": ["path"]}), &order()),
         json!({"path": "/pay"})
     );
+}
 
+#[test]
+fn a_claim_has_the_labels_that_its_rule_names() {
+    let request = order();
     let labels = json!([
         "method",
         "path",
@@ -107,18 +118,28 @@ fn a_claim_has_the_labels_that_its_rule_names() {
 
 #[test]
 fn a_value_is_found_in_a_form_a_message_and_a_body_in_pieces() {
+    assert_found_in_a_form();
+    assert_found_in_a_grpc_message();
+    assert_found_in_a_body_in_pieces();
+}
+
+fn assert_found_in_a_form() {
     let form =
         Request::post("k", "order=A-17").with("content-type", "application/x-www-form-urlencoded");
     let rule = json!({"labels": [named("order", json!({"form": "order"}))]});
     assert_eq!(labels_of(rule, &form), json!({"order": "A-17"}));
+}
 
+fn assert_found_in_a_grpc_message() {
     // The message is field 2 with the string `A-17`.
     let rule = json!({"grpc": "protect", "labels": [named("order", json!({"protobuf": 2}))]});
     assert_eq!(
         labels_of(rule, &Request::grpc("k", b"\x12\x04A-17")),
         json!({"order": "A-17"})
     );
+}
 
+fn assert_found_in_a_body_in_pieces() {
     let mut proxy = proxy_with(
         json!({}),
         json!({"labels": [named("order", json!({"body": "/order"}))]}),
@@ -129,15 +150,20 @@ fn a_value_is_found_in_a_form_a_message_and_a_body_in_pieces() {
     assert_eq!(grant(&mut proxy), r#"{"order":"A-17"}"#);
 }
 
-#[test]
-#[rustfmt::skip]
-fn a_caller_is_whole_and_never_a_credential() {
-    let request = Request::post("k", "")
+/// The attribute `user` is the number 42, as Envoy encodes it.
+fn request_with_credentials() -> Request {
+    Request::post("k", "")
         .with("authorization", "Bearer s3cret")
         .with("cookie", "session=s3cret")
         .with("x-tenant", "acme")
         .attribute("request/headers/authorization", "Bearer s3cret")
-        .attribute("user", 42.0_f64.to_le_bytes());
+        .attribute("user", 42.0_f64.to_le_bytes())
+}
+
+#[test]
+#[rustfmt::skip]
+fn a_caller_is_whole_and_never_a_credential() {
+    let request = request_with_credentials();
     let account = json!({"header": "x-account-id"});
 
     // A row has the rule's scope and the expected label `caller`. That is null if all clients share
@@ -159,8 +185,11 @@ fn a_caller_is_whole_and_never_a_credential() {
         );
         assert_eq!(labels.get("caller"), caller.as_ref(), "{scope}");
     }
+}
 
-    // The label `key` brings `caller` along only if that is null.
+#[test]
+fn the_label_key_adds_a_null_caller_only_in_a_shared_scope() {
+    let request = request_with_credentials();
     assert_eq!(
         labels_of(json!({"labels": ["key"]}), &request),
         json!({"key": "k"})
@@ -213,22 +242,43 @@ fn labels_that_fit_alone_but_not_together_are_left_out() {
     );
 }
 
+/// Returns the label `error`, a JSON string, after a 500 with this body.
+fn stored_error(body: &[u8]) -> Option<String> {
+    error_of(json!({}), json!(["error"]), 500, body)
+}
+
 #[test]
 fn a_failure_has_the_start_of_the_error_as_one_line() {
-    let error = |body: &[u8]| error_of(json!({}), json!(["error"]), 500, body);
-    assert_eq!(error(b"card\0declined\n").unwrap(), r#""card declined""#);
-    // Of the 256 bytes, `a` takes one and each `é` two. No character is cut in half.
     assert_eq!(
-        error(format!("a{}", "é".repeat(200)).as_bytes()).unwrap(),
+        stored_error(b"card\0declined\n").unwrap(),
+        r#""card declined""#
+    );
+}
+
+#[test]
+fn a_long_error_is_cut_between_characters() {
+    // The limit is 256 bytes. `a` takes one and each `é` two, so 127 of those fit.
+    let body = format!("a{}", "é".repeat(200));
+    assert_eq!(
+        stored_error(body.as_bytes()).unwrap(),
         format!("\"a{}\"", "é".repeat(127))
     );
-    assert_eq!((error(b""), error(b"\xff\xfe")), (None, None));
-    // "oops" in a stored block of gzip.
-    assert_eq!(
-        error(b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01\x04\0\xfb\xffoops").unwrap(),
-        r#""oops""#
-    );
-    // Without the label, no error is stored.
+}
+
+#[test]
+fn an_empty_or_binary_error_is_not_stored() {
+    assert_eq!(stored_error(b""), None);
+    assert_eq!(stored_error(b"\xff\xfe"), None);
+}
+
+#[test]
+fn a_compressed_error_is_stored_as_text() {
+    let oops_in_gzip = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01\x04\0\xfb\xffoops";
+    assert_eq!(stored_error(oops_in_gzip).unwrap(), r#""oops""#);
+}
+
+#[test]
+fn no_error_is_stored_without_its_label() {
     assert_eq!(error_of(json!({}), json!(["key"]), 500, b"oops"), None);
 }
 
@@ -251,7 +301,12 @@ fn protect_seals_the_labels_and_the_error() {
 
 #[test]
 fn a_424_has_the_id_of_the_request_that_ran() {
-    for (is_failed, ran_as) in [(true, "r-1"), (false, "r-1"), (true, "")] {
+    // A row has the record's state, the request ID in it, and the one expected in the refusal.
+    for (state, ran_as, expected) in [
+        ("failed", "r-1", Some(json!("r-1"))),
+        ("abandoned", "r-1", Some(json!("r-1"))),
+        ("failed", "", None),
+    ] {
         let mut proxy = proxy_with(json!({}), json!({}));
         // The retry's own ID is `r-2`. The store answers with the first request's, which may be
         // empty.
@@ -262,7 +317,7 @@ fn a_424_has_the_id_of_the_request_that_ran() {
         };
 
         let (fingerprint, request) = (claim.terms.fingerprint, ran_as.to_owned());
-        let reply = if is_failed {
+        let reply = if state == "failed" {
             ClaimReply::Failed {
                 fingerprint,
                 reason: Reason::Timeout,
@@ -278,9 +333,6 @@ fn a_424_has_the_id_of_the_request_that_ran() {
 
         let problem: Value = serde_json::from_slice(&proxy.received[&id].body).unwrap();
         assert_eq!(problem["status"], 424);
-        assert_eq!(
-            problem.get("request_id"),
-            Some(&json!(ran_as)).filter(|_| !ran_as.is_empty())
-        );
+        assert_eq!(problem.get("request_id"), expected.as_ref());
     }
 }

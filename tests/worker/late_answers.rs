@@ -32,15 +32,18 @@ fn the_retry_gets_an_answer_that_came_after_the_first_limit() {
         let mut proxy = proxy(kind);
 
         let id = proxy.post("k", "amount=1");
+
+        // The client still waits after 1.9 s, and has been told to retry after 2.1 s.
         proxy.pass(SECOND * 19 / 10);
         assert_eq!(proxy.outcome(id), "held");
         proxy.pass(SECOND / 5);
         assert_eq!(proxy.outcome(id), "504 in-flight");
-        let lines = ["x-should-retry", "retry-after", "content-type"]
-            .map(|name| proxy.received[&id].line(name));
+        let refusal = &proxy.received[&id];
+        assert_eq!(refusal.line("x-should-retry"), Some("true"));
+        assert_eq!(refusal.line("retry-after"), Some("1"));
         assert_eq!(
-            lines,
-            [Some("true"), Some("1"), Some("application/problem+json")]
+            refusal.line("content-type"),
+            Some("application/problem+json")
         );
 
         // After 9.1 s the execution still runs, and its lease has been renewed.
@@ -48,27 +51,18 @@ fn the_retry_gets_an_answer_that_came_after_the_first_limit() {
         assert_eq!(proxy.retry("amount=1"), "409 in-flight");
         proxy.finish_execution("201", "made");
         assert_eq!(proxy.retry("amount=1"), "replayed 201 made");
-        assert_eq!(
-            (proxy.runs(), proxy.count(Counter::RespondTimeouts)),
-            (1, 1)
-        );
-
-        // Nothing is left behind.
-        assert_eq!(
-            (
-                proxy.gauge(Gauge::DetachedBytes),
-                proxy.gauge(Gauge::InFlight)
-            ),
-            (0, 0)
-        );
-        assert_eq!(
-            (
-                proxy.count(Counter::UnexpectedEvents),
-                proxy.worker.exchanges()
-            ),
-            (0, 0)
-        );
+        assert_eq!(proxy.runs(), 1);
+        assert_eq!(proxy.count(Counter::RespondTimeouts), 1);
+        assert_ended_cleanly(&mut proxy);
     }
+}
+
+/// Asserts that the worker holds no memory or state for any request, and met no unexpected event.
+fn assert_ended_cleanly(proxy: &mut Proxy) {
+    assert_eq!(proxy.gauge(Gauge::DetachedBytes), 0);
+    assert_eq!(proxy.gauge(Gauge::InFlight), 0);
+    assert_eq!(proxy.count(Counter::UnexpectedEvents), 0);
+    assert_eq!(proxy.worker.exchanges(), 0);
 }
 
 #[test]
@@ -76,6 +70,8 @@ fn the_second_limit_fails_the_key() {
     for kind in KINDS {
         let mut proxy = proxy(kind);
         let id = proxy.post("k", "amount=1");
+
+        // Both limits pass without an answer from the service.
         proxy.pass(SECOND * 11);
         assert_eq!(
             (proxy.outcome(id).as_str(), proxy.retry("amount=1").as_str()),
@@ -95,6 +91,8 @@ fn a_client_that_was_answered_or_has_left_gets_no_504() {
     proxy.finish_execution("201", "made");
     let gone = proxy.post("b", "amount=1");
     proxy.disconnect(gone);
+
+    // The first limit passes for both requests.
     proxy.pass(SECOND * 5);
     assert_eq!(
         (

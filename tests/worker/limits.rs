@@ -5,7 +5,7 @@
 //! the section `limits` and settings of the rule. Its `send` returns the request's ID and its
 //! outcome: `forwarded` if it runs, `held` if it waits, or what the client got.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use idempotency::config::{self, MIN_BYTES_PER_RECORD};
 use idempotency::metrics::Counter;
@@ -77,16 +77,13 @@ fn max_records_of_redis_admits_exactly_that_many() {
             let mut target = limited(REDIS, json!({"max_records": limit}), rule.clone());
             let ran = target.fill(0, 10);
 
-            // Only many callers may fall short, and only of a limit above 100.
-            let allowed = if rule == json!({}) {
-                nearly(limit)
+            // With a hundred callers, a limit above 100 may keep up to a tenth back.
+            let has_many_callers = rule == json!({});
+            if has_many_callers && limit > 100 {
+                assert!(nearly(limit).contains(&ran), "{rule}: {ran} of {limit}");
             } else {
-                limit..=limit
-            };
-            assert!(
-                allowed.contains(&ran) && (ran == limit || limit > 100),
-                "{rule}: {ran} of {limit}"
-            );
+                assert_eq!(ran, limit, "{rule}");
+            }
 
             // Further payments don't get past the limit either.
             (limit + 1..limit + 200).for_each(|number| _ = target.pay(&payment(number), 10));
@@ -140,10 +137,10 @@ fn max_bytes_keeps_that_many_bytes_of_responses() {
                     target.proxy.memory.pass(SECOND);
                 }
 
-                let kept = (0..sent)
+                let replayed = (0..sent)
                     .filter(|number| target.is_replayed(&payment(*number)))
-                    .count()
-                    * bytes;
+                    .count();
+                let kept = replayed * bytes;
                 let allowed = *nearly(limit - index).start()..=limit;
                 assert!(
                     allowed.contains(&kept),
@@ -279,7 +276,7 @@ fn a_record_in_redis_counts_for_as_long_as_it_stays() {
     let rule = json!({"record_ttl": "1000s", "failed_ttl": "10000s"});
     // Ten records fill the store. A row says how many more fit at once, and after 1,100 s: a 503
     // leaves no record, a 201's has expired by then, and a 500's has not.
-    for (status, [at_once, later]) in [(503, [10, 10]), (201, [0, 10]), (500, [0, 0])] {
+    for (status, at_once, later) in [(503, 10, 10), (201, 0, 10), (500, 0, 0)] {
         let mut target = limited(REDIS, json!({"max_records": 10}), rule.clone());
         for number in 0..10 {
             let (id, _) = target.send(&payment(number));
@@ -343,47 +340,65 @@ fn the_advertised_rates_of_the_embedded_store_are_replayed() {
     }
 }
 
+/// A limit of the store, and responses with which to fill it.
+struct Capacity {
+    store: Value,
+    /// How many responses fit.
+    responses: usize,
+    /// The size of each response.
+    bytes: usize,
+}
+
 #[test]
+#[rustfmt::skip]
 fn the_limits_follow_a_redis_that_lost_its_records() {
-    // A row has the store's limit, how many responses fit, and their size.
-    let limits = [
-        (json!({"max_records": 10}), 10, 1),
-        (json!({"max_records": 1_000}), 1_000, 1),
-        (json!({"max_bytes": MEBIBYTE}), 104, 10_000),
-    ];
-    for (store, limit, bytes) in limits {
-        // Redis will lose its records either when it is full, or at two fifths of the limit.
-        for before in [limit, limit * 2 / 5] {
-            let mut target = limited(REDIS, store.clone(), json!({"scope": "shared"}));
-            // This sends the payments, and counts those that run and are then replayed.
-            let keep = |target: &mut Target, numbers: std::ops::Range<usize>| {
-                let is_kept = |number: &usize| {
-                    target.pay(&payment(*number), bytes) && target.is_replayed(&payment(*number))
-                };
-                numbers.filter(is_kept).count()
-            };
-
-            assert_eq!(keep(&mut target, 0..before), before, "{store}");
-
-            // Redis loses its records, and the whole limit becomes available again.
-            target.redis.as_mut().unwrap().0.clear();
-            let mut kept = keep(&mut target, 10_000..10_000 + limit - before);
-            // The worker needs a moment to notice the loss.
-            (0..3).for_each(|_| target.pass_a_second());
-            kept += keep(&mut target, 20_000..20_010 + before);
-            assert!(
-                nearly(limit).contains(&kept),
-                "{store} after {before}: {kept}"
-            );
-
-            // What Redis still has keeps counting.
-            (0..20).for_each(|_| target.pass_a_second());
-            assert_eq!(
-                keep(&mut target, 30_000..30_010),
-                0,
-                "{store} after {before}"
-            );
-            assert!(target.proxy.executions.len() >= before + kept);
-        }
+    for capacity in [
+        Capacity { store: json!({"max_records": 10}), responses: 10, bytes: 1 },
+        Capacity { store: json!({"max_records": 1_000}), responses: 1_000, bytes: 1 },
+        Capacity { store: json!({"max_bytes": MEBIBYTE}), responses: 104, bytes: 10_000 },
+    ] {
+        // Redis loses its records when it is full, and when it is only partly full.
+        assert_room_returns_after_losing(capacity.responses, &capacity);
+        assert_room_returns_after_losing(capacity.responses * 2 / 5, &capacity);
     }
+}
+
+/// Stores `lost` records and deletes them behind the worker's back. The whole capacity must become
+/// available again, and no more than that. Each batch of payments starts at a new multiple of
+/// 10,000, so that its keys are unused.
+fn assert_room_returns_after_losing(lost: usize, capacity: &Capacity) {
+    let (store, limit, bytes) = (&capacity.store, capacity.responses, capacity.bytes);
+    let mut target = limited(REDIS, store.clone(), json!({"scope": "shared"}));
+    assert_eq!(count_kept(&mut target, 0..lost, bytes), lost, "{store}");
+
+    target.redis.as_mut().unwrap().0.clear();
+
+    // The first batch uses the room that was free before the loss.
+    let mut kept = count_kept(&mut target, 10_000..10_000 + limit - lost, bytes);
+    // The worker needs a moment to notice the loss. The second batch asks for the room of the lost
+    // records, and for ten more.
+    (0..3).for_each(|_| target.pass_a_second());
+    kept += count_kept(&mut target, 20_000..20_010 + lost, bytes);
+    assert!(
+        nearly(limit).contains(&kept),
+        "{store} after {lost}: {kept}"
+    );
+
+    // The new records are not taken for lost, so the store stays full.
+    (0..20).for_each(|_| target.pass_a_second());
+    assert_eq!(
+        count_kept(&mut target, 30_000..30_010, bytes),
+        0,
+        "{store} after {lost}"
+    );
+    assert!(target.proxy.executions.len() >= lost + kept);
+}
+
+/// Sends these payments, and counts those that run and are then replayed.
+fn count_kept(target: &mut Target, numbers: Range<usize>, bytes: usize) -> usize {
+    numbers
+        .filter(|number| {
+            target.pay(&payment(*number), bytes) && target.is_replayed(&payment(*number))
+        })
+        .count()
 }

@@ -12,10 +12,18 @@
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
 use serde_json::json;
-use simulation::proxy::Call;
+use simulation::proxy::{Call, Proxy};
 
 use crate::SECOND;
-use crate::redis::on_redis;
+use crate::redis::{Redis, on_redis};
+
+/// Returns a worker whose service is running a payment with the key `k`. That claim has opened the
+/// pipe and loaded its script into Redis, so that these steps play no part in the test.
+fn with_running_payment() -> (Proxy, Redis) {
+    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    (proxy, redis)
+}
 
 #[test]
 fn a_retry_is_replayed_from_redis() {
@@ -27,7 +35,10 @@ fn a_retry_is_replayed_from_redis() {
     assert_eq!(redis.retry(&mut proxy, "b"), "409 in-flight");
 
     proxy.respond(first, 201, "paid");
-    assert!(proxy.is_open(first), "its end waits for the record");
+    assert!(
+        proxy.is_open(first),
+        "the response must stay open until Redis has stored it"
+    );
 
     redis.serve(&mut proxy);
     assert_eq!(proxy.outcome(first), "201 paid");
@@ -39,33 +50,35 @@ fn a_retry_is_replayed_from_redis() {
         (proxy.executions.as_slice(), proxy.worker.exchanges()),
         (&[first][..], 0)
     );
-    assert_eq!(proxy.host().pipes.len(), 1, "one stream for all of it");
+    assert_eq!(proxy.host().pipes.len(), 1, "all operations share one pipe");
 }
 
 #[test]
 fn a_stream_that_is_refused_is_opened_again_for_as_long_as_the_store_may_take() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
-    for (key, outcome) in [
-        ("too-late", "503 store-unavailable"),
-        ("in-time", "forwarded"),
-    ] {
-        // Envoy refuses to open the stream, for longer than the timeout or for only 100 ms.
-        proxy.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
-        let id = proxy.post(key, "b");
-        proxy.pass(SECOND / 10);
-        assert_eq!(proxy.outcome(id), "held");
-        if key == "in-time" {
-            proxy.host().refused.clear();
-        }
-        redis.pass(&mut proxy, SECOND);
-        assert_eq!(proxy.outcome(id), outcome);
-    }
 
-    let is_named = |warning: &&String| warning.contains("can't be opened");
+    // Envoy refuses to open the stream for longer than the timeout.
+    proxy.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
+    let too_late = proxy.post("too-late", "b");
+    proxy.pass(SECOND / 10);
+    assert_eq!(proxy.outcome(too_late), "held");
+    redis.pass(&mut proxy, SECOND);
+    assert_eq!(proxy.outcome(too_late), "503 store-unavailable");
+
+    // For the next request, Envoy stops refusing after 100 ms.
+    let in_time = proxy.post("in-time", "b");
+    proxy.pass(SECOND / 10);
+    assert_eq!(proxy.outcome(in_time), "held");
+    proxy.host().refused.clear();
+    redis.pass(&mut proxy, SECOND);
+    assert_eq!(proxy.outcome(in_time), "forwarded");
+
+    let warnings = proxy.host().warnings.iter();
+    let about_the_stream = warnings.filter(|line| line.contains("can't be opened"));
     assert_eq!(
-        proxy.host().warnings.iter().filter(is_named).count(),
+        about_the_stream.count(),
         1,
-        "once in a while"
+        "repeated refusals are logged only once"
     );
 }
 
@@ -73,12 +86,7 @@ fn a_stream_that_is_refused_is_opened_again_for_as_long_as_the_store_may_take() 
 #[test]
 fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
     for is_late in [false, true] {
-        let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
-        assert_eq!(
-            redis.retry(&mut proxy, "b"),
-            "forwarded",
-            "Redis knows the script from here on"
-        );
+        let (mut proxy, mut redis) = with_running_payment();
 
         // Redis applies a second claim, but its reply doesn't arrive in time.
         let id = proxy.post("other", "b");
@@ -107,8 +115,7 @@ fn a_claim_whose_reply_is_lost_or_late_is_given_back() {
 #[test]
 fn a_stream_that_ends_loses_no_operation() {
     for is_executed in [false, true] {
-        let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
-        assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+        let (mut proxy, mut redis) = with_running_payment();
 
         // The stream ends under three claims, before or after Redis has carried them out.
         let keys = ["a", "b", "c"];
@@ -122,7 +129,7 @@ fn a_stream_that_ends_loses_no_operation() {
         assert_eq!(
             ids.map(|id| proxy.outcome(id)),
             ["held"; 3],
-            "the first try may still be on its way"
+            "the worker waits before it resends, because Redis may yet receive the first claims"
         );
 
         // The claims are sent again, and none is taken for a second attempt.
@@ -141,8 +148,7 @@ fn a_stream_that_ends_loses_no_operation() {
 /// A surplus reply would shift all later replies to the wrong keys.
 #[test]
 fn a_reply_that_nobody_asked_for_ends_the_stream() {
-    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
-    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    let (mut proxy, mut redis) = with_running_payment();
 
     // Redis grants the claim of the key `a`, and the test keeps a copy of that reply.
     proxy.post("a", "b");
@@ -186,8 +192,7 @@ fn a_redis_that_evicts_is_named_for_as_long_as_the_worker_lives() {
 
 #[test]
 fn a_connection_that_refuses_writes_is_replaced_at_a_steady_pace() {
-    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
-    assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
+    let (mut proxy, mut redis) = with_running_payment();
     let id = proxy.executions[0];
 
     // Redis refuses the response for 10 s, and the worker reconnects about once a second. The range
@@ -217,7 +222,7 @@ fn a_connection_that_refuses_writes_is_replaced_at_a_steady_pace() {
 
 #[test]
 fn a_lost_record_is_reported_once_and_an_expired_one_never() {
-    for is_lost in [false, true] {
+    for (is_lost, reported_losses) in [(false, 0), (true, 1)] {
         let (mut proxy, mut redis) = on_redis(json!({}), json!({"record_ttl": "120s"}));
         // The same key runs three times, because its record is gone each time. The test either
         // deletes it, as a Redis that loses data would, or lets its 120 s expire.
@@ -235,7 +240,7 @@ fn a_lost_record_is_reported_once_and_an_expired_one_never() {
         }
         assert_eq!(
             (proxy.count(Counter::RedisLosses), proxy.executions.len()),
-            (u64::from(is_lost), 3)
+            (reported_losses, 3)
         );
     }
 }

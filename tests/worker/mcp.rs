@@ -109,53 +109,62 @@ fn a_retry_gets_the_result_under_its_own_id_and_keeps_its_session() {
 
 #[test]
 fn a_stream_is_complete_at_its_result_with_every_line_end_and_split() {
-    // The result's event spans several `data` lines.
-    let event = |id| format!("data: {}\n\n", result_for(id).replace("}, ", "},\ndata: "));
-    for (line_end, size) in ["\n", "\r\n", "\r"]
-        .into_iter()
-        .flat_map(|end| [1, 7, 1000].map(|size| (end, size)))
-    {
-        let stream = format!("{PRELUDE}id: 9\n{}", event("1")).replace('\n', line_end);
-        for mut scenario in first_calls() {
-            scenario
-                .proxy
-                .response_head(scenario.first, 200, &[STREAM], MORE_FOLLOWS);
-            for piece in stream.as_bytes().chunks(size) {
-                scenario
-                    .proxy
-                    .response_body(scenario.first, piece, MORE_FOLLOWS);
-                scenario.serve();
-            }
-
-            assert_eq!(
-                scenario.proxy.received[&scenario.first].body,
-                stream.as_bytes()
-            );
-            scenario.proxy.disconnect(scenario.first);
-
-            // A new id gets only the result, and the first id gets the stream as it was.
-            let retry = send(&mut scenario, &call("2", ""));
-            assert_eq!(
-                scenario.proxy.received[&retry].body,
-                format!("event: message\n{}", event("2")).as_bytes()
-            );
-            assert_eq!(
-                ask(&mut scenario, &call("1", "")),
-                (format!("replayed 200 {}", stream.trim_end()), 1)
-            );
+    for line_end in ["\n", "\r\n", "\r"] {
+        for piece_size in [1, 7, 1000] {
+            assert_stream_is_replayed(line_end, piece_size);
         }
     }
 }
 
+/// Returns the result for `id` as a server-sent event that spans several `data` lines.
+fn event(id: &str) -> String {
+    format!("data: {}\n\n", result_for(id).replace("}, ", "},\ndata: "))
+}
+
+/// The server streams its result in pieces and never ends the response. The client then leaves.
+fn assert_stream_is_replayed(line_end: &str, size: usize) {
+    // `id: 9` is the event's ID in the stream, and has nothing to do with the JSON-RPC id.
+    let stream = format!("{PRELUDE}id: 9\n{}", event("1")).replace('\n', line_end);
+    for mut scenario in first_calls() {
+        scenario
+            .proxy
+            .response_head(scenario.first, 200, &[STREAM], MORE_FOLLOWS);
+        for piece in stream.as_bytes().chunks(size) {
+            scenario
+                .proxy
+                .response_body(scenario.first, piece, MORE_FOLLOWS);
+            scenario.serve();
+        }
+
+        assert_eq!(
+            scenario.proxy.received[&scenario.first].body,
+            stream.as_bytes()
+        );
+        scenario.proxy.disconnect(scenario.first);
+
+        // A new id gets only the result, and the first id gets the stream as it was.
+        let retry = send(&mut scenario, &call("2", ""));
+        assert_eq!(
+            scenario.proxy.received[&retry].body,
+            format!("event: message\n{}", event("2")).as_bytes()
+        );
+        assert_eq!(
+            ask(&mut scenario, &call("1", "")),
+            (format!("replayed 200 {}", stream.trim_end()), 1)
+        );
+    }
+}
+
+/// The call of the second round, which carries the client's answer to [`QUESTION`].
+fn answered(id: &str) -> Request {
+    call(
+        id,
+        r#","requestState":"s","inputResponses":{"sure":{"action":"accept"}}"#,
+    )
+}
+
 #[test]
 fn the_round_after_a_question_runs_and_its_result_is_the_answer_to_every_round() {
-    let answered = |id| {
-        call(
-            id,
-            r#","requestState":"s","inputResponses":{"sure":{"action":"accept"}}"#,
-        )
-    };
-
     for (media_type, body) in [
         (JSON, QUESTION.to_owned()),
         (STREAM, format!("{PRELUDE}data: {QUESTION}\n\n")),

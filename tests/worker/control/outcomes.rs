@@ -17,66 +17,72 @@ const SHOULD_RETRY: &str = "stripe-should-retry";
 /// lost.
 const LOST: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
 
-#[test]
-fn the_stated_outcome_wins_over_the_status_lists_and_on_failure() {
-    for (status, control, on_failure, retry) in [
-        (500, "outcome=release", "retain", "runs"),
-        (409, "outcome=release", "retain", "runs"),
-        (500, "outcome=complete", "release", "replayed 500 it"),
-        (503, "outcome=complete", "retain", "replayed 503 it"),
-        (307, "outcome=complete", "retain", "replayed 307 it"),
-        (
-            500,
-            "outcome=complete, response=omit",
-            "retain",
-            "409 response-not-kept",
-        ),
-        (201, "response=omit", "retain", "409 response-not-kept"),
-        (500, "response=omit", "retain", "424 failed"),
-        (200, "outcome=fail", "release", "424 failed"),
-        (500, "outcome=fail", "release", "424 failed"),
-        (503, "outcome=fail", "retain", "424 failed"),
-        // An unknown member states nothing, so `on_failure` decides.
-        (500, "later=1", "release", "runs"),
-    ] {
-        for mut setup in Setup::each(&json!({"on_failure": on_failure})) {
-            let first = setup.execute(status, control);
-            setup.assert_retry(retry, control);
-
-            let is_released = control == "outcome=release";
-            assert_eq!(
-                setup.proxy.count(Counter::ReleasedHeader),
-                u64::from(is_released)
-            );
-            assert_eq!(
-                setup.proxy.log(first).starts_with("released.header "),
-                is_released
-            );
-            assert_eq!(setup.warnings(), [""; 0]);
-        }
-    }
+/// A response of the service, the rule's `on_failure`, and what the retry is expected to get.
+struct Case {
+    status: u16,
+    control: &'static str,
+    on_failure: &'static str,
+    retry: &'static str,
 }
 
 #[test]
+#[rustfmt::skip]
+fn the_stated_outcome_wins_over_the_status_lists_and_on_failure() {
+    for case in [
+        Case { status: 500, control: "outcome=release", on_failure: "retain", retry: "runs" },
+        Case { status: 409, control: "outcome=release", on_failure: "retain", retry: "runs" },
+        Case { status: 500, control: "outcome=complete", on_failure: "release", retry: "replayed 500 it" },
+        Case { status: 503, control: "outcome=complete", on_failure: "retain", retry: "replayed 503 it" },
+        Case { status: 307, control: "outcome=complete", on_failure: "retain", retry: "replayed 307 it" },
+        // `response=omit` asks the filter not to store the response, and states no outcome itself.
+        Case { status: 500, control: "outcome=complete, response=omit", on_failure: "retain", retry: "409 response-not-kept" },
+        Case { status: 201, control: "response=omit", on_failure: "retain", retry: "409 response-not-kept" },
+        Case { status: 500, control: "response=omit", on_failure: "retain", retry: "424 failed" },
+        Case { status: 200, control: "outcome=fail", on_failure: "release", retry: "424 failed" },
+        Case { status: 500, control: "outcome=fail", on_failure: "release", retry: "424 failed" },
+        Case { status: 503, control: "outcome=fail", on_failure: "retain", retry: "424 failed" },
+        // The filter ignores a name that it doesn't know, so `on_failure` decides.
+        Case { status: 500, control: "later=1", on_failure: "release", retry: "runs" },
+    ] {
+        assert_case(&case);
+    }
+}
+
+fn assert_case(case: &Case) {
+    for mut setup in Setup::each(&json!({"on_failure": case.on_failure})) {
+        let first = setup.execute(case.status, case.control);
+        setup.assert_retry(case.retry, case.control);
+
+        // The counter and the access log name the header only if it has released the key.
+        let is_released = case.control == "outcome=release";
+        assert_eq!(
+            setup.proxy.count(Counter::ReleasedHeader),
+            u64::from(is_released)
+        );
+        assert_eq!(
+            setup.proxy.log(first).starts_with("released.header "),
+            is_released
+        );
+        assert_eq!(setup.warnings(), [""; 0]);
+    }
+}
+
+/// The rule gives its consent with `release_success`. Without that, the filter overrules the
+/// header, counts it, and names the setting in a warning.
+#[test]
 fn a_success_is_released_only_with_consent() {
-    for (consent, retry) in [(false, "replayed 200 it"), (true, "runs")] {
-        for mut setup in
-            Setup::each(&json!({"control": {"header": CONTROL, "release_success": consent}}))
-        {
+    for (consent, retry, overruled) in [(false, "replayed 200 it", 1), (true, "runs", 0)] {
+        let rule = json!({"control": {"header": CONTROL, "release_success": consent}});
+        for mut setup in Setup::each(&rule) {
             setup.execute(200, "outcome=release");
             setup.assert_retry(retry, "");
 
-            assert_eq!(
-                setup.proxy.count(Counter::ControlOverruled),
-                u64::from(!consent)
-            );
-            assert_eq!(
-                setup
-                    .warnings()
-                    .concat()
-                    .contains("control.release_success"),
-                !consent
-            );
+            assert_eq!(setup.proxy.count(Counter::ControlOverruled), overruled);
+            let has_warned = setup
+                .warnings()
+                .concat()
+                .contains("control.release_success");
+            assert_eq!(has_warned, !consent);
         }
     }
 }
@@ -191,20 +197,29 @@ fn a_service_that_states_a_failure_and_quotes_a_proxy_is_not_run_again() {
     }
 }
 
-#[test]
-fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
-    // A second filter, nearer to the service, has a failed record and refuses the retry.
-    let mut inner = crate::proxy();
-    inner.execute(500, "no");
-    let refused = inner.post("k", "b");
+/// Returns the `x-idempotency-` headers of the 424 with which a filter refuses a failed key.
+fn headers_of_a_refusal() -> Vec<(String, String)> {
+    let mut proxy = crate::proxy();
+    proxy.execute(500, "no");
+    let refused = proxy.post("k", "b");
 
-    let text = |bytes| std::str::from_utf8(bytes).unwrap();
-    let lines = inner.received[&refused]
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+    proxy.received[&refused]
         .lines
         .iter()
-        .map(|(name, value)| (text(name), text(value)));
-    let marks: Vec<_> = lines
+        .map(|(name, value)| (text(name), text(value)))
         .filter(|(name, _)| name.starts_with("x-idempotency-"))
+        .collect()
+}
+
+/// A second filter, nearer to the service, refuses the request. A control header on that refusal
+/// does not come from the service, so it is ignored.
+#[test]
+fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
+    let refusal = headers_of_a_refusal();
+    let marks: Vec<_> = refusal
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
         .collect();
 
     // `(` is malformed. It is not counted as such, which shows that the header is not even parsed.
@@ -301,10 +316,12 @@ fn shadow_mode_counts_what_the_header_would_have_done() {
     for (status, control, counter, count) in [
         // The first request and its retry would both have run.
         (500, "outcome=release", Counter::ShadowExecuted, 2),
+        (200, "ttl=120", Counter::ShadowExecuted, 2),
+        // The retry would have been replayed or refused.
         (500, "outcome=complete", Counter::ShadowReplayed, 1),
         (200, "outcome=fail", Counter::ShadowFailedReplies, 1),
         (200, "response=omit", Counter::ShadowNotKeptReplies, 1),
-        (200, "ttl=120", Counter::ShadowExecuted, 2),
+        // The rule doesn't allow the release of a success.
         (200, "outcome=release", Counter::ControlOverruled, 1),
     ] {
         let mut setup = Setup::inline(&json!({"mode": "shadow", "on_failure": "release"}));

@@ -37,6 +37,14 @@ pub(super) fn executions(proxy: &mut Proxy) -> usize {
     proxy.executions.len() + proxy.host().callouts.len()
 }
 
+/// Returns the body of the first call that reached the service, detached or inline.
+fn body_at_service(proxy: &mut Proxy) -> Vec<u8> {
+    if let Some(callout) = proxy.host().callouts.first() {
+        return callout.body.clone();
+    }
+    proxy.forwarded[&proxy.executions[0]].body.clone()
+}
+
 /// Sends the head and these parts of a body, without its end.
 fn open<'a>(
     proxy: &mut Proxy,
@@ -80,32 +88,28 @@ fn a_unary_call_runs_once_however_its_body_is_cut_and_ended() {
     let body = grpc_frame("\x0a\x03pay");
     for mut proxy in all_kinds() {
         for size in 1..=body.len() {
-            let (last, parts) = (body.chunks(size).last().unwrap(), body.chunks(size).count());
-            let first = open(&mut proxy, &call(), body.chunks(size).take(parts - 1));
-            proxy.request_body(first, last, LAST_PIECE);
-            let [empty_end, trailers] =
-                [(); 2].map(|()| open(&mut proxy, &call(), body.chunks(size)));
-            proxy.request_body(empty_end, "", LAST_PIECE);
-            proxy.request_trailers(trailers, &[("checksum", "1")]);
+            let pieces: Vec<_> = body.chunks(size).collect();
+            let (last, before_last) = pieces.split_last().unwrap();
 
-            // Only the very first call runs. All later ones are its duplicates.
-            assert_eq!(
-                [empty_end, trailers].map(|id| verdict(&proxy, id)),
-                ["14 in-flight"; 2]
-            );
-            assert!(size == 1 || verdict(&proxy, first) == "14 in-flight");
+            // The same call is sent three times. It ends with its last piece, with an empty piece,
+            // or with trailers.
+            let ends_with_data = open(&mut proxy, &call(), before_last.iter().copied());
+            proxy.request_body(ends_with_data, last, LAST_PIECE);
+            let ends_empty = open(&mut proxy, &call(), body.chunks(size));
+            let ends_with_trailers = open(&mut proxy, &call(), body.chunks(size));
+            proxy.request_body(ends_empty, "", LAST_PIECE);
+            proxy.request_trailers(ends_with_trailers, &[("checksum", "1")]);
+
+            // The first call of the first round runs. All later ones are its duplicates.
+            if size > 1 {
+                assert_eq!(verdict(&proxy, ends_with_data), "14 in-flight");
+            }
+            assert_eq!(verdict(&proxy, ends_empty), "14 in-flight");
+            assert_eq!(verdict(&proxy, ends_with_trailers), "14 in-flight");
         }
 
         assert_eq!(executions(&mut proxy), 1);
-        let sent = proxy
-            .host()
-            .callouts
-            .first()
-            .map(|callout| callout.body.clone());
-        assert_eq!(
-            sent.unwrap_or_else(|| proxy.forwarded[&proxy.executions[0]].body.clone()),
-            body
-        );
+        assert_eq!(body_at_service(&mut proxy), body);
     }
 }
 
@@ -136,11 +140,12 @@ fn a_call_may_stay_open_for_a_second_after_its_whole_message() {
     let body = grpc_frame("slow");
     for mut proxy in all_kinds() {
         // The message lacks its last two bytes, so these three seconds don't count.
-        let id = open(&mut proxy, &call(), body[..7].chunks(3));
+        let (start, last_two) = body.split_at(body.len() - 2);
+        let id = open(&mut proxy, &call(), start.chunks(3));
         proxy.pass(3 * SECOND);
 
         // Now it is whole. An empty piece after 0.9 s doesn't restart the second.
-        proxy.request_body(id, &body[7..], MORE_FOLLOWS);
+        proxy.request_body(id, last_two, MORE_FOLLOWS);
         proxy.pass(SECOND * 9 / 10);
         proxy.request_body(id, "", MORE_FOLLOWS);
         assert_eq!(verdict(&proxy, id), "held");
@@ -167,18 +172,25 @@ fn body_timeout_applies_until_the_message_is_whole() {
     }
 }
 
-/// The filter's request to the reader is a line of six words. A seventh asks for the body's start.
+/// Begins `request`, and counts the words of the instruction that the filter leaves for the body
+/// reader in the attribute `STATE`.
+fn words_for_the_reader(proxy: &mut Proxy, request: &Request) -> usize {
+    let id = proxy.begin(request);
+    let instruction = idempotency::worker::host::Host::attribute(proxy.host(), id, &[STATE])
+        .unwrap()
+        .unwrap();
+    instruction.split(|byte| *byte == b' ').count()
+}
+
+/// The usual instruction has six words. A seventh asks the reader to report the start of the body.
 #[test]
 fn a_reader_is_asked_for_the_start_of_calls_only() {
-    let [_, mut proxy] = proxies(json!({}));
-    let words = [call(), Request::post("k", "")].map(|request| {
-        let id = proxy.begin(&request);
-        let ask = idempotency::worker::host::Host::attribute(proxy.host(), id, &[STATE])
-            .unwrap()
-            .unwrap();
-        ask.split(|byte| *byte == b' ').count()
-    });
-    assert_eq!(words, [7, 6]);
+    let [_, mut with_reader] = proxies(json!({}));
+    assert_eq!(words_for_the_reader(&mut with_reader, &call()), 7);
+    assert_eq!(
+        words_for_the_reader(&mut with_reader, &Request::post("k", "")),
+        6
+    );
 }
 
 #[test]
@@ -298,18 +310,18 @@ fn shadow_mode_counts_the_calls_that_would_be_refused_and_passes_them() {
         proxy.pass(2 * SECOND);
         assert_eq!(proxy.count(Counter::ShadowRejected), 2);
 
-        // Half a message would be refused too, a whole one would run, and its duplicate would
-        // conflict.
-        for size in [3, message.len(), message.len()] {
-            let id = open(&mut proxy, &call(), message[..size].chunks(2));
-            proxy.request_body(id, "", LAST_PIECE);
+        // So would a call that ends after three bytes.
+        let cut_off = open(&mut proxy, &call(), message[..3].chunks(2));
+        proxy.request_body(cut_off, "", LAST_PIECE);
+
+        // Of two whole calls, the first would run and the second would be refused as in flight.
+        for _ in 0..2 {
+            let whole = open(&mut proxy, &call(), message.chunks(2));
+            proxy.request_body(whole, "", LAST_PIECE);
         }
-        let counters = [
-            Counter::ShadowRejected,
-            Counter::ShadowExecuted,
-            Counter::ShadowConflicts,
-        ];
-        assert_eq!(counters.map(|counter| proxy.count(counter)), [3, 1, 1]);
+        assert_eq!(proxy.count(Counter::ShadowRejected), 3);
+        assert_eq!(proxy.count(Counter::ShadowExecuted), 1);
+        assert_eq!(proxy.count(Counter::ShadowConflicts), 1);
 
         // All five went to the service, and the filter answered none.
         assert_eq!((proxy.executions.len(), proxy.received.len()), (5, 0));

@@ -99,8 +99,16 @@ fn without_lua_the_client_gets_the_fallback_and_nothing_claims_a_replay() {
             .iter()
             .any(|warning| warning.contains("Lua"))
     );
+}
 
-    // Envoy keeps the body of a reply to gRPC-Web, so that needs no Lua.
+/// Envoy keeps the body of a reply to gRPC-Web.
+#[test]
+fn a_replay_to_grpc_web_needs_no_lua() {
+    let mut proxy = after_call(json!({}), json!({}), b"paid");
+    proxy.host().chain.has_lua = false;
+    // A plain gRPC retry gets the fallback, which must leave the record as it is.
+    proxy.send(&call());
+
     let web = proxy.send(&call().through_grpc_web());
     assert_replay(&proxy, web, b"paid");
 }
@@ -170,15 +178,14 @@ fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
     // retry (14, `UNAVAILABLE`).
     proxy.host().refused.push(Call::Wake);
     let retries: Vec<_> = (0..50).map(|_| proxy.send(&call())).collect();
-    assert_eq!(
-        [0, 49].map(|at| proxy.outcome(retries[at])),
-        ["held", "200 store-unavailable"]
-    );
-    let refused = &proxy.received[&retries[49]];
+    let (earliest, latest) = (retries[0], *retries.last().unwrap());
+    assert_eq!(proxy.outcome(earliest), "held");
+    assert_eq!(proxy.outcome(latest), "200 store-unavailable");
+    let refused = &proxy.received[&latest];
     assert_eq!(refused.grpc_status(), Some(14));
     // The usual text of this refusal says that nothing was executed, which would be untrue here.
     assert!(!refused.line("grpc-message").unwrap().contains("executed"));
-    assert!(proxy.log(retries[49]).starts_with("replay_no_room "));
+    assert!(proxy.log(latest).starts_with("replay_no_room "));
 
     // Bob's replay still has room to wait.
     let of_bob = proxy.send(&bob);
@@ -189,7 +196,7 @@ fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
     proxy.pass(SECOND);
     let again = proxy.send(&call());
     assert_eq!(
-        [retries[0], of_bob, again].map(|id| proxy.received[&id].grpc_status()),
+        [earliest, of_bob, again].map(|id| proxy.received[&id].grpc_status()),
         [Some(0); 3]
     );
     assert_eq!(proxy.executions.len(), 2);
@@ -197,29 +204,34 @@ fn waiting_messages_have_a_budget_of_which_no_caller_gets_all() {
 
 #[test]
 fn a_replay_that_the_host_refuses_in_part_is_broken_off() {
-    let calls = [Call::Change, Call::ReplaceBody, Call::AddTrailers];
-    for (refused, adds_trailers) in calls
-        .into_iter()
-        .flat_map(|call| [(call, false), (call, true)])
-    {
-        let mut proxy = after_call(json!({}), json!({}), b"paid");
-        proxy.host().chain.adds_trailers = adds_trailers;
-        proxy.host().refused.push(refused);
-        let retry = proxy.send(&call());
-        assert!(!proxy.is_open(retry), "{refused:?}");
-        assert!(
-            proxy
-                .received
-                .get(&retry)
-                .is_none_or(|answer| !answer.is_whole),
-            "{refused:?}"
-        );
-        assert_eq!(
-            (proxy.count(Counter::HostErrors), proxy.executions.len()),
-            (1, 1),
-            "{refused:?}"
-        );
+    // The worker makes these calls to set a replay's headers, body and trailers.
+    for refused in [Call::Change, Call::ReplaceBody, Call::AddTrailers] {
+        // Another filter may already have added trailers to the reply.
+        for adds_trailers in [false, true] {
+            assert_replay_is_broken_off(refused, adds_trailers);
+        }
     }
+}
+
+/// Asserts that the retry's stream is closed without a whole response when the call `refused` fails.
+fn assert_replay_is_broken_off(refused: Call, adds_trailers: bool) {
+    let mut proxy = after_call(json!({}), json!({}), b"paid");
+    proxy.host().chain.adds_trailers = adds_trailers;
+    proxy.host().refused.push(refused);
+    let retry = proxy.send(&call());
+    assert!(!proxy.is_open(retry), "{refused:?}");
+    assert!(
+        proxy
+            .received
+            .get(&retry)
+            .is_none_or(|answer| !answer.is_whole),
+        "{refused:?}"
+    );
+    assert_eq!(
+        (proxy.count(Counter::HostErrors), proxy.executions.len()),
+        (1, 1),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -325,7 +337,8 @@ fn a_replay_whose_body_a_filter_behind_delays_is_whole_or_broken_off() {
     let retry = proxy.post("k", "pay");
     assert_eq!(proxy.outcome(retry), "replayed 201 made");
     assert_eq!(proxy.received[&retry].trailer("x-sum"), Some("1"));
-    // This retry has to pause at its head, for an upload that never ends.
+
+    // This retry announces a body that it never sends. Its replay can't finish, and is broken off.
     let lingering = proxy.begin(&Request::post("k", "").with("content-length", "100000"));
     proxy.pass(2 * SECOND);
     assert!(!proxy.is_open(lingering) && !proxy.received[&lingering].is_whole);

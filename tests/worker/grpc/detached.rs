@@ -116,7 +116,7 @@ impl Site {
     fn then_retry(&mut self, first: StreamId) -> String {
         let retry = self.call();
         format!(
-            "{}, {}, {}",
+            "first: {}, retry: {}, sent: {}",
             self.outcome(first),
             self.outcome(retry),
             self.proxy.runs()
@@ -201,11 +201,11 @@ fn the_first_client_gets_the_messages_and_trailers_that_a_retry_gets() {
 #[test]
 fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
     for (code, expected) in [
-        ("5", "5 passed on, 5 replayed, 1"),
-        ("16", "16 passed on, held, 2"),
-        ("14", "14 passed on, 9 failed, 1"),
-        ("4", "4 passed on, 9 failed, 1"),
-        ("13", "13 passed on, 9 failed, 1"),
+        ("5", "first: 5 passed on, retry: 5 replayed, sent: 1"),
+        ("16", "first: 16 passed on, retry: held, sent: 2"),
+        ("14", "first: 14 passed on, retry: 9 failed, sent: 1"),
+        ("4", "first: 4 passed on, retry: 9 failed, sent: 1"),
+        ("13", "first: 13 passed on, retry: 9 failed, sent: 1"),
     ] {
         let status = [("grpc-status", code), ("grpc-message", "no")];
         // The status is in the only head, in trailers, or in trailers after a message.
@@ -216,7 +216,7 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
         ] {
             // A message shows that the handler ran.
             let expected = if code == "16" && !body.is_empty() {
-                "16 passed on, 9 failed, 1"
+                "first: 16 passed on, retry: 9 failed, sent: 1"
             } else {
                 expected
             };
@@ -234,7 +234,7 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
 #[test]
 #[rustfmt::skip]
 fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
-    let (free, failed) = ("14 execution-unavailable, held, 2", "9 failed, 9 failed, 1");
+    let (free, failed) = ("first: 14 execution-unavailable, retry: held, sent: 2", "first: 9 failed, retry: 9 failed, sent: 1");
     // A row has Envoy's `grpc-message`, the outcomes, and the start of the access log's line.
     for (message, expected, word) in [
         ("no healthy upstream", free, "released.not_sent"),
@@ -243,7 +243,7 @@ fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
         (&format!("{RESET}. reset reason: connection termination"), failed, "failed.reset"),
         (&format!("{RESET}. retried and the latest reset reason: remote connection failure"), failed, "failed.reset"),
         ("upstream request timeout", failed, "failed.timeout"),
-        ("never heard of", "14 passed on, 9 failed, 1", "failed.replaced"),
+        ("never heard of", "first: 14 passed on, retry: 9 failed, sent: 1", "failed.replaced"),
     ] {
         for mut site in sites() {
             let first = site.call();
@@ -273,7 +273,8 @@ fn envoys_words_in_a_longer_response_free_nothing() {
             let first = site.call();
             site.end_callout(Answer::new(head, &body).with_trailers(trailers));
             assert!(
-                site.then_retry(first).ends_with(", 9 failed, 1"),
+                site.then_retry(first)
+                    .ends_with(", retry: 9 failed, sent: 1"),
                 "{head:?} {trailers:?}"
             );
         }
@@ -282,18 +283,27 @@ fn envoys_words_in_a_longer_response_free_nothing() {
 
 #[test]
 fn the_report_of_the_execution_listener_counts_and_not_its_message() {
-    let (connect, reset) = ("{remote_connection_failure}", "{remote_reset}");
+    let connect = "upstream_reset_before_response_started{remote_connection_failure}";
+    let reset = "upstream_reset_before_response_started{remote_reset}";
+
+    // The message always says that the call was never sent. Only the first report confirms that.
     for (details, attempts, expected) in [
-        (connect, "1", "14 passed on, held, 2"),
-        (connect, "2", "14 passed on, 9 failed, 1"),
-        (reset, "1", "14 passed on, 9 failed, 1"),
-        ("response_timeout", "1", "14 passed on, 9 failed, 1"),
+        (connect, "1", "first: 14 passed on, retry: held, sent: 2"),
+        (
+            connect,
+            "2",
+            "first: 14 passed on, retry: 9 failed, sent: 1",
+        ),
+        (reset, "1", "first: 14 passed on, retry: 9 failed, sent: 1"),
+        (
+            "response_timeout",
+            "1",
+            "first: 14 passed on, retry: 9 failed, sent: 1",
+        ),
     ] {
-        // This puts Envoy's whole code around a reason in braces.
-        let details = details.replace('{', "upstream_reset_before_response_started{");
         let head = [
             trailers_only("14", "no healthy upstream"),
-            vec![(DETAILS, &details), (ATTEMPTS, attempts)],
+            vec![(DETAILS, details), (ATTEMPTS, attempts)],
         ];
 
         for mut site in sites()
@@ -316,7 +326,10 @@ fn a_call_without_an_answer_in_time_has_failed() {
             site.proxy.pass(SECOND);
             site.serve();
         }
-        assert_eq!(site.then_retry(first), "9 failed, 9 failed, 1");
+        assert_eq!(
+            site.then_retry(first),
+            "first: 9 failed, retry: 9 failed, sent: 1"
+        );
     }
 }
 
@@ -325,7 +338,10 @@ fn a_response_that_lost_its_trailers_has_failed_and_the_log_says_why() {
     for mut site in sites() {
         let first = site.call();
         site.respond(&GRPC, grpc_frame("paid"), &[]);
-        assert_eq!(site.then_retry(first), "9 response-not-kept, 9 failed, 1");
+        assert_eq!(
+            site.then_retry(first),
+            "first: 9 response-not-kept, retry: 9 failed, sent: 1"
+        );
         assert!(
             site.proxy
                 .host()
@@ -352,9 +368,13 @@ fn without_lua_a_call_runs_once_and_the_log_says_why_its_answer_is_lost() {
         );
         assert_eq!(
             site.then_retry(first),
-            "6 response-not-kept, 6 response-not-kept, 1"
+            "first: 6 response-not-kept, retry: 6 response-not-kept, sent: 1"
         );
-        assert_eq!(site.proxy.count(Counter::ReplayNeedsLua), 2);
+        assert_eq!(
+            site.proxy.count(Counter::ReplayNeedsLua),
+            2,
+            "the first call and its retry"
+        );
     }
 }
 
@@ -435,7 +455,7 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
     const SERVER: &str = "x-idempotency-execution-server";
     let (time, server) = ((SERVICE_TIME, "3"), ("server", "envoy"));
     let (details, attempts) = ((DETAILS, "via_upstream"), (ATTEMPTS, "1"));
-    let (free, failed) = ("14 passed on, held, 2", "14 passed on, 9 failed, 1");
+    let (free, failed) = ("first: 14 passed on, retry: held, sent: 2", "first: 14 passed on, retry: 9 failed, sent: 1");
 
     // Each response says `no healthy upstream`. That releases the key only if another Envoy made it,
     // which shows in the order of the headers: `server: envoy` comes before the service time that

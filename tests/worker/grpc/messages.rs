@@ -126,40 +126,65 @@ fn a_message_that_may_hide_a_key_never_passes() {
         &too_deep,
     ];
 
-    let mut calls: Vec<_> = unreadable
-        .map(|bytes| (keyless([&key, bytes].concat()), INVALID))
-        .into();
-    calls.extend([
-        (keyless(field(3, "a b")), INVALID),
-        (
-            keyless(r#"{"id": "k"}"#).with("content-type", "application/grpc+json"),
-            INVALID,
-        ),
-        // The compression is unknown, wrong, cut off, in two members, or named twice.
-        (compressed("snappy", &key), INVALID),
-        (compressed("identity", &key), INVALID),
-        (compressed("gzip", &key), INVALID),
-        (compressed("gzip", &gzip(&key)[..30]), INVALID),
-        (
-            compressed("gzip", &[gzip(b""), gzip(&key)].concat()),
-            INVALID,
-        ),
-        (
-            compressed("gzip", &gzip(&key)).and("grpc-encoding", "deflate"),
-            INVALID,
-        ),
-        // With the field's three bytes, 8,189 inflate to exactly the limit of 8,192.
-        (
-            compressed("gzip", &gzip(&field(1, [0; 8190]))),
-            "8 payload-too-large",
-        ),
-        (compressed("gzip", &gzip(&field(1, [0; 8189]))), NEW),
-        // A readable message without a key passes each time.
-        (keyless(field(1, "no key")), NEW),
-        (keyless(field(1, "no key")), NEW),
-    ]);
-
+    let calls = unreadable.map(|bytes| (keyless([&key, bytes].concat()), INVALID));
     assert_verdicts(keyed_by(json!([{"protobuf": 3}])), &calls);
+}
+
+#[test]
+fn a_key_with_a_space_and_a_message_in_json_are_refused() {
+    let in_json = keyless(r#"{"id": "k"}"#).with("content-type", "application/grpc+json");
+    assert_verdicts(
+        keyed_by(json!([{"protobuf": 3}])),
+        &[(keyless(field(3, "a b")), INVALID), (in_json, INVALID)],
+    );
+}
+
+#[test]
+fn a_message_that_cannot_be_inflated_is_refused() {
+    let key = field(3, "k");
+    let unknown_encoding = compressed("snappy", &key);
+    let flagged_without_encoding = compressed("identity", &key);
+    let not_gzip = compressed("gzip", &key);
+    let cut_off = compressed("gzip", &gzip(&key)[..30]);
+    let two_members = compressed("gzip", &[gzip(b""), gzip(&key)].concat());
+    let two_encodings = compressed("gzip", &gzip(&key)).and("grpc-encoding", "deflate");
+
+    let calls = [
+        unknown_encoding,
+        flagged_without_encoding,
+        not_gzip,
+        cut_off,
+        two_members,
+        two_encodings,
+    ];
+    assert_verdicts(
+        keyed_by(json!([{"protobuf": 3}])),
+        &calls.map(|call| (call, INVALID)),
+    );
+}
+
+#[test]
+fn the_body_limit_applies_to_the_inflated_message() {
+    // The field's number and length take three bytes, so 8,189 more reach the limit of 8,192.
+    assert_verdicts(
+        keyed_by(json!([{"protobuf": 3}])),
+        &[
+            (
+                compressed("gzip", &gzip(&field(1, [0; 8190]))),
+                "8 payload-too-large",
+            ),
+            (compressed("gzip", &gzip(&field(1, [0; 8189]))), NEW),
+        ],
+    );
+}
+
+#[test]
+fn a_readable_message_without_a_key_passes_each_time() {
+    let call = keyless(field(1, "no key"));
+    assert_verdicts(
+        keyed_by(json!([{"protobuf": 3}])),
+        &[(call.clone(), NEW), (call, NEW)],
+    );
 }
 
 #[test]
@@ -249,9 +274,9 @@ fn a_message_has_a_bounded_number_of_deflate_blocks() {
     const GZIP_HEADER: &[u8] = b"\x1f\x8b\x08\0\0\0\0\0\0\x03";
     const FOUR_EMPTY_BLOCKS: &[u8] = b"\x02\x08\x20\x80\0";
 
-    let after_empty_blocks = |fours: usize, key: &str| {
+    let after_empty_blocks = |count: usize, key: &str| {
         let blocks = [
-            FOUR_EMPTY_BLOCKS.repeat(fours),
+            FOUR_EMPTY_BLOCKS.repeat(count / 4),
             compress_to_vec(&field(3, key), 1),
         ]
         .concat();
@@ -265,9 +290,10 @@ fn a_message_has_a_bounded_number_of_deflate_blocks() {
     assert_verdicts(
         json!({"key": {"from": [{"protobuf": 3}]}}),
         &[
-            (after_empty_blocks(4, "a"), NEW),
-            (after_empty_blocks(5, "b"), INVALID),
-            (after_empty_blocks(209_000, "c"), INVALID),
+            (after_empty_blocks(16, "a"), NEW),
+            (after_empty_blocks(20, "b"), INVALID),
+            // Almost 1 MiB of empty blocks is refused too.
+            (after_empty_blocks(836_000, "c"), INVALID),
             (
                 compressed("gzip", &[GZIP_HEADER, &long, &[0; 8]].concat()),
                 NEW,
@@ -322,7 +348,7 @@ fn inflated_bytes_count_towards_the_work_of_a_callback() {
     assert_eq!(
         proxy.host().reports.len(),
         3,
-        "a callback ends after about 4 MiB"
+        "three calls still wait, because a callback stops after inflating about 4 MiB"
     );
 
     // Once all seven are handled, one runs and the other six are its duplicates.
@@ -461,7 +487,10 @@ fn what_is_no_protobuf_is_compared_by_its_bytes_and_counted() {
     ];
 
     for mut proxy in assert_verdicts(by_value(), &calls) {
-        assert_eq!(proxy.count(Counter::FingerprintFallback), 8);
+        assert_eq!(
+            proxy.count(Counter::FingerprintFallback),
+            calls.len() as u64
+        );
     }
 }
 

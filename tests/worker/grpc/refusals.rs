@@ -55,7 +55,10 @@ fn details(headers: &HeaderBlock) -> (Status, ErrorInfo) {
     let status = Status::decode(encoded.as_slice()).unwrap();
 
     let message = headers.first("grpc-message").unwrap();
-    assert!(message.iter().all(|byte| (b' '..=b'~').contains(byte)));
+    assert!(
+        message.iter().all(|byte| (b' '..=b'~').contains(byte)),
+        "only printable ASCII is allowed"
+    );
     assert_eq!(
         percent_encoding::percent_decode(message)
             .decode_utf8()
@@ -90,10 +93,6 @@ fn answer(proxy: &mut Proxy, request: &Request) -> Message {
 #[test]
 #[rustfmt::skip]
 fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
-    let config = configuration(&json!({}), &json!({"grpc": "protect"}));
-    let config = load(config.to_string().as_bytes()).unwrap();
-    let request = HeaderBlock::from_pairs([("content-type", "application/grpc+proto")]);
-    let context = RefusalContext::of_request(&config.rules[0], &request);
     // This text needs percent-encoding in `grpc-message`.
     let why = || "100%41 näive\n".to_owned();
     let not_kept = |end| Problem::ResponseNotKept {
@@ -124,25 +123,35 @@ fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
         (Problem::GrpcNotUnary { why: "It streams" }, 12, None),
         (Problem::Misconfigured, 13, None),
     ] {
-        let reply = context.reply(&problem, &config, None);
-        assert_eq!(
-            (reply.status, reply.body(), reply.trailers.len()),
-            (200, &[][..], 0),
-            "{problem:?}"
-        );
-
-        let headers = HeaderBlock::parse(reply.headers).unwrap();
-        let (status, info) = details(&headers);
-        assert_eq!((status.code, info.reason.as_str()), (code, problem.kind()));
-        assert_eq!(
-            headers.number("grpc-retry-pushback-ms"),
-            pushback,
-            "{problem:?}"
-        );
-        assert_eq!(headers.first("retry-after"), None);
-        // A message never names the HTTP status of a response that was not kept.
-        assert!(!status.message.contains("200"), "{status:?}");
+        assert_grpc_refusal(&problem, code, pushback);
     }
+}
+
+/// Builds the refusal of a call for `problem`, and asserts its gRPC status and its pushback.
+fn assert_grpc_refusal(problem: &Problem, code: i32, pushback: Option<u64>) {
+    let config = configuration(&json!({}), &json!({"grpc": "protect"}));
+    let config = load(config.to_string().as_bytes()).unwrap();
+    let request = HeaderBlock::from_pairs([("content-type", "application/grpc+proto")]);
+    let context = RefusalContext::of_request(&config.rules[0], &request);
+
+    let reply = context.reply(problem, &config, None);
+    assert_eq!(
+        (reply.status, reply.body(), reply.trailers.len()),
+        (200, &[][..], 0),
+        "{problem:?}"
+    );
+
+    let headers = HeaderBlock::parse(reply.headers).unwrap();
+    let (status, info) = details(&headers);
+    assert_eq!((status.code, info.reason.as_str()), (code, problem.kind()));
+    assert_eq!(
+        headers.number("grpc-retry-pushback-ms"),
+        pushback,
+        "{problem:?}"
+    );
+    assert_eq!(headers.first("retry-after"), None);
+    // `ResponseNotKept` carries the HTTP status 200, which means nothing to a gRPC client.
+    assert!(!status.message.contains("200"), "{status:?}");
 }
 
 #[test]
@@ -170,10 +179,7 @@ fn the_statuses_and_formats_of_a_rule_are_for_http_and_its_cors_is_for_both() {
             "{exposed}"
         );
 
-        let details = details(&refusal.lines);
-        assert!(details.1.metadata["instance"].starts_with("urn:envoy-idempotency:records/"));
-        assert_eq!(details.1.metadata["record"].len(), 64);
-        assert!(!format!("{details:?}").contains("the-key"));
+        assert_names_the_record_but_not_the_key(&refusal, "the-key");
     }
 
     // A plain request's duplicate gets the rule's status.
@@ -182,6 +188,14 @@ fn the_statuses_and_formats_of_a_rule_are_for_http_and_its_cors_is_for_both() {
         (proxy.retry("b").as_str(), proxy.executions.len()),
         ("425 in-flight", 2)
     );
+}
+
+/// Asserts that the details identify the record by a hash of 64 hex digits, and don't reveal `key`.
+fn assert_names_the_record_but_not_the_key(refusal: &Message, key: &str) {
+    let (status, info) = details(&refusal.lines);
+    assert!(info.metadata["instance"].starts_with("urn:envoy-idempotency:records/"));
+    assert_eq!(info.metadata["record"].len(), 64);
+    assert!(!format!("{status:?} {info:?}").contains(key));
 }
 
 #[test]
@@ -236,6 +250,9 @@ fn an_outer_hop_does_not_take_an_inner_refusal_for_the_answer_of_the_service() {
     for (code, outcome, retained) in [(5, "replayed 200", 0), (13, "200 failed", 1)] {
         let [mut outer, mut inner] = [(); 2].map(|()| with_rule(json!({"grpc": "protect"})));
         let call = Request::grpc("k", "pay");
+
+        // The call is already running behind the inner hop, which refuses the duplicate that the outer
+        // one forwards. The outer hop then releases its own claim.
         let id = inner.send(&call);
         assert_eq!(through(&mut outer, &mut inner, &call), "200 in-flight");
 
@@ -246,7 +263,12 @@ fn an_outer_hop_does_not_take_an_inner_refusal_for_the_answer_of_the_service() {
             assert_eq!(through(&mut outer, &mut inner, &call), outcome);
         }
         assert_eq!(outer.count(Counter::RetainedIntermediary), retained);
-        assert_eq!((inner.executions.len(), outer.executions.len()), (1, 2));
+        assert_eq!(inner.executions.len(), 1);
+        assert_eq!(
+            outer.executions.len(),
+            2,
+            "the duplicate and the first retry were forwarded"
+        );
     }
 }
 

@@ -11,6 +11,7 @@ use idempotency::record::RecordState;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};
 use idempotency::response::replay::tombstone_of;
 use idempotency::store::redis::Answer;
+use idempotency::worker::host::StreamId;
 use serde_json::json;
 use simulation::proxy::{Memory, Message, Proxy, Request, grpc_frame};
 use simulation::reference::ReferenceStore;
@@ -193,11 +194,17 @@ fn a_grpc_response_without_a_message_is_replayed_as_one_head() {
 
 #[test]
 fn a_compressed_message_is_replayed_only_to_a_client_that_accepts_its_encoding() {
+    // A gRPC message begins with one of these flags.
+    const PLAIN: u8 = 0;
+    const COMPRESSED: u8 = 1;
+
+    // A row has the stored message's flag and what the retry accepts, and then the status and the
+    // `grpc-encoding` that the retry gets.
     for (flag, accepted, code, encoding) in [
-        (1, "identity, gzip", 0, Some("gzip")),
-        (1, "deflate,x-gzip", 6, None),
-        (1, "", 6, None),
-        (0, "identity", 0, None),
+        (COMPRESSED, "identity, gzip", 0, Some("gzip")),
+        (COMPRESSED, "deflate,x-gzip", 6, None),
+        (COMPRESSED, "", 6, None),
+        (PLAIN, "identity", 0, None),
     ] {
         let mut proxy = protecting();
         let id = proxy.send(&call().with("grpc-accept-encoding", "gzip"));
@@ -212,12 +219,20 @@ fn a_compressed_message_is_replayed_only_to_a_client_that_accepts_its_encoding()
             "{accepted}"
         );
         assert_eq!(answer.body == body, code == 0);
-        let counts =
-            [Counter::Replayed, Counter::NotKeptReplies].map(|counter| proxy.count(counter));
-        assert_eq!(counts, if code == 0 { [1, 0] } else { [0, 1] });
+        assert_eq!(proxy.count(Counter::Replayed), u64::from(code == 0));
+        assert_eq!(proxy.count(Counter::NotKeptReplies), u64::from(code != 0));
     }
 }
 
+/// What a call gets from a completed record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gets {
+    ReplayedStatus,
+    ReplayedMessage,
+    Refusal,
+}
+
+/// The record holds a plain HTTP response.
 /// A server that knows no gRPC can leave such a record, and so can `idempotency resolve`.
 #[test]
 fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() {
@@ -225,17 +240,18 @@ fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() 
     let html = ("content-type", "text/html");
 
     // The record is overwritten with each of these responses.
-    for (status, headers, code, is_replay, has_body) in [
-        // An HTTP error is replayed with the status that gRPC maps it to, or with its own.
-        (404, &[html][..], 12, true, false),
-        (403, &[OK], 7, true, false),
-        (409, &[], 2, true, false),
-        (400, &[("grpc-status", "3")], 3, true, false),
-        // A success that is no whole gRPC response can't be replayed.
-        (200, &[html], 6, false, false),
-        (201, &[GRPC, OK], 6, false, false),
-        (200, &[GRPC], 6, false, false),
-        (200, &[GRPC, OK], 0, true, true),
+    for (status, headers, code, expected) in [
+        // An HTTP error is replayed with the status that gRPC maps it to.
+        (404, &[html][..], 12, Gets::ReplayedStatus),
+        (403, &[OK], 7, Gets::ReplayedStatus),
+        (409, &[], 2, Gets::ReplayedStatus),
+        // If it names a gRPC error itself, that one counts.
+        (400, &[("grpc-status", "3")], 3, Gets::ReplayedStatus),
+        // A success needs the status 200, gRPC's content type and a gRPC status to be replayed.
+        (200, &[html], 6, Gets::Refusal),
+        (201, &[GRPC, OK], 6, Gets::Refusal),
+        (200, &[GRPC], 6, Gets::Refusal),
+        (200, &[GRPC, OK], 0, Gets::ReplayedMessage),
     ] {
         let fields = headers
             .iter()
@@ -249,6 +265,8 @@ fn a_call_that_finds_another_kind_of_response_gets_a_grpc_status_that_is_true() 
         proxy.pass(SECOND);
 
         let answer = &proxy.received[&id];
+        let is_replay = expected != Gets::Refusal;
+        let has_body = expected == Gets::ReplayedMessage;
         assert_eq!(
             (answer.status, answer.grpc_status()),
             (200, Some(code)),
@@ -311,7 +329,7 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
         new.serve_from(&mut store);
         assert_eq!(
             response_in(&mut store)
-                .windows(9)
+                .windows("4111-1111".len())
                 .any(|part| part == b"4111-1111"),
             is_shown
         );
@@ -331,45 +349,36 @@ fn trailers_survive_a_seal_the_outbox_and_its_spill() {
     }
 }
 
-/// Earlier releases read version 1 and refuse any other, so they can't replay a response without
-/// its trailers.
+/// Runs `request`, lets `respond` answer it, and returns the version of the stored response.
+fn stored_version(request: &Request, respond: fn(&mut Proxy, StreamId)) -> u8 {
+    let mut proxy = with_remote_store(json!({"grpc": "protect"}));
+    let mut store = ReferenceStore::default();
+    let id = proxy.send(request);
+    proxy.serve_from(&mut store);
+    respond(&mut proxy, id);
+    proxy.serve_from(&mut store);
+    response_in(&mut store)[0]
+}
+
+/// Earlier releases of the filter know no trailers, and read only version 1. Version 2 keeps them
+/// from replaying a response without its trailers.
 #[test]
 fn only_grpc_and_trailers_are_stored_in_a_version_that_the_releases_refuse() {
-    let version = |request: &Request, respond: fn(&mut Proxy, _)| {
-        let (mut proxy, mut store) = (
-            with_remote_store(json!({"grpc": "protect"})),
-            ReferenceStore::default(),
-        );
-        let id = proxy.send(request);
-        proxy.serve_from(&mut store);
-        respond(&mut proxy, id);
-        proxy.serve_from(&mut store);
-        response_in(&mut store)[0]
-    };
-
     let post = Request::post("k", "b");
-    assert_eq!(
-        version(&post, |proxy, id| proxy.respond(id, 201, "paid")),
-        1
-    );
-    assert_eq!(
-        version(&post, |proxy, id| proxy.respond_with_trailers(
-            id,
-            201,
-            &[],
-            "paid",
-            &[("x", "1")]
-        )),
-        2
-    );
-    assert_eq!(
-        version(&call(), |proxy, id| proxy.respond_grpc(id, "paid")),
-        2
-    );
-    assert_eq!(
-        version(&call(), |proxy, id| proxy.respond_trailers_only(id, 5, &[])),
-        2
-    );
+
+    let plain = stored_version(&post, |proxy, id| proxy.respond(id, 201, "paid"));
+    assert_eq!(plain, 1);
+
+    let with_trailers = stored_version(&post, |proxy, id| {
+        proxy.respond_with_trailers(id, 201, &[], "paid", &[("x", "1")]);
+    });
+    assert_eq!(with_trailers, 2);
+
+    let grpc_message = stored_version(&call(), |proxy, id| proxy.respond_grpc(id, "paid"));
+    assert_eq!(grpc_message, 2);
+
+    let grpc_error = stored_version(&call(), |proxy, id| proxy.respond_trailers_only(id, 5, &[]));
+    assert_eq!(grpc_error, 2);
 }
 
 /// A *tombstone* is what the filter stores when it can't keep a response: the status, without the

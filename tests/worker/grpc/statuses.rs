@@ -95,27 +95,21 @@ fn a_call_that_grpcio_sheds_runs_on_its_retry_with_the_setting_that_the_page_sho
 
 #[test]
 fn each_status_has_its_outcome_and_none_releases_after_a_message() {
-    for (codes, expected) in [
-        (&[0, 3, 5, 6, 7, 9, 10, 11][..], "replayed"),
-        (&[12, 16], "runs"),
-        (&[2, 8, 13, 14, 15, 17], "failed.status"),
-        (&[1], "failed.reset"),
-        (&[4], "failed.timeout"),
+    // A row has gRPC statuses, and what a retry gets if the status came without a message or after
+    // one. A message shows that the handler has run.
+    for (codes, without_message, after_message) in [
+        (&[0, 3, 5, 6, 7, 9, 10, 11][..], "replayed", "replayed"),
+        (&[12, 16], "runs", "failed.status"),
+        (&[2, 8, 13, 14, 15, 17], "failed.status", "failed.status"),
+        (&[1], "failed.reset", "failed.reset"),
+        (&[4], "failed.timeout", "failed.timeout"),
     ] {
         for code in codes {
-            for form in [TrailersOnly, WithoutMessage, WithMessage] {
-                let expected = if form == WithMessage && expected == "runs" {
-                    "failed.status"
-                } else {
-                    expected
-                };
-                check(
-                    &json!({}),
-                    form,
-                    &[("grpc-status", &code.to_string())],
-                    expected,
-                );
-            }
+            let code = code.to_string();
+            let status = [("grpc-status", code.as_str())];
+            check(&json!({}), TrailersOnly, &status, without_message);
+            check(&json!({}), WithoutMessage, &status, without_message);
+            check(&json!({}), WithMessage, &status, after_message);
         }
     }
 }
@@ -156,9 +150,11 @@ fn a_missing_repeated_or_malformed_status_is_unknown() {
             check(&rule, form, &lines, "failed.truncated");
         }
     }
+}
 
-    // A status in the head doesn't count if a message follows it.
-    for mut call in calls(rule) {
+#[test]
+fn a_status_in_the_head_does_not_count_if_a_message_follows() {
+    for mut call in calls(json!({"on_failure": "release"})) {
         call.proxy.respond_with(
             call.first,
             200,
@@ -283,15 +279,18 @@ fn envoys_report_and_the_http_status_come_first() {
 /// `k`.
 #[test]
 fn an_inner_hops_refusal_counts_only_for_its_own_key() {
-    for (inner_key, has_failed, expected) in [
-        ("k", false, "runs"),
-        ("k", true, "failed.intermediary"),
-        ("other", false, "failed.status"),
+    for (inner_key, inner_status, expected) in [
+        // The inner call is still running, so the duplicate has not run.
+        ("k", None, "runs"),
+        // The inner call has failed.
+        ("k", Some("13"), "failed.intermediary"),
+        // The refusal is about another call, so it counts as an ordinary error.
+        ("other", None, "failed.status"),
     ] {
         let request = Request::grpc(inner_key, "pay");
         let [mut inner, _] = Scenario::each(&json!({"grpc": "protect"}), &request);
-        if has_failed {
-            respond(&mut inner, TrailersOnly, &[("grpc-status", "13")]);
+        if let Some(status) = inner_status {
+            respond(&mut inner, TrailersOnly, &[("grpc-status", status)]);
         }
 
         // The headers of that refusal become the response to the outer call.
@@ -309,7 +308,20 @@ fn an_inner_hops_refusal_counts_only_for_its_own_key() {
     }
 }
 
-/// A service may copy the headers of a refusal that a call of its own got into its response.
+/// Asserts that the retry is a replay of a response with the headers of an `in-flight` refusal.
+fn assert_replayed(mut scenario: Scenario, case: &str) {
+    // `assert_retry` names the retry after the copied header, so only `idempotent-replayed` shows
+    // that it is a replay.
+    let retry = scenario.assert_retry("in-flight", case);
+    assert_eq!(
+        scenario.proxy.received[&retry].line("idempotent-replayed"),
+        Some("true"),
+        "{case}"
+    );
+}
+
+/// A service makes a call of its own, is refused, and copies that refusal's headers into its own
+/// successful response.
 #[test]
 fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
     let [mut inner, _] = calls(json!({}));
@@ -321,22 +333,11 @@ fn a_success_with_the_headers_of_an_inner_refusal_is_replayed() {
     ]
     .map(|name| (name, inner.proxy.received[&id].line(name).unwrap()));
 
-    let assert_replayed = |mut exchange: Scenario, case: &str| {
-        // `assert_retry` reads the copied header as a refusal, so the replay's own mark is checked
-        // too.
-        let retry = exchange.assert_retry("in-flight", case);
-        assert_eq!(
-            exchange.proxy.received[&retry].line("idempotent-replayed"),
-            Some("true"),
-            "{case}"
-        );
-    };
-
-    // The headers are in a plain success with or without a body, and below in that of a call.
-    for (status, end) in [(201, false), (201, true), (200, true)] {
+    // The response is plain HTTP, with or without a body.
+    for (status, end) in [(201, MORE_FOLLOWS), (201, LAST_PIECE), (200, LAST_PIECE)] {
         for mut post in Scenario::each(&json!({}), &Request::post("k", "b")) {
             post.proxy.response_head(post.first, status, &copied, end);
-            if !end {
+            if end == MORE_FOLLOWS {
                 post.proxy.response_body(post.first, "paid", LAST_PIECE);
             }
             assert_replayed(post, &format!("{status} {end}"));
@@ -382,7 +383,12 @@ fn a_client_that_cancels_before_the_status_leaves_the_outcome_unknown() {
 
 #[test]
 fn the_status_waits_for_the_record_and_no_message_does() {
-    for form in [TrailersOnly, WithMessage] {
+    // Before the record is stored, the client has nothing, or the message of an unfinished response.
+    let is_whole = false;
+    for (form, expected) in [
+        (TrailersOnly, None),
+        (WithMessage, Some((FRAME_BYTES, is_whole))),
+    ] {
         // This is the call on Redis, which confirms the write only in `serve`.
         let [_, mut call] = calls(json!({}));
         respond(&mut call, form, &[("grpc-status", "0")]);
@@ -392,7 +398,7 @@ fn the_status_waits_for_the_record_and_no_message_does() {
             .received
             .get(&call.first)
             .map(|seen| (seen.body.len(), seen.is_whole));
-        assert_eq!(seen, (form == WithMessage).then_some((FRAME_BYTES, false)));
+        assert_eq!(seen, expected);
 
         call.serve();
         assert_eq!(call.proxy.received[&call.first].grpc_status(), Some(0));
@@ -416,10 +422,10 @@ fn a_server_stream_runs_once_and_is_replayed_if_it_fits() {
             let retry = call.assert_retry(expected, "");
             let [first, retry] = [call.first, retry].map(|id| &call.proxy.received[&id]);
             assert_eq!(first.body.len(), messages * FRAME_BYTES);
-            assert!(
-                expected != "replayed"
-                    || (&first.body, &first.trailers) == (&retry.body, &retry.trailers)
-            );
+            if expected == "replayed" {
+                assert_eq!(first.body, retry.body);
+                assert_eq!(first.trailers, retry.trailers);
+            }
         }
     }
 }

@@ -167,9 +167,8 @@ impl Network<'_> {
     }
 }
 
-/// Runs one scenario with up to `mishaps` faulty messages. Returns any violation.
-fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), String> {
-    // Both workers have used Redis before, and the old one has no request left.
+/// Returns two workers that have both used Redis before. The first has no request left.
+fn warmed_up_workers() -> ([Proxy; 2], Redis) {
     let (mut old, mut redis) = on_redis(json!({}), json!({}));
     let mut new = old.another();
     for worker in [&mut old, &mut new] {
@@ -179,11 +178,29 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
     let other = old.executions[0];
     old.respond(other, 503, "");
     redis.serve(&mut old);
+    ([old, new], redis)
+}
+
+/// Returns what the last retry must get, given whether the first request and the first retry have
+/// reached the service. If both have, the payment ran twice and no outcome is right.
+fn expected_outcome(story: Story, first_ran: bool, retry_ran: bool) -> Option<&'static str> {
+    match (first_ran, retry_ran) {
+        (true, true) => None,
+        (false, false) => Some("forwarded"),
+        (true, false) if story == Story::Paid => Some("replayed 201 paid"),
+        (true, false) => Some("424 failed"),
+        (false, true) => Some("replayed 201 paid"),
+    }
+}
+
+/// Runs one scenario with up to `mishaps` faulty messages. Returns any violation.
+fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), String> {
+    let (workers, mut redis) = warmed_up_workers();
     redis.ignores_time = is_careless;
 
     let story = choices.pick(&[Story::Leaves, Story::Replaced, Story::NotSent, Story::Paid]);
     let mut network = Network {
-        workers: [old, new],
+        workers,
         redis,
         messages: Vec::new(),
         mishaps,
@@ -242,13 +259,7 @@ fn run(choices: &mut Choices, mishaps: u8, is_careless: bool) -> Result<(), Stri
     let third = network.workers[1].post("k", "b");
     network.carry();
     let outcome = network.workers[1].outcome(third);
-    let is_right = match (has_run, ran_again) {
-        (true, true) => false,
-        (false, false) => outcome == "forwarded",
-        (true, false) if story == Story::Paid => outcome == "replayed 201 paid",
-        (true, false) => outcome == "424 failed",
-        (false, true) => outcome == "replayed 201 paid",
-    };
+    let is_right = expected_outcome(story, has_run, ran_again) == Some(outcome.as_str());
     if is_right {
         Ok(())
     } else {
@@ -288,5 +299,8 @@ fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
 /// This shows that the test above can fail.
 #[test]
 fn a_redis_that_carries_out_what_is_too_late_is_found() {
-    println!("{}", run_all(1, CARELESS).expect_err("a ghost claim"));
+    println!(
+        "{}",
+        run_all(1, CARELESS).expect_err("a claim that Redis applies too late must be detected")
+    );
 }

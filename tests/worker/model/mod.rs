@@ -205,30 +205,36 @@ mod large {
         let steps = from_environment("MODEL_STEPS", STEPS);
         println!("MODEL_SEED={seed} MODEL_RUNS={runs} MODEL_STEPS={steps}");
 
-        let (mut tally, mut most) = (Tally::new(), 0);
+        let (mut tally, mut most_executions) = (Tally::new(), 0);
         for seed in seed..seed.saturating_add(runs) {
             match run(seed, steps, None) {
                 Ok((happened, executions)) => {
                     happened
                         .into_iter()
                         .for_each(|(what, times)| *tally.entry(what).or_default() += times);
-                    most = most.max(executions);
+                    most_executions = most_executions.max(executions);
                 }
                 Err(failure) => panic!("{failure}"),
             }
         }
 
-        println!("{tally:#?}\nat most {most} executions of one key");
-        // A model in which nothing happens proves nothing.
+        println!("{tally:#?}\nat most {most_executions} executions of one key");
+        // A smaller budget than the default may miss the rare events.
         if runs >= RUNS && steps >= STEPS {
-            for what in HAPPENS {
-                assert!(
-                    tally.get(what).is_some_and(|times| *times >= 5),
-                    "{what}: {:?}",
-                    tally.get(what)
-                );
-            }
-            assert!(most > 1, "no key was ever executed again");
+            assert_every_event_happened(&tally, most_executions);
         }
+    }
+
+    /// The runs prove something only if each kind of event has happened several times, and if some
+    /// key has run more than once, as it may after a release.
+    fn assert_every_event_happened(tally: &Tally, most_executions: usize) {
+        for what in HAPPENS {
+            assert!(
+                tally.get(what).is_some_and(|times| *times >= 5),
+                "{what}: {:?}",
+                tally.get(what)
+            );
+        }
+        assert!(most_executions > 1, "no key was ever executed again");
     }
 }
