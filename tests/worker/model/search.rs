@@ -714,6 +714,7 @@ impl Model for Search {
 }
 
 /// A search with one client for each of `bodies`. Equal numbers stand for the same request.
+/// `on_abandoned` is the rule's setting, and `name` identifies the search in output and caches.
 fn search(name: &'static str, on_abandoned: &str, bodies: &[u8], budget: Budget) -> Search {
     let takeover = on_abandoned == "takeover";
     let rules = Rules {
@@ -734,9 +735,9 @@ fn search(name: &'static str, on_abandoned: &str, bodies: &[u8], budget: Budget)
     }
 }
 
-/// Visits every state, and asserts the properties. There must be `least` states, and each of the
-/// `witnesses` must have happened, so that the model can't become trivial unnoticed.
-fn visit(search: Search, least: usize, witnesses: &[&str]) {
+/// Visits every state, and asserts the guarantees in each. Every event or refusal in `witnesses`
+/// must occur in some state, so that the search can't become trivial unnoticed.
+fn assert_every_state(search: Search, witnesses: &[&str]) {
     let (name, seen) = (search.name, Arc::clone(&search.seen));
     let checker = search.checker().spawn_bfs().join();
     let (states, steps) = (checker.unique_state_count(), checker.state_count());
@@ -748,7 +749,7 @@ fn visit(search: Search, least: usize, witnesses: &[&str]) {
 
     checker.assert_properties();
     assert!(checker.is_done());
-    assert!(states >= least, "only {states} states");
+    assert!(states >= MIN_STATES, "only {states} states");
     for witness in witnesses {
         assert!(
             seen.lock().unwrap().contains_key(*witness),
@@ -759,8 +760,9 @@ fn visit(search: Search, least: usize, witnesses: &[&str]) {
 
 const TWO_DUPLICATES: [u8; 2] = [0; 2];
 const THREE_DUPLICATES: [u8; 3] = [0; 3];
+const TWO_DUPLICATES_AND_ANOTHER_BODY: [u8; 3] = [0, 1, 0];
 
-const NOTHING: Budget = Budget {
+const NO_FAULTS: Budget = Budget {
     crashes: 0,
     pushes: 0,
     outages: 0,
@@ -772,20 +774,24 @@ const NOTHING: Budget = Budget {
     resets: 0,
 };
 
-const ONE_OF_EACH: Budget = Budget {
+const CRASH_AND_REPLY_FAULTS: Budget = Budget {
     crashes: 1,
     lost_replies: 1,
     late_replies: 1,
     lease_ends: 1,
-    ..NOTHING
+    ..NO_FAULTS
 };
 
 #[test]
 fn every_state_under_takeover() {
-    let search = search("takeover", "takeover", &THREE_DUPLICATES, ONE_OF_EACH);
-    visit(
+    let search = search(
+        "takeover",
+        "takeover",
+        &THREE_DUPLICATES,
+        CRASH_AND_REPLY_FAULTS,
+    );
+    assert_every_state(
         search,
-        MIN_STATES,
         &[
             "a replay",
             "in-flight",
@@ -797,8 +803,13 @@ fn every_state_under_takeover() {
 
 #[test]
 fn every_state_under_retain() {
-    let search = search("retain", "retain", &THREE_DUPLICATES, ONE_OF_EACH);
-    visit(search, MIN_STATES, &["a replay", "in-flight", "abandoned"]);
+    let search = search(
+        "retain",
+        "retain",
+        &THREE_DUPLICATES,
+        CRASH_AND_REPLY_FAULTS,
+    );
+    assert_every_state(search, &["a replay", "in-flight", "abandoned"]);
 }
 
 #[test]
@@ -807,14 +818,15 @@ fn every_state_with_another_request_among_them() {
         crashes: 1,
         lease_ends: 1,
         lost_replies: 1,
-        ..NOTHING
+        ..NO_FAULTS
     };
-    let search = search("mismatch", "takeover", &[0, 1, 0], budget);
-    visit(
-        search,
-        MIN_STATES,
-        &["a replay", "mismatch", "the upstream runs again"],
+    let search = search(
+        "mismatch",
+        "takeover",
+        &TWO_DUPLICATES_AND_ANOTHER_BODY,
+        budget,
     );
+    assert_every_state(search, &["a replay", "mismatch", "the upstream runs again"]);
 }
 
 #[test]
@@ -824,12 +836,11 @@ fn every_state_with_a_push_and_an_outage() {
         outages: 1,
         clients_gone: 1,
         lease_ends: 1,
-        ..NOTHING
+        ..NO_FAULTS
     };
     let search = search("push", "takeover", &TWO_DUPLICATES, budget);
-    visit(
+    assert_every_state(
         search,
-        MIN_STATES,
         &["a replay", "a worker left something behind", "failed"],
     );
 }
@@ -841,13 +852,13 @@ fn every_state_with_a_renewal_and_a_failing_upstream() {
         lease_ends: 1,
         resets: 1,
         pushes: 1,
-        ..NOTHING
+        ..NO_FAULTS
     };
     let search = Search {
         statuses: vec![200, 500],
         ..search("renewal", "takeover", &TWO_DUPLICATES, budget)
     };
-    visit(search, MIN_STATES, &["a replay", "failed"]);
+    assert_every_state(search, &["a replay", "failed"]);
 }
 
 #[test]
@@ -857,13 +868,13 @@ fn every_state_with_a_client_that_leaves() {
         lease_ends: 1,
         lost_replies: 1,
         crashes: 1,
-        ..NOTHING
+        ..NO_FAULTS
     };
     let search = Search {
         statuses: vec![200, 503],
         ..search("client gone", "retain", &TWO_DUPLICATES, budget)
     };
-    visit(search, MIN_STATES, &["a replay", "failed", "abandoned"]);
+    assert_every_state(search, &["a replay", "failed", "abandoned"]);
 }
 
 #[test]
@@ -873,15 +884,16 @@ fn every_state_where_an_unknown_outcome_is_released() {
         resets: 1,
         lease_ends: 1,
         late_replies: 1,
-        ..NOTHING
+        ..NO_FAULTS
     };
     let mut search = search("release", "takeover", &TWO_DUPLICATES, budget);
     search.rules.release_unknown = true;
-    visit(search, MIN_STATES, &["a replay", "the upstream runs again"]);
+    assert_every_state(search, &["a replay", "the upstream runs again"]);
 }
 
-/// Searches for the violation that a mistake causes. `None` expects a hung client.
-fn is_found(search: Search, mistake: Mistake, expected: Option<Broken>) {
+/// Builds a deliberate bug into the model, and asserts that the search finds the broken guarantee.
+/// `None` expects a client that is never answered, which the oracle itself doesn't report.
+fn assert_is_found(search: Search, mistake: Mistake, expected: Option<Broken>) {
     let search = Search {
         mistake: Some(mistake),
         ..search
@@ -908,8 +920,13 @@ fn is_found(search: Search, mistake: Mistake, expected: Option<Broken>) {
 
 #[test]
 fn a_store_that_does_not_fence_is_found() {
-    let search = search("no fencing", "takeover", &THREE_DUPLICATES, ONE_OF_EACH);
-    is_found(search, Mistake::NoFencing, Some(Broken::RanAgain));
+    let search = search(
+        "no fencing",
+        "takeover",
+        &THREE_DUPLICATES,
+        CRASH_AND_REPLY_FAULTS,
+    );
+    assert_is_found(search, Mistake::NoFencing, Some(Broken::RanAgain));
 }
 
 #[test]
@@ -920,10 +937,10 @@ fn a_release_when_the_client_leaves_is_found() {
         &TWO_DUPLICATES,
         Budget {
             clients_gone: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
     );
-    is_found(search, Mistake::ReleaseOnClientGone, Some(Broken::RanAgain));
+    assert_is_found(search, Mistake::ReleaseOnClientGone, Some(Broken::RanAgain));
 }
 
 #[test]
@@ -934,8 +951,8 @@ fn a_client_that_waits_for_ever_is_found() {
         &TWO_DUPLICATES,
         Budget {
             lost_replies: 1,
-            ..NOTHING
+            ..NO_FAULTS
         },
     );
-    is_found(search, Mistake::Silence, None);
+    assert_is_found(search, Mistake::Silence, None);
 }
