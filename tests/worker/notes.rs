@@ -1,4 +1,4 @@
-//! What a worker notes in the ring of open records, and that a failed note harms nothing.
+//! A worker lists failed and abandoned records for operators. An error in that affects no request.
 //!
 //! The *ring* is a list in Redis of the records that have failed or got 424, which spares operators
 //! a scan. A *note* is one command that adds store keys to it, and `redis.notes` has the keys of
@@ -79,7 +79,7 @@ fn a_424_for_the_record_of_another_worker_is_noted() {
             owner.respond(id, status, "broken");
             redis.serve(&mut owner);
         }
-        // The owner's own note doesn't count.
+        // Only the notes of the other worker are checked below.
         redis.notes.clear();
 
         // The other worker gets retries for 20 s, well past the lease.
@@ -114,6 +114,8 @@ fn a_flood_of_failures_is_noted_in_paced_batches_from_a_bounded_queue() {
     assert_eq!((sizes, proxy.executions.len()), (vec![64; 16], 1_500));
 }
 
+/// Redis answers the note of the failed key `k` with each of these replies. The worker repeats the
+/// note later, and meanwhile serves requests without a warning, an error or a new connection.
 #[test]
 fn a_note_that_is_refused_only_pauses_the_notes() {
     for reply in [

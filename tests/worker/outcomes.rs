@@ -13,7 +13,7 @@ use simulation::proxy::{Call, Request};
 
 use crate::{MORE_FOLLOWS, proxy, with_rule};
 
-/// On replaying a failure, see KeeperHub/keeperhub#1840 and ietf-wg-httpapi/idempotency#46.
+/// Other projects discuss the replay of a failure in KeeperHub/keeperhub#1840 and ietf-wg-httpapi/idempotency#46.
 #[test]
 fn a_failing_status_is_retained_or_released_as_the_rule_says() {
     for (on_failure, outcome, counter) in [
@@ -29,7 +29,7 @@ fn a_failing_status_is_retained_or_released_as_the_rule_says() {
     }
 }
 
-/// A 409 or 422 of the service is passed on, and replayed, without the mark of a refusal.
+/// The service's own 409 or 422 is replayed too, although the filter refuses with those statuses.
 /// See ietf-wg-httpapi/idempotency#42.
 #[test]
 fn an_answer_is_replayed_whatever_its_status() {
@@ -52,7 +52,7 @@ fn a_corrected_request_never_gets_the_answer_to_the_wrong_one() {
     }
 }
 
-/// By default, preconditions are not fingerprinted.
+/// The retry has another `If-Match`, which by default is not part of the fingerprint.
 /// See RFC 9110 section 13.
 #[test]
 fn a_changed_precondition_is_what_the_rule_says() {
@@ -73,6 +73,7 @@ fn a_changed_precondition_is_what_the_rule_says() {
     }
 }
 
+/// These statuses say that the service has not processed the request, so they release the key.
 /// On a 503, see C-Address-Onboarding-Bridge/C-Address-Onboarding-Bridge-Backend#380.
 /// On a 429, see codatio/codat-docs#1842 and woocommerce/woocommerce-square#106.
 #[test]
@@ -121,6 +122,7 @@ fn an_unknown_outcome_is_retained_or_released_as_the_rule_says() {
     }
 }
 
+/// Envoy's route has tried twice. The 503 answers the second attempt, but the first may have run.
 #[test]
 fn a_503_after_an_earlier_attempt_is_unknown_unless_retries_are_trusted() {
     for (trust, outcome) in [(false, "424 failed"), (true, "forwarded")] {
@@ -131,11 +133,13 @@ fn a_503_after_an_earlier_attempt_is_unknown_unless_retries_are_trusted() {
     }
 }
 
+/// `no_healthy_upstream` would prove that nothing was sent, and release the key. Here the filter
+/// cannot read that report, so the outcome is unknown.
 #[test]
 fn what_the_proxy_does_not_say_of_a_response_proves_nothing() {
     let mut proxy = proxy();
     let id = proxy.post("k", "b");
-    // Envoy fails to give its report, which would have proved that nothing was sent.
+    // Envoy fails each call with which the filter reads an attribute, such as that report.
     proxy.host().refused = vec![Call::Attribute];
     proxy.respond_as(id, ("no_healthy_upstream", None), 503);
     proxy.host().refused.clear();
@@ -304,6 +308,7 @@ fn a_307_or_308_leaves_the_key_to_the_redirected_request() {
     }
 }
 
+/// A 307 normally releases the key. In these two cases it is stored and replayed.
 #[test]
 fn a_307_is_an_answer_where_the_rule_lists_it_or_an_earlier_pass_has_run() {
     let mut listed = with_rule(json!({"replay_statuses": ["2xx", 307]}));

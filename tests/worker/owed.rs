@@ -65,7 +65,8 @@ fn a_write_in_the_outbox_keeps_its_lease() {
     );
 }
 
-/// Redis accepts renewals but not this response. The key must not stay blocked for the record's whole TTL.
+/// Redis accepts renewals, but never this response. The worker finally stores a tombstone, so that
+/// retries learn that the payment ran, and do not get `409 in-flight` until the record expires.
 #[test]
 fn a_response_that_never_reaches_redis_is_given_up_and_its_outcome_is_not() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
@@ -106,7 +107,8 @@ fn a_response_is_kept_while_redis_comes_and_goes() {
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let (id, body) = (proxy.executions[0], "paid".repeat(100));
 
-    // Between the outages there is time for a renewal, but not for the response.
+    // Redis is down for 5 s and up for 2 s, forty times. While it is up it accepts renewals, but
+    // any response above 200 bytes times out, and this one has 400.
     (redis.is_down, redis.longest) = (true, 200);
     proxy.respond(id, 201, body.as_str());
     for _ in 0..40 {
@@ -130,6 +132,7 @@ fn a_response_that_a_full_redis_refuses_is_kept_until_there_is_room() {
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
     let (id, response) = (proxy.executions[0], "x".repeat(2000));
 
+    // For three leases, Redis has room for renewals but not for the response.
     redis.is_nearly_full = true;
     proxy.respond(id, 201, &response);
     redis.pass(&mut proxy, SECOND * 180);
@@ -174,7 +177,7 @@ fn what_can_be_written_when_the_worker_ends_is_written() {
     );
 }
 
-/// The successor may be idle: no request wakes it.
+/// The new worker gets no request before the final retry. Its timer alone makes it send the write.
 #[test]
 fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
     for is_refused in [false, true] {
@@ -207,7 +210,8 @@ fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
     }
 }
 
-/// Envoy's main thread has a worker too, which reaches no internal listener.
+/// Envoy's main thread runs the filter too (`main`), but cannot connect to Redis. It must leave the
+/// spilled write in the shared memory for `new`, which can.
 #[test]
 fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
     let (mut old, mut redis) = on_redis(json!({}), json!({}));
@@ -230,7 +234,8 @@ fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
 #[test]
 fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
     let rule = json!({"lock_ttl": "3s", "commit": "after_response"});
-    // The workers that stay were there first, as when a canary listener is removed.
+    // `renamed` and `stranger` are created before `old` and outlive it, as when a canary listener
+    // is added and then removed.
     let (mut renamed, mut redis) = on_redis(json!({}), rule.clone());
     let [mut stranger, mut old] = ["elsewhere", "canary"].map(|cluster| {
         Proxy::new(
@@ -255,11 +260,13 @@ fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
     other_redis.pass(&mut stranger, SECOND * 5);
     assert_eq!(stranger.count(Counter::OutboxQueued), 0);
 
-    // The worker probes whether its Redis has the claim, and the first probes fail.
+    // Before it adopts the write, `renamed` asks its Redis whether that has the claim of `old`.
+    // A read-only Redis refuses this question, so the worker has to ask again.
     redis.is_read_only = true;
     redis.pass(&mut renamed, SECOND * 3);
     redis.is_read_only = false;
 
+    // In the 5 s that this may take, no retry runs.
     for _ in 0..50 {
         assert_ne!(redis.retry(&mut renamed, "b"), "forwarded");
         redis.pass(&mut renamed, SECOND / 10);

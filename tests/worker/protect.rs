@@ -189,7 +189,8 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
         }
     }
 
-    // Key 1 is dropped too early: it has sealed the payment `3-0`.
+    // The payment `3-0` was sealed with key 1. A worker that has only key 2 cannot replay it, and
+    // does not run it again.
     let mut last = Proxy::new(
         &memory,
         &configuration(&protect(&["2"], Some("2")), &json!({})),
@@ -202,8 +203,8 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
     assert_eq!(last.count(Counter::Unreadable), 1);
 }
 
-/// This holds when `protect` is turned on. After it is turned off, the keyed fingerprint can't be
-/// compared, so the retry gets 422.
+/// A takeover works after `protect` is turned on. After it is turned off, the worker lacks the key
+/// of the stored fingerprint, so the retry gets 422.
 #[test]
 fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
     let memory = Memory::default();

@@ -21,7 +21,8 @@ fn from_shop(body: &str) -> Request {
         .with("x-account-id", "the-caller")
 }
 
-/// A rule with its own format, statuses and CORS, and these further settings.
+/// Adds a custom form of refusals to `rule`: a JSON template, CORS for [`SHOP`], and statuses that
+/// replace the defaults, such as 425 for 409 and 507 for 503.
 fn own_form(mut rule: Value) -> Value {
     rule["refusals"] = json!({"default": {"content_type": "application/vnd.api+json", "body": {
         "code": "${refusal}", "status": "${status}", "wait": "${retry_after}", "text": "${title} ${detail} ${reason} ${instance}",
@@ -73,6 +74,7 @@ fn assert_own_form(message: &Message, status: u16, kind: &str) {
     );
 }
 
+/// `record` has all 64 hexadecimal digits of the store key, and `instance` has the first eight.
 #[test]
 fn a_424_names_its_whole_record_beside_the_short_instance() {
     let own_format = json!({"refusals": {"default": {"body": {"instance": "${instance}", "record": "${record}"}}}});
@@ -225,7 +227,7 @@ fn the_rules_form_survives_an_internal_redirect() {
     let mut proxy = with_rule(own_form(json!({"lock_ttl": "3s"})));
     let first = proxy.send(&from_shop("b"));
     let next = proxy.redirect(first);
-    // Without ticks the lease runs out, so the second pass may not go on.
+    // The clock moves without the worker's timer, so the lease ends and the second pass is refused.
     proxy.memory.pass(SECOND * 3);
     // The second pass has no `origin`, so the rule must remember that of the first.
     assert_own_form(
@@ -342,7 +344,8 @@ fn only_allowed_origins_can_read_a_refusal() {
     }
 }
 
-/// A response that an operator stores to resolve a record has no CORS headers, for example.
+/// A stored response may lack CORS headers, for example if an operator wrote it. Its replay then
+/// gets those of the rule.
 #[test]
 fn a_replay_without_cors_headers_of_its_own_gets_the_rules() {
     // A row has the origin that the service allows, the retry's origin, and the one that the replay
@@ -392,7 +395,8 @@ fn through(outer: &mut Proxy, inner: &mut Proxy) -> String {
 #[test]
 fn an_outer_hop_recognises_refusals_in_any_form() {
     let mut rule = own_form(json!({"max_response_body_bytes": 1}));
-    // By their statuses alone, the outer hop would replay the first and retry the second.
+    // These statuses are misleading: the outer hop would normally store a 400, and release the key
+    // after a 429.
     rule["statuses"] = json!({"in_flight": 400, "failed": 429, "response_not_kept": 202});
 
     for (status, expected) in [

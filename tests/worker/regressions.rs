@@ -6,7 +6,8 @@
 //! `retry` and `pass`. `retry` sends a payment with the key `k`.
 //!
 //! A lease lasts 60 s by default, and is renewed after a third. A worker takes over only if its
-//! store has been answering, which payments with the key `another` show it.
+//! store has been answering it. So a test often sends an unrelated payment, with the key `another`,
+//! through the worker that might take over. `drop` crashes a worker, and `end` stops it in order.
 
 use std::time::Duration;
 
@@ -56,7 +57,8 @@ fn a_replaced_worker_forgets_no_execution_however_long_the_responses_are() {
     );
 }
 
-/// The lease would expire if each retry waited another third of it.
+/// The worker repeats a failed renewal early. If it waited another 20 s each time, the third try
+/// would come only as the lease ends.
 #[test]
 fn a_lease_survives_two_renewals_that_fail() {
     let (mut owner, mut redis) = on_redis(json!({}), json!({}));
@@ -82,7 +84,8 @@ fn a_lease_survives_two_renewals_that_fail() {
     assert_eq!(owner.count(Counter::StoreErrors), 2);
 }
 
-/// A 424 tells the client to stop, and the result was only seconds away.
+/// After the outage the record looks abandoned, but its owner is about to write the response. A 424
+/// would wrongly tell the client to stop retrying.
 #[test]
 fn under_retain_a_retry_right_after_an_outage_gets_409_and_then_the_replay() {
     let (mut owner, mut redis) = on_redis(json!({}), json!({"on_abandoned": "retain"}));
@@ -138,7 +141,8 @@ fn a_claim_that_is_answered_after_its_lease_ended_is_not_forwarded() {
     assert!(slow.executions.is_empty(), "it ran twice");
 }
 
-/// Its renewals have failed, and between the two passes of a redirect the lease ends.
+/// Envoy follows a redirect by sending the request through the filter a second time. The lease ends
+/// between these two passes, and another worker takes over.
 #[test]
 fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
     let (mut slow, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
@@ -158,9 +162,10 @@ fn a_redirected_request_whose_lease_ended_is_not_forwarded_again() {
     }
 
     let next = slow.redirect(first);
+    // 1.9 s more end the lease of 60 s, but not the 2 s for which a claim waits for its next pass.
     slow.memory.pass(SECOND * 19 / 10);
     other.claim_from(&mut store, "b");
-    // Six of these are the payments of the loop.
+    // The other worker has run the six payments of the loop, and now the takeover of `k`.
     assert_eq!(other.executions.len(), 7, "it was taken over");
 
     slow.send(&next);
@@ -176,7 +181,8 @@ fn a_detached_request_whose_lease_ended_does_not_leave() {
     let mut slow = Proxy::new(&Memory::default(), &configuration);
     let mut other = slow.another();
 
-    // The callout needs another callback, for which the slow worker isn't woken.
+    // A detached request is sent in a later callback than its claim. Envoy refuses to schedule that
+    // callback, so the request waits for the worker's timer.
     slow.host().refused = vec![Call::Wake];
     slow.post("k", "b");
     slow.memory.pass(SECOND * 61);
@@ -224,7 +230,8 @@ fn a_response_that_redis_never_answers_for_keeps_its_lease() {
     }
 }
 
-/// A renewal that is carried out after the release would create the record anew.
+/// The worker must hold back a release until its pending renewal is answered. A renewal that reached
+/// the store after the release would create the record anew, and block the retry.
 #[test]
 fn an_end_waits_for_the_renewal_of_the_pass_before() {
     let (mut proxy, mut store) = (
@@ -255,7 +262,8 @@ fn an_end_waits_for_the_renewal_of_the_pass_before() {
     assert_eq!(proxy.executions, [first, second, retry]);
 }
 
-/// Only a refusal of this request's own key says that it did not run.
+/// A service may pass on the refusal headers of a call that it made itself. Unless they name this
+/// request's key, the filter must assume that the request ran.
 #[test]
 fn a_response_with_the_refusal_of_another_call_is_no_refusal() {
     let mark = ("x-idempotency-refusal", "in-flight");
@@ -428,11 +436,12 @@ fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
 
-    // Redis is silent for 10 s, and the test notes the scripts in each message to it.
+    // Redis answers nothing from here on, so these requests are refused and each leaves a release.
     for number in 0..300 {
         proxy.post(&format!("refused {number}"), "b");
     }
 
+    // For 10 s, the test collects the scripts that each message to Redis calls.
     let mut messages = Vec::new();
     for _ in 0..200 {
         proxy.pass(SECOND / 20);
@@ -443,6 +452,7 @@ fn a_renewal_goes_ahead_of_the_releases_that_an_outage_left() {
         );
     }
 
+    // Each message that has both a renewal and a release begins with the renewal.
     let has = |message: &[Script], script| message.contains(&script);
     let both = messages
         .iter()
@@ -508,7 +518,8 @@ fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
     }
 }
 
-/// The other worker only reads meanwhile, so none of its requests fails.
+/// During the fault the other worker only replays, which needs no write, so it sees no error. It must
+/// still not take over the lease that the owner could not renew.
 #[test]
 fn no_request_is_taken_over_after_redis_has_refused_only_writes() {
     let (mut owner, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));

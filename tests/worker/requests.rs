@@ -83,6 +83,8 @@ fn inbound_marks_are_removed_before_forwarding() {
     }
 }
 
+/// With `log_fields`, each fact is a separate field for Envoy's access log. The `trace` of a replay is
+/// that of the request that ran.
 #[test]
 fn log_fields_are_apart_and_a_replay_names_the_first_trace() {
     let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -159,11 +161,13 @@ fn a_body_that_does_not_come_is_refused_and_claims_nothing() {
         ),
         ("408 body-timeout", 1)
     );
-    // The worker has never seen a body, so it suspects that this setting of Envoy is missing.
+    // Without this setting, Envoy never passes a body to the filter. The worker has not seen any
+    // body yet, so it suggests the setting.
     assert!(proxy.host().warnings[0].contains("allow_on_headers_stop_iteration"));
     assert_eq!(proxy.retry("another"), "forwarded");
 }
 
+/// One body has arrived, so the warning about `allow_on_headers_stop_iteration` would be wrong.
 #[test]
 fn a_worker_that_has_seen_bodies_does_not_blame_the_setting() {
     let mut proxy = proxy();
@@ -174,6 +178,7 @@ fn a_worker_that_has_seen_bodies_does_not_blame_the_setting() {
     assert!(proxy.host().warnings.is_empty());
 }
 
+/// Each pause of 14 s is shorter than `body_timeout`, and the ten together fit into the deadline.
 #[test]
 fn a_body_that_keeps_coming_is_not_late() {
     let mut proxy = with_rule(json!({"body_deadline": "5m"}));
@@ -194,6 +199,7 @@ fn a_body_that_keeps_coming_is_not_late() {
     );
 }
 
+/// No pause reaches `body_timeout`, but the sixth pause of 10 s reaches `body_deadline`.
 #[test]
 fn a_body_that_trickles_is_late_in_the_end() {
     let mut proxy = proxy();
@@ -227,7 +233,8 @@ fn a_request_whose_body_does_not_end_claims_nothing() {
     }
 }
 
-/// The client may have vanished, and another worker may have taken over.
+/// The filter has claimed the key, and holds the request until its body ends. It must not forward the
+/// request after the lease has ended, since another worker may have taken over, or after the deadline.
 #[test]
 fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
     let rule = json!({
@@ -410,8 +417,8 @@ fn configurations_with_other_rules_on_one_table_are_warned() {
     let named =
         |name: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"name": name})));
 
-    // Four configurations in a row use one embedded store. Only the first with a new rule name is
-    // warned, and all share the record.
+    // Four configurations in a row use one embedded store. The third changes the rule's name, which
+    // causes one warning. All find the record of the first, so only the first runs the payment.
     for (name, warnings, runs) in [
         ("payments", 0, 1),
         ("payments", 0, 0),

@@ -82,6 +82,7 @@ fn a_shadow_whose_answer_comes_after_its_response_still_ends() {
     );
 }
 
+/// A failing store is counted, and changes nothing for the request.
 #[test]
 fn a_shadow_ignores_its_store() {
     let mut proxy = with_rule(json!({"mode": "shadow"}));
@@ -305,7 +306,8 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
     }
 }
 
-/// The end of the warning that *names* an error which a retry would wrongly get as a replay.
+/// The end of a warning that advises the operator to add 409 to `release_statuses`. In the tests'
+/// names, an error is *named* if the log has this warning.
 const ADVICE: &str = "status 409. If such a request has no effect, set release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]";
 
 fn has_advice(proxy: &mut Proxy) -> bool {
@@ -419,6 +421,8 @@ fn the_access_log_has_the_outcome_that_enforce_has() {
     assert_eq!(logged_outcomes("shadow"), expected);
 }
 
+/// The store rejects a renewal as stale. Under `enforce` that would count as `ClaimsLost`, but in
+/// shadow mode no request depends on the claim.
 #[test]
 fn a_lost_claim_raises_no_alert() {
     let mut proxy = with_remote_store(json!({"mode": "shadow", "lock_ttl": "3s"}));

@@ -16,7 +16,8 @@ use simulation::reference::ReferenceStore;
 use crate::detached::{Executions, KINDS, Kind};
 use crate::{LAST_PIECE, MORE_FOLLOWS, SECOND};
 
-/// The counters of a retry, and those that speak against enforcing.
+/// The counters that say what a retry would have got, and those that warn that `enforce` might
+/// break a request.
 const OF_RETRIES: [Counter; 7] = [
     Counter::ShadowReplayed,
     Counter::ShadowConflicts,
@@ -90,6 +91,7 @@ fn a_client_may_leave_before_the_store_answers() {
     assert_eq!(risen(&mut proxy), [Counter::ShadowReplayed]);
 }
 
+/// The filter cannot detach these two kinds of request, so their keys fail when the client leaves.
 #[test]
 fn a_request_that_would_run_inline_fails_with_its_client() {
     type Begin = fn(&mut Proxy) -> StreamId;
@@ -158,6 +160,8 @@ fn a_close_that_the_client_has_not_caused_is_a_failure() {
     assert_eq!(risen(&mut proxy), [Counter::ShadowFailedReplies]);
 }
 
+/// Shadow mode assumes that a request whose client left would have succeeded. If its retry gets a
+/// 500, that assumption is doubtful, and `ShadowUnchecked` counts it.
 #[test]
 fn a_retry_that_fails_casts_doubt_on_a_first_try_whose_end_was_not_seen() {
     let mut proxy = in_shadow(Kind::Listener);
@@ -173,6 +177,8 @@ fn a_retry_that_fails_casts_doubt_on_a_first_try_whose_end_was_not_seen() {
     assert_eq!(proxy.count(Counter::ShadowUnchecked), 1);
 }
 
+/// The route's timeout ends the request, which a detached execution might have finished. The retry
+/// counts as a replay, and also as unchecked.
 #[test]
 fn what_follows_a_timeout_of_the_route_is_unknown() {
     let mut proxy = in_shadow(Kind::Listener);
@@ -208,6 +214,7 @@ fn an_execution_that_outlasts_its_timeout_would_have_failed() {
     }
 }
 
+/// A detached execution accepts a response of up to 32 MiB. One byte more is over that limit.
 #[test]
 fn a_response_above_32_mib_would_have_failed() {
     let mebibyte = vec![b'x'; 1 << 20];

@@ -14,6 +14,8 @@ use crate::{proxy, with_rule};
 
 const RETRY_AFTER: (&str, &str) = ("retry-after", "3");
 
+/// A row has the response, and how often it is counted and warned about. The last three rows are no
+/// stored client errors: 202 is a success, 429 releases the key, and 500 fails it.
 #[test]
 fn only_a_stored_client_error_that_asks_for_a_retry_is_counted() {
     for (status, header, expected) in [
@@ -64,6 +66,7 @@ fn the_list_in_the_log_lets_the_retry_run_and_keeps_the_defaults() {
     }
 }
 
+/// If the rule lists 409 in `replay_statuses`, the warning also says to remove it from there.
 #[test]
 fn a_status_that_is_listed_for_replay_has_to_leave_that_list() {
     let mut proxy = with_rule(json!({"replay_statuses": ["2xx", 409]}));
@@ -72,6 +75,7 @@ fn a_status_that_is_listed_for_replay_has_to_leave_that_list() {
     assert!(proxy.host().warnings[0].contains("remove it from replay_statuses"));
 }
 
+/// With `outcome=complete` in its control header, the service says that the 409 is to be stored.
 #[test]
 fn a_service_that_asks_for_the_replay_is_not_reported() {
     let mut proxy = with_rule(json!({"control": {"header": "x-control"}}));

@@ -25,10 +25,12 @@ fn respond(exchange: &mut Scenario, trailers: &[(&str, &str)]) {
     exchange.proxy.response_trailers(exchange.first, trailers);
 }
 
-/// The gRPC-JSON transcoder leaves `grpc-status` in the trailers, where it decides nothing.
+/// Envoy's gRPC-JSON transcoder leaves `grpc-status` in the trailers of a JSON response. That is an
+/// ordinary trailer, whatever the rule's `grpc` says.
 #[test]
 fn trailers_are_replayed_without_the_names_that_are_never_kept() {
     let kept = [("grpc-status", "12"), ("x-sum", "1"), ("x-sum", "2")];
+    // These are Envoy's own trailer, a cookie, one that the rule drops, and the control header.
     let dropped = [
         ("x-envoy-a", "1"),
         ("set-cookie", "a=b"),

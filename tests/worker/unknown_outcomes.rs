@@ -94,8 +94,8 @@ fn the_503_of_a_retried_request_is_marked() {
 fn a_sidecars_own_503_is_marked_and_one_that_it_passes_on_is_not() {
     let server = ("server", "envoy");
     let time = (SERVICE_TIME, "3");
-    // A sidecar's own response has `server` before the service time, and one that it passes on has
-    // it after.
+    // A sidecar is a second Envoy in front of the service. In a response that it makes itself, the
+    // header `server` comes before `SERVICE_TIME`. In one that it passes on, `server` comes after.
     for (head, body, retry) in [
         ([server, ("content-type", "text/plain"), time], RESET_TEXT, "424 failed"),
         ([server, ("content-type", "text/html"), time], RESET_TEXT, "424 failed"),

@@ -192,7 +192,8 @@ fn values_that_do_not_count_may_change() {
     assert_eq!(outcome(&mut proxy, JSON, "{}"), "422 mismatch");
 }
 
-/// Pairs of different requests that an incomplete hash would confuse.
+/// A row has the rule's settings, a content type, and two different bodies. They differ in a way that
+/// is easy to miss, such as an absent field, a position or a type, and must not count as the same.
 #[test]
 #[rustfmt::skip]
 fn no_two_bodies_are_the_same_for_what_they_lack() {

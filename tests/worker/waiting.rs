@@ -78,6 +78,7 @@ fn no_more_duplicates_wait_than_may_and_places_come_back() {
     assert_eq!(proxy.retry("b"), "held");
 }
 
+/// A request with the same key and another body is refused at once.
 #[test]
 fn another_request_never_waits() {
     let mut proxy = proxy();

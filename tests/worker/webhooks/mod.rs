@@ -21,7 +21,8 @@ use self::senders::{SENDERS, at, named, post};
 use crate::SECOND;
 
 const OK: Option<u16> = Some(200);
-/// These recipes take bodies of any size, so they can't hold one, and execute inline.
+/// These recipes accept bodies of any size. Detached execution needs the whole body in memory, so
+/// they execute inline, while the other recipes detach.
 const RECIPES_OF_ANY_SIZE: [&str; 3] = ["github", "shopify", "standard-webhooks"];
 
 #[test]
@@ -143,6 +144,7 @@ fn a_duplicate_is_acknowledged_if_the_response_was_not_kept() {
     }
 }
 
+/// The recipes refuse a duplicate with 503 in place of 409, because every sender retries a 503.
 #[test]
 fn a_duplicate_of_a_running_event_is_retried() {
     for (sender, store) in each_sender_and_store() {
@@ -295,13 +297,15 @@ fn a_stripe_event_that_is_resent_after_30_days_runs_again_unless_its_record_last
     }
 }
 
+/// Someone sends a call with the event's ID before the sender does. The handler refuses it, or the
+/// forger disconnects. The real event must still run, which makes two runs.
 #[test]
 fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
     let refusals = [302, 400, 401, 403, 404, 500].map(Handling::Answers);
     for (sender, store) in each_sender_and_store() {
         for handling in refusals.into_iter().chain([Handling::OutlastsTheSender]) {
             let mut endpoint = Endpoint::of(sender, store);
-            // Even one with a secret that has leaked.
+            // The forged call even has the genuine secret, so it has the same key as the real event.
             endpoint.attempt(&sender.delivery("e1", 9), handling);
             let is_detached = endpoint.proxy.executions.is_empty();
             if is_detached && matches!(handling, Handling::OutlastsTheSender) {
