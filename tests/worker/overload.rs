@@ -26,7 +26,7 @@ use crate::{SECOND, configuration, crash, with_rule};
 /// The bandwidth of each path in Mbit/s, and its delay in milliseconds.
 const PATHS: [(u32, u32); 4] = [(10, 20), (10, 0), (100, 5), (1000, 20)];
 
-/// A worker that has used its path before.
+/// A worker that has completed two payments, and so has measured how fast its path is.
 fn on_path(megabits: u32, delay_millis: u32) -> (Proxy, Path) {
     let (mut proxy, redis) = on_redis(json!({}), json!({}));
     let mut path = Path::new(redis, megabits, delay_millis);
@@ -76,7 +76,7 @@ fn start(proxy: &mut Proxy, path: &mut Path, count: usize) -> Vec<StreamId> {
     ids
 }
 
-/// A light caller's request runs, and its retry is replayed, each within a second.
+/// A payment of another caller, `light`, runs, and its retry is replayed, each within a second.
 fn assert_light_caller_is_served(proxy: &mut Proxy, path: &mut Path, key: &str) {
     let id = proxy.send(&payment_of("light", key));
     decide(proxy, path, &[id], SECOND);
@@ -294,12 +294,15 @@ fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
     assert_eq!(proxy.count(Counter::Tombstones), 0);
 }
 
+/// In a Redis Cluster, each key belongs to one of 16,384 slots, and each shard serves a range of
+/// slots. The worker sends the commands for all shards over one stream.
 #[test]
 fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_stream() {
     let (mut proxy, mut path) = on_path(1000, 0);
     let ids = start(&mut proxy, &mut path, 800);
 
-    // One shard, with about three quarters of the slots, hangs while most of the executions end.
+    // The shard with about three quarters of the slots hangs. Then 780 executions end, and the
+    // first 20 keep running, so their leases need renewals.
     path.hung_slots = 0..12_000;
     ids[20..]
         .iter()
@@ -359,10 +362,11 @@ fn a_worker_that_was_busy_for_longer_than_the_timeout_still_serves_its_queue() {
         .count();
     assert!(
         forwarded > 400,
-        "only the first window may fail, and {forwarded} ran"
+        "only the claims sent before the pause may time out, but just {forwarded} of 501 ran"
     );
 }
 
+/// The worker repeats the write after the stall, and must not report that it has lost its claim.
 #[test]
 fn a_completion_whose_reply_was_lost_before_an_outage_is_no_lost_claim() {
     let (mut proxy, mut path) = on_path(1000, 0);
@@ -383,6 +387,7 @@ fn a_completion_whose_reply_was_lost_before_an_outage_is_no_lost_claim() {
     assert_eq!(proxy.count(Counter::ClaimsLost), 0);
 }
 
+/// Envoy cannot connect to Redis, so no claim can exist there, and no release enters the outbox.
 #[test]
 fn a_claim_that_was_never_sent_is_not_released() {
     let (mut proxy, _) = on_redis(json!({}), json!({}));
@@ -422,7 +427,8 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
 
         let before = redis.commands;
         redis.pass(&mut proxy, 4 * SECOND);
-        // Each retry has two attempts.
+        // The outbox holds 3,000 writes, but the worker sends far fewer commands in a second. It
+        // retries stored responses (`allow`) more often than releases (`deny`).
         let per_second = if on_store_error == "allow" {
             1_100
         } else {
@@ -478,6 +484,7 @@ fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
     );
 }
 
+/// The worker crashes before or after it has renewed its lease, and leaves an abandoned record.
 #[test]
 fn a_retained_claim_lives_as_long_as_a_failure() {
     let rule = json!({"on_abandoned": "retain", "lock_ttl": "3s", "record_ttl": "10s", "failed_ttl": "168h"});
@@ -486,8 +493,7 @@ fn a_retained_claim_lives_as_long_as_a_failure() {
         proxy.post("k", "b");
         proxy.pass(running);
         let mut proxy = crash(proxy);
-        // The worker has crashed, and the record outlives `record_ttl` by nearly all of
-        // `failed_ttl`.
+        // An hour before `failed_ttl` ends, and long after `record_ttl`, the record still exists.
         proxy.memory.pass(167 * 3600 * SECOND);
         assert_eq!(
             (proxy.retry("b").as_str(), proxy.executions.len()),

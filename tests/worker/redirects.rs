@@ -17,7 +17,8 @@ use crate::attacks::{SETTINGS, Target};
 use crate::redis::on_redis;
 use crate::{SECOND, proxy, with_remote_store, with_rule};
 
-/// The retry starts at the original URL, but the redirected request now owns the key.
+/// The service redirects `/pay` to `/pay/`, and the client sends its key to both. A retry begins at
+/// `/pay` again, and gets the 307 although the record of the key now belongs to `/pay/`.
 #[test]
 fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
     for is_remote in [false, true] {
@@ -78,7 +79,7 @@ fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
     }
 }
 
-/// No time passes, so no tick can have written the redirect's record.
+/// The clock stands still, so the worker must store the 307 at once, and not from its timer.
 #[test]
 fn a_redirect_is_replayed_right_after_it_was_followed() {
     // These are both stores, each with inline and detached execution.
@@ -107,7 +108,7 @@ fn the_next_pass_adopts_the_claim() {
     assert_eq!(
         proxy.retry("b"),
         "409 in-flight",
-        "a duplicate is no further pass"
+        "a duplicate from a client must not adopt the claim"
     );
 
     let second = proxy.send(&next);
@@ -125,10 +126,11 @@ fn the_next_pass_adopts_the_claim() {
     );
 }
 
+/// A 503 normally releases the key. In a second pass it doesn't, because the first pass has already
+/// reached the service.
 #[test]
 fn what_the_last_pass_did_not_do_does_not_give_the_first_back() {
-    // The service or Envoy answers the second pass with a 503, which would otherwise release the
-    // key.
+    // The 503 comes from the service, or from Envoy, which found no host to send the request to.
     for made in [("via_upstream", Some(1)), ("no_healthy_upstream", None)] {
         let mut proxy = proxy();
         let first = proxy.post("k", "b");
@@ -168,7 +170,8 @@ fn a_claim_that_no_further_pass_adopts_ends_as_failed() {
     );
 }
 
-/// The lease is not renewed during the handover.
+/// Nobody renews the lease of 3 s while the claim waits for a second pass that never comes. The key
+/// must fail before the lease ends, or one of the retries in these 4 s would take it over.
 #[test]
 fn a_claim_is_not_handed_over_for_longer_than_its_lease() {
     let mut proxy = with_rule(json!({"lock_ttl": "3s", "on_abandoned": "takeover"}));
@@ -193,7 +196,10 @@ fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
     proxy.answer_from(&mut store);
 
     proxy.respond(second, 200, "redirected");
-    assert!(proxy.is_open(second), "its end waits for the record");
+    assert!(
+        proxy.is_open(second),
+        "the response stays open until the store has written it"
+    );
     proxy.answer_from(&mut store);
     assert!(!proxy.is_open(second));
 

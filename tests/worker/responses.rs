@@ -88,7 +88,7 @@ fn what_was_not_kept_is_a_tombstone_with_status_and_location() {
         (&[], &too_long),
         (&[("content-type", "text/event-stream")], "data: 1"),
         (&[("content-type", "Text/Event-Stream")], "data: 1"),
-        // What was captured may not be what was sent.
+        // The body is shorter than announced, so the filter's copy may be incomplete.
         (&[("content-length", "9")], "short"),
     ] {
         let mut proxy = proxy();
@@ -227,7 +227,7 @@ fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
     }
 }
 
-/// Another filter's reply can be just as large.
+/// A large response from another filter of Envoy also reaches the client before the store answers.
 #[test]
 fn a_large_reply_in_the_upstreams_place_is_not_held_either() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
@@ -261,11 +261,12 @@ fn a_last_frame_whose_end_does_not_come_is_let_go_and_kept() {
     assert_eq!(proxy.retry("b"), "replayed 200 whol");
 }
 
+/// Trailers that Envoy adds itself, whose names begin with `x-envoy-`, are not stored.
 #[test]
 fn trailers_after_the_announced_length_are_kept_unless_they_are_envoys_remarks() {
     for (wait, name, kept) in [
         (0, "x-sum", Some("1")),
-        // The last frame was already forwarded.
+        // After 2 s the filter has stopped holding the last piece of the body.
         (2, "x-sum", Some("1")),
         (0, "x-envoy-decompressor-gzip-compressed-bytes", None),
     ] {
@@ -315,10 +316,13 @@ fn after_response_never_holds_a_response() {
     assert_eq!(proxy.received[&id].body, b"x");
     proxy.response_body(id, "", LAST_PIECE);
     // The response is over although the store has not answered its write.
-    assert!(!proxy.is_open(id), "the record is not written");
+    assert!(
+        !proxy.is_open(id),
+        "the response must not wait for the store"
+    );
 }
 
-/// A nonce, a session or a time that belonged to the first exchange misleads the client of another.
+/// Headers such as a nonce, a cookie or a date are valid only in the first response.
 /// See VSN2015/concerns_on_rails#47.
 #[test]
 fn a_replay_has_no_line_that_belongs_to_the_first_exchange() {
@@ -445,7 +449,7 @@ fn responses_count_towards_the_budget_until_the_store_has_them() {
         assert_eq!((kept, target.proxy.executions.len()), (10, 50), "{head:?}");
         assert!(
             target.pay(&payment(50), BYTES) && target.is_replayed(&payment(50)),
-            "the room is free again"
+            "a further response is kept, because the written ones no longer count"
         );
     }
 }

@@ -125,14 +125,15 @@ fn moves_between_instances_without_redis_do_not_hide_the_outage() {
     proxy.post("after", "b");
     greet(&mut proxy);
     let (_, claim) = redis.take(&mut proxy).unwrap();
-    // Its last three arguments are `1`, `-` and `-`.
+    // In Redis's encoding, its last three arguments are `1`, `-` and `-`. The `1` reports the outage.
     assert!(
         claim.ends_with(b"$1\r\n1\r\n$1\r\n-\r\n$1\r\n-\r\n"),
-        "the argument before the identity asks for the grace"
+        "the claim must report a suspected outage"
     );
     assert_eq!(proxy.executions.len(), 1);
 }
 
+/// The service sends a farewell, or the stream breaks. The next request runs without a warning.
 #[test]
 fn an_idle_stream_that_is_dismissed_or_cut_costs_nothing() {
     for is_cut in [false, true] {
@@ -155,6 +156,7 @@ fn an_idle_stream_that_is_dismissed_or_cut_costs_nothing() {
     }
 }
 
+/// A stream that is never greeted carries no command, so the claim survives six such streams.
 #[test]
 fn instances_that_are_gone_or_hang_cost_a_claim_no_attempt() {
     let (mut proxy, mut redis) = on_service();
@@ -199,7 +201,10 @@ fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
                 None => proxy.receive_from(pipe, b"+PONG\r\n"),
             }
             streams += 1;
-            assert!(streams < 10, "no pause between streams");
+            assert!(
+                streams < 10,
+                "the worker opens streams without ever pausing"
+            );
         }
 
         assert!(
@@ -211,11 +216,13 @@ fn a_stream_that_is_not_greeted_gets_no_command_and_the_log_names_the_cause() {
         redis.pass(&mut proxy, SECOND);
         assert_eq!(proxy.outcome(id), "503 store-unavailable");
         assert_eq!((redis.commands, proxy.executions.len()), (0, 0));
+        // Advice about Envoy's `redis_proxy` would mislead, since the store service replaces it.
         assert!(!has_warned(&mut proxy, "redis_proxy"));
     }
 }
 
-/// A claim that may have run must be released, and one that has not run must not cost a write.
+/// Some errors prove that Redis has not carried the claim out. After any other error the claim may
+/// exist, so the worker sends a release.
 #[test]
 fn only_an_error_that_proves_it_makes_a_claim_count_as_not_sent() {
     for (error, advice, may_have_run) in [
