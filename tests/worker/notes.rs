@@ -30,16 +30,17 @@ fn digits_of_records(redis: &Redis) -> Vec<String> {
 fn a_success_is_not_noted_and_a_failure_once_for_all_its_retries() {
     let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
     run(&mut proxy, &mut redis, "k", 500);
-    let failed = digits_of_records(&redis);
+    let failed_keys = digits_of_records(&redis);
     run(&mut proxy, &mut redis, "paid", 201);
 
     for _ in 0..3 {
         assert!(redis.retry(&mut proxy, "b").starts_with("424 failed"));
         redis.pass(&mut proxy, SECOND);
     }
-    assert_eq!((&redis.notes, proxy.executions.len()), (&vec![failed], 2));
+    assert_eq!(redis.notes, [failed_keys]);
+    assert_eq!(proxy.executions.len(), 2);
 
-    // An operator releases the key, and it fails again.
+    // Only a new failure of the key is noted again, here after an operator has released it.
     redis.store.0.clear();
     run(&mut proxy, &mut redis, "k", 500);
     assert_eq!((redis.notes.len(), proxy.executions.len()), (2, 3));
@@ -114,6 +115,23 @@ fn a_flood_of_failures_is_noted_in_paced_batches_from_a_bounded_queue() {
     assert_eq!((sizes, proxy.executions.len()), (vec![64; 16], 1_500));
 }
 
+/// Answers the worker's commands. Between the note and its reply, a payment with another key sends
+/// its claim on the same connection, and that payment must run.
+fn serve_with_a_claim_behind_the_note(proxy: &mut Proxy, redis: &mut Redis) {
+    while let Some((pipe, commands)) = redis.take(proxy) {
+        let replies = redis.answer(&commands, proxy.memory.now());
+        if redis.notes.is_empty() {
+            proxy.receive_from(pipe, &replies);
+            continue;
+        }
+
+        let behind = proxy.post("behind", "b");
+        proxy.receive_from(pipe, &replies);
+        redis.serve(proxy);
+        assert_eq!(proxy.outcome(behind), "forwarded", "{:?}", redis.note_reply);
+    }
+}
+
 /// Redis answers the note of the failed key `k` with each of these replies. The worker repeats the
 /// note later, and meanwhile serves requests without a warning, an error or a new connection.
 #[test]
@@ -131,27 +149,15 @@ fn a_note_that_is_refused_only_pauses_the_notes() {
         redis.serve(&mut proxy);
         proxy.respond(failing, 500, "broken");
 
-        // The commands are answered by hand, to put a claim between the note and its refusal.
-        while let Some((pipe, commands)) = redis.take(&mut proxy) {
-            let replies = redis.answer(&commands, proxy.memory.now());
-            if redis.notes.is_empty() {
-                proxy.receive_from(pipe, &replies);
-                continue;
-            }
-
-            // This claim follows the note on its stream.
-            let behind = proxy.post("behind", "b");
-            proxy.receive_from(pipe, &replies);
-            redis.serve(&mut proxy);
-            assert_eq!(proxy.outcome(behind), "forwarded", "{reply:?}");
-        }
+        serve_with_a_claim_behind_the_note(&mut proxy, &mut redis);
 
         // The next note waits for at least 10 s, and then has the same key.
         assert!(redis.retry(&mut proxy, "b").starts_with("424 failed"));
         redis.pass(&mut proxy, SECOND * 9);
         assert_eq!(redis.notes.len(), 1, "{reply:?}");
         redis.pass(&mut proxy, SECOND * 30);
-        assert_eq!(redis.notes, [&redis.notes[0]; 2].map(Vec::clone));
+        assert_eq!(redis.notes.len(), 2);
+        assert_eq!(redis.notes[1], redis.notes[0]);
 
         assert_eq!((proxy.executions.len(), redis.reconnects), (2, 0));
         assert_eq!(proxy.host().warnings, [""; 0]);

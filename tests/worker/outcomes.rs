@@ -100,6 +100,7 @@ fn a_not_processed_status_gives_the_claim_back() {
 
 #[test]
 fn an_unknown_outcome_is_retained_or_released_as_the_rule_says() {
+    // Envoy makes the 503 after a timeout or a reset, or a Lua filter replaces the response.
     for (code_details, counter) in [
         ("response_timeout", Counter::RetainedTimeout),
         (
@@ -108,16 +109,14 @@ fn an_unknown_outcome_is_retained_or_released_as_the_rule_says() {
         ),
         ("lua_response", Counter::RetainedReplaced),
     ] {
-        for (on_unknown, outcome) in [("retain", "424 failed"), ("release", "forwarded")] {
+        for (on_unknown, outcome, retained) in
+            [("retain", "424 failed", 1), ("release", "forwarded", 0)]
+        {
             let mut proxy = with_rule(json!({"on_unknown": on_unknown}));
             let id = proxy.post("k", "b");
             proxy.respond_as(id, (code_details, Some(1)), 503);
             assert_eq!(proxy.retry("b"), outcome, "{code_details}");
-            assert_eq!(
-                proxy.count(counter),
-                u64::from(on_unknown == "retain"),
-                "{code_details}"
-            );
+            assert_eq!(proxy.count(counter), retained, "{code_details}");
         }
     }
 }
@@ -214,11 +213,14 @@ fn once_a_not_processed_status_was_seen_a_cut_off_changes_nothing() {
     assert_eq!(proxy.retry("b"), "forwarded");
 }
 
+/// A *sidecar* is a second Envoy in front of the service. It answers 503 with this text if the
+/// connection breaks after it has sent the request, which may therefore have run.
+const LOST_REQUEST_TEXT: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
+
 #[test]
 fn a_503_that_a_sidecar_made_for_a_lost_request_is_unknown() {
-    const TEXT: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
     let mut whole = proxy();
-    whole.execute(503, TEXT);
+    whole.execute(503, LOST_REQUEST_TEXT);
     assert_eq!(
         (
             whole.retry("b").as_str(),
@@ -226,8 +228,11 @@ fn a_503_that_a_sidecar_made_for_a_lost_request_is_unknown() {
         ),
         ("424 failed", 1)
     );
+}
 
-    // A truncated body may be a proxy's error.
+#[test]
+fn a_503_that_is_cut_off_is_unknown_if_a_sidecar_may_have_made_it() {
+    // The response announces the 95 bytes of that text, and is cut off after `length` of them.
     for (server, length) in [("envoy", 0), ("envoy", 22), ("istio-envoy", 0)] {
         let mut proxy = proxy();
         let id = proxy.post("k", "b");
@@ -239,7 +244,7 @@ fn a_503_that_a_sidecar_made_for_a_lost_request_is_unknown() {
 
         proxy.response_head(id, 503, &head, MORE_FOLLOWS);
         if length > 0 {
-            proxy.response_body(id, &TEXT[..length], MORE_FOLLOWS);
+            proxy.response_body(id, &LOST_REQUEST_TEXT[..length], MORE_FOLLOWS);
         }
         proxy.cut(id, RESET, UPSTREAM_CONNECTION_TERMINATION);
 

@@ -172,74 +172,86 @@ fn hundreds_of_waiters_and_late_bodies_end_in_one_tick() {
     assert_eq!(proxy.executions, [first]);
 }
 
+/// How many large responses the next test sends at once. Their keys are `k0` to `k39`.
+const LARGE_RESPONSES: usize = 40;
+
+fn assert_outcomes_arrive_within_half_a_second(proxy: &mut Proxy, path: &mut Path) {
+    let has_outcomes = path.pass_until(proxy, SECOND / 2, |_, redis| {
+        let (in_flight, _uploading) = redis.unfinished();
+        in_flight == 0
+    });
+    assert!(has_outcomes, "{:?}", path.redis.unfinished());
+}
+
+/// A retry gets 409 while its response is being uploaded. Above 100 Mbit/s the upload may be over.
+fn assert_last_upload_is_unfinished_on_a_slow_path(
+    proxy: &mut Proxy,
+    path: &mut Path,
+    megabits: u32,
+) {
+    let retry = proxy.send(&payment_of("heavy", "k39"));
+    decide(proxy, path, &[retry], SECOND);
+    if megabits <= 100 {
+        assert_eq!(proxy.outcome(retry), "409 in-flight");
+    }
+}
+
+/// Asserts that at least `min_replays` of the retries got `response`, and all others got 503.
+fn assert_replayed_or_refused(
+    proxy: &Proxy,
+    retries: &[StreamId],
+    response: &str,
+    min_replays: usize,
+) {
+    let replay = format!("replayed 201 {}", response.trim_end());
+    let replays = count_outcomes(proxy, retries, &replay);
+    let refusals = count_outcomes(proxy, retries, "503 store-unavailable");
+    assert_eq!(replays + refusals, retries.len());
+    assert!(
+        replays >= min_replays,
+        "{replays} replays, {refusals} refusals"
+    );
+}
+
+fn count_outcomes(proxy: &Proxy, ids: &[StreamId], outcome: &str) -> usize {
+    ids.iter()
+        .filter(|id| proxy.outcome(**id) == outcome)
+        .count()
+}
+
 #[test]
 fn large_responses_on_a_slow_path_hold_up_no_outcome_and_no_other_caller() {
     let response = body(200_000);
     for (megabits, delay) in PATHS {
+        // The output of a failed test names its path in the last of these lines.
+        println!("{megabits} Mbit/s, {delay} ms");
         let (mut proxy, mut path) = on_path(megabits, delay);
-        let ids = start(&mut proxy, &mut path, 40);
+        let ids = start(&mut proxy, &mut path, LARGE_RESPONSES);
         let began = proxy.memory.now();
+        let transfer_time = path.time_for(LARGE_RESPONSES * response.len());
+        let time_limit = transfer_time + 5 * SECOND;
 
-        // The outcomes reach Redis within half a second, ahead of the responses.
         ids.iter().for_each(|id| proxy.respond(*id, 201, &response));
-        let has_outcomes =
-            path.pass_until(&mut proxy, SECOND / 2, |_, redis| redis.unfinished().0 == 0);
-        assert!(
-            has_outcomes,
-            "{megabits} Mbit/s: {:?}",
-            path.redis.unfinished()
-        );
-
-        // Except on the fastest path, the last response is still being uploaded.
-        let retry = proxy.send(&payment_of("heavy", "k39"));
-        decide(&mut proxy, &mut path, &[retry], SECOND);
-        assert!(
-            megabits > 100 || proxy.outcome(retry) == "409 in-flight",
-            "{}",
-            proxy.outcome(retry)
-        );
+        assert_outcomes_arrive_within_half_a_second(&mut proxy, &mut path);
+        assert_last_upload_is_unfinished_on_a_slow_path(&mut proxy, &mut path, megabits);
         assert_light_caller_is_served(&mut proxy, &mut path, "during-the-upload");
 
-        // The uploads take at most 5 s more than the bandwidth demands.
-        assert!(
-            path.pass_until(&mut proxy, 60 * SECOND, is_drained),
-            "{megabits} Mbit/s"
-        );
-        let needed = path.time_for(40 * response.len());
-        assert!(
-            proxy.memory.now().since(began) < needed + 5 * SECOND,
-            "{:?}",
-            proxy.memory.now().since(began)
-        );
+        assert!(path.pass_until(&mut proxy, 60 * SECOND, is_drained));
+        let upload_time = proxy.memory.now().since(began);
+        assert!(upload_time < time_limit, "{upload_time:?}");
 
-        // All are retried at once. Only the slowest paths may refuse some of the replays.
-        let retries: Vec<_> = (0..40)
+        let retries: Vec<_> = (0..LARGE_RESPONSES)
             .map(|key| proxy.send(&payment_of("heavy", &format!("k{key}"))))
             .collect();
         assert_light_caller_is_served(&mut proxy, &mut path, "during-the-download");
-        decide(&mut proxy, &mut path, &retries, needed + 5 * SECOND);
-
-        let replay = format!("replayed 201 {}", response.trim_end());
-        let replays = retries
-            .iter()
-            .filter(|id| proxy.outcome(**id) == replay)
-            .count();
-        let refusals = retries
-            .iter()
-            .filter(|id| proxy.outcome(**id) == "503 store-unavailable")
-            .count();
-        let min_replays = if megabits > 10 { 40 } else { 5 };
-        assert!(
-            replays + refusals == 40 && replays >= min_replays,
-            "{replays}, {refusals}"
-        );
+        decide(&mut proxy, &mut path, &retries, time_limit);
+        // At 10 Mbit/s, the worker may refuse most of the downloads.
+        let min_replays = if megabits > 10 { LARGE_RESPONSES } else { 5 };
+        assert_replayed_or_refused(&proxy, &retries, &response, min_replays);
 
         // The worker never puts more on the path than it carries in 100 ms.
         let queue = path.time_for(path.largest_backlog);
-        assert!(
-            queue < SECOND / 10,
-            "{megabits} Mbit/s, {delay} ms: {queue:?}"
-        );
+        assert!(queue < SECOND / 10, "{queue:?}");
     }
 }
 
@@ -294,6 +306,35 @@ fn a_stall_adds_no_copies_of_large_responses_to_the_path() {
     assert_eq!(proxy.count(Counter::Tombstones), 0);
 }
 
+/// After 25 s, a lease of 60 s has 55 s left if it was renewed at 20 s, and 35 s if it wasn't.
+fn assert_healthy_leases_were_renewed(proxy: &Proxy, redis: &Redis) {
+    // These slots are safely above those of the hung shard.
+    let is_healthy = |key: &StoreKey| slot_of(format!("idem:{}", key.hex()).as_bytes()) >= 12_100;
+    let now = proxy.memory.now();
+    for (_, record) in redis.store.0.iter().filter(|(key, _)| is_healthy(key)) {
+        if let RecordState::InFlight { lease_until } = record.state {
+            let remaining = lease_until.since(now);
+            assert!(remaining > 50 * SECOND, "{remaining:?}");
+        }
+    }
+}
+
+/// Of 200 new keys, about 50 belong to the healthy shard. At least 40 must run.
+fn assert_healthy_shard_takes_new_claims(proxy: &mut Proxy, path: &mut Path) {
+    let new: Vec<_> = (0..200)
+        .map(|key| proxy.send(&payment_of("heavy", &format!("new{key}"))))
+        .collect();
+    decide(proxy, path, &new, SECOND);
+    let forwarded = new
+        .iter()
+        .filter(|id| proxy.forwarded.contains_key(id))
+        .count();
+    assert!(
+        forwarded >= 40,
+        "a quarter of the keys is on the healthy shard, and {forwarded} ran"
+    );
+}
+
 /// In a Redis Cluster, each key belongs to one of 16,384 slots, and each shard serves a range of
 /// slots. The worker sends the commands for all shards over one stream.
 #[test]
@@ -307,33 +348,11 @@ fn the_backlog_of_a_hung_shard_delays_no_lease_and_no_claim_of_another_on_its_st
     ids[20..]
         .iter()
         .for_each(|id| proxy.respond(*id, 201, "paid"));
-    let is_healthy = |key: &StoreKey| slot_of(format!("idem:{}", key.hex()).as_bytes()) >= 12_100;
+
     path.pass(&mut proxy, 25 * SECOND);
 
-    // The leases on the healthy shard were renewed after 20 s, or they would have only 35 s left.
-    let now = proxy.memory.now();
-    for (_, record) in path.redis.store.0.iter().filter(|(key, _)| is_healthy(key)) {
-        if let RecordState::InFlight { lease_until } = record.state {
-            assert!(
-                lease_until.since(now) > 50 * SECOND,
-                "{:?}",
-                lease_until.since(now)
-            );
-        }
-    }
-
-    let new: Vec<_> = (0..200)
-        .map(|key| proxy.send(&payment_of("heavy", &format!("new{key}"))))
-        .collect();
-    decide(&mut proxy, &mut path, &new, SECOND);
-    let forwarded = new
-        .iter()
-        .filter(|id| proxy.forwarded.contains_key(id))
-        .count();
-    assert!(
-        forwarded >= 40,
-        "a quarter of the keys is on the healthy shard, and {forwarded} ran"
-    );
+    assert_healthy_leases_were_renewed(&proxy, &path.redis);
+    assert_healthy_shard_takes_new_claims(&mut proxy, &mut path);
 
     // The shard recovers.
     path.hung_slots = 0..0;
@@ -405,7 +424,7 @@ fn a_claim_that_was_never_sent_is_not_released() {
 
 #[test]
 fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_it() {
-    for on_store_error in ["deny", "allow"] {
+    for (on_store_error, max_commands_per_second) in [("deny", 100), ("allow", 1_100)] {
         let top = json!({"store": {"redis": {"cluster": "redis-link"}}, "on_store_error": on_store_error});
         let mut proxy = Proxy::new(&Memory::default(), &configuration(&top, &json!({})));
         let mut redis = Redis::default();
@@ -417,8 +436,10 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
                 .map(|key| proxy.post(&format!("k{round}-{key}"), "b"))
                 .collect();
             redis.pass(&mut proxy, SECOND / 4);
-            for id in ids.into_iter().filter(|_| on_store_error == "allow") {
-                proxy.respond(id, 201, "paid");
+            if on_store_error == "allow" {
+                for id in ids {
+                    proxy.respond(id, 201, "paid");
+                }
             }
         }
 
@@ -427,15 +448,10 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
 
         let before = redis.commands;
         redis.pass(&mut proxy, 4 * SECOND);
-        // The outbox holds 3,000 writes, but the worker sends far fewer commands in a second. It
-        // retries stored responses (`allow`) more often than releases (`deny`).
-        let per_second = if on_store_error == "allow" {
-            1_100
-        } else {
-            100
-        };
+        // The worker retries 500 responses a second, and far fewer releases. Each retry has two
+        // attempts, and the limits leave a margin.
         assert!(
-            redis.commands - before <= 4 * per_second,
+            redis.commands - before <= 4 * max_commands_per_second,
             "{on_store_error}: {}",
             redis.commands - before
         );
@@ -449,6 +465,8 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
     }
 }
 
+/// `on_store_error: allow` forwards requests while Redis fails, but not one that is known to be a
+/// duplicate.
 #[test]
 fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
     let top = json!({"store": {"redis": {"cluster": "redis-link"}}, "on_store_error": "allow"});
@@ -459,29 +477,34 @@ fn a_duplicate_that_has_seen_its_key_is_not_forwarded_when_redis_fails() {
     let mut redis = Redis::default();
     assert_eq!(redis.retry(&mut proxy, "b"), "forwarded");
 
-    let waiter = proxy.post("k", "b");
-    redis.serve(&mut proxy);
-    // Redis doesn't answer the duplicate's next claim.
-    proxy.pass(SECOND);
-    assert_eq!(
-        (proxy.outcome(waiter).as_str(), proxy.executions.len()),
-        ("409 in-flight", 1)
-    );
+    assert_waiter_is_refused_when_redis_falls_silent(&mut proxy, &mut redis);
 
-    // Redis shows a completed record, and fails while its response is read.
+    // Redis answers again, and stores a response that is too large for the reply to a claim.
     redis.pass(&mut proxy, 2 * SECOND);
     proxy.respond(proxy.executions[0], 201, body(200_000));
     redis.pass(&mut proxy, 2 * SECOND);
 
+    assert_retry_is_refused_when_its_download_fails(&mut proxy, &mut redis);
+}
+
+/// Redis tells a duplicate that the key is in flight, and doesn't answer when it asks again.
+fn assert_waiter_is_refused_when_redis_falls_silent(proxy: &mut Proxy, redis: &mut Redis) {
+    let waiter = proxy.post("k", "b");
+    redis.serve(proxy);
+    proxy.pass(SECOND);
+    assert_eq!(proxy.outcome(waiter), "409 in-flight");
+    assert_eq!(proxy.executions.len(), 1);
+}
+
+/// Redis tells a retry that the record is completed, and doesn't send the response.
+fn assert_retry_is_refused_when_its_download_fails(proxy: &mut Proxy, redis: &mut Redis) {
     let retry = proxy.post("k", "b");
-    let (pipe, claim) = redis.take(&mut proxy).unwrap();
+    let (pipe, claim) = redis.take(proxy).unwrap();
     let reply = redis.answer(&claim, proxy.memory.now());
     proxy.receive_from(pipe, &reply);
     proxy.pass(SECOND);
-    assert_eq!(
-        (proxy.outcome(retry).as_str(), proxy.executions.len()),
-        ("503 store-unavailable", 1)
-    );
+    assert_eq!(proxy.outcome(retry), "503 store-unavailable");
+    assert_eq!(proxy.executions.len(), 1);
 }
 
 /// The worker crashes before or after it has renewed its lease, and leaves an abandoned record.
@@ -580,7 +603,7 @@ fn storm(rng: &mut Rng) {
     );
     assert!(key_of.keys().all(|id| proxy.received.contains_key(id)));
 
-    // Every lease would have ended by now.
+    // After more than a lease, each key that ran is still replayed with its whole response.
     path.redis.pass(&mut proxy, 70 * SECOND);
     for key in runs.into_keys() {
         let retry = proxy.send(&request(key));
@@ -599,6 +622,7 @@ mod large {
     /// `MODEL_RUNS` and `MODEL_SEED` choose more storms, or others.
     #[test]
     fn no_storm_runs_a_request_twice_or_outlasts_its_backlog() {
+        // A storm costs far more than a run of the model, so there is one for each 100 runs.
         let setting = |name, default: u64| {
             std::env::var(name).map_or(default, |value| value.parse().unwrap())
         };

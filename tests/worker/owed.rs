@@ -149,19 +149,11 @@ fn a_response_that_a_full_redis_refuses_is_kept_until_there_is_room() {
 #[test]
 fn what_can_be_written_when_the_worker_ends_is_written() {
     let mut proxy = proxy();
-
-    // The response of `k` waits in the outbox.
-    let id = proxy.post("k", "b");
-    proxy.shared_data().die_at(0);
-    proxy.respond(id, 201, "paid");
-    proxy.shared_data().reset();
-
-    // This claim waits for the second pass of an internal redirect, which never comes.
-    let redirected = proxy.post("redirected", "b");
-    proxy.redirect(redirected);
+    leave_a_response_in_the_outbox(&mut proxy, "k");
+    leave_a_claim_between_two_passes(&mut proxy, "redirected");
 
     proxy.end();
-    assert_eq!(proxy.worker.exchanges(), 0);
+    assert_eq!(proxy.worker.exchanges(), 0, "a request is still open");
     assert_eq!(
         (proxy.gauge(Gauge::Outbox), proxy.gauge(Gauge::InFlight)),
         (0, 0)
@@ -170,11 +162,22 @@ fn what_can_be_written_when_the_worker_ends_is_written() {
     let mut next = proxy.another();
     assert_eq!(next.retry("b"), "replayed 201 paid");
     let retry = next.post("redirected", "b");
-    assert_eq!(
-        next.outcome(retry),
-        "424 failed",
-        "no pass adopts its claim any more"
-    );
+    assert_eq!(next.outcome(retry), "424 failed");
+}
+
+/// The embedded store fails for the write of the response, and then works again.
+fn leave_a_response_in_the_outbox(proxy: &mut Proxy, key: &str) {
+    let id = proxy.post(key, "b");
+    proxy.shared_data().die_at(0);
+    proxy.respond(id, 201, "paid");
+    proxy.shared_data().reset();
+}
+
+/// Envoy follows a redirect by sending the request through the filter again. Here that second pass
+/// never comes, so the outcome is unknown.
+fn leave_a_claim_between_two_passes(proxy: &mut Proxy, key: &str) {
+    let id = proxy.post(key, "b");
+    proxy.redirect(id);
 }
 
 /// The new worker gets no request before the final retry. Its timer alone makes it send the write.
@@ -199,7 +202,11 @@ fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
             (old.worker.exchanges(), old.count(Counter::OutboxSpilled)),
             (0, 1)
         );
-        assert_eq!(old.gauge(Gauge::Outbox), 1, "a drain must wait for it");
+        assert_eq!(
+            old.gauge(Gauge::Outbox),
+            1,
+            "the gauge still counts the spilled write"
+        );
 
         redis.pass(&mut new, SECOND * 2);
         assert_eq!(old.gauge(Gauge::Outbox) + new.gauge(Gauge::Outbox), 0);
@@ -248,7 +255,7 @@ fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
     assert_eq!(
         other_redis.retry(&mut stranger, "b"),
         "forwarded",
-        "the same key, with another owner"
+        "the other Redis gets its own claim of the key `k`"
     );
 
     assert_eq!(redis.retry(&mut old, "b"), "forwarded");

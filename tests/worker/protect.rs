@@ -165,10 +165,13 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
     let memory = Memory::default();
     let steps = [
         json!({}),
+        // Key 1 is first made known, and then used.
         protect(&["1"], None),
         protect(&["1"], Some("1")),
+        // Key 2 replaces it in the same two steps.
         protect(&["1", "2"], Some("1")),
         protect(&["1", "2"], Some("2")),
+        // Sealing is turned off, while the old records stay readable.
         protect(&["1", "2"], None),
     ];
     let workers = steps.map(|step| configuration(&step, &json!({})));
@@ -176,16 +179,17 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
 
     let mut keys: Vec<String> = Vec::new();
     // A step's worker and its predecessor take turns, as in a rolling update.
-    for at in 1..workers.len() {
-        for (number, worker) in [at - 1, at, at - 1, at].into_iter().enumerate() {
-            let key = format!("{at}-{number}");
+    for new in 1..workers.len() {
+        let old = new - 1;
+        for (turn, worker) in [old, new, old, new].into_iter().enumerate() {
+            let key = format!("{new}-{turn}");
             workers[worker].pay(&key);
             keys.push(key);
             for key in &keys {
-                workers[at].assert_replayed(key);
+                workers[new].assert_replayed(key);
             }
             // A rolling update requires the previous step to read this step's records.
-            workers[at - 1].assert_replayed(keys.last().unwrap());
+            workers[old].assert_replayed(keys.last().unwrap());
         }
     }
 
@@ -209,24 +213,19 @@ fn keys_are_introduced_changed_and_dropped_and_no_request_runs_twice() {
 fn what_was_abandoned_before_a_change_is_taken_over_after_it() {
     let memory = Memory::default();
     let plain = configuration(&json!({}), &json!({}));
-    for (key, before, after) in [
-        ("turned-on", &plain, &sealing()),
-        ("turned-off", &sealing(), &plain),
+    for (key, before, after, expected) in [
+        ("turned-on", &plain, &sealing(), "forwarded"),
+        ("turned-off", &sealing(), &plain, "422 mismatch"),
     ] {
-        let mut worker = Proxy::new(&memory, before);
-        worker.post(key, "amount=1");
+        let mut crashed = Proxy::new(&memory, before);
+        crashed.post(key, "amount=1");
         // The worker crashes, and its lease of 60 s ends.
-        drop(worker);
+        drop(crashed);
         memory.pass(SECOND * 61);
 
-        let mut worker = Proxy::new(&memory, after);
-        let retry = worker.post(key, "amount=1");
-        let expected = if after == &plain {
-            "422 mismatch"
-        } else {
-            "forwarded"
-        };
-        assert_eq!(worker.outcome(retry), expected);
+        let mut successor = Proxy::new(&memory, after);
+        let retry = successor.post(key, "amount=1");
+        assert_eq!(successor.outcome(retry), expected);
     }
 }
 

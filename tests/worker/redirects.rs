@@ -9,73 +9,80 @@
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::redis::Answer;
+use idempotency::worker::host::StreamId;
 use serde_json::json;
-use simulation::proxy::Request;
+use simulation::proxy::{Proxy, Request};
 use simulation::reference::ReferenceStore;
 
 use crate::attacks::{SETTINGS, Target};
-use crate::redis::on_redis;
+use crate::redis::{Redis, on_redis};
 use crate::{SECOND, proxy, with_remote_store, with_rule};
+
+/// Sends requests to a worker, and waits a second after each. The embedded store ignores `redis`.
+struct Client {
+    proxy: Proxy,
+    redis: Redis,
+}
+
+impl Client {
+    /// Sends a request that the service answers, always with `Location: /pay/`.
+    fn execute(&mut self, request: &Request, status: u16, body: &str) -> StreamId {
+        let id = self.proxy.send(request);
+        self.redis.serve(&mut self.proxy);
+        self.proxy
+            .respond_with(id, status, &[("location", "/pay/")], body);
+        self.redis.pass(&mut self.proxy, SECOND);
+        id
+    }
+
+    /// Sends a request that the filter answers.
+    fn retry(&mut self, request: &Request) -> StreamId {
+        let id = self.proxy.send(request);
+        self.redis.serve(&mut self.proxy);
+        self.redis.pass(&mut self.proxy, SECOND);
+        id
+    }
+
+    #[track_caller]
+    fn assert_got(&self, id: StreamId, outcome: &str, location: Option<&str>) {
+        assert_eq!(self.proxy.outcome(id), outcome);
+        assert_eq!(self.proxy.received[&id].line("location"), location);
+    }
+}
 
 /// The service redirects `/pay` to `/pay/`, and the client sends its key to both. A retry begins at
 /// `/pay` again, and gets the 307 although the record of the key now belongs to `/pay/`.
 #[test]
 fn a_client_that_follows_a_redirect_again_gets_the_same_answers() {
-    for is_remote in [false, true] {
-        let (mut proxy, mut redis) = if is_remote {
-            on_redis(json!({}), json!({}))
-        } else {
-            (proxy(), crate::redis::Redis::default())
-        };
+    let on_embedded_store = (proxy(), Redis::default());
+    for (proxy, redis) in [on_embedded_store, on_redis(json!({}), json!({}))] {
+        let mut client = Client { proxy, redis };
+        let original = Request::post("k", "b");
+        let redirected = original.clone().with(":path", "/pay/");
+        let another_body = Request::post("k", "another");
 
-        let first = Request::post("k", "b");
-        let second = first.clone().with(":path", "/pay/");
-        // This returns the outcome, the location, and the number of executions so far.
-        let mut send = |request: &Request, answer: Option<(u16, &str)>| {
-            let id = proxy.send(request);
-            redis.serve(&mut proxy);
-            if let Some((status, body)) = answer {
-                proxy.respond_with(id, status, &[("location", "/pay/")], body);
-            }
-            redis.pass(&mut proxy, SECOND);
-            let location = proxy.received[&id].line("location").map(str::to_owned);
-            (proxy.outcome(id), location, proxy.executions.len())
-        };
-        let there = Some("/pay/".to_owned());
+        let id = client.execute(&original, 307, "");
+        client.assert_got(id, "307", Some("/pay/"));
+        assert_eq!(client.proxy.executions.len(), 1);
 
-        // The service redirects `/pay` to `/pay/`, which then runs under the same key.
-        assert_eq!(
-            send(&first, Some((307, ""))),
-            ("307".to_owned(), there.clone(), 1)
-        );
-        assert_eq!(
-            send(&second, Some((201, "paid"))),
-            ("201 paid".to_owned(), there.clone(), 2)
-        );
+        let id = client.execute(&redirected, 201, "paid");
+        client.assert_got(id, "201 paid", Some("/pay/"));
+        assert_eq!(client.proxy.executions.len(), 2);
 
-        // From now on both steps are replayed, and another body is still refused.
         for _ in 0..2 {
-            assert_eq!(
-                send(&first, None),
-                ("replayed 307".to_owned(), there.clone(), 2)
-            );
-            assert_eq!(
-                send(&second, None),
-                ("replayed 201 paid".to_owned(), there.clone(), 2)
-            );
-            assert_eq!(
-                send(&Request::post("k", "another"), None),
-                ("422 mismatch".to_owned(), None, 2)
-            );
+            for (request, outcome, location) in [
+                (&original, "replayed 307", Some("/pay/")),
+                (&redirected, "replayed 201 paid", Some("/pay/")),
+                (&another_body, "422 mismatch", None),
+            ] {
+                let id = client.retry(request);
+                client.assert_got(id, outcome, location);
+                assert_eq!(client.proxy.executions.len(), 2);
+            }
         }
 
-        assert_eq!(
-            (
-                proxy.gauge(Gauge::Outbox),
-                proxy.count(Counter::StaleWrites)
-            ),
-            (0, 0)
-        );
+        assert_eq!(client.proxy.gauge(Gauge::Outbox), 0);
+        assert_eq!(client.proxy.count(Counter::StaleWrites), 0);
     }
 }
 
@@ -215,7 +222,8 @@ fn a_redirect_while_a_renewal_is_out_leaves_nobody_waiting() {
 #[test]
 fn a_search_for_a_redirect_that_fails_is_no_mismatch() {
     let (mut proxy, mut store) = (with_remote_store(json!({})), ReferenceStore::default());
-    let [_, other] = ["b", "another"].map(|body| proxy.claim_from(&mut store, body));
+    proxy.claim_from(&mut store, "b");
+    let other = proxy.claim_from(&mut store, "another");
     let search = proxy.next_request().expect("a search");
     proxy.answer(search.ticket, Answer::NotSent);
     assert_eq!(

@@ -95,6 +95,25 @@ fn a_424_names_its_whole_record_beside_the_short_instance() {
     }
 }
 
+/// Asserts the default form of a refusal: problem details (RFC 9457) with an `error` object for
+/// SDKs, a link to the problem's description, and no CORS header.
+#[track_caller]
+fn assert_default_form(message: &Message, code: &str, class: &str) {
+    let problem = body(message);
+    let [title, detail, url] =
+        ["title", "detail", "type"].map(|name| problem[name].as_str().unwrap());
+    let text = format!("{title}. {detail}");
+    assert_eq!(
+        problem["error"],
+        json!({"type": class, "code": code, "message": text})
+    );
+
+    let link = format!("<{url}>; rel=\"describedby\"");
+    assert_eq!(message.line("link"), Some(link.as_str()));
+    assert_eq!(message.line("x-idempotency-refusal"), Some(code));
+    assert_eq!(message.line("access-control-allow-origin"), None);
+}
+
 #[test]
 #[rustfmt::skip]
 fn problem_details_have_an_error_and_say_whether_to_retry() {
@@ -114,26 +133,9 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
         (answer(&mut proxy, &from_shop("b")), "failed", "api_error", false),
         (answer(&mut proxy, &from_shop("c")), "mismatch", "idempotency_error", false),
     ] {
-        let problem = body(&message);
-        let text = ["title", "detail"]
-            .map(|name| problem[name].as_str().unwrap())
-            .join(". ");
-        assert_eq!(
-            problem["error"],
-            json!({"type": class, "code": code, "message": text})
-        );
-
+        assert_default_form(&message, code, class);
         assert_eq!(should_retry(&message), is_retried, "{code}");
         assert_eq!(message.line("retry-after").is_some(), code == "in-flight");
-        let link = format!(
-            "<{}>; rel=\"describedby\"",
-            problem["type"].as_str().unwrap()
-        );
-        assert_eq!(
-            [message.line("link"), message.line("x-idempotency-refusal")],
-            [Some(&*link), Some(code)]
-        );
-        assert_eq!(message.line("access-control-allow-origin"), None);
     }
 
     assert_eq!(proxy.executions.len(), 1);
@@ -141,9 +143,9 @@ fn problem_details_have_an_error_and_say_whether_to_retry() {
 
 #[test]
 fn an_execution_without_an_answer_asks_for_a_retry_only_if_that_runs() {
-    for (on_unknown, runs_again, words) in [
-        ("retain", false, "will not be"),
-        ("release", true, "will be"),
+    for (on_unknown, runs_again, words, detached_runs) in [
+        ("retain", false, "will not be", 1),
+        ("release", true, "will be", 2),
     ] {
         let rule =
             json!({"execution": "detached", "execute_timeout": "10s", "on_unknown": on_unknown});
@@ -163,7 +165,7 @@ fn an_execution_without_an_answer_asks_for_a_retry_only_if_that_runs() {
         );
 
         proxy.post("k", "b");
-        assert_eq!(proxy.host().callouts_sent, 1 + u32::from(runs_again));
+        assert_eq!(proxy.host().callouts_sent, detached_runs);
     }
 }
 
@@ -203,10 +205,9 @@ fn a_rule_refuses_in_its_own_form_with_each_store_and_execution() {
             [running, not_kept].map(|id| should_retry(&received[&id])),
             [true, false]
         );
-        assert_eq!(
-            target.proxy.executions.len() + target.proxy.host().callouts_sent as usize,
-            1
-        );
+        let inline_runs = target.proxy.executions.len();
+        let detached_runs = target.proxy.host().callouts_sent as usize;
+        assert_eq!(inline_runs + detached_runs, 1);
     }
 }
 
@@ -348,22 +349,47 @@ fn only_allowed_origins_can_read_a_refusal() {
 /// gets those of the rule.
 #[test]
 fn a_replay_without_cors_headers_of_its_own_gets_the_rules() {
-    // A row has the origin that the service allows, the retry's origin, and the one that the replay
-    // allows.
-    for (own, origin, allowed) in [
-        (None, SHOP, Some(SHOP)),
-        (None, "https://other.example", None),
-        (Some("*"), SHOP, Some("*")),
+    struct Case {
+        first_origin: &'static str,
+        service_allows: Option<&'static str>,
+        retry_origin: &'static str,
+        replay_allows: Option<&'static str>,
+    }
+
+    for case in [
+        Case {
+            first_origin: "",
+            service_allows: None,
+            retry_origin: SHOP,
+            replay_allows: Some(SHOP),
+        },
+        Case {
+            first_origin: "",
+            service_allows: None,
+            retry_origin: "https://other.example",
+            replay_allows: None,
+        },
+        Case {
+            first_origin: SHOP,
+            service_allows: Some("*"),
+            retry_origin: SHOP,
+            replay_allows: Some("*"),
+        },
     ] {
         let mut proxy = with_rule(json!({"cors": {"origins": [SHOP]}}));
-        let id = proxy.send(&from_shop("b").with("origin", if own.is_some() { SHOP } else { "" }));
-        let lines = own.map(|own| ("access-control-allow-origin", own));
-        proxy.respond_with(id, 201, lines.as_slice(), "paid");
+        let id = proxy.send(&from_shop("b").with("origin", case.first_origin));
+        let header = case
+            .service_allows
+            .map(|origin| ("access-control-allow-origin", origin));
+        proxy.respond_with(id, 201, header.as_slice(), "paid");
 
-        let replay = answer(&mut proxy, &from_shop("b").with("origin", origin));
+        let replay = answer(
+            &mut proxy,
+            &from_shop("b").with("origin", case.retry_origin),
+        );
         assert_eq!(
             (replay.status, replay.line("access-control-allow-origin")),
-            (201, allowed)
+            (201, case.replay_allows)
         );
         assert_eq!(proxy.executions.len(), 1);
     }

@@ -349,38 +349,44 @@ fn a_process_that_slept_takes_nothing_over_from_itself() {
 /// worker adopts the release, the key must not stay blocked.
 #[test]
 fn a_claim_of_a_replaced_worker_never_comes_after_its_release() {
-    // `late` is the claim's delay, and `before` shifts it against the new worker's timer.
-    let times = |step| (0..10).map(move |nth| Duration::from_millis(step) * nth);
-    let delays = times(25).chain([SECOND * 2]);
-    for (late, before) in delays.flat_map(|late| times(50).map(move |before| (late, before))) {
-        let (mut old, mut redis) = on_redis(json!({}), json!({}));
-        let mut new = old.another();
-
-        // Both workers have used Redis before, and the old one has no request left.
-        for worker in [&mut old, &mut new] {
-            worker.post("another", "b");
-            redis.serve(worker);
+    // The claim is delayed by 0 to 225 ms, which is within the store's timeout, or by 2 s.
+    let short_delays = (0..250).step_by(25).map(Duration::from_millis);
+    for claim_delay in short_delays.chain([SECOND * 2]) {
+        for timer_offset in (0..500).step_by(50).map(Duration::from_millis) {
+            assert_late_claim_blocks_nothing(claim_delay, timer_offset);
         }
-        let other = old.executions[0];
-        old.respond(other, 201, "paid");
-        redis.serve(&mut old);
-        redis.pass(&mut new, SECOND + before);
-
-        // The claim is held back on its way to Redis.
-        let gone = old.post("k", "b");
-        let (_, claim) = redis.take(&mut old).expect("a claim");
-        old.disconnect(gone);
-        old.end();
-
-        redis.pass(&mut new, late);
-        redis.answer(&claim, new.memory.now());
-        redis.pass(&mut new, SECOND * 2);
-        assert_eq!(
-            redis.retry(&mut new, "b"),
-            "forwarded",
-            "a claim that came {late:?} late"
-        );
     }
+}
+
+/// `timer_offset` shifts the end of the old worker against the timer of the new one.
+fn assert_late_claim_blocks_nothing(claim_delay: Duration, timer_offset: Duration) {
+    let (mut old, mut redis) = on_redis(json!({}), json!({}));
+    let mut new = old.another();
+
+    // Both workers have used Redis before, and the old one has no request left.
+    for worker in [&mut old, &mut new] {
+        worker.post("another", "b");
+        redis.serve(worker);
+    }
+    let other = old.executions[0];
+    old.respond(other, 201, "paid");
+    redis.serve(&mut old);
+    redis.pass(&mut new, SECOND + timer_offset);
+
+    // The claim is held back on its way to Redis.
+    let gone = old.post("k", "b");
+    let (_, claim) = redis.take(&mut old).expect("a claim");
+    old.disconnect(gone);
+    old.end();
+
+    redis.pass(&mut new, claim_delay);
+    redis.answer(&claim, new.memory.now());
+    redis.pass(&mut new, SECOND * 2);
+    assert_eq!(
+        redis.retry(&mut new, "b"),
+        "forwarded",
+        "a claim that came {claim_delay:?} late"
+    );
 }
 
 /// When Redis recovers, the leases have expired but their owners are alive.
@@ -405,10 +411,11 @@ fn an_outage_longer_than_a_lease_makes_nobody_take_over() {
         );
 
         // Redis serves nobody for 20 seconds, which is longer than the lease.
-        for step in 0..400 {
+        let steps = 400;
+        for step in 0..steps {
             owner.pass(SECOND / 20);
             other.pass(Duration::ZERO);
-            if step == 200 && !is_running {
+            if step == steps / 2 && !is_running {
                 owner.respond(id, 201, "paid");
             }
         }
@@ -484,26 +491,26 @@ fn a_takeover_after_an_outage_is_only_delayed() {
 #[test]
 fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
     // Redis's clock starts this far ahead, so that it can also jump back.
-    const HOURS: Duration = Duration::from_secs(10_000);
-    for (jumped, runs) in [
-        (HOURS + SECOND * 30, 1),
-        (HOURS - SECOND * 30, 1),
+    const AHEAD: Duration = Duration::from_secs(10_000);
+    for (ahead_after_jump, expected_runs) in [
+        (AHEAD + SECOND * 30, 1),
+        (AHEAD - SECOND * 30, 1),
         // A jump by more than the whole lease does cause a takeover.
-        (HOURS + SECOND * 61, 2),
+        (AHEAD + SECOND * 61, 2),
     ] {
-        let mut most = 0;
+        let mut most_runs = 0;
         // The jump comes at five moments of the first minute.
-        for before in (0..60).step_by(12) {
+        for second_of_jump in (0..60).step_by(12) {
             let (mut owner, mut redis) = on_redis(json!({}), json!({}));
-            redis.ahead = HOURS;
+            redis.ahead = AHEAD;
             let mut other = owner.another();
             other.post("another", "b");
             redis.serve(&mut other);
             redis.retry(&mut owner, "b");
 
             for second in 0..120 {
-                if second == before {
-                    redis.ahead = jumped;
+                if second == second_of_jump {
+                    redis.ahead = ahead_after_jump;
                 }
                 other.pass(Duration::ZERO);
                 redis.serve(&mut other);
@@ -512,9 +519,12 @@ fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
             }
 
             // One execution of the other worker is that of the key `another`.
-            most = most.max(owner.executions.len() + other.executions.len() - 1);
+            most_runs = most_runs.max(owner.executions.len() + other.executions.len() - 1);
         }
-        assert_eq!(most, runs, "after a jump to {jumped:?}");
+        assert_eq!(
+            most_runs, expected_runs,
+            "after a jump to {ahead_after_jump:?}"
+        );
     }
 }
 

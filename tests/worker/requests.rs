@@ -32,8 +32,11 @@ fn two_callers_with_the_same_key_each_run() {
         assert_eq!(proxy.outcome(retry), format!("replayed 200 {caller}"));
     }
     assert_eq!(proxy.executions.len(), 2);
+}
 
-    // A request without a caller has no scope.
+#[test]
+fn a_request_without_a_caller_is_refused() {
+    let mut proxy = proxy();
     let nobody = proxy.send(&Request::post("k", "b").without("x-account-id"));
     assert_eq!(proxy.outcome(nobody), "400 invalid-scope");
 }
@@ -50,8 +53,11 @@ fn a_request_without_a_key_is_refused_or_passes_as_the_rule_says() {
     let both = [pass.send(&keyless), pass.send(&keyless)];
     assert_eq!(pass.executions, both);
     assert_eq!(pass.count(Counter::BypassedNoKey), 2);
+}
 
-    // An optional key still protects the request.
+#[test]
+fn an_optional_key_still_protects_its_request() {
+    let mut pass = with_rule(json!({"missing_key": "pass"}));
     pass.execute(200, "x");
     assert_eq!(pass.retry("b"), "replayed 200 x");
 }
@@ -122,6 +128,7 @@ fn log_fields_are_apart_and_a_replay_names_the_first_trace() {
             Some("7"),
         ];
         assert_eq!(found, if is_on { expected } else { [None; 5] });
+        // These two fields are hashes, shortened to eight digits.
         assert_eq!(
             ["record", "caller"].map(|name| field(name).map(str::len)),
             [is_on.then_some(8); 2]
@@ -283,17 +290,10 @@ fn claimed_after(part: &str) -> (Proxy, ReferenceStore, StreamId) {
 /// Envoy below 1.38.4 loses data if a buffered body resumes before its end.
 #[test]
 fn a_body_that_was_held_goes_on_only_whole() {
-    let (proxy, _, id) = claimed_after("");
-    assert_eq!(
-        proxy.outcome(id),
-        "forwarded",
-        "nothing of the body had come"
-    );
-
-    for has_trailers in [false, true] {
+    for (has_trailers, whole_body) in [(false, "abc"), (true, "ab")] {
         let (mut proxy, mut store, id) = claimed_after("a");
         proxy.request_body(id, "b", MORE_FOLLOWS);
-        assert_eq!(proxy.outcome(id), "held", "a part had come");
+        assert_eq!(proxy.outcome(id), "held");
         let duplicate = proxy.claim_from(&mut store, "");
         assert_eq!(proxy.outcome(duplicate), "409 in-flight");
 
@@ -302,15 +302,14 @@ fn a_body_that_was_held_goes_on_only_whole() {
         } else {
             proxy.request_body(id, "c", LAST_PIECE);
         }
-        assert_eq!(
-            proxy.forwarded[&id].body,
-            if has_trailers {
-                b"ab".as_slice()
-            } else {
-                b"abc"
-            }
-        );
+        assert_eq!(proxy.forwarded[&id].body, whole_body.as_bytes());
     }
+}
+
+#[test]
+fn a_request_that_is_claimed_before_any_of_its_body_is_forwarded_at_once() {
+    let (proxy, _, id) = claimed_after("");
+    assert_eq!(proxy.outcome(id), "forwarded");
 }
 
 #[test]
@@ -399,11 +398,13 @@ fn a_callback_about_a_stream_that_closed_does_nothing() {
     let exchange = proxy.exchange(gone).expect("it is covered");
     proxy.respond(gone, 200, "x");
 
+    // The response has closed the stream. Envoy now calls each of the filter's callbacks for it.
+    let any_length = 3;
     let worker = &mut proxy.worker;
-    worker.on_request_body(exchange, 3, true);
+    worker.on_request_body(exchange, any_length, LAST_PIECE);
     worker.on_request_trailers(exchange);
-    worker.on_response_head(exchange, true);
-    worker.on_response_body(exchange, 3, true);
+    worker.on_response_head(exchange, LAST_PIECE);
+    worker.on_response_body(exchange, any_length, LAST_PIECE);
     worker.on_response_trailers(exchange);
     worker.on_close(exchange);
     worker.forget_stream(exchange);

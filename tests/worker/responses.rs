@@ -168,59 +168,78 @@ fn the_frame_that_completes_the_length_waits_for_the_end() {
     );
 }
 
+/// The largest piece of a body that the filter holds back until the record is written.
+const MAX_HELD_BYTES: usize = 16 * 1024;
+
+/// A response whose whole body comes in one piece, under a rule with this `commit`.
+#[derive(Debug, Clone, Copy)]
+struct Piece {
+    commit: &'static str,
+    length: usize,
+    /// If not, an empty piece follows and ends the response.
+    is_last_piece: bool,
+    has_content_length: bool,
+}
+
+/// Asserts that the client gets the whole body, and a large one before the store has answered. A
+/// retry gets it too, if the rule keeps that much.
+fn assert_piece_is_delivered(case: Piece) {
+    const KEPT_BYTES: usize = 100_000;
+
+    let body = "x".repeat(case.length);
+    let rule = json!({"commit": case.commit, "max_response_body_bytes": KEPT_BYTES});
+    let (mut proxy, mut store) = (with_remote_store(rule), ReferenceStore::default());
+    let id = proxy.claim_from(&mut store, "b");
+
+    let announced = case.length.to_string();
+    let header = case
+        .has_content_length
+        .then_some(("content-length", announced.as_str()));
+    proxy.response_head(id, 201, header.as_slice(), MORE_FOLLOWS);
+    proxy.response_body(id, &body, case.is_last_piece);
+    if case.length > MAX_HELD_BYTES {
+        assert!(proxy.received[&id].body == body.as_bytes(), "{case:?}");
+    }
+
+    if !case.is_last_piece {
+        proxy.response_body(id, "", LAST_PIECE);
+    }
+    proxy.answer_from(&mut store);
+    let response = &proxy.received[&id];
+    assert!(
+        response.is_whole && response.body == body.as_bytes(),
+        "{case:?}"
+    );
+
+    let retry = proxy.claim_from(&mut store, "b");
+    let expected = if case.length <= KEPT_BYTES {
+        format!("replayed 201 {body}")
+    } else {
+        "409 response-not-kept".to_owned()
+    };
+    assert!(proxy.outcome(retry) == expected, "{case:?}");
+    assert_eq!(proxy.executions.len(), 1, "{case:?}");
+    assert_eq!(
+        proxy.worker.exchanges(),
+        0,
+        "a request is still open: {case:?}"
+    );
+}
+
 /// Envoy resets a response that overflows its buffer, after the service has run.
 #[test]
 fn a_piece_that_may_not_fit_envoys_buffer_is_never_held() {
-    const MAX_HELD_BYTES: usize = 16 * 1024;
-
     for commit in ["before_response_end", "after_response"] {
+        // The last two lengths are above 64 KiB, and above what the rule keeps.
         for length in [1, MAX_HELD_BYTES, MAX_HELD_BYTES + 1, 66_000, 1 << 20] {
-            for ends_with_it in [false, true] {
-                for has_length in [false, true] {
-                    let case = format!("{commit} {length} {ends_with_it} {has_length}");
-                    let body = "x".repeat(length);
-                    let rule = json!({"commit": commit, "max_response_body_bytes": 100_000});
-                    let (mut proxy, mut store) =
-                        (with_remote_store(rule), ReferenceStore::default());
-                    let id = proxy.claim_from(&mut store, "b");
-
-                    let announced = length.to_string();
-                    let lines = [("content-length", announced.as_str())];
-                    proxy.response_head(
-                        id,
-                        201,
-                        if has_length { &lines } else { &[] },
-                        MORE_FOLLOWS,
-                    );
-                    proxy.response_body(id, &body, ends_with_it);
-                    // A large piece reaches the client before the store has answered.
-                    if length > MAX_HELD_BYTES {
-                        assert!(proxy.received[&id].body == body.as_bytes(), "{case}");
-                    }
-
-                    if !ends_with_it {
-                        proxy.response_body(id, "", LAST_PIECE);
-                    }
-                    proxy.answer_from(&mut store);
-                    let response = &proxy.received[&id];
-                    assert!(
-                        response.is_whole && response.body == body.as_bytes(),
-                        "{case}"
-                    );
-
-                    let retry = proxy.claim_from(&mut store, "b");
-                    let is_kept = length <= 100_000;
-                    let outcome = if is_kept {
-                        format!("replayed 201 {body}")
-                    } else {
-                        "409 response-not-kept".to_owned()
-                    };
-                    assert!(proxy.outcome(retry) == outcome, "{case}");
-                    assert_eq!(
-                        (proxy.executions.len(), proxy.worker.exchanges()),
-                        (1, 0),
-                        "{case}"
-                    );
+            for is_last_piece in [false, true] {
+                for has_content_length in [false, true] {
+                    assert_piece_is_delivered(Piece {
+                        commit,
+                        length,
+                        is_last_piece,
+                        has_content_length,
+                    });
                 }
             }
         }
@@ -426,10 +445,11 @@ fn a_service_that_marks_its_response_as_a_replay_is_not_believed() {
 #[test]
 fn responses_count_towards_the_budget_until_the_store_has_them() {
     const BYTES: usize = 100_000;
+    const ROOM_FOR_HEADERS: usize = 10_000;
     for head in [&[("content-length", "100000")][..], &[]] {
         let mut target = Target::new(
             REDIS,
-            json!({"captured_bytes": 10 * BYTES + 10_000}),
+            json!({"captured_bytes": 10 * BYTES + ROOM_FOR_HEADERS}),
             json!({}),
         );
 

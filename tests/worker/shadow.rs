@@ -28,13 +28,14 @@ fn under_shadow_everything_passes_and_what_would_have_been_is_counted() {
     let first = proxy.begin(&Request::post("k", ""));
     assert_eq!(proxy.outcome(first), "forwarded", "nothing is held");
     proxy.request_body(first, "b", LAST_PIECE);
-    assert_eq!(proxy.retry("b"), "forwarded", "a conflict");
+    // `enforce` would refuse this duplicate with 409, which counts as a conflict.
+    assert_eq!(proxy.retry("b"), "forwarded");
     proxy.respond_with(first, 201, &[("content-length", "4")], "paid");
 
-    // The first would be replayed, and the second is a mismatch.
-    for body in ["b", "other"] {
-        assert_eq!(proxy.retry(body), "forwarded");
-    }
+    // `enforce` would replay the first of these, refuse the second as a mismatch, and reject the
+    // third.
+    assert_eq!(proxy.retry("b"), "forwarded");
+    assert_eq!(proxy.retry("other"), "forwarded");
     let keyless = proxy.send(&Request::post("", "").without("idempotency-key"));
     assert_eq!(proxy.outcome(keyless), "forwarded");
 
@@ -198,76 +199,71 @@ fn shadow_records_in_redis_have_a_limit_of_their_own() {
 
     // Ten of the hundred trials get a record, and so do all ten payments.
     assert_eq!((proxy.executions.len(), redis.store.0.len()), (110, 20));
-    let counters = [
-        Counter::ShadowExecuted,
-        Counter::ShadowRejected,
-        Counter::Executed,
-        Counter::StoreErrors,
-    ];
-    assert_eq!(
-        counters.map(|counter| proxy.count(counter)),
-        [10, 90, 10, 0]
-    );
+    assert_eq!(proxy.count(Counter::ShadowExecuted), 10);
+    assert_eq!(proxy.count(Counter::ShadowRejected), 90);
+    assert_eq!(proxy.count(Counter::Executed), 10);
+    assert_eq!(proxy.count(Counter::StoreErrors), 0);
+}
+
+/// Gives the same response to a worker in each mode, and sends each a retry. The outcome under
+/// `enforce` must begin with `expected`, and the counters of shadow mode must agree with it.
+#[track_caller]
+fn assert_modes_agree(expected: &str, respond: fn(&mut Proxy, StreamId)) {
+    let [mut shadow, mut enforce] =
+        ["shadow", "enforce"].map(|mode| with_rule(json!({"mode": mode})));
+    for proxy in [&mut shadow, &mut enforce] {
+        let id = proxy.post("k", "b");
+        respond(proxy, id);
+    }
+
+    assert!(enforce.retry("b").starts_with(expected));
+    assert_eq!(shadow.retry("b"), "forwarded");
+    assert_eq!(shadow.executions.len(), 2);
+
+    for (in_shadow, enforced) in [
+        (Counter::ShadowExecuted, Counter::Executed),
+        (Counter::ShadowReplayed, Counter::Replayed),
+        (Counter::ShadowNotKeptReplies, Counter::NotKeptReplies),
+        (Counter::ShadowFailedReplies, Counter::FailedReplies),
+    ] {
+        assert_eq!(
+            shadow.count(in_shadow),
+            enforce.count(enforced),
+            "{}",
+            enforced.name()
+        );
+    }
 }
 
 #[test]
 fn shadow_counts_what_enforce_answers_for_each_response() {
-    type Respond = fn(&mut Proxy, StreamId);
-    // A row has the start of what a retry gets under `enforce`, and how the service responds.
-    let responses: [(&str, Respond); 8] = [
-        ("replayed", |proxy, id| proxy.respond(id, 200, "x")),
-        // These four are not kept: an event stream, a wrong length, too many headers, and a
-        // response that is cut off.
-        ("409", |proxy, id| {
-            proxy.respond_with(id, 200, &[("content-type", "Text/Event-Stream")], "x")
-        }),
-        ("409", |proxy, id| {
-            proxy.respond_with(id, 200, &[("content-length", "2")], "x")
-        }),
-        ("409", |proxy, id| {
-            proxy.respond_with(id, 200, &[("x", "y"); 1_100], "x")
-        }),
-        ("409", |proxy, id| {
-            proxy.response_head(id, 200, &[], MORE_FOLLOWS);
-            proxy.disconnect(id);
-        }),
-        ("replayed", |proxy, id| {
-            proxy.response_head(id, 200, &[("content-length", "1")], MORE_FOLLOWS);
-            proxy.response_body(id, "x", MORE_FOLLOWS);
-            proxy.disconnect(id);
-        }),
-        ("424", |proxy, id| proxy.respond(id, 500, "x")),
-        ("forwarded", |proxy, id| proxy.respond(id, 503, "busy")),
-    ];
+    assert_modes_agree("replayed", |proxy, id| proxy.respond(id, 200, "x"));
 
-    for (number, (expected, respond)) in responses.into_iter().enumerate() {
-        let [mut shadow, mut enforce] =
-            ["shadow", "enforce"].map(|mode| with_rule(json!({"mode": mode})));
-        for proxy in [&mut shadow, &mut enforce] {
-            let id = proxy.post("k", "b");
-            respond(proxy, id);
-        }
+    // These four are not kept: an event stream, a wrong length, too many headers, and a response
+    // that is cut off.
+    assert_modes_agree("409", |proxy, id| {
+        proxy.respond_with(id, 200, &[("content-type", "Text/Event-Stream")], "x");
+    });
+    assert_modes_agree("409", |proxy, id| {
+        proxy.respond_with(id, 200, &[("content-length", "2")], "x");
+    });
+    assert_modes_agree("409", |proxy, id| {
+        proxy.respond_with(id, 200, &[("x", "y"); 1_100], "x");
+    });
+    assert_modes_agree("409", |proxy, id| {
+        proxy.response_head(id, 200, &[], MORE_FOLLOWS);
+        proxy.disconnect(id);
+    });
 
-        assert!(enforce.retry("b").starts_with(expected), "{number}");
-        assert_eq!(
-            (shadow.retry("b").as_str(), shadow.executions.len()),
-            ("forwarded", 2)
-        );
+    // The client leaves only after the whole announced body has come.
+    assert_modes_agree("replayed", |proxy, id| {
+        proxy.response_head(id, 200, &[("content-length", "1")], MORE_FOLLOWS);
+        proxy.response_body(id, "x", MORE_FOLLOWS);
+        proxy.disconnect(id);
+    });
 
-        for (in_shadow, enforced) in [
-            (Counter::ShadowExecuted, Counter::Executed),
-            (Counter::ShadowReplayed, Counter::Replayed),
-            (Counter::ShadowNotKeptReplies, Counter::NotKeptReplies),
-            (Counter::ShadowFailedReplies, Counter::FailedReplies),
-        ] {
-            assert_eq!(
-                shadow.count(in_shadow),
-                enforce.count(enforced),
-                "{number}: {}",
-                enforced.name()
-            );
-        }
-    }
+    assert_modes_agree("424", |proxy, id| proxy.respond(id, 500, "x"));
+    assert_modes_agree("forwarded", |proxy, id| proxy.respond(id, 503, "busy"));
 }
 
 #[test]

@@ -149,10 +149,11 @@ fn a_client_that_leaves_within_the_response_is_judged_by_its_head() {
 fn a_close_that_the_client_has_not_caused_is_a_failure() {
     let mut proxy = in_shadow(Kind::Listener);
     let first = proxy.post("k", "b");
+    let no_response_flags = 0;
     proxy.cut(
         first,
         "upstream_reset_after_response_started{remote_reset}",
-        0,
+        no_response_flags,
     );
 
     retry_with_status(&mut proxy, 201);
@@ -195,6 +196,7 @@ fn what_follows_a_timeout_of_the_route_is_unknown() {
 
 #[test]
 fn an_execution_that_outlasts_its_timeout_would_have_failed() {
+    // The request ends with a success, or with its client leaving.
     type End = fn(&mut Proxy, StreamId);
     let ends: [End; 2] = [|proxy, id| proxy.respond(id, 201, "x"), Proxy::disconnect];
     let failed = [Counter::ShadowFailedReplies, Counter::ShadowOverLimits];
@@ -219,14 +221,14 @@ fn an_execution_that_outlasts_its_timeout_would_have_failed() {
 fn a_response_above_32_mib_would_have_failed() {
     let mebibyte = vec![b'x'; 1 << 20];
 
-    for (rest, over_limits) in [("", 0), ("x", 1)] {
+    for (after_32_mib, over_limits) in [("", 0), ("x", 1)] {
         let mut proxy = in_shadow(Kind::Listener);
         let first = proxy.post("k", "b");
         proxy.response_head(first, 200, &[], MORE_FOLLOWS);
         for _ in 0..32 {
             proxy.response_body(first, &mebibyte, MORE_FOLLOWS);
         }
-        proxy.response_body(first, rest, LAST_PIECE);
+        proxy.response_body(first, after_32_mib, LAST_PIECE);
 
         assert_eq!(proxy.count(Counter::ShadowOverLimits), over_limits);
     }

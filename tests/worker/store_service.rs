@@ -87,7 +87,7 @@ fn a_move_past_instances_that_are_gone_fits_into_the_default_timeout() {
     proxy.receive_from(old, FAREWELL);
     let id = proxy.post("next", "b");
 
-    // Four new streams fail, 20 ms apart.
+    // Four new streams fail, 20 ms apart. The fifth is greeted after 130 ms of the 250.
     for _ in 0..4 {
         proxy.pass(SECOND / 50);
         let refused = only_pipe(&mut proxy);
@@ -101,6 +101,12 @@ fn a_move_past_instances_that_are_gone_fits_into_the_default_timeout() {
         (proxy.outcome(id).as_str(), proxy.executions.len()),
         ("forwarded", 2)
     );
+}
+
+/// Whether a claim tells the store that the worker suspects an outage, which delays takeovers. Its
+/// last three arguments are then `1`, `-` and `-`, here in Redis's encoding. The `1` is that flag.
+fn reports_an_outage(claim: &[u8]) -> bool {
+    claim.ends_with(b"$1\r\n1\r\n$1\r\n-\r\n$1\r\n-\r\n")
 }
 
 #[test]
@@ -120,16 +126,11 @@ fn moves_between_instances_without_redis_do_not_hide_the_outage() {
         assert_eq!(only_pipe(&mut proxy), pipe, "only a farewell makes it move");
     }
 
-    // The next claim tells the store that the worker suspects an outage, which delays takeovers.
     proxy.receive_from(pipe, FAREWELL);
     proxy.post("after", "b");
     greet(&mut proxy);
     let (_, claim) = redis.take(&mut proxy).unwrap();
-    // In Redis's encoding, its last three arguments are `1`, `-` and `-`. The `1` reports the outage.
-    assert!(
-        claim.ends_with(b"$1\r\n1\r\n$1\r\n-\r\n$1\r\n-\r\n"),
-        "the claim must report a suspected outage"
-    );
+    assert!(reports_an_outage(&claim));
     assert_eq!(proxy.executions.len(), 1);
 }
 

@@ -57,13 +57,17 @@ fn the_list_in_the_log_lets_the_retry_run_and_keeps_the_defaults() {
 
     // With that list, 409 releases the key, and 429 and 503 still do.
     for status in [409, 429, 503] {
-        let mut proxy = with_rule(json!({"release_statuses": list}));
-        let first = proxy.post("k", "b");
-        proxy.respond_with(first, status, &[RETRY_AFTER], "later");
-        assert_eq!(proxy.retry("b"), "forwarded");
-        assert_eq!(proxy.executions.len(), 2);
-        assert_eq!(proxy.count(Counter::StoredWithRetryAfter), 0);
+        assert_releases_the_key(status, &list);
     }
+}
+
+fn assert_releases_the_key(status: u16, release_statuses: &[u16]) {
+    let mut proxy = with_rule(json!({"release_statuses": release_statuses}));
+    let first = proxy.post("k", "b");
+    proxy.respond_with(first, status, &[RETRY_AFTER], "later");
+    assert_eq!(proxy.retry("b"), "forwarded");
+    assert_eq!(proxy.executions.len(), 2);
+    assert_eq!(proxy.count(Counter::StoredWithRetryAfter), 0);
 }
 
 /// If the rule lists 409 in `replay_statuses`, the warning also says to remove it from there.
@@ -93,6 +97,8 @@ fn a_detached_execution_is_counted_too() {
         let mut proxy = Proxy::new(&Memory::default(), &configuration);
         proxy.post("k", "b");
 
+        // The execution listener adds headers that say who made the response, and after how many
+        // attempts.
         let mut head = vec![(":status", "409"), (SERVICE_TIME, "3"), RETRY_AFTER];
         if kind == Kind::Listener {
             head.extend([(DETAILS, "via_upstream"), (ATTEMPTS, "1")]);

@@ -5,7 +5,7 @@
 //! `replayed`, or gets the named refusal.
 
 use idempotency::http::headers::HeaderBlock;
-use serde_json::json;
+use serde_json::{Value, json};
 use simulation::proxy::Request;
 
 use crate::MORE_FOLLOWS;
@@ -52,23 +52,26 @@ fn trailers_are_replayed_without_the_names_that_are_never_kept() {
     }
 }
 
+/// Answers with a trailer whose value has `size` bytes, and checks what a retry gets. `top` has
+/// settings of the whole configuration.
+fn assert_retry_after_trailer(top: &Value, rule: &Value, size: usize, expected: &str) {
+    for mut exchange in Scenario::each_with(top, rule, &Request::post("k", "b")) {
+        respond(&mut exchange, &[("x", &"v".repeat(size))]);
+        exchange.assert_retry(expected, &format!("{top} {rule} {size}"));
+    }
+}
+
 #[test]
 fn trailers_count_against_the_limit_and_the_budget() {
-    let (limit, budget) = (
-        json!({"max_response_body_bytes": 100}),
-        json!({"limits": {"captured_bytes": 20_000}}),
-    );
+    let defaults = json!({});
 
     // With the body's four bytes and the name `x`, a value of 95 bytes makes exactly 100.
-    for (top, rule, size, expected) in [
-        (&json!({}), &limit, 95, "replayed"),
-        (&json!({}), &limit, 96, "response-not-kept"),
-        (&budget, &json!({}), 100, "replayed"),
-        (&budget, &json!({}), 20_000, "response-not-kept"),
-    ] {
-        for mut exchange in Scenario::each_with(top, rule, &Request::post("k", "b")) {
-            respond(&mut exchange, &[("x", &"v".repeat(size))]);
-            exchange.assert_retry(expected, &format!("{top} {rule} {size}"));
-        }
-    }
+    let limit = json!({"max_response_body_bytes": 100});
+    assert_retry_after_trailer(&defaults, &limit, 95, "replayed");
+    assert_retry_after_trailer(&defaults, &limit, 96, "response-not-kept");
+
+    // The budget is the memory for all responses that a worker is copying at one time.
+    let budget = json!({"limits": {"captured_bytes": 20_000}});
+    assert_retry_after_trailer(&budget, &defaults, 100, "replayed");
+    assert_retry_after_trailer(&budget, &defaults, 20_000, "response-not-kept");
 }

@@ -113,14 +113,18 @@ fn a_sidecars_own_503_is_marked_and_one_that_it_passes_on_is_not() {
 #[test]
 fn a_detached_response_is_marked_if_it_blocks_the_key() {
     for kind in KINDS {
-        for (status, body, runs) in [("500", "no", 1), ("503", RESET_TEXT, 1), ("503", "busy", 2)] {
+        for (status, body, is_unknown, runs) in [
+            ("500", "no", true, 1),
+            ("503", RESET_TEXT, true, 1),
+            ("503", "busy", false, 2),
+        ] {
             let mut proxy = detached(kind);
             let first = proxy.post("k", "b");
             proxy.finish_execution(status, body);
 
             proxy.retry("b");
             assert_eq!(proxy.runs(), runs);
-            assert_eq!(is_marked(&proxy, first), runs == 1, "{kind:?} {body}");
+            assert_eq!(is_marked(&proxy, first), is_unknown, "{kind:?} {body}");
         }
     }
 }

@@ -149,8 +149,11 @@ fn a_body_in_pieces_and_one_with_trailers_are_read_at_their_end() {
         }
         assert_eq!(proxy.outcome(retry), "replayed 200 x");
     }
+}
 
-    // A new request in pieces reaches the service whole.
+#[test]
+fn a_body_in_pieces_reaches_the_service_whole() {
+    let mut proxy = with_rule(by_value());
     let other = proxy.begin(&Request::post("other", "").with("content-type", JSON));
     proxy.request_body(other, r#"{"a""#, MORE_FOLLOWS);
     proxy.request_body(other, ":1}", LAST_PIECE);
@@ -181,7 +184,10 @@ fn values_that_do_not_count_may_change() {
         outcome(&mut proxy, JSON, r#"{"amount":2,"sent_at":7}"#),
         "422 mismatch"
     );
+}
 
+#[test]
+fn only_the_included_values_count() {
     let mut proxy =
         with_rule(json!({"fingerprint": {"body": {"as": "value", "include": ["/amount"]}}}));
     execute(&mut proxy, JSON, r#"{"amount":1,"sent_at":7}"#);
@@ -235,7 +241,7 @@ fn no_two_bodies_are_the_same_for_what_they_lack() {
 
 #[test]
 fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
-    for (authority, expected) in [
+    for (authority, with_another_port) in [
         (json!(true), "422 mismatch"),
         (json!("host"), "replayed 200 x"),
     ] {
@@ -252,7 +258,7 @@ fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
         // The case and the default port never count, and another port counts as the rule says.
         for (host, expected) in [
             ("API.test:443", "replayed 200 x"),
-            ("api.test.:8443", expected),
+            ("api.test.:8443", with_another_port),
             ("other.test", "422 mismatch"),
         ] {
             let retry = proxy.send(&to(host));
@@ -323,50 +329,43 @@ fn an_abandoned_record_of_an_earlier_recipe_is_taken_over_by_the_same_request_on
     assert_eq!(outcome(&mut proxy, JSON, r#"{"a":1}"#), "replayed 200 x");
 }
 
-/// Two steps: first every Envoy learns the new recipe, then each begins to use it.
+fn execute_on(worker: &mut Proxy, key: &str, body: &str) {
+    let id = worker.send(&Request::post(key, body).with("content-type", JSON));
+    worker.respond(id, 200, "x");
+}
+
+#[track_caller]
+fn assert_replayed_on(worker: &mut Proxy, key: &str, body: &str) {
+    let retry = worker.send(&Request::post(key, body).with("content-type", JSON));
+    assert_eq!(worker.outcome(retry), "replayed 200 x");
+}
+
+/// First every Envoy learns the new recipe, then each uses it, and finally each drops the old one.
 #[test]
 fn a_rolling_change_of_the_recipe_gives_no_422() {
     let memory = Memory::default();
     let value = json!({"as": "value", "exclude": ["/sent_at"]});
-    let mut steps = [
-        worker_with(&memory, json!({})),
-        worker_with(&memory, json!({"previous": [{"body": value}]})),
-        worker_with(&memory, json!({"body": value, "previous": [{}]})),
-        worker_with(&memory, json!({"body": value})),
-    ];
+    let mut only_old = worker_with(&memory, json!({}));
+    let mut knows_new = worker_with(&memory, json!({"previous": [{"body": value}]}));
+    let mut uses_new = worker_with(&memory, json!({"body": value, "previous": [{}]}));
+    let mut only_new = worker_with(&memory, json!({"body": value}));
+    let body = r#"{"a": 1, "sent_at": 7}"#;
 
-    // Two steps run side by side, and each replays what the other has executed.
-    let mut key = 0;
-    for neighbours in [[0, 1], [1, 2]] {
-        for [first, second] in [neighbours, [neighbours[1], neighbours[0]]] {
-            key += 1;
-            let request = Request::post(&format!("k{key}"), r#"{"a": 1, "sent_at": 7}"#)
-                .with("content-type", JSON);
-            let id = steps[first].send(&request);
-            steps[first].respond(id, 200, "x");
-            let retry = steps[second].send(&request);
-            assert_eq!(
-                steps[second].outcome(retry),
-                "replayed 200 x",
-                "{first} {second}"
-            );
-        }
-    }
+    // Two neighboring steps run side by side, and each replays what the other has executed.
+    execute_on(&mut only_old, "k1", body);
+    assert_replayed_on(&mut knows_new, "k1", body);
+    execute_on(&mut knows_new, "k2", body);
+    assert_replayed_on(&mut only_old, "k2", body);
 
-    // The last step waits until the records of the old recipe are forgotten.
+    execute_on(&mut knows_new, "k3", body);
+    assert_replayed_on(&mut uses_new, "k3", body);
+    execute_on(&mut uses_new, "k4", body);
+    assert_replayed_on(&mut knows_new, "k4", body);
+
+    // The last step follows after 24 hours, when the records of the old recipe have expired.
     memory.pass(SECOND * 86_400);
-    // The last step executes, and the one before it replays.
-    for (at, body) in [r#"{"a": 1, "sent_at": 7}"#, r#"{"sent_at": 8, "a": 1}"#]
-        .into_iter()
-        .enumerate()
-    {
-        let retry = steps[3 - at].send(&Request::post("last", body).with("content-type", JSON));
-        if at == 0 {
-            steps[3].respond(retry, 200, "x");
-        } else {
-            assert_eq!(steps[2].outcome(retry), "replayed 200 x");
-        }
-    }
+    execute_on(&mut only_new, "last", body);
+    assert_replayed_on(&mut uses_new, "last", r#"{"sent_at": 8, "a": 1}"#);
 }
 
 #[test]
@@ -407,11 +406,8 @@ fn shadow_counts_the_retries_that_only_bytes_would_refuse() {
 
     // The first body would run. The next two would be replayed, one of them only by its value, and
     // the last differs.
-    let counters = [
-        Counter::ShadowExecuted,
-        Counter::ShadowReplayed,
-        Counter::ShadowMismatchByBytesOnly,
-        Counter::ShadowMismatches,
-    ];
-    assert_eq!(counters.map(|counter| proxy.count(counter)), [1, 2, 1, 1]);
+    assert_eq!(proxy.count(Counter::ShadowExecuted), 1);
+    assert_eq!(proxy.count(Counter::ShadowReplayed), 2);
+    assert_eq!(proxy.count(Counter::ShadowMismatchByBytesOnly), 1);
+    assert_eq!(proxy.count(Counter::ShadowMismatches), 1);
 }

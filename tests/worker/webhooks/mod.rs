@@ -21,6 +21,8 @@ use self::senders::{SENDERS, at, named, post};
 use crate::SECOND;
 
 const OK: Option<u16> = Some(200);
+/// The handler answers too late every time, since no sender has more than five deliveries.
+const ALWAYS_LATE: [Handling; 5] = [Handling::AnswersLate; 5];
 /// These recipes accept bodies of any size. Detached execution needs the whole body in memory, so
 /// they execute inline, while the other recipes detach.
 const RECIPES_OF_ANY_SIZE: [&str; 3] = ["github", "shopify", "standard-webhooks"];
@@ -98,7 +100,10 @@ fn a_duplicate_is_acknowledged_until_the_last_retry_whatever_changed() {
         endpoint.idle(Duration::from_secs(*sender.retries.last().unwrap()));
 
         // The duplicates differ from the first delivery in a header or in an added field.
-        let again = sender.delivery("e1", 7).with("user-agent", "newer");
+        let later_attempt = 7;
+        let again = sender
+            .delivery("e1", later_attempt)
+            .with("user-agent", "newer");
         let mut duplicates = vec![again.clone()];
         if sender.body.starts_with('{') {
             duplicates.push(again.with("content-type", "text/plain"));
@@ -163,32 +168,36 @@ fn a_duplicate_of_a_running_event_is_retried() {
     }
 }
 
+/// The first delivery stalls, the second meets a store that is down, and the third runs.
 #[test]
 fn an_event_that_meets_a_failed_store_or_stalls_is_retried() {
     for (sender, store) in each_sender_and_store() {
         let mut endpoint = Endpoint::of(sender, store);
-
-        // The body never comes. Either the filter refuses that after 15 s, or it has forwarded the
-        // head.
-        let stalled = endpoint.proxy.begin(&sender.delivery("e1", 0));
-        endpoint.pass(16 * SECOND);
-        if endpoint.proxy.executions.contains(&stalled) {
-            endpoint.proxy.disconnect(stalled);
-        } else {
-            assert!((sender.is_retried)(
-                endpoint.proxy.received[&stalled].status
-            ));
-        }
-
-        // The next delivery meets a store that is down, and the one after it runs.
-        endpoint.set_store_down(true);
-        assert_eq!(
-            (endpoint.send(&sender.delivery("e1", 1)), endpoint.runs),
-            (Some(503), 0)
-        );
-        endpoint.set_store_down(false);
+        stall_a_delivery(&mut endpoint);
+        assert_delivery_is_refused_while_the_store_is_down(&mut endpoint);
         assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 1));
     }
+}
+
+/// Sends only the head of a delivery. A recipe that has forwarded it waits until the sender leaves.
+/// Any other refuses it after `body_timeout` (15 s), with a status that the sender retries.
+fn stall_a_delivery(endpoint: &mut Endpoint) {
+    let sender = endpoint.sender;
+    let stalled = endpoint.proxy.begin(&sender.delivery("e1", 0));
+    endpoint.pass(16 * SECOND);
+    if endpoint.proxy.executions.contains(&stalled) {
+        endpoint.proxy.disconnect(stalled);
+    } else {
+        let status = endpoint.proxy.received[&stalled].status;
+        assert!((sender.is_retried)(status));
+    }
+}
+
+fn assert_delivery_is_refused_while_the_store_is_down(endpoint: &mut Endpoint) {
+    let retry = endpoint.sender.delivery("e1", 1);
+    endpoint.set_store_down(true);
+    assert_eq!((endpoint.send(&retry), endpoint.runs), (Some(503), 0));
+    endpoint.set_store_down(false);
 }
 
 #[test]
@@ -233,10 +242,7 @@ fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body
 
         let mut endpoint = Endpoint::of(sender, store);
         assert_eq!(
-            (
-                endpoint.deliver("e1", &[Handling::AnswersLate; 5]),
-                endpoint.runs
-            ),
+            (endpoint.deliver("e1", &ALWAYS_LATE), endpoint.runs),
             expected
         );
     }
@@ -256,10 +262,7 @@ fn a_recipe_of_any_size_can_be_detached_as_the_page_shows() {
     for recipe in RECIPES_OF_ANY_SIZE {
         let mut endpoint = Endpoint::with(named(recipe), Store::SharedData, &settings);
         assert_eq!(
-            (
-                endpoint.deliver("e1", &[Handling::AnswersLate; 5]),
-                endpoint.runs
-            ),
+            (endpoint.deliver("e1", &ALWAYS_LATE), endpoint.runs),
             (true, 1)
         );
     }
@@ -306,7 +309,8 @@ fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
         for handling in refusals.into_iter().chain([Handling::OutlastsTheSender]) {
             let mut endpoint = Endpoint::of(sender, store);
             // The forged call even has the genuine secret, so it has the same key as the real event.
-            endpoint.attempt(&sender.delivery("e1", 9), handling);
+            let made_up_attempt = 9;
+            endpoint.attempt(&sender.delivery("e1", made_up_attempt), handling);
             let is_detached = endpoint.proxy.executions.is_empty();
             if is_detached && matches!(handling, Handling::OutlastsTheSender) {
                 // The forged call is still running, so the event may take a retry.
@@ -326,6 +330,7 @@ fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
     }
 }
 
+/// GitHub doesn't retry by itself, so its recipe makes a duplicate wait and doesn't refuse it.
 #[test]
 fn githubs_only_delivery_waits_for_the_end_of_a_forged_call() {
     let sender = named("github");

@@ -31,13 +31,10 @@ fn a_resent_paypal_message_with_a_new_signature_runs_again() {
 fn assert_each_runs_once(recipe: &str, requests: &[Request]) {
     for store in STORES {
         let mut endpoint = Endpoint::of(named(recipe), store);
-        for (before, request) in requests.iter().enumerate() {
-            let seen = (
-                endpoint.send(request),
-                endpoint.send(request),
-                endpoint.runs,
-            );
-            assert_eq!(seen, (OK, OK, before + 1), "{request:?}");
+        for (earlier_events, request) in requests.iter().enumerate() {
+            assert_eq!(endpoint.send(request), OK, "{request:?}");
+            assert_eq!(endpoint.send(request), OK, "the duplicate of {request:?}");
+            assert_eq!(endpoint.runs, earlier_events + 1, "{request:?}");
         }
     }
 }
@@ -59,7 +56,10 @@ fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
         "paypal-ipn",
         &messages.map(|body| paypal.changed("", 0, (paypal.body, body))),
     );
+}
 
+#[test]
+fn an_event_with_a_null_empty_or_unusual_json_value_runs_once() {
     // Slack's token and Adyen's merchant account are parts of their keys.
     for (recipe, part) in [("slack", r#""first-SECRET""#), ("adyen", r#""ShopEU""#)] {
         let values = [
@@ -73,7 +73,10 @@ fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
             &values.map(|(id, value)| named(recipe).changed(id, 0, (part, value))),
         );
     }
+}
 
+#[test]
+fn an_sns_message_without_its_headers_runs_once() {
     // Without its headers, an SNS message is known by the ID in its body.
     let without_headers = |id| {
         let request = named("sns").delivery(id, 0);
@@ -86,17 +89,23 @@ fn an_event_with_a_missing_empty_or_unusual_part_runs_once() {
 
 #[test]
 fn a_cloudevent_runs_once_whatever_characters_its_id_has() {
-    let modes: Vec<_> = SENDERS
+    // One of these senders has the ID in a header, and the other in the body.
+    let modes = SENDERS
         .iter()
-        .filter(|sender| sender.recipe == "cloudevents")
-        .collect();
+        .filter(|sender| sender.recipe == "cloudevents");
     let ids = ["order 1", "order 2", "a, b", "größe", "grüße", "注文 1"];
-    for sender in &modes {
+    for sender in modes {
         assert_each_runs_once("cloudevents", &ids.map(|id| sender.delivery(id, 0)));
     }
+}
 
-    // In structured mode, an escape in an ID is not decoded.
-    let structured = modes[1];
+#[test]
+fn escapes_in_the_id_of_a_structured_cloudevent_are_not_decoded() {
+    // In structured mode, the ID is in the JSON body.
+    let structured = SENDERS
+        .iter()
+        .find(|sender| sender.body.contains("specversion"))
+        .unwrap();
     let similar = ["a b c", "a%20b%20c", "a%20b c", "a b%20c"];
     assert_each_runs_once("cloudevents", &similar.map(|id| structured.delivery(id, 0)));
 }
