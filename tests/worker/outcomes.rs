@@ -13,7 +13,8 @@ use simulation::proxy::{Call, Request};
 
 use crate::{MORE_FOLLOWS, proxy, with_rule};
 
-/// Other projects discuss the replay of a failure in KeeperHub/keeperhub#1840 and ietf-wg-httpapi/idempotency#46.
+/// Other projects discuss the replay of a failure in KeeperHub/keeperhub#1840 and
+/// ietf-wg-httpapi/idempotency#46.
 #[test]
 fn a_failing_status_is_retained_or_released_as_the_rule_says() {
     for (on_failure, outcome, counter) in [

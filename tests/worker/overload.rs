@@ -448,8 +448,8 @@ fn the_writes_of_a_long_outage_are_retried_at_a_fixed_pace_and_all_arrive_after_
 
         let before = redis.commands;
         redis.pass(&mut proxy, 4 * SECOND);
-        // The worker retries 500 responses a second, and far fewer releases. Each retry has two
-        // attempts, and the limits leave a margin.
+        // The worker retries 40 releases or 500 responses a second. Each retry has two attempts,
+        // which makes 80 or 1,000 commands, and the limits leave a margin.
         assert!(
             redis.commands - before <= 4 * max_commands_per_second,
             "{on_store_error}: {}",

@@ -528,8 +528,8 @@ fn a_jump_of_redis_clock_by_half_a_lease_makes_nobody_take_over() {
     }
 }
 
-/// During the fault the other worker only replays, which needs no write, so it sees no error. It must
-/// still not take over the lease that the owner could not renew.
+/// During the fault the other worker only replays, which needs no write, so it sees no error. It
+/// must still not take over the lease that the owner could not renew.
 #[test]
 fn no_request_is_taken_over_after_redis_has_refused_only_writes() {
     let (mut owner, mut redis) = on_redis(json!({}), json!({"lock_ttl": "6s"}));

@@ -89,8 +89,8 @@ fn inbound_marks_are_removed_before_forwarding() {
     }
 }
 
-/// With `log_fields`, each fact is a separate field for Envoy's access log. The `trace` of a replay is
-/// that of the request that ran.
+/// With `log_fields`, each fact is a separate field for Envoy's access log. The `trace` of a replay
+/// is that of the request that ran.
 #[test]
 fn log_fields_are_apart_and_a_replay_names_the_first_trace() {
     let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -240,8 +240,9 @@ fn a_request_whose_body_does_not_end_claims_nothing() {
     }
 }
 
-/// The filter has claimed the key, and holds the request until its body ends. It must not forward the
-/// request after the lease has ended, since another worker may have taken over, or after the deadline.
+/// The filter has claimed the key, and holds the request until its body ends. It must not forward
+/// the request after `body_deadline`, nor after the lease has ended, since another worker may then
+/// have taken over.
 #[test]
 fn a_body_that_is_held_ends_in_time_and_under_its_lease_or_is_not_forwarded() {
     let rule = json!({

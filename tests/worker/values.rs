@@ -198,8 +198,8 @@ fn only_the_included_values_count() {
     assert_eq!(outcome(&mut proxy, JSON, "{}"), "422 mismatch");
 }
 
-/// A row has the rule's settings, a content type, and two different bodies. They differ in a way that
-/// is easy to miss, such as an absent field, a position or a type, and must not count as the same.
+/// A row has the rule's settings, a content type, and two different bodies. They differ in a way
+/// that is easy to miss, such as an absent field, a position or a type, so the second gets 422.
 #[test]
 #[rustfmt::skip]
 fn no_two_bodies_are_the_same_for_what_they_lack() {
