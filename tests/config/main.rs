@@ -9,6 +9,7 @@
     clippy::disallowed_names,
     clippy::unwrap_used,
     clippy::panic,
+    clippy::indexing_slicing,
     reason = "clippy.toml allows them only inside test functions"
 )]
 

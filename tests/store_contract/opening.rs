@@ -148,7 +148,7 @@ fn damaged_versions(sound: &[u8]) -> Vec<Vec<u8>> {
         sound[1..].to_vec(),
     ];
     damaged.extend((0..8).map(|at| {
-        let mut other = sound.clone();
+        let mut other = sound.to_vec();
         other[at] ^= 0x40;
         other
     }));

@@ -109,7 +109,7 @@ async fn assert_broken_chains_are_not_served(
     running
         .wait_output("stays in use: Envoy has refused the new one")
         .await;
-    assert!(running.events("renewed").len() == 1 && handshake(running.addr, &new).is_some());
+    assert!(running.events("renewed").len() == 1 && handshake(running.addr, new).is_some());
 }
 
 /// The four checks share one `run`, and the third one stops it.
