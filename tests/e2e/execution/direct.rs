@@ -69,6 +69,7 @@ async fn start_envoy(origin: &Origin, other: &Origin, refused: &Port) -> Envoy {
     // Lua removes `x-tier`, and this filter then makes Envoy choose the route anew.
     let mutation = json!({"name": "route", "typed_config": {
         "@type": "type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation"}});
+
     let builder = Envoy::builder()
         .workers(1)
         .plugin(direct_plugin())

@@ -98,6 +98,7 @@ async fn assert_streams_are_refused(client: &H2, origin: &Origin) {
             cause: "second message",
         },
     ];
+
     for StreamingCall {
         path,
         parts,
@@ -107,6 +108,7 @@ async fn assert_streams_are_refused(client: &H2, origin: &Origin) {
     {
         let (_, request) = new_call(path);
         let answer = send(client, &request, &parts, ends).await;
+
         assert_eq!(
             answer.grpc_kind(),
             refusal(UNIMPLEMENTED, "grpc-not-protected"),
@@ -117,6 +119,7 @@ async fn assert_streams_are_refused(client: &H2, origin: &Origin) {
             "{answer:?}"
         );
     }
+
     assert_eq!(origin.requests().len(), 0);
 }
 

@@ -485,6 +485,7 @@ mod wasm_only {
                 .await
                 .contains("errorstat_ASK")
         );
+
         assert!(redirects(one).await > before);
         for envoy in [one, two] {
             assert_eq!(

@@ -230,6 +230,7 @@ mod wasm_only {
     ) {
         let (key, request) = new_payment("/pay");
         let mut runs = 0;
+
         for (name, is_replayed) in [
             ("main", false),
             ("by_name", false),

@@ -177,6 +177,7 @@ fn write_named_files(scratch: &Scratch, nowhere: &Port) {
             nowhere.addr()
         )
     };
+
     scratch.put("password", "sesame");
     scratch.put(
         "memory.yaml",

@@ -84,6 +84,7 @@ async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text(
 
 async fn assert_each_label_finds_its_records(operator: &OnCall, keys: &[String]) {
     let hostile = hostile_label();
+
     // Each search text, and the indices in `keys` of the records that it finds.
     for (text, matches) in [
         ("1234", &[0][..]),
@@ -108,6 +109,7 @@ async fn assert_each_label_finds_its_records(operator: &OnCall, keys: &[String])
     ] {
         let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
         let page = operator.search(text).await.expect(200, "Not searched");
+
         assert!(
             page.html.contains("id=\"listed\""),
             "{text}: {}",

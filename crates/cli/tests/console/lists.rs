@@ -208,6 +208,7 @@ async fn assert_each_text_lists_its_matches(operator: &OnCall, keys: &[String]) 
             (TRACE, &[0, 3]),
             (&format!("00-{TRACE}-00f067aa0ba902b7-01"), &[0, 3]),
         ];
+
     for (text, matches) in rows {
         let expected: Vec<String> = matches.iter().map(|at| keys[*at].clone()).collect();
         assert_eq!(

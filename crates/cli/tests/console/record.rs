@@ -124,10 +124,12 @@ async fn assert_the_page_uses_the_records_rule_and_trace(
             ("request", "req-7"),
         ],
     );
+
     let page = operator
         .record(running)
         .await
         .expect(200, "waits for the response for up to 10s");
+
     assert!(
         page.html
             .contains("href=\"http://127.0.0.1/trace/4bf9%2F%2E%2E%2F%3F\""),

@@ -178,11 +178,13 @@ async fn describe_retries(addr: SocketAddr, origin: &Origin, facts: &mut Facts) 
             usize::from(case == "released"),
             "{case}: {retry:?}"
         );
+
         facts.insert(format!(
             "{case}: a retry gets {:?}, and another request {:?}",
             retry.kind(),
             other.kind()
         ));
+
         match case {
             "completed" => {
                 assert_eq!(

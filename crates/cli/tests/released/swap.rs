@@ -268,6 +268,7 @@ async fn assert_files_without_redis_work(origin: &Origin) {
         println!("{file} of {version}");
         let bootstrap = Build::Released(version).bootstrap(file, Build::Today, origin);
         let envoy = Envoy::shipped(bootstrap).native(false).start().await;
+
         assert_runs_once(&envoy, origin, "/pay").await;
     }
 }

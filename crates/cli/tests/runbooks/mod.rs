@@ -399,8 +399,10 @@ async fn take_over_a_running_payment(
             }
         })
     };
+
     let mut running = vec![start(&lost)];
     barrier.wait_arrived(1, PATIENCE).await;
+
     let keys = redis.ask(&["KEYS", "idem:[0-9a-f]*"]).await;
     let record = keys
         .lines()
@@ -409,6 +411,7 @@ async fn take_over_a_running_payment(
         .to_owned();
     redis.blocking().end_lease(&record);
     run_first_command("abandoned-records", envoy, redis, 0, "abandoned");
+
     running.push(start(&lost));
     barrier.wait_arrived(2, PATIENCE).await;
     barrier.open();
@@ -749,11 +752,14 @@ async fn play_lost_writes(
     let held = (0..60).map(|_| pay("/held", &unique_key())).collect();
     let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, held));
     barrier.wait_arrived(60, PATIENCE).await;
+
     redis.pause();
     barrier.open();
+
     all_fire(prometheus, &WRITES).await;
     let [(.., says_of_outbox), (.., says_of_loss)] = WRITES;
     run_first_command("outbox-filling", envoy, redis, 3, says_of_outbox);
+
     redis.resume();
     run_first_command("writes-lost", envoy, redis, 0, says_of_loss);
     poll_until(PATIENCE, "the link is back", async || {
@@ -763,6 +769,7 @@ async fn play_lost_writes(
             .then_some(())
     })
     .await;
+
     all_end(prometheus, &WRITES, traffic).await;
     assert!(
         running

@@ -327,10 +327,12 @@ fn istios_plugins_are_ordered_by_phase_and_priority_and_must_select_the_same() {
             ("priority: 1\nmatch: [{ ports: [{ number: 80 }] }]", "match: [{ ports: [{ number: 81 }] }]", &["error/reader-selection 80"]),
             ("priority: 1", "match: [{ mode: SERVER }]", &[]),
         ];
+
         for (reader_settings, filter_settings, findings) in rows {
             cases.add(pair(kind, reader_settings, filter_settings), findings);
         }
     }
+
     cases.check();
 }
 

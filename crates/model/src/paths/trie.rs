@@ -379,11 +379,13 @@ mod tests {
                         Outline::from_regex(&outline::parse(&regex).unwrap()),
                     )
                 };
+
                 let mut trie = Trie::default();
                 (0..count)
                     .map(entry)
                     .enumerate()
                     .for_each(|(at, (hosts, paths))| trie.insert(&hosts, &paths, at));
+
                 let (hosts, paths) = entry(7);
                 let others = trie.any_overlapping(&hosts, &paths, |found| found != 7);
                 assert!(
@@ -395,6 +397,7 @@ mod tests {
                 );
                 trie.steps.get()
             };
+
             assert_eq!(steps(10), steps(500), "{host} {regex}");
         }
     }

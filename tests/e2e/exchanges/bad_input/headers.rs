@@ -59,6 +59,7 @@ async fn assert_ordinary_headers_pass(
             .key(&key)
             .header(name, value)
             .body("b");
+
         let first = ask(envoy, proto, &request).await;
         assert!(first.ran(), "{what}: {first:?}");
         assert_replayed(envoy, origin, proto, &request, &first).await;
@@ -90,12 +91,14 @@ async fn assert_callers_stay_distinct(
             value.escape_ascii()
         );
         let request = request.key(&key).body("b");
+
         let before = origin.executions_of(&key);
         let first = ask(envoy, proto, &request).await;
         let again = ask(envoy, proto, &request).await;
         // The filter may refuse a caller's name, as it does one with a space or a comma. Each
         // caller that it accepts must run once.
         let ran = usize::from(first.status == 200);
+
         assert!([200, 400].contains(&first.status), "{what}: {first:?}");
         assert_eq!(
             (again.status, again.body),

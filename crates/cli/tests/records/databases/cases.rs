@@ -119,6 +119,7 @@ fn expired_and_foreign_records_are_not_listed(database: &Database, names: &[Stri
     let expired = database.make(5 << 60, [claim(1, LEASE), fail(Duration::ZERO)]);
     let other = expired.replace("idem:", "idem:eu:");
     database.execute(&other, fail(LIFE));
+
     assert_eq!(
         keys(
             &database
@@ -127,6 +128,7 @@ fn expired_and_foreign_records_are_not_listed(database: &Database, names: &[Stri
         ),
         *names
     );
+
     // These are the abandoned and the failed record.
     assert_eq!(
         keys(
@@ -140,6 +142,7 @@ fn expired_and_foreign_records_are_not_listed(database: &Database, names: &[Stri
         keys(&database.run(&["list", "--json", "--key-prefix", "idem:eu:"])),
         [other]
     );
+
     database
         .run(&["list", "--key-prefix", ""])
         .expect(0, "0 of 0 records");
@@ -394,6 +397,7 @@ async fn the_console_changes_records_and_audits_that(
         operator.change(&completed, &FORGET).await.expect(200, "Removed"),
         operator.search("record=ffff").await.expect(200, "No record matches"),
     ];
+
     assert!(pages.iter().all(|page| !page.html.contains("Redis")));
     assert_eq!(
         operator.audited("done"),
@@ -403,6 +407,7 @@ async fn the_console_changes_records_and_audits_that(
         operator.audited("redis_key"),
         [failed, abandoned, &completed]
     );
+
     database
         .run(&["inspect", "--show-body", failed])
         .expect(0, "pay-7");
