@@ -20,8 +20,8 @@ const LIST_READS: [&str; 4] = [".list(", ".list_at(", ".items()", "Node::items"]
 /// names that it gets, or none if it reads no field of Envoy, or takes a value of any type.
 #[rustfmt::skip]
 const INDIRECT_BOOLEANS: &[(&str, &[&str])] = &[
-    ("lint/src/rules/change/inputs.rs", &["strip_any_host_port", "strip_matching_host_port", "strip_trailing_host_dot", "merge_slashes", "normalize_path"]),
-    ("lint/src/rules/change/route_inputs.rs", &["ignore_port_in_host_matching"]),
+    ("lint/src/rules/change/listener/inputs.rs", &["strip_any_host_port", "strip_matching_host_port", "strip_trailing_host_dot", "merge_slashes", "normalize_path"]),
+    ("lint/src/rules/change/listener/route_inputs.rs", &["ignore_port_in_host_matching"]),
     ("lint/src/rules/envoy_gateway/detached.rs", &["match_upstream"]),
     ("model/src/envoy/cluster.rs", &["enable_trailers"]),
     ("model/src/envoy/cluster.rs", &["use_http_header"]),
@@ -47,8 +47,8 @@ const INDIRECT_BOOLEANS: &[(&str, &[&str])] = &[
 const INDIRECT_LISTS: &[(&str, &[&str])] = &[
     ("insert/src/obsolete.rs", &["listener_filters", "filters", "http_filters", "access_log"]),
     ("insert/src/settings.rs", &[]),
-    ("lint/src/rules/change/steps.rs", &["early_header_mutation_extensions"]),
-    ("lint/src/rules/change/steps.rs", &["internal_only_headers"]),
+    ("lint/src/rules/change/listener/steps.rs", &["early_header_mutation_extensions"]),
+    ("lint/src/rules/change/listener/steps.rs", &["internal_only_headers"]),
     ("lint/src/rules/envoy/matcher.rs", &[]),
     ("lint/src/rules/grpc/lua.rs", &[]),
     ("lint/src/rules/grpc/transcoder.rs", &["services"]),
