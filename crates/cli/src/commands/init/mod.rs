@@ -58,7 +58,7 @@ pub struct Args {
     #[arg(default_value = NAME)]
     file: PathBuf,
     /// The bootstrap of your own Envoy, for `protect`.
-    #[arg(long, value_name = "FILE", display_order = 0, conflicts_with_all = options_of_run())]
+    #[arg(long, value_name = "FILE", display_order = 4, conflicts_with_all = options_of_run())]
     envoy: Option<PathBuf>,
     /// With --envoy, the listener to protect, by its name or its port; repeat it for several
     /// [default: the only one for HTTP].
