@@ -199,7 +199,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     let crashed = HeldRequest::start(doomed, &origin, Protocol::Http1, "/held").await;
     let (claimed_key, claimed) = kill_during_a_claim(doomed, &pair.relays[2], &pair.primary).await;
 
-    // After the failover, only `kept` is still known.
+    // Of these payments, only `kept` is still known after the failover.
     pair.fail_over().await;
     let (one, other) = (&pair.envoys[0], &pair.envoys[1]);
     assert_replayed(other, &origin, Protocol::Http2, &kept, &kept_answer).await;

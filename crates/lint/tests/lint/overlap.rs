@@ -1,8 +1,9 @@
 //! A mistake on a route is an error if a rule covers the route, a warning if one may, and otherwise no finding.
 //!
 //! The usual mistake is a retry after a 5xx. A rule covers POST and PATCH, and every spelling of
-//! its path, such as `/REST/` or `//rest`. A case lists all errors and warnings of its text as
-//! `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or line.
+//! its path, such as `/REST/` or `//rest`. A case lists its errors and warnings, but for
+//! `scope-forgeable`, as `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice
+//! or line.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -13,7 +14,7 @@ use crate::harness::Cases;
 use crate::read;
 
 const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
-/// The findings if no covered request takes the retrying route.
+/// No finding, as when no covered request takes the retrying route.
 const NO: &[&str] = &[];
 /// The findings if one does.
 const YES: &[&str] = &["error/route-retries 5xx"];

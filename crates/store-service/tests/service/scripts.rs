@@ -94,7 +94,7 @@ fn released_scripts() -> Vec<(String, String)> {
 async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_digest() {
     let redis = Redis::start().await;
     let instance = Instance::start(redis.addr(), patient()).await;
-    // A released module sends no header, and expects no greeting.
+    // The first modules sent no header, and expected no greeting.
     let mut stream = ServiceStream::open(instance.addr, PATH, &[]).await.unwrap();
     // This key holds a string and no record, so a script that reads it answers "unreadable".
     redis.command("SET idem:text text").await;
@@ -110,8 +110,8 @@ async fn the_scripts_of_this_version_and_of_every_release_run_by_text_and_by_dig
             "add this line to src/scripts.txt, and keep the others:\n{name} {digest}"
         );
 
-        // Every script gets a claim's arguments: a nonce, a far deadline, an owner, a fingerprint
-        // and so on. The scripts of 0.1.0 take no nonce and no deadline, and get no arguments.
+        // The scripts of 0.1.0 get no arguments. Later ones need a nonce and a deadline before they
+        // read the key, so they get those of a claim.
         let digits = "0".repeat(64);
         let claim = [
             "7",
