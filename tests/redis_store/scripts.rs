@@ -278,6 +278,7 @@ fn a_record_ends_in_redis_own_time() {
     let redis = RedisServer::start();
     let mut worker = Worker::of(&redis);
     let record_ttl = Duration::from_millis(150);
+    let began = Instant::now();
     worker
         .write(
             &claim_ref(1, 1),
@@ -289,7 +290,6 @@ fn a_record_ends_in_redis_own_time() {
         .unwrap();
 
     // The same key is claimed again until it counts as new.
-    let began = Instant::now();
     while worker.claim(claim(&claim_ref(1, 2))).unwrap() != (ClaimReply::Claimed { attempt: 1 }) {
         assert!(
             began.elapsed() < testkit::PATIENCE,
@@ -297,6 +297,9 @@ fn a_record_ends_in_redis_own_time() {
         );
         std::thread::sleep(Duration::from_millis(5));
     }
+
+    // Redis counts whole milliseconds.
+    assert!(began.elapsed() + Duration::from_millis(2) >= record_ttl);
 }
 
 /// One write of each kind.

@@ -8,6 +8,7 @@
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
+use idempotency::store::Write;
 use idempotency::store::redis::Operation;
 use serde_json::{Value, json};
 use simulation::fake_cas::FakeCas;
@@ -104,10 +105,10 @@ fn neither_the_outbox_nor_what_it_leaves_has_a_byte_of_a_response() {
     old.answer_from(&mut store);
     old.respond_with(id, 201, &[("location", LOCATION)], SECRET);
     let request = old.next_request().unwrap();
-    let Operation::Write(_, write) = &request.operation else {
+    let Operation::Write(_, Write::Complete { response, .. }) = &request.operation else {
         panic!("{request:?}")
     };
-    assert!(!shows(format!("{write:?}").as_bytes()));
+    assert!(response.len() > SECRET.len() && !shows(response));
 
     // The write fails and the worker ends, which moves the write into shared data.
     old.answer(request.ticket, idempotency::store::redis::Answer::NotSent);

@@ -223,7 +223,6 @@ fn a_response_that_redis_never_answers_for_keeps_its_lease() {
             }
         }
         owner.pass(SECOND / 20);
-        redis.pass(&mut other, Duration::ZERO);
         other.pass(Duration::ZERO);
         redis.serve(&mut other);
         assert_eq!(redis.retry(&mut other, "b"), "409 in-flight");

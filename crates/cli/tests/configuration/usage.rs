@@ -24,6 +24,11 @@ fn assert_each_subcommand_has_help() {
     for name in [
         "run",
         "init",
+        "protect",
+        "console",
+        "shadow",
+        "drain",
+        "module",
         "validate",
         "envoy-snippet",
         "schema",
@@ -54,13 +59,10 @@ fn the_short_help_fits_on_a_screen_and_the_long_one_has_the_rest() {
     assert!(overview.lines().count() <= MAX_LINES, "{overview}");
 
     // The subcommands are the first words of the indented lines below "Commands:".
-    let (_, listed) = overview.split_once("Commands:\n").unwrap();
-    let names = listed
-        .lines()
-        .map_while(|line| line.strip_prefix("  ")?.split(' ').next())
-        .filter(|name| !["", "help"].contains(name));
-    for name in names {
-        let help = run(&[name, "-h"]).expect(0, "--help shows all options").out;
+    for name in subcommands() {
+        let help = run(&[&name, "-h"])
+            .expect(0, "--help shows all options")
+            .out;
         assert!(help.lines().count() <= MAX_LINES, "{help}");
     }
 
@@ -126,6 +128,11 @@ fn completions_know_the_subcommands() {
 fn each_subcommand_has_a_manual_page() {
     let folder = tempfile::tempdir().unwrap();
     run(&["man", folder.path().to_str().unwrap()]).expect(0, "");
+
+    for name in subcommands() {
+        let page = folder.path().join(format!("idempotency-{name}.1"));
+        assert!(page.is_file(), "{name}");
+    }
     let page = std::fs::read_to_string(folder.path().join("idempotency-validate.1")).unwrap();
     assert!(page.contains("Treat warnings as errors"), "{page}");
 }
@@ -140,4 +147,17 @@ fn a_file_that_is_neither_json_nor_yaml_is_a_usage_error() {
     let scratch = Scratch::new();
     let file = scratch.put("x.yaml", "a: [1, 2\nb: }");
     run(&["validate", &file]).expect(exit::USAGE, "neither JSON nor YAML");
+}
+
+/// The subcommands that `-h` lists, but for `help`.
+fn subcommands() -> Vec<String> {
+    let overview = run(&["-h"]).expect(0, "").out;
+    let (_, listed) = overview.split_once("Commands:\n").unwrap();
+
+    listed
+        .lines()
+        .map_while(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !["", "help"].contains(name))
+        .map(str::to_owned)
+        .collect()
 }

@@ -219,7 +219,7 @@ async fn a_search_says_where_it_could_not_look() {
                 .await
                 .expect(200, "order A-17")
                 .text()
-                .contains("are sealed")
+                .contains("labels are encrypted")
         );
 
         // A search that fails doesn't say that there is no such record.

@@ -252,7 +252,7 @@ fn a_single_upstream_filter_counts_as_a_list_of_one() {
 
         protect(&file, detached())
             .map(|inserted| inserted.warnings.len())
-            .ok()
+            .unwrap()
     });
 
     assert_eq!(single, listed);

@@ -140,8 +140,10 @@ async fn send_in_framing_headers(envoy: &Envoy, proto: Protocol, value: &[u8]) {
         "content-length",
     ] {
         if proto == Protocol::Http1 {
+            // Without a host, Envoy would refuse the request before it reads the header.
+            let host = if name == "host" { "" } else { "host: a\r\n" };
             let start = format!(
-                "POST /pay HTTP/1.1\r\nx-account-id: alice\r\nidempotency-key: {}",
+                "POST /pay HTTP/1.1\r\n{host}x-account-id: alice\r\nidempotency-key: {}",
                 unique_key()
             );
             let line = [start.as_bytes(), b"\r\n", name.as_bytes(), b": ", value].concat();
