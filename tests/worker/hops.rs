@@ -58,8 +58,8 @@ fn a_wrapped_error_decides_however_it_is_split() {
 
 #[test]
 fn a_wrapped_error_that_is_cut_off_before_its_text_is_unknown() {
-    // The client leaves before the text arrives. Only a 503 with `server: envoy` could have been the
-    // report of a lost request, so the other two responses release the key as usual.
+    // The client leaves before the text arrives. Of these responses, only the 503 from an Envoy
+    // could be the report of a lost request, so the other two release the key as usual.
     for (status, server, outcome, executions) in [
         (503, "envoy", "424 failed", 1),
         (503, "nginx", "forwarded", 2),
