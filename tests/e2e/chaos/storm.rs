@@ -186,7 +186,7 @@ impl Storm {
     /// Injects faults until the deadline, using each kind once per round.
     async fn rage(&mut self) {
         let end = Instant::now() + self.plan.length;
-        // The bag has the acts that are left of this round. One that misses goes back into it.
+        // The bag holds the acts that a round has yet to play. One that misses goes back into it.
         let mut bag = Vec::new();
         let mut round = 0;
 
