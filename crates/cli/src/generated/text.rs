@@ -6,6 +6,7 @@ use std::path::Path;
 
 use idempotency_manifest::edit::Document;
 use idempotency_manifest::is_json;
+use sha2::{Digest as _, Sha256};
 
 use crate::exit::Failure;
 
@@ -49,6 +50,13 @@ fn with_comments(lines: &[String], text: &str) -> String {
         heading += &format!("# {line}{line_end}");
     }
     heading + text
+}
+
+/// The first `digits` of a SHA-256, for a note in a generated file.
+pub fn short_digest(bytes: &[u8], digits: usize) -> String {
+    let mut digest = hex::encode(Sha256::digest(bytes));
+    digest.truncate(digits);
+    digest
 }
 
 /// The metadata of those `inputs` whose content, and so whose secrets, a generated file has. The

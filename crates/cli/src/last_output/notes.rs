@@ -9,9 +9,9 @@ use idempotency_manifest::{File, Manifest, Node, Plugin};
 use idempotency_model::envoy::Cluster;
 use idempotency_options::{ConfigFile, StoreSettings};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 
 use crate::exit::Failure;
+use crate::generated::text::short_digest;
 
 const SOURCE: &str = "source";
 const SETTINGS: &str = "settings";
@@ -104,7 +104,5 @@ fn digest_of_settings(settings: &Plugin) -> String {
 }
 
 fn digest(bytes: &[u8]) -> String {
-    let mut digits = hex::encode(Sha256::digest(bytes));
-    digits.truncate(DIGEST_DIGITS);
-    digits
+    short_digest(bytes, DIGEST_DIGITS)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use idempotency_manifest::File;
 use idempotency_model::envoy::PROTECT_NOTES;
+use idempotency_options::EnvoySection;
 
 use super::notes::Notes;
 
@@ -44,15 +45,11 @@ fn files_for_envoy(folder: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(Path::new(".").join(folder)) else {
         return Vec::new();
     };
-    let is_for_envoy = |path: &PathBuf| {
-        let extension = path.extension().unwrap_or_default();
-        path.is_file() && ["yaml", "yml", "json"].iter().any(|end| extension == *end)
-    };
 
     entries
         .flatten()
         .map(|entry| folder.join(entry.file_name()))
-        .filter(is_for_envoy)
+        .filter(|path| path.is_file() && EnvoySection::may_be_output(path))
         .collect()
 }
 

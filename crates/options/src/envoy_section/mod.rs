@@ -82,6 +82,22 @@ impl EnvoySection {
         reader.known
     }
 
+    /// The output has the format of the `bootstrap`, and Envoy reads a file by its extension.
+    pub fn default_output(bootstrap: &Path) -> &'static str {
+        if bootstrap.extension().is_some_and(|end| end == "json") {
+            "protected.json"
+        } else {
+            "protected.yaml"
+        }
+    }
+
+    /// Whether the name ends as that of an output must.
+    pub fn may_be_output(path: &Path) -> bool {
+        let extension = path.extension().unwrap_or_default();
+
+        ["yaml", "yml", "json"].iter().any(|end| extension == *end)
+    }
+
     /// Where the command finds a path of the section.
     pub fn path(&self, written: &str) -> PathBuf {
         self.folder.join(written)
@@ -105,15 +121,7 @@ impl EnvoySection {
         let file = reader.text("file").unwrap_or_default();
         reader.require("file", "name your Envoy's file, such as envoy.yaml");
 
-        // Envoy reads a file by its extension.
-        let is_json = Path::new(&file)
-            .extension()
-            .is_some_and(|end| end == "json");
-        let default_output = if is_json {
-            "protected.json"
-        } else {
-            "protected.yaml"
-        };
+        let default_output = Self::default_output(file.as_ref());
 
         Self {
             folder: reader.folder().to_owned(),
@@ -182,8 +190,7 @@ impl SeenByEnvoy {
 }
 
 fn parse_output(text: &str) -> Result<String, &'static str> {
-    let extension = Path::new(text).extension().unwrap_or_default();
-    if !["yaml", "yml", "json"].iter().any(|end| extension == *end) {
+    if !EnvoySection::may_be_output(text.as_ref()) {
         return Err("Envoy reads a file by its extension: end the name with .yaml or .json");
     }
 

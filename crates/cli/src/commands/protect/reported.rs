@@ -4,7 +4,8 @@
 
 use idempotency_insert::Diagnostic;
 use idempotency_manifest::File;
-use sha2::{Digest as _, Sha256};
+
+use crate::generated::text::short_digest;
 
 const LABEL: &str = "Reported:";
 const DIGEST_DIGITS: usize = 8;
@@ -42,7 +43,5 @@ pub fn new_changes<'c>(changes: &'c [Diagnostic], last: &File) -> Vec<&'c Diagno
 
 /// The line doesn't count, because any edit above it changes it.
 fn digest(change: &Diagnostic) -> String {
-    let mut digits = hex::encode(Sha256::digest(&change.message));
-    digits.truncate(DIGEST_DIGITS);
-    digits
+    short_digest(change.message.as_bytes(), DIGEST_DIGITS)
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use envoy_config::starter::RunSetting;
 use idempotency_insert::{Admin, Survey};
+use idempotency_options::EnvoySection;
 use serde_json::{Value, json};
 
 use crate::commands::init::Args;
@@ -16,20 +17,13 @@ pub const fn setting(name: &'static str, value: Value, about: &'static str) -> R
 
 /// What `protect` reads and writes.
 pub fn files(args: &Args, bootstrap: &Path) -> Vec<RunSetting> {
-    let is_json = bootstrap.extension().is_some_and(|ending| ending == "json");
-    let output = if is_json {
-        "protected.json"
-    } else {
-        "protected.yaml"
-    };
-
     let mut settings = vec![
         setting(
             "file",
             json!(args.path_for_file(bootstrap).to_string_lossy()),
             "Your bootstrap, which stays as it is, and its copy with the filter, which Envoy loads.",
         ),
-        setting("output", json!(output), ""),
+        setting("output", json!(EnvoySection::default_output(bootstrap)), ""),
     ];
     if !args.listener.is_empty() {
         settings.push(setting("listeners", json!(args.listener), ""));
