@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
+use idempotency_manifest::Manifest;
 use idempotency_manifest::edit::{EditError, Part};
-use idempotency_manifest::{File, Node};
-use idempotency_model::envoy::{Address, Bootstrap};
+use idempotency_model::envoy::Address;
 
 use crate::diagnostic::Diagnostic;
 use crate::notices::Notices;
@@ -20,7 +20,7 @@ pub struct AdminSettings {
 }
 
 pub fn add(
-    source: &File,
+    manifest: &Manifest,
     settings: AdminSettings,
     root: &mut Part,
     notices: &mut Notices,
@@ -29,10 +29,7 @@ pub fn add(
         return Ok(());
     }
 
-    let documents = Node::parse_all(&String::from_utf8_lossy(&source.bytes)).unwrap_or_default();
-    let bootstrap = Bootstrap::from(documents.first().unwrap_or(&Node::NULL));
-    let own_address = bootstrap.admin_address();
-
+    let own_address = Address::of_admin(manifest);
     let is_local = match (own_address, settings.address) {
         (Some(own), asked) => {
             if asked.is_some() {

@@ -146,7 +146,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         store.map(|store| (store, insertion.store_notes)),
         &mut notices,
     )?;
-    admin::add(&source, insertion.admin, &mut document.root, &mut notices)?;
+    admin::add(&manifest, insertion.admin, &mut document.root, &mut notices)?;
 
     let Notices {
         mut changes,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use idempotency_manifest::{File, Node};
-use idempotency_model::envoy::{Bootstrap, ConnectionManager};
+use idempotency_model::envoy::{Address, ConnectionManager};
 
 use crate::admin::is_on_this_machine;
 use crate::diagnostic::Error;
@@ -59,17 +59,17 @@ impl Survey {
         obsolete::check(&manifest)?;
         let managers = listeners::select(&manifest, listeners)?;
 
-        let documents =
-            Node::parse_all(&String::from_utf8_lossy(&source.bytes)).unwrap_or_default();
-        let root = documents.first().unwrap_or(&Node::NULL);
-        let admin = match Bootstrap::from(root).admin_address() {
+        let admin = match Address::of_admin(&manifest) {
             None => Admin::Absent,
             Some(address) if is_on_this_machine(address) => Admin::Local,
             Some(_) => Admin::Exposed,
         };
 
         let mut ports = BTreeSet::new();
-        collect_ports(root, &mut ports);
+        let text = String::from_utf8_lossy(&source.bytes);
+        for document in Node::parse_all(&text).unwrap_or_default() {
+            collect_ports(&document, &mut ports);
+        }
 
         let mut layers = manifest.runtime_layers.iter();
         Ok(Self {

@@ -42,6 +42,8 @@ pub struct Manifest {
     pub extensions: Option<Placed>,
     /// The bootstrap's replacement for `x-envoy` in the names of headers.
     pub header_prefix: Option<Placed>,
+    /// The address of the first bootstrap's admin interface.
+    pub admin_address: Option<Node>,
     /// The `stats_matcher` of each bootstrap that has one.
     pub stats_matchers: Vec<Placed>,
     /// The `overload_manager` of each bootstrap that has one.
@@ -218,6 +220,9 @@ impl Manifest {
 
         self.unreadable.extend(unreadable::find(document, path));
         self.record_header_prefix(document, path);
+        if self.admin_address.is_none() {
+            self.admin_address = document.at(&["admin", "address"]).cloned();
+        }
         if let Some(matcher) = document.at(&["stats_config", "stats_matcher"]) {
             self.stats_matchers.push(Placed {
                 path: join(path, "stats_config.stats_matcher"),

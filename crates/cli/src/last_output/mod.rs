@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use idempotency_manifest::{File, Node};
-use idempotency_model::envoy::Bootstrap;
+use idempotency_model::envoy::Address;
 use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
 
 use self::notes::Notes;
@@ -27,6 +27,8 @@ pub struct LastOutput {
     pub folder: PathBuf,
     /// `None` for the embedded store, and for a file of `envoy-snippet`.
     pub store: Option<StoreSettings>,
+    notes: Option<Notes>,
+    admin_address: Option<Node>,
     /// The names of the inputs that have changed since.
     edited: Vec<String>,
 }
@@ -67,10 +69,9 @@ impl LastOutput {
             return Ok(None);
         };
 
-        let file = ConfigFile::read(&path, None)?;
-        let notes = Notes::read(&file.file, &file.file.manifest()?)?;
+        let last = Self::from_file(ConfigFile::read(&path, None)?)?;
         let mut edited = Vec::new();
-        if let Some(notes) = &notes {
+        if let Some(notes) = &last.notes {
             if !plugin.is_some_and(|plugin| notes.is_of_settings(&plugin)) {
                 edited.push(settings.name.clone());
             }
@@ -80,23 +81,25 @@ impl LastOutput {
         let folder = Path::new(&settings.name).parent();
         Ok(Some(Self {
             path,
-            file,
             folder: folder.map(Path::to_owned).unwrap_or_default(),
-            store: notes.map(|notes| notes.store),
             edited,
+            ..last
         }))
     }
 
     /// Takes a file that the user has named for an output.
     pub fn from_file(file: ConfigFile) -> Result<Self, Failure> {
-        let notes = Notes::read(&file.file, &file.file.manifest()?)?;
+        let manifest = file.file.manifest()?;
+        let notes = Notes::read(&file.file, &manifest)?;
         let folder = notes.as_ref().map(|notes| notes.folder(&file.file));
 
         Ok(Self {
             path: PathBuf::from(&file.file.name),
             folder: folder.unwrap_or_default(),
             file,
-            store: notes.map(|notes| notes.store),
+            store: notes.as_ref().map(|notes| notes.store.clone()),
+            notes,
+            admin_address: manifest.admin_address,
             edited: Vec::new(),
         })
     }
@@ -121,12 +124,8 @@ impl LastOutput {
 
     /// The address of the admin interface, as a user would give it.
     pub fn admin(&self) -> Result<String, Failure> {
-        let text = String::from_utf8_lossy(self.file.file.text_bytes()?);
-        let documents = Node::parse_all(&text).unwrap_or_default();
-        let bootstrap = Bootstrap::from(documents.first().unwrap_or(&Node::NULL));
-
         let name = self.path.display();
-        let address = bootstrap.admin_address().ok_or_else(|| {
+        let address = self.admin_address.as_ref().map(Address::from).ok_or_else(|| {
             Failure::usage(format!(
                 "{name} has no admin interface: add `admin: 127.0.0.1:9901` under `envoy`, run `idempotency protect`, and restart Envoy"
             ))

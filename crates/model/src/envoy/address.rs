@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use idempotency_manifest::{Node, Span};
+use idempotency_manifest::{Manifest, Node, Span};
 
 use super::text_with_span;
 
@@ -12,6 +12,10 @@ view! {
 }
 
 impl<'m> Address<'m> {
+    pub fn of_admin(manifest: &'m Manifest) -> Option<Self> {
+        manifest.admin_address.as_ref().map(Self)
+    }
+
     pub fn internal_listener(self) -> Option<(&'m str, Span)> {
         text_with_span(
             self.0

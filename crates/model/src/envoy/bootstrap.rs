@@ -2,7 +2,6 @@
 
 use idempotency_manifest::Node;
 
-use super::address::Address;
 use super::stats_matcher::{StatsMatcher, any_matches, regexes};
 
 view! {
@@ -15,10 +14,6 @@ impl<'m> Bootstrap<'m> {
     pub fn in_dump(dump: &'m Node) -> Option<Self> {
         let mut sections = dump.list("configs").iter();
         sections.find_map(|section| section.get("bootstrap").map(Self))
-    }
-
-    pub fn admin_address(self) -> Option<Address<'m>> {
-        self.0.at(&["admin", "address"]).map(Address::from)
     }
 
     /// Whether `allow_paths` lets this request pass. Envoy matches the path together with its
