@@ -17,10 +17,8 @@ use crate::reader::{Reader, Section};
 use crate::store::{Client, FileOptions, Store};
 use crate::values::parse_listen_address;
 
-const EMBEDDED: &str = "embedded";
 const EXPECTED: &str = "expected a URL with redis://, rediss:// or postgres://, or `embedded` for a trial in Envoy's memory";
 const HAS_PASSWORD: &str = "a password doesn't belong in the configuration: put it into a file, and name that as store_password_file";
-const DEFAULT_SERVICE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9000));
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoreSettings {
@@ -37,6 +35,11 @@ pub struct StoreSettings {
 }
 
 impl StoreSettings {
+    /// The value of `store` for the records in Envoy's memory.
+    pub const EMBEDDED: &str = "embedded";
+    pub const DEFAULT_SERVICE: SocketAddr =
+        SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9000));
+
     /// Reads what [`Self::to_json`] has written.
     pub fn from_output(node: &Node) -> Result<Self, InputError> {
         let mut reader = Reader::new(Section::Envoy, node, "".as_ref());
@@ -117,7 +120,7 @@ impl StoreSettings {
         let folder = reader.folder();
         let mut urls = reader.list("store", |text| parse_store(text, folder));
         reader.require("store", EXPECTED);
-        if urls == [EMBEDDED] {
+        if urls == [Self::EMBEDDED] {
             urls.clear();
         }
 
@@ -132,7 +135,7 @@ impl StoreSettings {
             ca_file: reader.text("redis_ca"),
         };
         if !settings.is_embedded() && !settings.is_redis() {
-            settings.service.get_or_insert(DEFAULT_SERVICE);
+            settings.service.get_or_insert(Self::DEFAULT_SERVICE);
         }
         settings
     }
@@ -236,7 +239,7 @@ impl StoreSettings {
 
 /// Checks one value of `store`. No error repeats it, because of a password.
 fn parse_store(text: &str, folder: &Path) -> Result<String, String> {
-    let has_password = if text == EMBEDDED {
+    let has_password = if text == StoreSettings::EMBEDDED {
         false
     } else if is_redis(text) {
         let url = RedisUrl::parse(text).map_err(|why| format!("{EXPECTED}: {why}"))?;

@@ -7,7 +7,7 @@ use envoy_config::defaults::Size;
 use envoy_config::quotas::Quotas;
 use envoy_config::starter::{Memory, Preamble, RunSetting};
 use idempotency_insert::Survey;
-use idempotency_options::StoreOptions;
+use idempotency_options::{StoreOptions, StoreSettings};
 use idempotency_sql_store::ServerKind;
 use serde_json::json;
 
@@ -15,8 +15,6 @@ use super::section::{setting, unused_address};
 use crate::commands::init::{Args, MAX_RECORDS};
 use crate::exit::Failure;
 
-const EMBEDDED: &str = "embedded";
-const SERVICE_PORT: u16 = 9000;
 const CHOICES: &str = "redis://HOST:PORT or postgres://USER@HOST/DATABASE. For a trial, `--store embedded` keeps the records \
                        in Envoy's memory";
 
@@ -49,7 +47,10 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
     if matches!(kind, Kind::Sql(_)) || options.sentinel.is_some() {
         preamble.envoy.push(setting(
             "store_service",
-            json!(unused_address(survey, SERVICE_PORT)),
+            json!(unused_address(
+                survey,
+                StoreSettings::DEFAULT_SERVICE.port()
+            )),
             "Envoy reaches the store through `idempotency serve-store`, which listens here.",
         ));
     }
@@ -90,7 +91,7 @@ fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
                 "--store and --redis name a store each: leave out one",
             ));
         }
-        (Some(word), []) if word == EMBEDDED => {
+        (Some(word), []) if word == StoreSettings::EMBEDDED => {
             let about =
                 "Only for a trial: after a restart, or in another Envoy, a retry runs again.";
             return Ok((Kind::Embedded, setting("store", json!(word), about)));
