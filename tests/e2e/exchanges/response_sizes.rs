@@ -17,6 +17,8 @@ const KIB: usize = 1024;
 /// Envoy's response buffer limits in bytes. `None` is the default.
 const BOUNDS: [Option<usize>; 4] = [Some(16 * KIB), Some(64 * KIB), Some(KIB * KIB), None];
 const LENGTHS: [usize; 6] = [0, 1, 16 * KIB, 66 * KIB, KIB * KIB, 8 * KIB * KIB];
+/// The default of `max_response_body_bytes`.
+const MAX_KEPT: usize = 256 * KIB;
 const COMMITS: [&str; 2] = ["before_response_end", "after_response"];
 /// How the service writes a body: the first part of the path, and the most bytes in one write.
 const WRITES: [(&str, usize); 2] = [("whole", usize::MAX), ("pieces", 10_000)];
@@ -95,21 +97,28 @@ async fn try_every_length(
                 first.body.len()
             );
 
-            let retry = client
-                .send(&request)
+            let retry = tokio::time::timeout(PATIENCE, retry_until_decided(&mut client, &request))
                 .await
-                .unwrap_or_else(|error| panic!("{what}: {error:?}"));
-            // The retry gets 409 if the response is too large to keep, or its record isn't written
-            // yet.
-            assert!(
-                retry.status == 409 || retry.body == first.body,
-                "{what}: {}",
-                retry.status
-            );
+                .unwrap_or_else(|_| panic!("{what}: the key stays in flight"));
+            if length <= MAX_KEPT {
+                assert!(retry.replays(&first), "{what}: {:?}", retry.kind());
+            } else {
+                assert_eq!(retry.kind(), refusal(409, "response-not-kept"), "{what}");
+            }
             keys.push(key);
         }
     }
     keys
+}
+
+/// A response may end before its record is written, and its key is in flight until then.
+async fn retry_until_decided(client: &mut Client, request: &Request) -> Response {
+    loop {
+        let retry = client.send(request).await.unwrap();
+        if retry.kind() != refusal(409, "in-flight") {
+            return retry;
+        }
+    }
 }
 
 /// Envoy resets a response if the filter holds a last chunk that is larger than its buffer.
