@@ -95,11 +95,11 @@ async fn assert_callers_stay_distinct(
         let before = origin.executions_of(&key);
         let first = ask(envoy, proto, &request).await;
         let again = ask(envoy, proto, &request).await;
-        // The filter may refuse a caller's name, as it does one with a space or a comma. Each
-        // caller that it accepts must run once.
-        let ran = usize::from(first.status == 200);
+        // A comma makes a header a list, which names no caller. A property may contain one.
+        let is_refused = value.contains(&b',') && request.path != "/property/1";
+        let (status, ran) = if is_refused { (400, 0) } else { (200, 1) };
 
-        assert!([200, 400].contains(&first.status), "{what}: {first:?}");
+        assert_eq!(first.status, status, "{what}: {first:?}");
         assert_eq!(
             (again.status, again.body),
             (first.status, first.body),
