@@ -223,16 +223,14 @@ async fn leave_before_the_execution(
     proto: Protocol,
     what: &str,
 ) {
-    let (key, request) = kind.payment("/before");
-    Client::connect(envoy.addr(), proto)
-        .await
-        .leave_within_the_body(&request)
-        .await
-        .unwrap();
+    // Each round has its own path, because the log keeps the lines of earlier rounds.
+    let path = format!("/before/{}", unique_key());
+    let (key, request) = kind.payment(&path);
+    leave_within_the_body(envoy, proto, &request).await;
     // The status 0 in the log says that the client has gone without a response.
     envoy
         .wait_access_log(
-            |line| line.contains("/before") && line.starts_with("0 "),
+            |line| line.contains(&path) && line.starts_with("0 "),
             PATIENCE,
         )
         .await;
@@ -243,6 +241,24 @@ async fn leave_before_the_execution(
         "{what}: {first:?}"
     );
     assert_eq!(origin.executions_of(&key), 1, "{what}");
+}
+
+/// Sends a part of the request, and disconnects.
+async fn leave_within_the_body(envoy: &Envoy, proto: Protocol, request: &Request) {
+    const REQUESTS: &str = "http.main.downstream_rq_total";
+
+    match Client::connect(envoy.addr(), proto).await {
+        client @ Client::Http1(_) => client.leave_within_the_body(request).await.unwrap(),
+        Client::Http2(client) => {
+            let earlier = envoy.stat(REQUESTS).await;
+            let mut stream = client.open(request, true).await.unwrap();
+            stream.send_data(&request.body[..1], false).await.unwrap();
+
+            // A reset discards the frames that the client has not written yet.
+            envoy.wait_stat(REQUESTS, earlier + 1, PATIENCE).await;
+            stream.reset();
+        }
+    }
 }
 
 /// The client leaves while the service works. Its retry gets 409 until that ends, and then a replay.
