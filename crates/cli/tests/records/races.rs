@@ -181,18 +181,17 @@ fn nothing_happened() {
                 .answer("yes")
                 .expect(0, "");
 
-            // The key is free, or has the operator's response.
+            // `--status` stores the operator's response, and the other changes free the key.
             let claimed = redis.claim(&claim_for(
                 &claim_ref(number as u64, 2),
                 Duration::from_secs(1),
             ));
-            assert!(
-                matches!(
-                    claimed,
-                    Ok(ClaimReply::Claimed { .. } | ClaimReply::Completed { .. })
-                ),
-                "{claimed:?}"
-            );
+            let is_as_asked = if change.contains(&"--status") {
+                matches!(claimed, Ok(ClaimReply::Completed { .. }))
+            } else {
+                matches!(claimed, Ok(ClaimReply::Claimed { .. }))
+            };
+            assert!(is_as_asked, "{change:?}: {claimed:?}");
         }
     }
 }
