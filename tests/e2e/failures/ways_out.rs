@@ -235,7 +235,8 @@ async fn send_each_request_twice(envoy: &Envoy, origin: &Origin) -> Vec<String> 
             let request = request.key(unique_key());
             let mut answers = [None, None];
             for answer in &mut answers {
-                *answer = send_once(envoy.addr(), proto, &request).await.ok();
+                let mut client = Client::connect(envoy.addr(), proto).await;
+                *answer = client.send(&request).await.ok();
             }
 
             let runs = origin.requests().len() - before;
@@ -249,6 +250,7 @@ async fn send_each_request_twice(envoy: &Envoy, origin: &Origin) -> Vec<String> 
                     "{proto:?} {} {} {} {lines:?}",
                     request.method, request.authority, request.path
                 ),
+                proto,
                 answers,
                 runs,
                 expected,
@@ -279,6 +281,7 @@ async fn send_each_raw_head_twice(envoy: &Envoy, origin: &Origin) -> Vec<String>
 
         wrong.extend(deviation(
             &format!("{head:?}"),
+            Protocol::Http1,
             answers,
             origin.requests().len() - before,
             *expected,
@@ -289,16 +292,19 @@ async fn send_each_raw_head_twice(envoy: &Envoy, origin: &Origin) -> Vec<String>
 }
 
 /// Describes the case `what`, unless its two answers and its runs are the expected outcome. An
-/// answer is `None` if the connection failed.
+/// answer is `None` if the request got no response.
 fn deviation(
     what: &str,
+    proto: Protocol,
     answers: [Option<Response>; 2],
     runs: usize,
     expected: Outcome,
 ) -> Option<String> {
     let is_right = match (expected, &answers) {
         (Once, [Some(first), Some(again)]) => first.ran() && again.is_replay() && runs == 1,
-        (Never, _) => runs == 0,
+        (Never, [Some(_), Some(_)]) => runs == 0,
+        // HTTP/2 refuses a malformed request without a response.
+        (Never, _) => matches!(proto, Protocol::Http2) && runs == 0,
         (Uncovered, _) => runs == 2,
         _ => false,
     };
