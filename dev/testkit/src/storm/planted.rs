@@ -240,6 +240,12 @@ fn audit_finds_a_run_without_a_licence() {
         Kind::RanTwice,
         |history| {
             history.faults[0].fault = Fault::TrapAtRequest(0);
+            // Without this pause the response counts as stored, which alone rules out a takeover.
+            history.faults.push(Happened {
+                fault: Fault::RedisPaused,
+                from: 3990,
+                until: 4020,
+            });
             key(history).executions[0].answered = Some(4000);
             key(history).tries[0] = Try {
                 ended: 4010,
