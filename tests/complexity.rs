@@ -415,22 +415,16 @@ fn kept_responses() {
 fn error_texts_of_a_proxy() {
     let config = plugin(r#""scope": "shared""#);
     let rule = &config.rules[0];
-    let body = |size| {
-        format!(
-            "upstream connect error or disconnect/reset before headers{}",
-            ". ".repeat(size)
-        )
-    };
-    // Here the number of bodies grows, and each is short.
+
+    // This reason reports no loss, so the search goes on to the end of the text. The fourfold text
+    // fits in the 16 KiB that are searched.
+    let piece =
+        "upstream connect error or disconnect/reset before headers. reset reason: overflow. ";
     assert_linear(
         "a proxy's text",
-        100_000,
-        |size| vec![body(9); size / 100],
-        |bodies| {
-            bodies
-                .iter()
-                .for_each(|body| _ = black_box(upstream_outcome(rule, 500, None, body.as_bytes())));
-        },
+        48,
+        |size| piece.repeat(size),
+        |body| _ = black_box(upstream_outcome(rule, 500, None, body.as_bytes())),
     );
 }
 
