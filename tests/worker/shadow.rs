@@ -394,7 +394,7 @@ fn logged_outcomes(mode: &str) -> Vec<String> {
         Request::post("k", "b").without("idempotency-key"),
         Request::post("k", "b").without("x-account-id"),
         Request::post("k", "too large"),
-        Request::post("k", "too large").without("content-length"),
+        Request::post("k", "too large").with("content-length", "9"),
         Request::post("k", "").with("upgrade", "websocket"),
     ] {
         streams.push(proxy.send(&request));
