@@ -108,13 +108,13 @@ fn a_pipe_has_no_colour_unless_it_is_asked_for() {
             .contains('\u{1b}')
     );
 
-    // Both variables ask for no colour.
-    let output = command(&["validate", file])
-        .env("NO_COLOR", "1")
-        .env("CLICOLOR_FORCE", "0")
-        .output()
-        .unwrap();
-    assert!(!output.stdout.contains(&0x1b));
+    // A pipe has no colour anyway, so `NO_COLOR` shows only against a variable that forces it.
+    let mut forced = command(&["validate", file]);
+    forced.env("CLICOLOR_FORCE", "1");
+    assert!(forced.output().unwrap().stdout.contains(&0x1b));
+
+    let plain = forced.env("NO_COLOR", "1").output().unwrap();
+    assert!(plain.status.success() && !plain.stdout.contains(&0x1b));
 }
 
 #[test]
