@@ -29,6 +29,7 @@ const WINDOW: Duration = Duration::from_secs(6);
 #[rustfmt::skip]
 const REQUESTS: [Played; 9] = [
     decision::ALERT,
+    // A retry has taken the record over by then. `take_over_a_running_payment` checks the output.
     ("IdempotencyAbandonedRecords", "abandoned-records", 0, ""),
     ("IdempotencyClaimsLost", "claims-lost", 0, "ATTEMPT"),
     ("IdempotencyFailedRecordsRising", "failed-records", 0, "failed status"),
@@ -61,6 +62,7 @@ const PROCESS: [Played; 7] = [
 /// Redis is slow or set to evict, duplicates pile up, or a record can't be decrypted.
 #[rustfmt::skip]
 const REDIS: [Played; 4] = [
+    // A pause is no slow command, so the slow log may be empty.
     ("IdempotencyStoreSlow", "store-slow", 0, ""),
     ("IdempotencyConflictStorm", "conflict-storm", 0, "payments"),
     ("IdempotencyRedisEvicts", "redis-evicts", 0, "maxmemory_policy:allkeys-lru"),
@@ -82,6 +84,7 @@ const WRITES: [Played; 2] = [
         3,
         "no answer within",
     ),
+    // The records may have expired by then, so the list may be empty.
     ("IdempotencyWritesLost", "writes-lost", 0, ""),
 ];
 

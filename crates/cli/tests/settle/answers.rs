@@ -26,7 +26,8 @@ const REPLACED: u64 = 99;
 #[derive(Clone, Copy, PartialEq)]
 enum Ends {
     Completed,
-    /// It is asked about again. The output has this text.
+    /// It is asked about again. The output has this text, which is empty if the answer causes no
+    /// warning.
     Open(&'static str),
     NotAsked,
 }
@@ -118,16 +119,16 @@ fn cases() -> Vec<(Record, RawReply, Ends)> {
         (same, with_control(500, COMPLETE, &[], b""), Ends::Open("500 is not one that")),
         (same, with_control(201, COMPLETE, &[], &[b'x'; 1025]), Ends::Open("larger than max_response_body_bytes")),
         (same, with_control(201, COMPLETE, &[("x-a", b"\xff")], b""), Ends::Open("not UTF-8")),
-        (same, raw("content-length: 9\r\n\r\nsecret"), Ends::Open("")),
-        (same, raw("transfer-encoding: chunked\r\n\r\n6\r\nsecret\r\n"), Ends::Open("")),
+        (same, raw("content-length: 9\r\n\r\nsecret"), Ends::Open("no answer from")),
+        (same, raw("transfer-encoding: chunked\r\n\r\n6\r\nsecret\r\n"), Ends::Open("no answer from")),
         (same, raw("\r\nsecret"), Ends::Open("it may be cut off")),
         (same, call("0", b""), Ends::Open("doesn't protect gRPC calls")),
         (|it| it.rule = "calls", paid(), Ends::Open("needs the status 200 and a valid grpc-status")),
         // Records whose rule or labels don't let an answer be stored.
         (|it| it.rule = "removed", paid(), Ends::Open("names no rule of this configuration")),
         (|it| it.labels = r#"{"key":"secret"}"#.into(), paid(), Ends::Open("lacks its key or its caller")),
-        (|it| it.labels = r#"{"caller":"secret"}"#.into(), paid(), Ends::Open("")),
-        (|it| it.labels.clear(), paid(), Ends::Open("")),
+        (|it| it.labels = r#"{"caller":"secret"}"#.into(), paid(), Ends::Open("lacks its key or its caller")),
+        (|it| it.labels.clear(), paid(), Ends::Open("lacks its key or its caller")),
         // Records that are not asked about.
         (|it| it.is = Is::Running, paid(), Ends::NotAsked),
         (|it| (it.is, it.rule) = (Is::Abandoned, "takeover"), paid(), Ends::NotAsked),
