@@ -205,6 +205,9 @@ async fn assert_a_stalled_body_times_out(envoy: &Envoy) {
 
 /// `barrier` holds the first request for `/slow` in the origin.
 async fn assert_a_running_request_keeps_its_lease(envoy: &Envoy, barrier: &Barrier) {
+    /// More than three leases of 300 ms, so only renewals keep the key in flight.
+    const SEVERAL_LEASES: Duration = Duration::from_secs(1);
+
     let request = Request::post("/slow").key(unique_key()).body("amount=1");
     let first = Client::connect(envoy.addr(), Protocol::Http1)
         .await
@@ -213,8 +216,7 @@ async fn assert_a_running_request_keeps_its_lease(envoy: &Envoy, barrier: &Barri
         .unwrap();
     barrier.wait_arrived(1, PATIENCE).await;
 
-    // A second is more than three leases of 300 ms, so only renewals keep the key in flight.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    tokio::time::sleep(SEVERAL_LEASES).await;
     let duplicate = ask(envoy, Protocol::Http1, &request).await;
     assert_eq!(duplicate.kind(), refusal(409, "in-flight"));
 

@@ -17,6 +17,8 @@ use crate::failures::guarantees::{attempts, leases};
 use testkit::*;
 
 const LEASE: Duration = Duration::from_millis(1500);
+/// A request that stays unanswered for this long after the others counts as hanging.
+const SILENCE: Duration = Duration::from_secs(2);
 const TRAP: (&str, &str) = ("x-test-fault", "trap");
 
 async fn trapping_envoy() -> (Envoy, Origin) {
@@ -204,7 +206,7 @@ async fn connections_by_worker(envoy: &Envoy) -> BTreeMap<String, u64> {
 }
 
 /// The response to each request, or `None` if it hangs or breaks. It waits until as many requests as
-/// `survivors` have got 200, and then two more seconds for the others.
+/// `survivors` have got 200, and then `SILENCE` for the others.
 async fn answers_of(held: Vec<Pending>, survivors: usize) -> Vec<Option<Response>> {
     let answered = &AtomicUsize::new(0);
     let give_up = async || {
@@ -212,7 +214,7 @@ async fn answers_of(held: Vec<Pending>, survivors: usize) -> Vec<Option<Response
             answered.load(Ordering::Relaxed) >= survivors
         })
         .await;
-        tokio::time::sleep(Duration::from_secs(2)).await;
+        tokio::time::sleep(SILENCE).await;
     };
     let answers = held.into_iter().map(async |pending| {
         let answer = tokio::select! {

@@ -94,6 +94,9 @@ async fn assert_audit_sees_a_running_claim(site: &Site) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hundreds_of_waiters_get_their_replay_together() {
+    /// After a pause this long, the next timer tick finds all waiting duplicates due at once.
+    const UNTIL_ALL_ARE_DUE: Duration = Duration::from_millis(300);
+
     let site = Site::start(Kind::Embedded, Inline, json!({})).await;
     let first = Payment::new("payer", SMALL).held().awaited();
     let burst = site
@@ -108,8 +111,7 @@ async fn hundreds_of_waiters_get_their_replay_together() {
 
     site.service.release_all();
     running.finish().await;
-    // After this pause, the filter's next timer tick finds all waiting duplicates due at once.
-    pause_for(&site.front, Duration::from_millis(300)).await;
+    pause_for(&site.front, UNTIL_ALL_ARE_DUE).await;
     let outcomes = crowd.finish().await;
 
     assert_unharmed(&site, Instant::now(), Allowance::default()).await;
@@ -118,8 +120,11 @@ async fn hundreds_of_waiters_get_their_replay_together() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
-    // The test has to outwait both, and their defaults are 10 s and 15 s.
-    let timeouts = json!({"defaults": {"wait_timeout": "1s", "body_timeout": "1s"}});
+    /// The test has to outwait both timeouts, and their defaults are 10 s and 15 s.
+    const TIMEOUT: Duration = Duration::from_secs(1);
+
+    let timeout = format!("{}ms", TIMEOUT.as_millis());
+    let timeouts = json!({"defaults": {"wait_timeout": timeout, "body_timeout": timeout}});
     let site = Site::start(Kind::Embedded, Inline, timeouts).await;
     let first = Payment::new("payer", SMALL).held().awaited();
     let unfinished = with_flaw(
@@ -143,7 +148,7 @@ async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
         .await;
 
     // Both timeouts end while Envoy is stopped, so its next tick finds all of them due.
-    pause_for(&site.front, Duration::from_secs(1)).await;
+    pause_for(&site.front, TIMEOUT).await;
     let outcomes = crowd.finish().await;
     site.service.release_all();
     running.finish().await;
@@ -240,6 +245,11 @@ async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_returns() {
+    /// An Envoy takes over no claim in its first 3 s with a store.
+    const UNTIL_TAKEOVERS_BEGIN: Duration = Duration::from_millis(3200);
+    /// After this time, the writes in the shard's socket are too old for Redis to apply them.
+    const UNTIL_WRITES_ARE_STALE: Duration = Duration::from_millis(300);
+
     // The shard has to hang for longer than a lease.
     let site = Site::start(
         Kind::Cluster,
@@ -260,9 +270,8 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     site.storage.nodes[1].pause();
     site.service.release_all();
 
-    // The other Envoy takes over no claim in its first 3 s with a store. So it pays on a healthy shard
-    // for longer than that.
-    let end = Instant::now() + Duration::from_millis(3200);
+    // The other Envoy pays on a healthy shard until it may take claims over.
+    let end = Instant::now() + UNTIL_TAKEOVERS_BEGIN;
     while Instant::now() < end {
         site.clients.pay(site.other().addr(), &on_shard(0)).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -276,8 +285,7 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     // The front is stopped, so that retries through the other Envoy reach the shard before the
     // front's results do.
     site.front.pause();
-    // After this wait, the writes in the shard's socket are too old for Redis to apply them.
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    tokio::time::sleep(UNTIL_WRITES_ARE_STALE).await;
     site.storage.nodes[1].resume();
     let outcomes = site
         .clients
@@ -294,6 +302,11 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
 async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     const CONNECTIONS: usize = 250;
     const EACH: usize = 8;
+    /// The filter tries to release each refused claim. Those first tries aren't counted.
+    const UNTIL_FIRST_TRIES_END: Duration = Duration::from_millis(500);
+    /// The outbox repeats each write within a second, so this time shows all that it still repeats.
+    const OBSERVATION: Duration = Duration::from_millis(1500);
+
     let mut site = Site::start(Kind::Server, Inline, json!({})).await;
     site.storage.nodes[0].kill();
 
@@ -309,15 +322,13 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     }))
     .await;
 
-    // The filter tries to release each refused claim. Those first tries end here, and aren't counted.
-    tokio::time::sleep(Duration::from_millis(500)).await;
-    // The outbox repeats each write within a second, so 1.5 s show all that it still repeats.
+    tokio::time::sleep(UNTIL_FIRST_TRIES_END).await;
     let before = site.front.metric("store_errors").await;
-    tokio::time::sleep(Duration::from_millis(1500)).await;
+    tokio::time::sleep(OBSERVATION).await;
     let retries = site.front.metric("store_errors").await - before;
 
     let seen = format!(
-        "{retries} operations in 1.5 s, outbox {}",
+        "{retries} operations in {OBSERVATION:?}, outbox {}",
         site.front.metric("outbox").await
     );
     println!("{seen}");

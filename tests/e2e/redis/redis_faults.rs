@@ -276,6 +276,11 @@ async fn delay_claims_and_renewals(
 ) -> (Payments, Payments) {
     /// A lease is renewed after a third of the rule's `lock_ttl` of 4800 ms.
     const RENEWED: Duration = Duration::from_millis(1600);
+    /// How long before the renewals the delay begins.
+    const LEAD: Duration = Duration::from_millis(50);
+    /// Long enough for the renewals to come due and be sent.
+    const UNTIL_RENEWALS_ARE_SENT: Duration = LEAD.saturating_mul(2);
+
     let busy = Barrier::new();
     // The first execution is not processed, so its claim is released.
     origin.on(
@@ -295,7 +300,7 @@ async fn delay_claims_and_renewals(
     busy.wait_arrived(4, PATIENCE).await;
 
     // Just before the renewals, the open connections to Redis begin to deliver late.
-    tokio::time::sleep_until(first_renewal - Duration::from_millis(50)).await;
+    tokio::time::sleep_until(first_renewal - LEAD).await;
     let late = relay.late();
     assert!(relay.delay(delay) > 0);
 
@@ -308,8 +313,7 @@ async fn delay_claims_and_renewals(
         left.push((key, request));
     }
     leaving.into_iter().for_each(Pending::abort);
-    // The renewals are due 50 ms after the delay began, so they are sent during this wait.
-    tokio::time::sleep(Duration::from_millis(100)).await;
+    tokio::time::sleep(UNTIL_RENEWALS_ARE_SENT).await;
 
     // The four executions end with 503, so their keys are released before their renewals
     // arrive.
@@ -319,8 +323,8 @@ async fn delay_claims_and_renewals(
     }
 
     tokio::time::sleep(delay).await;
+    eventually("a command arrives late", async || relay.late() > late).await;
     envoy.settled().await;
-    assert!(relay.late() > late, "nothing arrived {delay:?} late");
     (released, left)
 }
 
