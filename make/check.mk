@@ -37,11 +37,13 @@ licences: ## check the licences of the crates that ship against deny.toml
 # The parts of other targets, which `make help` leaves out.
 
 # What `make test-rest` checks besides its tests. None of it depends on a clock.
-CHECKS := fmt-check compiled-once lint-rest lint-workflows licences book clippy planted
+CHECKS := compiled-once lint-scripts lint-workflows licences book planted
+# These can run beside the tests: they download nothing, and never lock the tests' build folder.
+IDLE_CHECKS := fmt-check clippy-apart lint-modules lint-rustdoc
 
 .PHONY: checks
 checks:
-	@$(MAKE_PARTS) $(CHECKS)
+	@$(MAKE_PARTS) $(IDLE_CHECKS) $(CHECKS)
 
 # With the selections of `make test`, and some without the CLI.
 .PHONY: compiled-once
@@ -68,14 +70,20 @@ any-module:
 	@mkdir -p target; [ -f "$(EMPTY_MODULE)" ] || printf '\0asm\1\0\0\0' >"$(EMPTY_MODULE)"
 
 .PHONY: lint-rest
-lint-rest: lint-tools lint-modules lint-rustdoc lint-shell lint-python lint-types lint-javascript
+lint-rest: lint-tools lint-modules lint-rustdoc lint-scripts
+
+.PHONY: lint-scripts
+lint-scripts: lint-tools lint-shell lint-python lint-types lint-javascript
 
 .PHONY: lint-tools
 lint-tools:
 	@scripts/require.sh shellcheck python3 pip node npm
 
 # A folder of their own, so that they can run beside a build of the tests.
-lint-modules lint-rustdoc: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
+clippy-apart lint-modules lint-rustdoc: export CARGO_TARGET_DIR := $(TARGET_DIR)/lint
+
+.PHONY: clippy-apart
+clippy-apart: clippy
 
 .PHONY: lint-modules
 lint-modules:

@@ -177,10 +177,10 @@ guarantees-test:
 released-test:
 	$(WITH_PRECOMPILED) $(CARGO_TEST) --quiet --test released -- $(addprefix --skip ,$(LATER))
 
-# No build runs beside a test, where it could make that test miss a deadline.
+# A build that competes with a test could make it miss a deadline, so the linters get only idle cores.
 .PHONY: test-rest
-test-rest: full-tools
-	@$(MAKE_PARTS) build-test-hooks build-tests $(OTHER_TESTS) $(CHECKS)
+test-rest: full-tools setup build
+	@$(MAKE_PARTS) build-test-hooks build-tests $(OTHER_TESTS) $(CHECKS) --idle $(IDLE_CHECKS)
 
 # cargo-nextest runs each test in a process of its own, and those of all test programs side by side.
 NEXTEST = "$$(scripts/tool.sh cargo-nextest)/cargo-nextest" nextest run $(WORKSPACE) --lib --bin idempotency --test '*' --test-threads $(RUST_TEST_THREADS)

@@ -24,7 +24,7 @@ test-tools:
 
 .PHONY: full-tools
 full-tools:
-	@scripts/require.sh $(E2E_TOOLS) $(DATABASE_TOOLS) $(NAMESPACE_TOOLS) $(PROXY_TOOLS) git chromium chromedriver systemd-analyze shellcheck
+	@scripts/require.sh $(E2E_TOOLS) $(DATABASE_TOOLS) $(NAMESPACE_TOOLS) $(PROXY_TOOLS) git chromium chromedriver chrt systemd-analyze shellcheck
 
 # For the parts of `make release-check`.
 

@@ -24,7 +24,7 @@ declare -A packages=(
     [qemu-aarch64-static]=qemu-user-static
     [qemu-img]=qemu-utils
     [redis-cli]=redis-tools
-    [setarch]=util-linux [unshare]=util-linux
+    [chrt]=util-linux [setarch]=util-linux [unshare]=util-linux
     [systemd-analyze]=systemd
     [venv]=python3-venv
 )

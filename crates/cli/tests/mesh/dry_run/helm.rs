@@ -69,6 +69,8 @@ pub fn tool(name: &str) -> Command {
     command.env_clear();
     // With Go's default, these programs spend up to a quarter of their time on garbage.
     command.env("GOGC", "400");
+    // Other tests use the other cores, and Go's threads would spin while they wait for one.
+    command.env("GOMAXPROCS", "1");
     command
 }
 
