@@ -238,3 +238,21 @@ async fn the_sealed_trailers_of_0_8_0_are_read_as_it_read_them() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trailers_in_hashes_of_0_9_0_are_read_as_it_read_them() {
+    assert_responses_open("0.9.0", "trailers", identity).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_trailers_in_compact_records_of_0_9_0_are_read_as_it_read_them() {
+    assert_responses_open("0.9.0", "trailers-compact", compact).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sealed_trailers_of_0_9_0_are_read_as_it_read_them() {
+    assert_responses_open("0.9.0", "trailers-sealed", |plugin| {
+        compact(sealing(plugin))
+    })
+    .await;
+}

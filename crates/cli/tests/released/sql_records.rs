@@ -223,6 +223,11 @@ async fn the_file_of_0_8_0_is_read_as_it_read_it() {
     assert_file_opens("0.8.0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_0_9_0_is_read_as_it_read_it() {
+    assert_file_opens("0.9.0").await;
+}
+
 async fn assert_file_opens(version: &'static str) {
     const FILE: &str = "records.db";
     let record = async |build| {
@@ -268,6 +273,11 @@ mod postgres {
     #[tokio::test(flavor = "multi_thread")]
     async fn the_dump_of_0_8_0_is_read_as_it_read_it() {
         assert_dump_opens("0.8.0").await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_dump_of_0_9_0_is_read_as_it_read_it() {
+        assert_dump_opens("0.9.0").await;
     }
 
     async fn assert_dump_opens(version: &'static str) {
