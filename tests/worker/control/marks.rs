@@ -37,6 +37,33 @@ fn a_client_cannot_set_the_mark_through_a_service_that_echoes_headers() {
     }
 }
 
+/// Where routes name their rules, the filter removes these headers only once it has the claim.
+#[test]
+fn a_client_cannot_set_the_mark_or_the_control_header_where_routes_name_rules() {
+    const ROUTE: &str = "xds/route_metadata/filter_metadata/idempotency";
+
+    for forged in [(MARK, "true"), (CONTROL, "outcome=release")] {
+        let (name, value) = forged;
+        let request = Request::post("k", "b")
+            .with(name, value)
+            .attribute(ROUTE, "{}")
+            .attribute(&format!("{ROUTE}/rule"), "payments");
+
+        for mut setup in Setup::each(&rule()) {
+            let id = setup.send(&request);
+            let has_arrived = match setup.proxy.host().callouts.first() {
+                Some(callout) => callout.lines.first(name).is_some(),
+                None => setup.proxy.forwarded[&id].line(name).is_some(),
+            };
+
+            let echoed = if has_arrived { vec![forged] } else { vec![] };
+            setup.respond(id, 500, &echoed, "it");
+
+            setup.assert_retry("424 failed", name);
+        }
+    }
+}
+
 /// The headers of a refusal by an inner filter, which is a second filter behind the service. It
 /// refuses the key `another` with 504 after a timeout, and sets the mark because it releases that key.
 fn headers_of_an_inner_refusal() -> [(&'static str, String); 3] {

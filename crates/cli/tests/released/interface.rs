@@ -19,54 +19,72 @@ fn plugin(settings: &Value) -> String {
     json!({"store": {"redis": {"cluster": "redis-link"}}, "rules": [rule]}).to_string()
 }
 
-#[tokio::test]
-async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
-    let (cases, folder) = (
-        read("crates/cli/tests/released/requests.txt"),
-        tempfile::tempdir().unwrap(),
-    );
-    // Each line has a name, the settings of the rule, and the arguments of `explain`.
-    let cases: Vec<Vec<&str>> = cases
+/// The requests of a file beside this one. Each line has a name, the settings of the rule, and the
+/// arguments of `explain`.
+fn request_cases(file: &str) -> Vec<String> {
+    read(format!("crates/cli/tests/released/{file}"))
         .lines()
         .filter(|line| !line.starts_with('#'))
-        .map(|line| line.split(" | ").collect())
-        .collect();
+        .map(str::to_owned)
+        .collect()
+}
 
-    let observe = async |build| {
-        let mut facts = Facts::new();
-        for case in &cases {
-            let [name, settings, arguments] = case[..] else {
-                panic!("{case:?}")
-            };
-            std::fs::write(
-                folder.path().join("plugin.json"),
-                plugin(&settings.parse().unwrap()),
-            )
-            .unwrap();
+/// Returns two facts for each case that the build accepts: its store key and its fingerprint.
+fn keys_and_fingerprints(build: Build, cases: &[String]) -> Facts {
+    let folder = tempfile::tempdir().unwrap();
+    let mut facts = Facts::new();
 
-            let arguments = arguments.replace(r"\r\n", "\r\n");
-            let output = command(
-                build,
-                folder.path(),
-                &format!("explain --json plugin.json {arguments}"),
-            );
-            for member in ["redis_key", "fingerprint"] {
-                // Version 0.1.0 refuses the settings that it doesn't have.
-                if let Some(value) = output.values()[0]["claim"][member].as_str() {
-                    facts.insert(format!("{name}: {member} {value}"));
-                }
+    for case in cases {
+        let [name, settings, arguments] = case.split(" | ").collect::<Vec<_>>()[..] else {
+            panic!("{case:?}")
+        };
+        std::fs::write(
+            folder.path().join("plugin.json"),
+            plugin(&settings.parse().unwrap()),
+        )
+        .unwrap();
+
+        let arguments = arguments.replace(r"\r\n", "\r\n");
+        let output = command(
+            build,
+            folder.path(),
+            &format!("explain --json plugin.json {arguments}"),
+        );
+        for member in ["redis_key", "fingerprint"] {
+            // Version 0.1.0 refuses the settings that it doesn't have.
+            if let Some(value) = output.values()[0]["claim"][member].as_str() {
+                facts.insert(format!("{name}: {member} {value}"));
             }
         }
-        facts
-    };
+    }
 
-    // Each case gives two facts: its store key and its fingerprint. Version 0.1.0 accepts only some
-    // of the cases, but at least 40.
+    facts
+}
+
+#[tokio::test]
+async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
+    let cases = request_cases("requests.txt");
+    let observe = async |build| keys_and_fingerprints(build, &cases);
+
+    // Version 0.1.0 accepts only some of the cases, but at least 40.
     let changed = ["host with a final dot: fingerprint"];
     assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
     for version in &VERSIONS[1..] {
         assert_eq!(
             assert_kept(version, "requests", &[], &observe).await,
+            2 * cases.len()
+        );
+    }
+}
+
+#[tokio::test]
+async fn keys_with_spaces_and_large_objects_are_stored_as_by_the_releases() {
+    let cases = request_cases("unusual-requests.txt");
+    let observe = async |build| keys_and_fingerprints(build, &cases);
+
+    for version in &VERSIONS[2..] {
+        assert_eq!(
+            assert_kept(version, "unusual-requests", &[], &observe).await,
             2 * cases.len()
         );
     }
