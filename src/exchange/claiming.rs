@@ -3,8 +3,11 @@
 //! A request runs only under a claim whose lease still holds, or unprotected by
 //! `on_store_error: allow`. A claim that may have been granted but goes unused is released.
 
+mod mismatch;
+
 use std::time::Duration;
 
+use self::mismatch::{OtherClaim, RedirectLookup};
 use super::replying::Rejection;
 use super::request::Request;
 use super::{Effect, State, StepContext, StoreOp, Warning, lease};
@@ -17,7 +20,7 @@ use crate::request::caller::Caller;
 use crate::request::fingerprint::{Fingerprint, RequestDigests};
 use crate::request::key::StoreKey;
 use crate::response::refusal::{Problem, retry_after_seconds};
-use crate::store::{Claim, ClaimRef, ClaimReply, StoreError, Write, WriteReply};
+use crate::store::{Claim, ClaimRef, ClaimReply, StoreError, Write};
 
 const FIRST_POLL: Duration = Duration::from_millis(25);
 const MAX_POLL: Duration = Duration::from_secs(1);
@@ -37,6 +40,8 @@ pub(super) struct Claiming {
     /// The client disconnected, or another filter answered it.
     pub is_closed: bool,
     wait: Option<Wait>,
+    /// Set while the store is asked for a redirect, in place of the claim.
+    lookup: Option<RedirectLookup>,
     /// The request's own key, while its stored redirect is being fetched.
     redirect_of: Option<StoreKey>,
     /// The store has shown another request's record, so this one must not run unprotected.
@@ -69,27 +74,6 @@ pub(super) fn request_claim(
 ) -> State {
     let fingerprint = cx.env.protection.fingerprint(digests.current);
     State::Claiming(request_claim_as(request, digests, fingerprint, wait, cx))
-}
-
-/// After a fingerprint mismatch, asks whether this request was answered with a redirect before. The
-/// request that followed the redirect then took the key, and the redirect has a record of its own.
-/// The lookup uses a release, which never changes another owner's record.
-fn look_for_redirect(
-    request: Request,
-    digests: RequestDigests,
-    fingerprint: Fingerprint,
-    cx: &mut StepContext<'_>,
-) -> State {
-    let claim = ClaimRef {
-        key: request.key.of_redirect(fingerprint.bytes()),
-        owner: request.owner,
-        fingerprint,
-        attempt: 1,
-    };
-    cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
-
-    let claiming = Claiming::new(request, digests, fingerprint, None, cx);
-    State::Claiming(Box::new(claiming))
 }
 
 /// Requests the claim under this stored form of the fingerprint.
@@ -145,39 +129,10 @@ impl Claiming {
             asked_at: cx.now,
             is_closed: false,
             wait,
+            lookup: None,
             redirect_of: None,
             has_seen_record,
         }
-    }
-
-    /// Fetches the stored redirect if the lookup has found one, and otherwise refuses the request
-    /// as a mismatch. The lookup was a release, so `Stale` means that another owner's record
-    /// exists. A claim on that record then returns its response.
-    pub fn on_redirect_lookup(
-        self,
-        answer: Result<WriteReply, StoreError>,
-        cx: &mut StepContext<'_>,
-    ) -> State {
-        let Self {
-            mut request,
-            digests,
-            fingerprint,
-            is_closed,
-            ..
-        } = self;
-        if is_closed {
-            return State::Done;
-        }
-
-        let key = request.key;
-        if answer != Ok(WriteReply::Stale) {
-            return request.refuse_mismatch(&key, answer.err(), cx);
-        }
-
-        request.key = key.of_redirect(fingerprint.bytes());
-        let mut claiming = request_claim_as(request, digests, fingerprint, None, cx);
-        claiming.redirect_of = Some(key);
-        State::Claiming(claiming)
     }
 
     /// Handles the store's answer to the claim.
@@ -270,7 +225,7 @@ impl Claiming {
         if let Some(found) = reply.fingerprint()
             && found != fingerprint
         {
-            return self.on_mismatch(&found, cx);
+            return self.on_mismatch(&found, OtherClaim::from_reply(&reply), cx);
         }
 
         match reply {
@@ -302,19 +257,6 @@ impl Claiming {
                 self.request.answer_completed(&fingerprint, response, cx)
             }
         }
-    }
-
-    /// Handles a record whose fingerprint, `found`, is not the request's.
-    fn on_mismatch(self, found: &Fingerprint, cx: &mut StepContext<'_>) -> State {
-        let is_by_another_recipe = self
-            .digests
-            .all()
-            .all(|plain| plain.is_by_another_recipe(found));
-        if is_by_another_recipe {
-            cx.count(Counter::MismatchesRecipe);
-        }
-
-        look_for_redirect(self.request, self.digests, self.fingerprint, cx)
     }
 
     /// Executes the request, unless its record exceeds a quota or its key is too old.
@@ -484,29 +426,6 @@ impl Request {
         });
     }
 
-    /// Replays the stored redirect that `answer` holds, or else refuses the request. `key` is the
-    /// request's own.
-    fn answer_redirect(
-        &self,
-        key: &StoreKey,
-        fingerprint: Fingerprint,
-        answer: Result<ClaimReply, StoreError>,
-        cx: &mut StepContext<'_>,
-    ) -> State {
-        // Unless it is completed, the redirect has just expired, or can't be read yet.
-        let error = match answer {
-            Ok(ClaimReply::Completed { response, .. }) => {
-                return self.answer_completed(&fingerprint, response, cx);
-            }
-            Ok(ClaimReply::InFlight { .. }) => Some(StoreError::Unavailable),
-            Ok(_) => None,
-            Err(error) => Some(error),
-        };
-
-        self.release(self.claim_ref(fingerprint, 1), cx);
-        self.refuse_mismatch(key, error, cx)
-    }
-
     /// Refuses a request that got no claim. `outcome` is for the access log. `executed_as` is the
     /// id of the request that ran under this key, or empty.
     fn refuse_claim(
@@ -538,25 +457,5 @@ impl Request {
                 self.refuse_claim("over_share", rejection, "", cx)
             }
         }
-    }
-
-    /// Refuses a request whose key was used for another request. If the redirect lookup has failed
-    /// with `error`, reports the store as unavailable instead, because a 422 could make the client
-    /// pay again under a new key.
-    fn refuse_mismatch(
-        &self,
-        key: &StoreKey,
-        error: Option<StoreError>,
-        cx: &mut StepContext<'_>,
-    ) -> State {
-        if let Some(StoreError::Unavailable | StoreError::Interrupted) = error {
-            cx.count(Counter::StoreErrors);
-            cx.log_with_key("store_unavailable", &self.rule, 0, key);
-            return cx.refuse_key(Problem::StoreUnavailable, &self.client_key, key);
-        }
-
-        cx.count(Counter::Mismatches);
-        cx.log_with_key("mismatch", &self.rule, 0, key);
-        cx.refuse_key(Problem::Mismatch, &self.client_key, key)
     }
 }

@@ -107,6 +107,44 @@ fn a_redirect_is_replayed_right_after_it_was_followed() {
     }
 }
 
+/// After a double click, the duplicate claims the key once the first request has got its 307. The
+/// first request then follows the redirect, and finds the key held by a request with another path.
+#[test]
+fn a_double_click_on_a_redirect_is_told_to_retry_and_runs_once() {
+    let original = Request::post("k", "b");
+    let redirected = original.clone().with(":path", "/pay/");
+
+    for setting in SETTINGS {
+        let mut target = Target::new(setting, json!({}), json!({}));
+        let (first, _) = target.send(&original);
+        target.respond(first, 307, "");
+        let (duplicate, outcome) = target.send(&original);
+        assert_eq!(outcome, "forwarded", "{setting:?}");
+
+        assert_eq!(target.send(&redirected).1, "409 in-flight", "{setting:?}");
+
+        target.respond(duplicate, 307, "");
+        let (payment, outcome) = target.send(&redirected);
+        assert_eq!(outcome, "forwarded", "{setting:?}");
+        target.respond(payment, 201, "paid");
+        assert_eq!(target.send(&redirected).1, "replayed 201 paid");
+        assert_eq!(target.proxy.count(Counter::Mismatches), 0);
+    }
+}
+
+#[test]
+fn another_request_is_refused_as_a_mismatch_while_one_runs_that_was_never_redirected() {
+    for setting in SETTINGS {
+        let mut target = Target::new(setting, json!({}), json!({}));
+        target.send(&Request::post("k", "b"));
+
+        let (_, outcome) = target.send(&Request::post("k", "another"));
+
+        assert_eq!(outcome, "422 mismatch", "{setting:?}");
+        assert_eq!(target.proxy.count(Counter::Executed), 1);
+    }
+}
+
 #[test]
 fn the_next_pass_adopts_the_claim() {
     let mut proxy = proxy();
