@@ -31,7 +31,7 @@ pub struct NotProcessed {
 }
 
 /// Headers that HTTP, Envoy or this filter put on responses regardless of the request's outcome.
-const TAKEN: [&str; 13] = [
+const TAKEN: [&str; 14] = [
     "content-*",
     "cache-control",
     "date",
@@ -45,6 +45,7 @@ const TAKEN: [&str; 13] = [
     "x-idempotency-execution-*",
     "x-idempotency-refusal",
     "x-idempotency-refused-key",
+    "x-idempotency-refused-request",
 ];
 
 /// Headers that the client needs. They can't be the control header, which the filter removes.

@@ -305,6 +305,7 @@ impl Reading {
             }
         } else {
             self.hasher.update_body(chunk);
+            cx.refusal_context.update_body(chunk, false);
         }
 
         self.progress_at = cx.now;
@@ -326,6 +327,7 @@ impl Reading {
             }
             Some(_) | None => &*last,
         };
+        cx.refusal_context.update_body(unhashed, true);
 
         if self.call.is_some()
             && let Err(rejection) = check_ended(unhashed, &self.request.rule)

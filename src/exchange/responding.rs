@@ -95,7 +95,8 @@ impl Forwarded {
             is_from_upstream,
             is_from_listener: false,
         };
-        let capture = Capture::start(head, &lease.rule, &lease.client_key, purpose);
+        let request = cx.refusal_context.sent_request(&lease.client_key);
+        let capture = Capture::start(head, &lease.rule, request, purpose);
         if lease.is_outcome_unknown(capture.outcome_by_head(headers), capture.verdict().terms) {
             cx.mark_outcome_unknown();
         }

@@ -8,6 +8,7 @@
 use super::event_stream::{LastEvent, is_compressed, is_event_stream};
 use super::grpc_status::{Ending, GrpcHead, code_of, is_protected_grpc, message_of};
 use super::hop::HopReply;
+pub(crate) use super::hop::SentRequest;
 use super::intermediary::{inflate_if_gzip, is_passed_on_by_envoy};
 use super::kept::Kept;
 pub(crate) use super::kept::{Captured, Purpose};
@@ -24,7 +25,6 @@ use crate::http::grpc::ends_in_trailers;
 use crate::http::headers::HeaderBlock;
 use crate::record::Reason;
 use crate::record::codec::ResponseEncoder;
-use crate::request::key::IdempotencyKey;
 use crate::request::labels::{MAX_ERROR_BYTES, error_label};
 
 /// A response that is arriving.
@@ -93,13 +93,13 @@ impl<'a> ResponseHead<'a> {
         &self,
         rule: &Rule,
         is_from_service: bool,
-        is_refusal_of_key: bool,
+        is_refusal_of_request: bool,
     ) -> Option<GrpcHead> {
         if self.status != 200 {
             return None;
         }
 
-        let grpc_head = GrpcHead::new(self.headers?, rule, is_from_service, is_refusal_of_key);
+        let grpc_head = GrpcHead::new(self.headers?, rule, is_from_service, is_refusal_of_request);
         Some(if self.is_from_listener {
             grpc_head.through_listener()
         } else {
@@ -123,7 +123,7 @@ impl Capture {
     pub fn start(
         head: ResponseHead<'_>,
         rule: &Rule,
-        client_key: &IdempotencyKey,
+        request: SentRequest<'_>,
         purpose: Purpose<'_>,
     ) -> Self {
         let ResponseHead {
@@ -134,7 +134,7 @@ impl Capture {
             ..
         } = head;
         let announced = head.announced_length();
-        let hop = headers.and_then(|headers| HopReply::of_head(headers, status, end, client_key));
+        let hop = headers.and_then(|headers| HopReply::of_head(headers, status, end, request));
         let is_from_service = is_from_upstream && !hop.is_some_and(HopReply::is_refusal);
 
         let is_grpc = headers.is_some_and(|headers| is_protected_grpc(rule, headers));

@@ -27,8 +27,9 @@ pub(super) struct GrpcHead {
     /// The lines in which the service speaks about its record. `None` if the response is not the
     /// service's, or the rule reads none.
     directives: Option<HeaderBlock>,
-    /// The response is another hop's refusal of this request's key.
-    is_refusal_of_key: bool,
+    /// The response is another hop's refusal of this very request.
+    is_refusal_of_request: bool,
+    has_refusal_header: bool,
     /// The header that names the server of the upstream.
     server_header: &'static str,
 }
@@ -103,14 +104,15 @@ impl GrpcHead {
         headers: &HeaderBlock,
         rule: &Rule,
         is_from_service: bool,
-        is_refusal_of_key: bool,
+        is_refusal_of_request: bool,
     ) -> Self {
         let reads_directives =
             is_from_service && (rule.control.is_some() || rule.not_processed.is_some());
         Self {
             directives: reads_directives
                 .then(|| HeaderBlock::from_pairs(directive_lines(headers, rule))),
-            is_refusal_of_key,
+            is_refusal_of_request,
+            has_refusal_header: headers.first(REFUSAL_HEADER).is_some(),
             server_header: "server",
         }
     }
@@ -160,6 +162,11 @@ impl GrpcHead {
             .grpc_calls
             .as_ref()
             .map_or(StatusMeaning::Failure, |calls| calls.meaning(code));
+        let is_stored_success = code == Code::Ok.number() && listed == StatusMeaning::Replay;
+        if self.passes_on_refusal(ending) && !is_stored_success {
+            return StatusMeaning::Failure;
+        }
+
         let has_run = matches!(
             ending,
             Ending::Trailers {
@@ -180,6 +187,15 @@ impl GrpcHead {
             }
             StatusMeaning::Failure => StatusMeaning::Failure,
         }
+    }
+
+    /// Whether the service has run, and passes on the refusal of a call of its own.
+    fn passes_on_refusal(&self, ending: Ending<'_>) -> bool {
+        let ends_with_refusal = ending
+            .lines()
+            .is_some_and(|lines| lines.first(REFUSAL_HEADER).is_some());
+
+        (self.has_refusal_header || ends_with_refusal) && !self.is_refusal_of_request
     }
 
     /// Whether an `UNAVAILABLE` or `RESOURCE_EXHAUSTED` response proves that no handler ran: it is
@@ -204,13 +220,9 @@ impl GrpcHead {
             return true;
         }
 
-        // A service may pass on the refusal of a call of its own, whose pushback says nothing about
-        // this one.
-        let is_passed_on = !self.is_refusal_of_key && lines.first(REFUSAL_HEADER).is_some();
-        !is_passed_on
-            && single_line(lines, PUSHBACK)
-                .and_then(parse_decimal)
-                .is_some()
+        single_line(lines, PUSHBACK)
+            .and_then(parse_decimal)
+            .is_some()
     }
 }
 

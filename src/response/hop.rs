@@ -2,24 +2,48 @@
 
 use super::grpc_status::code_of;
 use super::intermediary::may_be_encoded_error;
+use super::request_checksums::RequestChecksums;
 use crate::http::grpc::Code;
 use crate::http::header_names::REFUSAL_HEADER;
 use crate::http::headers::HeaderBlock;
 use crate::http::protocol::is_grpc;
 use crate::request::key::IdempotencyKey;
 
-/// Identifies the refused key, because a service may forward refusal headers from its own calls
-/// with other keys.
+/// Identifies the refused key. Filters up to 0.9.0 compare nothing else.
 pub const REFUSED_KEY_HEADER: &str = "x-idempotency-refused-key";
+
+/// The request that a response belongs to.
+#[derive(Clone, Copy)]
+pub(crate) struct SentRequest<'a> {
+    pub key: &'a IdempotencyKey,
+    /// `None` after an internal redirect.
+    pub checksums: Option<&'a RequestChecksums>,
+}
+
+impl SentRequest<'_> {
+    /// Whether the headers of a refusal prove that it is about this request, and not about one that
+    /// the service has sent.
+    fn is_refused_by(self, refusal: &HeaderBlock) -> bool {
+        // A filter may refuse a request before it has found the key.
+        let has_same_key = refusal
+            .first(REFUSED_KEY_HEADER)
+            .is_none_or(|refused| refused == self.key.digits().as_str().as_bytes());
+
+        has_same_key
+            && self
+                .checksums
+                .is_some_and(|checksums| checksums.match_refusal(refusal))
+    }
+}
 
 /// What another hop has answered in the service's place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HopReply {
-    /// Its filter has refused this key for now, and has forwarded nothing.
+    /// Its filter has refused this request for now, and has forwarded nothing.
     TemporaryRefusal,
-    /// Its filter has refused this key, because an execution may have taken effect.
+    /// Its filter has refused this request, because an execution may have taken effect.
     RefusalAfterFailure,
-    /// Any other refusal of this key. Its status decides the outcome.
+    /// Any other refusal of this request. Its status decides the outcome.
     OtherRefusal,
     /// Perhaps an error of Envoy, whose `content-encoding` hides whether the request may have run.
     EncodedError,
@@ -31,14 +55,14 @@ impl HopReply {
         headers: &HeaderBlock,
         status: u16,
         end: bool,
-        key: &IdempotencyKey,
+        request: SentRequest<'_>,
     ) -> Option<Self> {
         if may_be_encoded_error(headers, status) {
             return Some(Self::EncodedError);
         }
 
         let kind = headers.first(REFUSAL_HEADER)?;
-        if headers.first(REFUSED_KEY_HEADER)? != key.digits().as_str().as_bytes() {
+        if !request.is_refused_by(headers) {
             return None;
         }
 

@@ -7,9 +7,11 @@ use serde::Serialize;
 
 use super::answer::adapt;
 use super::grpc_call::{GRPC_STATUS, GrpcCall};
+use super::hop::SentRequest;
 use super::outcome::ClaimEnd;
 use super::refusal::{Problem, REFUSAL_HEADER, REFUSED_KEY_HEADER, RecordNames};
 use super::reply::LocalReply;
+use super::request_checksums::{REFUSED_REQUEST_HEADER, RequestChecksums};
 use crate::config::{Config, Cors, RefusalValues, Refusals, Rule};
 use crate::http::header_names::OUTCOME_HEADER;
 use crate::http::headers::{HeaderBlock, serialize_pairs};
@@ -38,6 +40,8 @@ pub struct RefusalContext {
     call: Option<Box<GrpcCall>>,
     /// Set only if the rule has `mcp`.
     mcp: Option<Box<McpCall>>,
+    /// Set only if the request's head is readable.
+    checksums: Option<RequestChecksums>,
 }
 
 #[derive(Serialize)]
@@ -92,6 +96,7 @@ impl RefusalContext {
             origin: origin.map(Box::from),
             call: None,
             mcp: None,
+            checksums: None,
         }
     }
 
@@ -108,7 +113,23 @@ impl RefusalContext {
         Self {
             call,
             mcp,
+            checksums: Some(RequestChecksums::start(headers)),
             ..Self::new(rule, || headers.first("origin"))
+        }
+    }
+
+    /// Adds the next bytes of the request's body to its checksums. `end` means that they are the last.
+    pub(crate) fn update_body(&mut self, chunk: &[u8], end: bool) {
+        if let Some(checksums) = &mut self.checksums {
+            checksums.update_body(chunk, end);
+        }
+    }
+
+    /// Returns what identifies the request in the refusal of a filter behind this one.
+    pub(crate) fn sent_request<'a>(&'a self, key: &'a IdempotencyKey) -> SentRequest<'a> {
+        SentRequest {
+            key,
+            checksums: self.checksums.as_ref(),
         }
     }
 
@@ -253,6 +274,11 @@ impl RefusalContext {
         let refused = key.map(|(key, _)| key.digits());
         if let Some(digits) = &refused {
             pairs.push((REFUSED_KEY_HEADER.as_bytes(), digits.as_str().as_bytes()));
+        }
+        let checksums = self.checksums.as_ref();
+        let refused_request = checksums.map(RequestChecksums::to_header_value);
+        if let Some(value) = &refused_request {
+            pairs.push((REFUSED_REQUEST_HEADER.as_bytes(), value.as_bytes()));
         }
         pairs.extend(
             parts

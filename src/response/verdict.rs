@@ -81,6 +81,14 @@ impl Verdict {
             return verdict;
         }
 
+        // The service has run, and passes on the refusal of a request of its own. That refusal's
+        // status says nothing about what the service did before.
+        let is_stored_success = status < 400 && verdict.meaning == StatusMeaning::Replay;
+        if headers.first(REFUSAL_HEADER).is_some() && !is_stored_success {
+            verdict.meaning = StatusMeaning::Failure;
+            verdict.is_sent_elsewhere = false;
+        }
+
         verdict.apply_service_headers(rule, headers);
         // A proxy's route can add any header to the proxy's own errors.
         verdict.may_be_proxy_error |= status >= 400 && verdict.meaning != StatusMeaning::Replay;

@@ -261,8 +261,8 @@ fn an_end_waits_for_the_renewal_of_the_pass_before() {
     assert_eq!(proxy.executions, [first, second, retry]);
 }
 
-/// A service may pass on the refusal headers of a call that it made itself. Unless they name this
-/// request's key, the filter must assume that the request ran.
+/// A service may pass on the refusal headers of a call that it made itself. Unless they identify
+/// this request, the filter must assume that the request ran.
 #[test]
 fn a_response_with_the_refusal_of_another_call_is_no_refusal() {
     let mark = ("x-idempotency-refusal", "in-flight");

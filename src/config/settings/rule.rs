@@ -47,6 +47,7 @@ const REPLAY_HEADER: Text = Text::HeaderAsWritten(&[(
             "set-cookie",
             "x-idempotency-refusal",
             "x-idempotency-refused-key",
+            "x-idempotency-refused-request",
         ],
     ],
     "a header that has no other meaning",

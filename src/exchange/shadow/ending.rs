@@ -57,7 +57,8 @@ impl Shadow {
             is_from_upstream: true,
             is_from_listener: false,
         };
-        let capture = Capture::start(head, &self.rule, &self.client_key, Purpose::Measure);
+        let request = cx.refusal_context.sent_request(&self.client_key);
+        let capture = Capture::start(head, &self.rule, request, Purpose::Measure);
         self.response = Some(capture);
 
         if end {

@@ -39,6 +39,7 @@ impl Shadow {
             return self.reject(too_large(&self.rule), cx);
         }
 
+        cx.refusal_context.update_body(chunk, end);
         if hasher.takes_whole_body() {
             // Envoy doesn't buffer the body in this mode, so copy it.
             body.extend_from_slice(chunk);

@@ -8,6 +8,7 @@ pub mod changed_routes;
 pub mod control;
 pub mod event_streams;
 pub mod fidelity;
+pub mod inner_filter;
 pub mod neighbours;
 pub mod other_filters;
 pub mod requests;

@@ -8,6 +8,7 @@ mod hidden;
 mod lifetimes;
 mod marks;
 mod outcomes;
+mod passed_on;
 mod undelivered;
 
 use std::time::Duration;

@@ -278,16 +278,17 @@ fn envoys_report_and_the_http_status_come_first() {
 /// A second filter, nearer to the service, refuses a duplicate. The outer call always has the key
 /// `k`.
 #[test]
-fn an_inner_hops_refusal_counts_only_for_its_own_key() {
-    for (inner_key, inner_status, expected) in [
+fn an_inner_hops_refusal_counts_only_for_its_own_call() {
+    for (inner_key, inner_message, inner_status, expected) in [
         // The inner call is still running, so the duplicate has not run.
-        ("k", None, "runs"),
+        ("k", "pay", None, "runs"),
         // The inner call has failed.
-        ("k", Some("13"), "failed.intermediary"),
-        // The refusal is about another call, so it counts as an ordinary error.
-        ("other", None, "failed.status"),
+        ("k", "pay", Some("13"), "failed.intermediary"),
+        // The refusal is about another call, so the service has run.
+        ("other", "pay", None, "failed.status"),
+        ("k", "charge", None, "failed.status"),
     ] {
-        let request = Request::grpc(inner_key, "pay");
+        let request = Request::grpc(inner_key, inner_message);
         let [mut inner, _] = Scenario::each(&json!({"grpc": "protect"}), &request);
         if let Some(status) = inner_status {
             respond(&mut inner, TrailersOnly, &[("grpc-status", status)]);
@@ -305,6 +306,22 @@ fn an_inner_hops_refusal_counts_only_for_its_own_key() {
             .collect();
 
         check(&json!({}), TrailersOnly, &lines, expected);
+    }
+}
+
+/// Without the refusal's header, 16 would release the key, and 9 would be replayed.
+#[test]
+fn a_refusal_that_the_service_passes_on_is_a_failure_whatever_its_status() {
+    for code in ["9", "14", "16"] {
+        let trailers = [
+            ("grpc-status", code),
+            ("x-idempotency-refusal", "store-unavailable"),
+            (PUSHBACK, "1000"),
+        ];
+
+        for form in [TrailersOnly, WithoutMessage] {
+            check(&json!({}), form, &trailers, "failed.status");
+        }
     }
 }
 

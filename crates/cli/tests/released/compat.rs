@@ -18,6 +18,7 @@ mod guard;
 mod hop;
 mod labels;
 mod meaning;
+mod sidecar;
 mod swap;
 mod trailers;
 

@@ -1,0 +1,162 @@
+//! A service calls another protected service, and passes on the refusal of that call's *inner* filter.
+//!
+//! Only a refusal of the very request that the outer filter has forwarded proves that nothing ran.
+//! A `Setup` is the outer filter, and `Setup::each` gives one for each store and kind of execution.
+//! `assert_retry` sends the key again, and checks its answer and how often the service ran.
+
+use serde_json::{Value, json};
+use simulation::proxy::{Memory, Proxy, Request};
+
+use super::{CONTROL, Setup, redis};
+use crate::redis::Redis;
+use crate::{SECOND, configuration};
+
+/// What a retry gets after a failure.
+const FAILED: &str = "424 failed";
+
+/// A refusal as the inner filter has sent it.
+struct Refusal {
+    status: u16,
+    headers: Vec<(String, String)>,
+}
+
+impl Refusal {
+    /// The inner filter refuses `request` with 503, because its store is down.
+    fn of_unavailable_store(request: &Request) -> Self {
+        let settings = configuration(&json!({"store": redis()}), &json!({}));
+        let mut inner = Proxy::new(&Memory::default(), &settings);
+        let mut store = Redis::default();
+        store.is_down = true;
+
+        let id = inner.send(request);
+        store.pass(&mut inner, SECOND * 10);
+        assert_eq!(inner.outcome(id), "503 store-unavailable");
+
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+        let response = &inner.received[&id];
+        let headers = response
+            .lines
+            .iter()
+            .map(|(name, value)| (text(name), text(value)))
+            .filter(|(name, _)| name.starts_with("x-idempotency-"))
+            .collect();
+
+        Self {
+            status: response.status,
+            headers,
+        }
+    }
+
+    fn with_status(self, status: u16) -> Self {
+        Self { status, ..self }
+    }
+
+    fn with_header(mut self, name: &str, value: &str) -> Self {
+        self.headers.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    fn without_header(mut self, unwanted: &str) -> Self {
+        self.headers.retain(|(name, _)| name != unwanted);
+        self
+    }
+
+    /// Makes this the response to the outer filter's request, and asserts what a retry gets.
+    #[track_caller]
+    fn assert_retry(&self, rule: &Value, expected: &str, case: &str) {
+        let headers: Vec<(&str, &str)> = self
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
+
+        for mut setup in Setup::each(rule) {
+            let id = setup.post();
+            setup.respond(id, self.status, &headers, "it");
+            setup.assert_retry(expected, case);
+        }
+    }
+}
+
+/// The request that a `Setup` sends.
+fn payment() -> Request {
+    Request::post("k", "b")
+}
+
+/// A request of the service's own, with its caller's key.
+fn own_call() -> Request {
+    Request::post("k", "charge").with(":path", "/charges")
+}
+
+#[test]
+fn a_refusal_of_another_request_with_the_same_key_is_a_failure_whatever_its_status() {
+    for status in [401, 408, 409, 422, 429, 500, 503, 504] {
+        Refusal::of_unavailable_store(&own_call())
+            .with_status(status)
+            .assert_retry(&json!({}), FAILED, &status.to_string());
+    }
+}
+
+#[test]
+fn one_difference_makes_it_another_request() {
+    let other_body = Request::post("k", "c");
+    let forwarded_original_path = own_call().with("x-envoy-original-path", "/pay");
+
+    for (difference, request) in [
+        ("the body", other_body),
+        ("the path", payment().with(":path", "/charges")),
+        ("the query", payment().with(":path", "/pay?step=2")),
+        ("the host", payment().with(":authority", "charges")),
+        ("the key", Request::post("another", "b")),
+        ("the body, behind a rewrite", forwarded_original_path),
+    ] {
+        Refusal::of_unavailable_store(&request).assert_retry(&json!({}), FAILED, difference);
+    }
+}
+
+#[test]
+fn a_refusal_of_this_very_request_releases_the_key() {
+    let with_new_path = |request: Request| {
+        request
+            .with(":path", "/v2/pay")
+            .with("x-envoy-original-path", "/pay")
+    };
+    let with_new_host = |request: Request| {
+        request
+            .with(":authority", "payments.internal")
+            .with("x-envoy-original-host", "api.test")
+    };
+
+    for (rewritten, request) in [
+        ("nothing", payment()),
+        ("the path", with_new_path(payment())),
+        ("the host", with_new_host(payment())),
+        ("both", with_new_host(with_new_path(payment()))),
+    ] {
+        Refusal::of_unavailable_store(&request).assert_retry(&json!({}), "runs", rewritten);
+    }
+}
+
+/// Filters up to 0.9.0 identify only the key. Some refusals don't even do that.
+#[test]
+fn a_refusal_that_identifies_no_request_is_a_failure() {
+    let by_key =
+        Refusal::of_unavailable_store(&payment()).without_header("x-idempotency-refused-request");
+    by_key.assert_retry(&json!({}), FAILED, "only the key");
+
+    let anonymous = by_key.without_header("x-idempotency-refused-key");
+    anonymous.assert_retry(&json!({}), FAILED, "nothing");
+}
+
+#[test]
+fn the_control_header_and_on_failure_decide_as_for_any_failure() {
+    Refusal::of_unavailable_store(&own_call())
+        .with_header(CONTROL, "outcome=release")
+        .assert_retry(&json!({}), "runs", "the control header");
+
+    Refusal::of_unavailable_store(&own_call()).assert_retry(
+        &json!({"on_failure": "release"}),
+        "runs",
+        "on_failure",
+    );
+}
