@@ -52,13 +52,13 @@ public final class Intent {
             var answer = post(client, request, timeout);
             if (answer != null) {
                 int status = answer.statusCode();
-                String refusal = answer.headers().firstValue("x-idempotency-refusal").orElse("");
+                // If the outcome is unknown, the answer says nothing, and the next attempt finds out.
+                boolean isUnknown = answer.headers().firstValue("idempotent-outcome").orElse("").equals("unknown");
+                String refusal = isUnknown ? "" : answer.headers().firstValue("x-idempotency-refusal").orElse("");
                 why = refusal.isEmpty() ? "status " + status : refusal;
                 if (REJECTED.contains(refusal) && attempt == 0) throw new Rejected(why);
                 if (!refusal.isEmpty() && !AGAIN.contains(refusal)) throw new Unsettled(why);
-                // If the outcome is unknown, the status says nothing, and the next attempt finds out.
-                String outcome = answer.headers().firstValue("idempotent-outcome").orElse("");
-                boolean isKnown = refusal.isEmpty() && !outcome.equals("unknown");
+                boolean isKnown = refusal.isEmpty() && !isUnknown;
                 if (isKnown && Set.of(401, 403, 407).contains(status) && attempt > 0) {
                     throw new Unsettled(why); // says nothing about earlier attempts
                 }

@@ -70,12 +70,12 @@ func Send(ctx context.Context, client *http.Client, url, key string, body []byte
 				why = refusal
 			}
 			switch {
+			case answer.Header.Get("Idempotent-Outcome") == "unknown":
+				// The answer says nothing; the next attempt finds out.
 			case slices.Contains(rejected, refusal) && attempt == 0:
 				return nil, fmt.Errorf("%w: %s", ErrRejected, why)
 			case refusal != "" && !slices.Contains(again, refusal):
 				return nil, fmt.Errorf("%w: %s", ErrUnsettled, why)
-			case answer.Header.Get("Idempotent-Outcome") == "unknown":
-				// The status says nothing; the next attempt finds out.
 			case refusal == "" && slices.Contains([]int{401, 403, 407}, status) && attempt > 0:
 				// Says nothing about earlier attempts.
 				return nil, fmt.Errorf("%w: %s", ErrUnsettled, why)

@@ -30,12 +30,13 @@ export async function send(url, key, body, headers, { patience = 60_000, timeout
     const answer = await post(url, body, headers, timeout);
     if (answer) {
       const { status } = answer;
-      const refusal = answer.headers.get("x-idempotency-refusal");
+      // If the outcome is unknown, the answer says nothing, and the next attempt finds out.
+      const isUnknown = answer.headers.get("idempotent-outcome") === "unknown";
+      const refusal = isUnknown ? null : answer.headers.get("x-idempotency-refusal");
       why = refusal ?? `status ${status}`;
       if (REJECTED.includes(refusal) && attempt === 0) throw new Rejected(why);
       if (refusal !== null && !AGAIN.includes(refusal)) throw new Unsettled(why);
-      // If the outcome is unknown, the status says nothing, and the next attempt finds out.
-      const isKnown = refusal === null && answer.headers.get("idempotent-outcome") !== "unknown";
+      const isKnown = refusal === null && !isUnknown;
       if (isKnown && [401, 403].includes(status) && attempt > 0) {
         throw new Unsettled(why); // says nothing about earlier attempts
       }

@@ -49,14 +49,15 @@ def send(url, key, body, headers, patience=60.0, timeout=10.0, resent=False):
         except (OSError, http.client.HTTPException):
             pass  # the outcome is unknown; the next attempt finds out
         else:
-            refusal = fields.get("x-idempotency-refusal")
+            # If the outcome is unknown, the answer says nothing, and the next attempt finds out.
+            is_unknown = fields.get("idempotent-outcome") == "unknown"
+            refusal = None if is_unknown else fields.get("x-idempotency-refusal")
             why = refusal or f"status {status}"
             if refusal in REJECTED and attempt == 0:
                 raise Rejected(why)
             if refusal is not None and refusal not in AGAIN:
                 raise Unsettled(why)
-            # If the outcome is unknown, the status says nothing, and the next attempt finds out.
-            is_known = refusal is None and fields.get("idempotent-outcome") != "unknown"
+            is_known = refusal is None and not is_unknown
             if is_known and status in (401, 403, 407) and attempt > 0:
                 raise Unsettled(why)  # says nothing about earlier attempts
             if is_known and status < 500 and status not in (408, 425, 429):

@@ -13,7 +13,7 @@ send() {
       --header "Idempotency-Key: $key" --data-binary "@$file" "$@" "$url"); then
       IFS='|' read -r status refusal outcome after <<<"$answer"
       why=${refusal:-status $status}
-      [ "$outcome" != unknown ] || status=unknown # the status says nothing; the next attempt finds out
+      [ "$outcome" != unknown ] || refusal='' status=unknown # the answer says nothing; the next attempt finds out
       case "$refusal:$status" in
         in-flight:* | store-unavailable:* | store-full:* | over-share:* | execution-unavailable:* | body-timeout:*) ;;
         :unknown | :408 | :425 | :429 | :5*) ;;

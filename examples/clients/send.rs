@@ -52,12 +52,12 @@ pub fn send<Body, Error>(
             let refusal = field("x-idempotency-refusal");
             why = refusal.map_or_else(|| format!("status {status}"), str::to_owned);
             match refusal {
+                // The answer says nothing; the next attempt finds out.
+                _ if field("idempotent-outcome") == Some("unknown") => {}
                 Some(kind) if REJECTED.contains(&kind) && attempt == 0 => {
                     return Err(Failure::Rejected(why));
                 }
                 Some(kind) if !AGAIN.contains(&kind) => return Err(Failure::Unsettled(why)),
-                // The status says nothing; the next attempt finds out.
-                None if field("idempotent-outcome") == Some("unknown") => {}
                 // Says nothing about earlier attempts.
                 None if [401, 403, 407].contains(&status) && attempt > 0 => {
                     return Err(Failure::Unsettled(why));

@@ -425,6 +425,35 @@ async fn resends_run_nothing(language: &Language, origin: &Origin, plain: &Inten
     assert_eq!((runs(plain), runs(large)), (1, 1), "{name}");
 }
 
+/// The service answers 403 to an expired token, and would accept the next one. The client reports the
+/// replay, and leaves it to its caller to start a new intent.
+async fn needs_a_new_key_after_a_replayed_403(language: &Language, envoy: &Envoy, origin: &Origin) {
+    let name = language.name();
+    let path = format!("/inline/forbidden/{name}");
+    origin.respond(&path, Reply::status(403));
+    let intent = Intent::new(envoy.addr(), &path);
+    assert_eq!(
+        answered(&language.send(&intent).await),
+        (403, false),
+        "{name}"
+    );
+
+    origin.respond(&path, created());
+    assert_eq!(
+        answered(&language.send(&intent).await),
+        (403, true),
+        "{name}"
+    );
+    assert_eq!(origin.executions_of(&intent.key), 1, "{name}");
+
+    let with_new_key = Intent::new(envoy.addr(), &path);
+    assert_eq!(
+        answered(&language.send(&with_new_key).await),
+        FIRST_ANSWER,
+        "{name}"
+    );
+}
+
 /// A client that is refused as in flight comes back, and gets the replay.
 async fn waits_for_a_running_request(language: &Language, envoy: &Envoy, origin: &Origin) {
     let name = language.name();
@@ -517,6 +546,7 @@ async fn the_guides_clients_run_an_intent_at_most_once() {
             times_out(language, &envoy, &origin, "/inline/slow", 424),
             times_out(language, &envoy, &origin, "/detached/slow", 409),
             waits_for_a_running_request(language, &envoy, &origin),
+            needs_a_new_key_after_a_replayed_403(language, &envoy, &origin),
             gives_up(language, &origin),
             tells_the_outcomes_apart(language, &envoy, &origin),
         );
@@ -659,6 +689,16 @@ fn status_cases(origin: &Origin) -> Vec<Case> {
             json!({"unsettled": "failed"}),
         ));
     }
+    // A service that has run passes on the refusal of a request of its own.
+    let passed_on = refusal_reply(422, "mismatch").header("idempotent-outcome", "unknown");
+    origin.on(
+        "/passed-on/",
+        Behaviour::Sequence(vec![passed_on, refusal_reply(424, "failed")]),
+    );
+    cases.push(Case::after_one_retry(
+        "/passed-on/".to_owned(),
+        json!({"unsettled": "failed"}),
+    ));
     for status in FINAL {
         cases.push(Case::without_retry(
             format!("/{status}/"),
