@@ -17,7 +17,7 @@ use crate::syntax::{self, Error, strip_bom};
 use crate::{dump, limits, parse, template};
 
 /// An input file.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct File {
     pub name: String,
     pub bytes: Vec<u8>,
@@ -68,6 +68,11 @@ impl File {
         let bytes = self.text_bytes()?;
         let text = String::from_utf8_lossy(bytes);
         let is_json = self.is_meant_as_json(&text);
+
+        if let Some(line) = template::ytt_line(&text) {
+            let advice = template::YTT_ADVICE;
+            return Err(InputError(format!("{}: line {line}: {advice}", self.name)));
+        }
 
         // First the file is parsed as Envoy or kubectl would, to see which kind of file it is.
         let as_deployed = match syntax::invalid_utf8_line(bytes) {

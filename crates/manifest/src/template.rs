@@ -9,7 +9,14 @@ const MARKERS: [&str; 5] = ["{{", "{%", "<%", "${", "%{"];
 const VARIABLE_OPENERS: [&str; 6] = ["${", "$(", "%{", "{{", "{% ", "<%="];
 /// How far from a placeholder a parser may report the error that it causes.
 const MAX_LINES_FROM_ERROR: usize = 2;
+/// What follows `#@` in the annotations and statements of ytt.
+#[rustfmt::skip]
+const YTT_DIRECTIVES: [&str; 11] = [
+    "data/", "overlay/", "schema/", "yaml/", " load(", " def ", " if ", " if/end ", " for ", " for/end ", " template.",
+];
 
+pub const YTT_ADVICE: &str =
+    "this is a template of ytt: fill it in first, with `ytt -f`, and give the result";
 pub const ADVICE: &str = "this is a template: fill it in first, as with `helm template` or `envsubst`, and give the result";
 
 /// Returns the line of a placeholder that explains a syntax error at `error_line`. One that is
@@ -23,6 +30,27 @@ pub fn placeholder_line(text: &str, error_line: usize) -> Option<usize> {
         };
 
         if offset == 0 || number.abs_diff(error_line) <= MAX_LINES_FROM_ERROR {
+            return Some(number);
+        }
+    }
+
+    None
+}
+
+/// Returns the first line with code of ytt. That code stands in comments, so the template parses, but
+/// with empty values, and with one copy of what a loop would repeat.
+pub fn ytt_line(text: &str) -> Option<usize> {
+    for (line, number) in text.lines().zip(1_usize..) {
+        let Some((before, code)) = line.split_once("#@") else {
+            continue;
+        };
+        let before = before.trim();
+
+        let is_statement =
+            before.is_empty() && YTT_DIRECTIVES.iter().any(|start| code.starts_with(start));
+        let is_value =
+            !before.contains('#') && before.ends_with([':', '-']) && code.starts_with(' ');
+        if is_statement || is_value {
             return Some(number);
         }
     }

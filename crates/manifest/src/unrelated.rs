@@ -98,11 +98,13 @@ fn has_relevant_parts(documents: &Documents) -> bool {
         || parts.iter().any(|part| !part.is_empty())
 }
 
-/// Whether a line has `{{` outside a string or a comment.
+/// Whether a line has code of ytt, or `{{` outside a string or a comment.
 fn is_template(text: &str) -> bool {
-    text.lines()
-        .filter_map(|line| line.split_once("{{"))
-        .any(|(before, _)| !before.contains(['"', '\'', '#']))
+    crate::template::ytt_line(text).is_some()
+        || text
+            .lines()
+            .filter_map(|line| line.split_once("{{"))
+            .any(|(before, _)| !before.contains(['"', '\'', '#']))
 }
 
 /// Whether a text that can't be parsed has a word that is typical of Kubernetes, Envoy or the

@@ -47,7 +47,7 @@ fn a_file_that_is_no_bootstrap_is_named() {
         (config_map(SHOP), "in its entry envoy.yaml", "save that entry"),
         (format!("{deployment}---\n{}", config_map(SHOP)), "a ConfigMap", "save that entry"),
         (config_map("static_resources:\n  {{ .Values.a }}\n  b: c"), "placeholders", "fill them in"),
-        (xds("listener.v3.Listener"), "(LDS)", "leave out --into"),
+        (xds("listener.v3.Listener"), "(LDS)", "move the listener to static_resources"),
         (xds("route.v3.RouteConfiguration"), "(RDS)", "starts from"),
         (xds("cluster.v3.Cluster"), "(CDS)", "starts from"),
         (r#"{"configs": [{"@type": "a.BootstrapConfigDump"}]}"#.to_owned(), "/config_dump", "starts from"),
@@ -102,6 +102,21 @@ fn a_template_is_named_with_its_line() {
         with_file(text, EXPLAIN).expect(exit::USAGE, "this is a template");
         with_file(text, "validate given").expect(validate_code, "this is a template");
     }
+}
+
+/// Its code stands in comments, so such a template is valid YAML with other values.
+#[test]
+fn a_template_of_ytt_is_refused() {
+    let with_value = SHOP.replace("domains: [\"*\"]", "domains: #@ data.values.hosts");
+    let with_loop = SHOP.replace("- name: shop\n", "#@ for/end host in hosts:\n");
+    let with_load = format!("#@ load(\"@ytt:data\", \"data\")\n{SHOP}");
+
+    for template in [with_value, with_loop, with_load] {
+        with_file(&template, INTO).expect(exit::USAGE, "this is a template of ytt");
+    }
+
+    let with_comment = format!("#@alice: please review\n{SHOP}");
+    with_file(&with_comment, INTO).expect(0, "");
 }
 
 #[test]
