@@ -437,7 +437,13 @@ static_resources:
         "@type": type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext
         sni: redis.example.com
         common_tls_context:
-          tls_params: { tls_minimum_protocol_version: TLSv1_2 }
+          tls_params:
+            tls_minimum_protocol_version: TLSv1_2
+            tls_maximum_protocol_version: TLSv1_3
+            # Under TLS 1.2, the curve of the server's key must be among these.
+            ecdh_curves: [X25519, P-256, P-384, P-521]
+            signature_algorithms: [ecdsa_secp256r1_sha256, rsa_pss_rsae_sha256, rsa_pkcs1_sha256, ecdsa_secp384r1_sha384, rsa_pss_rsae_sha384,
+              rsa_pkcs1_sha384, ecdsa_secp521r1_sha512, rsa_pss_rsae_sha512, rsa_pkcs1_sha512, ed25519, rsa_pkcs1_sha1]
           # For a client certificate (`tls-auth-clients yes`, Redis's default) add:
           #   tls_certificates: [ { certificate_chain: { filename: ... }, private_key: { filename: ... } } ]
           validation_context:

@@ -10,7 +10,7 @@ use reqwest::blocking::{Client, ClientBuilder};
 use reqwest::{Method, Url, redirect};
 use url::Position;
 
-use crate::address::Address;
+use crate::address::{Address, PATIENCE};
 use crate::http::{self, describe};
 use crate::stats::Stats;
 
@@ -114,6 +114,21 @@ impl Admin {
     /// All statistics, for Prometheus.
     pub fn prometheus(&self) -> Result<String, String> {
         self.call(Method::GET, "/stats/prometheus")
+    }
+
+    /// The running configuration, which may hold secrets. It fails soon if nothing answers.
+    pub fn config_dump(&self) -> Result<String, String> {
+        // Even an error status shows that Envoy is there, and so worth the wait for a large dump.
+        match self.try_call(Method::GET, "/ready") {
+            Ok(_) | Err(CallError::Status(_)) => {}
+            Err(error) => return Err(error.to_string()),
+        }
+
+        let patient = self.clone().with_timeout(PATIENCE);
+        match patient.try_call(Method::GET, "/config_dump") {
+            Err(CallError::Status(403)) => Err("its allow_paths lacks /config_dump".to_owned()),
+            answer => answer.map_err(|error| error.to_string()),
+        }
     }
 
     /// Closes the port for clients, and refuses new requests on open connections. Running requests

@@ -19,6 +19,7 @@ mod replace_file;
 mod rule_args;
 mod run_file;
 mod run_store;
+mod running;
 mod short_help;
 mod wasm;
 

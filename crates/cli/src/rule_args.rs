@@ -31,7 +31,8 @@ pub struct RuleArgs {
     #[command(flatten)]
     pub handling: Handling,
     /// What a record says about its request until that has completed, separated by commas: method,
-    /// path, key, caller, error [default: none; method,path,key with init --upstream or --envoy].
+    /// path, key, caller, error [default: none; method,path,key with init --upstream or --envoy, and
+    /// also caller if the scope is a claim].
     #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label, help_heading = REQUESTS)]
     pub labels: Vec<LabelWord>,
     /// The longest body of a request, up to 16MiB [default: 1MiB].
@@ -79,10 +80,7 @@ impl RuleArgs {
         };
 
         let starter = Starter {
-            labels: self.labels_or(
-                &preamble,
-                &[LabelWord::Method, LabelWord::Path, LabelWord::Key],
-            ),
+            labels: self.labels_for(scope, &preamble),
             head: preamble,
             scope,
             record_ttl,
@@ -101,6 +99,20 @@ impl RuleArgs {
         self.handling.timeouts()
     }
 
+    /// The labels of a file without recipes. `settle` needs the caller. A claim is no secret, but a
+    /// header may be an API key.
+    fn labels_for(&self, scope: &Caller, preamble: &Preamble) -> LabelList {
+        let mut defaults = vec![LabelWord::Method, LabelWord::Path, LabelWord::Key];
+        if matches!(scope, Caller::Jwt(_) | Caller::Claims { .. }) {
+            defaults.push(LabelWord::Caller);
+        }
+
+        LabelList {
+            suggests_caller: self.labels.is_empty() && matches!(scope, Caller::Header(_)),
+            ..self.labels_or(preamble, &defaults)
+        }
+    }
+
     /// The labels of `--labels`, each once. Without that option, a file whose section names a store
     /// gets the `defaults`. Any other gets none, because the embedded store keeps no labels.
     pub fn labels_or(&self, preamble: &Preamble, defaults: &[LabelWord]) -> LabelList {
@@ -112,7 +124,10 @@ impl RuleArgs {
         };
         words.sort();
         words.dedup();
-        LabelList { words }
+        LabelList {
+            words,
+            suggests_caller: false,
+        }
     }
 
     /// Whether an option other than `--scope` is given that only applies to a generated rule.

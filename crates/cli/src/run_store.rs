@@ -8,6 +8,10 @@ use idempotency_options::{EnvoySection, RunSection, Store};
 /// unless both files name a valid store.
 pub fn compare(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange> {
     let after = named_store(new.plugin, new.name)?;
+    if address_for_envoy(old) != address_for_envoy(new) {
+        let setting = "envoy.seen_by_envoy.address";
+        return Some(RunStoreChange::Moved { setting });
+    }
 
     if named_store(old.plugin, old.name).is_some_and(|before| before.has_address_of(&after)) {
         return Some(RunStoreChange::Same);
@@ -22,6 +26,11 @@ pub fn compare(old: RunFile<'_>, new: RunFile<'_>) -> Option<RunStoreChange> {
 
     let setting = after.named_by()?;
     Some(RunStoreChange::Moved { setting })
+}
+
+fn address_for_envoy(file: RunFile<'_>) -> Option<String> {
+    let section = EnvoySection::read(file.plugin, file.name).ok()??;
+    section.seen_by_envoy.address
 }
 
 /// The store under `run` or `envoy`, with paths that are relative to the file of this name.

@@ -56,6 +56,8 @@ pub struct Recipes {
 #[template(path = "starter/labels.yaml", escape = "none")]
 pub struct LabelList {
     pub words: Vec<LabelWord>,
+    /// Whether a comment offers the label `caller`.
+    pub suggests_caller: bool,
 }
 
 /// The top of the file, above the rules: the sections `run` or `envoy`, and `store`.

@@ -133,6 +133,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         inputs,
         filter,
         written_settings: insertion.written_settings,
+        allowed: insertion.allowed,
         executions: Executions::default(),
         notices: &mut notices,
     };
@@ -163,9 +164,9 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     advice::warn_of_rules(insertion.filter.config, filter.is_native, &mut warnings);
 
     let mut bypass_lines = Vec::new();
-    for (code, warning) in validation::check(&file.name, &printed, insertion.allowed)? {
-        bypass_lines.extend(warning.line.filter(|_| code == Code::Bypassed));
-        warnings.add(Harm::of(code), [warning]);
+    for (finding, warning) in validation::check(&file.name, &printed, insertion.allowed)? {
+        bypass_lines.extend(warning.line.filter(|_| finding.code == Code::Bypassed));
+        warnings.add_about(Harm::of(finding.code), warning, finding.cluster.as_deref());
     }
 
     let left_out = listeners::left_out_warning(&manifest, &managers, &bypass_lines);

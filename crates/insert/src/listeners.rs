@@ -6,6 +6,12 @@ use idempotency_model::envoy::{ConnectionManager, Listener};
 
 use crate::diagnostic::{Diagnostic, Error};
 
+/// What to do if the listener to protect comes from LDS. The steps need no settings file, because
+/// `init` can't write one for such a bootstrap.
+pub const DYNAMIC_LISTENER_ADVICE: &str = "move the listener to static_resources.listeners of the bootstrap. Or add the \
+    filter to it by hand. This command prints the parts: `idempotency init --scope header:NAME --path /PREFIX \
+    --on-abandoned retain - | idempotency envoy-snippet - --redis HOST:PORT`";
+
 /// Follows the flag `--listener` in a message.
 const AS_SETTING: &str = "(for `protect`: envoy.listeners)";
 
@@ -101,8 +107,9 @@ fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {
 /// Checks that each wanted listener exists, or that there is exactly one if none is named.
 fn check_choice(listeners: &[Listener<'_>], wanted: &[String]) -> Result<(), Error> {
     if listeners.is_empty() {
-        let message = "it has no listener for HTTP under static_resources. For listeners from elsewhere, run \
-                       `envoy-snippet`, leave out --into, and add the printed parts there";
+        let message = format!(
+            "it has no listener for HTTP under static_resources\n  -> {DYNAMIC_LISTENER_ADVICE}"
+        );
         return Err(Diagnostic::general(message).into());
     }
 

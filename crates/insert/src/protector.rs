@@ -21,6 +21,8 @@ pub struct Protector<'a> {
     pub inputs: Inputs<'a>,
     pub filter: Entries<'a>,
     pub written_settings: &'a Node,
+    /// The codes of the warnings that the user has accepted.
+    pub allowed: &'a [String],
     pub executions: Executions,
     pub notices: &'a mut Notices,
 }
@@ -114,6 +116,7 @@ impl Protector<'_> {
         };
 
         routes.adapt_to_clients(part, self.notices)?;
+        routes.warn_of_later_changes(self.allowed, self.notices);
         self.control_retries(manager, part, &guarded)?;
         chain::provide_claims(manager, config, part, &mut self.notices.changes)?;
         chain::exempt_own_replies(manager, part, &mut self.notices.changes)?;

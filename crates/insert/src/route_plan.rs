@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use envoy_config::largest_body;
 use idempotency::config::{Config, Mode, PathMatcher, Rule};
+use idempotency_lint::Code;
 use idempotency_manifest::{Manifest, Span};
 use idempotency_model::envoy::{
     ConnectionManager, GuardGap, HttpFilter, Mechanism, RefusedStreams, Risk, RouteAction,
@@ -44,8 +45,8 @@ pub struct Plan {
     pub stream_limits: Vec<&'static str>,
     /// The `execute_timeout` of each of the route's direct rules, with its name.
     pub direct_timeouts: BTreeSet<(Duration, String)>,
-    /// Whether the route has a time limit for each try.
-    pub limits_tries: bool,
+    /// The names of its time limits for each try.
+    pub try_limits: Vec<&'static str>,
     /// Whether a header tells the router how to retry.
     pub has_retry_headers: bool,
 }
@@ -72,6 +73,16 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// The code under which `validate` reports it.
+    pub const fn code(self) -> Code {
+        match self {
+            Self::Retries(_) => Code::RouteRetries,
+            Self::Hedging => Code::Hedging,
+            Self::Mirrors => Code::Mirroring,
+            Self::SmallBuffer => Code::BufferLimit,
+        }
+    }
+
     pub const fn retry_gap(self) -> Option<GuardGap> {
         match self {
             Self::Retries(gap) => Some(gap),
@@ -214,7 +225,7 @@ impl<'m> Planner<'m> {
             is_secondary: !self.takes_detached_rule(visited),
             stream_limits: action.stream_limits(),
             direct_timeouts: self.direct_timeouts(visited, mode),
-            limits_tries: retries.limits_tries(),
+            try_limits: retries.try_limits(),
             has_retry_headers: !retries.headers.is_empty(),
         })
     }

@@ -62,7 +62,6 @@ impl Routes {
     }
 
     /// Applies the plans to the route table of the listener for clients, and reports each change.
-    /// Routes of shadow rules only get a warning.
     pub fn adapt_to_clients(&self, manager: &mut Part, notices: &mut Notices) -> Result<(), Error> {
         for plan in self.plans_from_last() {
             let table = require_editable(manager.get_mut(TABLE), plan.span)?;
@@ -83,21 +82,31 @@ impl Routes {
                 .add(Harm::Failures, warnings.into_iter().flatten());
         }
 
+        Ok(())
+    }
+
+    /// Warns of the routes of shadow rules that will change once those rules are enforced.
+    pub fn warn_of_later_changes(&self, allowed: &[String], notices: &mut Notices) {
         for plan in &self.shadow_plans {
-            if plan.faults.is_empty() {
+            let mut codes: Vec<&str> = plan
+                .faults
+                .iter()
+                .map(|fault| fault.code().name())
+                .collect();
+            codes.retain(|code| !allowed.iter().any(|allowed| allowed == code));
+            if codes.is_empty() {
                 continue;
             }
 
             let message = format!(
-                "a rule in shadow mode leaves this route as it is, but once it is enforced, its requests must lose their {}\n  -> \
-                 generate the file again when you change the mode",
-                plan.losses()
+                "a rule in shadow mode leaves this route as it is, but once it is enforced, its requests must lose their {} \
+                 [{}]\n  -> generate the file again when you change the mode",
+                plan.losses(),
+                codes.join("] [")
             );
             let warning = Diagnostic::at(plan.span.line, message);
             notices.warnings.add(Harm::Failures, [warning]);
         }
-
-        Ok(())
     }
 
     /// Applies the plans to the copy of the whole table by which an execution listener chooses
@@ -352,6 +361,10 @@ impl Routes {
 }
 
 impl Plan {
+    const fn limits_tries(&self) -> bool {
+        !self.try_limits.is_empty()
+    }
+
     /// Tells the user that `limit` replaces the route's timeout, and warns where that shortens a
     /// request's time.
     fn report_timeout(&self, limit: Duration, notices: &mut Notices) {
@@ -366,7 +379,7 @@ impl Plan {
         for name in &self.stream_limits {
             other_limits += &format!(" and its {name}");
         }
-        if self.limits_tries {
+        if self.limits_tries() {
             other_limits += " and its limit for each try";
         }
 
@@ -427,8 +440,12 @@ impl Plan {
 
     /// Lists what the copy of the route loses, for a message: `retries and hedging`.
     fn losses(&self) -> String {
+        let limited_retries = format!(
+            "retries with their time limits ({})",
+            self.try_limits.join(", ")
+        );
         let names = self.faults.iter().map(|fault| match fault {
-            Fault::Retries(_) if self.limits_tries => "retries with their time limits",
+            Fault::Retries(_) if self.limits_tries() => limited_retries.as_str(),
             Fault::Retries(_) => "retries",
             Fault::Hedging => "hedging",
             Fault::Mirrors => "mirrors",
@@ -499,7 +516,7 @@ fn set_execution_timeout(plan: &Plan, host: &mut Part) -> Result<Option<Duration
 /// Switches off the retries of an execution listener's route if they have a limit for each try,
 /// which would end an execution before its `execute_timeout`.
 fn end_limited_tries(plan: &Plan, host: &mut Part) -> Result<(), Error> {
-    if plan.limits_tries && !plan.execute_timeouts.is_empty() {
+    if plan.limits_tries() && !plan.execute_timeouts.is_empty() {
         let action = require_editable(route_of(plan, host)?.get_mut("route"), plan.span)?;
         action.set(RETRY_POLICY, Part::parse(plan.no_retries())?.copy());
     }

@@ -7,6 +7,7 @@ use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
 use crate::diagnostic::{Diagnostic, Error};
+use crate::listeners::DYNAMIC_LISTENER_ADVICE;
 
 /// Each of these routes gets a copy. With many more, the result would exceed the limit of values,
 /// which shows only when all work is done.
@@ -57,10 +58,7 @@ pub fn check_kind(file: &File, kind: &FileKind) -> Result<(), Error> {
             "give the file that this Envoy starts from. If Istio or Envoy Gateway configures it, use the Helm chart: \
              docs/deploy/choose.md"
         }
-        FileKind::Listeners => {
-            "move the listener to static_resources.listeners of the bootstrap. Or run `envoy-snippet`, and leave out --into: \
-             then add the printed http_filters here, and the other parts to the bootstrap"
-        }
+        FileKind::Listeners => DYNAMIC_LISTENER_ADVICE,
         FileKind::Routes | FileKind::Clusters => {
             "give the file that Envoy starts from, with the listener"
         }

@@ -17,13 +17,13 @@ const UNSAFE_CODES: [Code; 4] = [
     Code::UpgradeFilters,
 ];
 
-/// Runs the checks of `validate` on the printed result, and returns its warnings with their codes.
+/// Runs the checks of `validate` on the printed result, and returns its warnings with their findings.
 /// Refuses the result if it has an error, or a warning in `UNSAFE_CODES`, also an `allowed` one.
 pub fn check(
     name: &str,
     printed: &Printed,
     allowed: &[String],
-) -> Result<Vec<(Code, Diagnostic)>, Error> {
+) -> Result<Vec<(Finding, Diagnostic)>, Error> {
     let file = File {
         name: name.to_owned(),
         bytes: printed.text.clone().into_bytes(),
@@ -42,7 +42,8 @@ pub fn check(
         if finding.severity == Severity::Error || UNSAFE_CODES.contains(&finding.code) {
             errors.push(to_diagnostic(&finding, printed));
         } else if !is_allowed(&finding, name, allowed) {
-            warnings.push((finding.code, to_diagnostic(&finding, printed)));
+            let warning = to_diagnostic(&finding, printed);
+            warnings.push((finding, warning));
         }
     }
 

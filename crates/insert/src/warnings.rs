@@ -1,10 +1,14 @@
-//! Orders the warnings by their harm, so that the worst is the last that a terminal shows.
+//! Merges the warnings of one kind, and orders them by their harm, so that the worst is the last that
+//! a terminal shows.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency_lint::Code;
 
 use crate::diagnostic::Diagnostic;
+
+/// Separates what is wrong from the remedy.
+const REMEDY_START: &str = "\n  -> ";
 
 /// What happens if a warning is ignored. The variants rise in harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,18 +58,79 @@ impl Harm {
     }
 }
 
-/// Warnings by their harm and then by their line, without the repeats that aliases and copies
-/// cause.
+/// The warnings of each kind, without the repeats that aliases and copies cause.
 #[derive(Default)]
-pub struct Warnings(BTreeSet<(Harm, Diagnostic)>);
+pub struct Warnings(BTreeMap<Kind, BTreeSet<Occurrence>>);
+
+/// What the warnings have in common that are printed as one.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Kind {
+    harm: Harm,
+    /// The whole message, or only the remedy if the rest names a cluster.
+    text: String,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Occurrence {
+    warning: Diagnostic,
+    cluster: Option<String>,
+}
 
 impl Warnings {
     pub fn add(&mut self, harm: Harm, warnings: impl IntoIterator<Item = Diagnostic>) {
-        self.0
-            .extend(warnings.into_iter().map(|warning| (harm, warning)));
+        for warning in warnings {
+            self.add_about(harm, warning, None);
+        }
     }
 
+    /// Adds a warning. If it names a `cluster`, it is merged with those that have the same remedy.
+    pub fn add_about(&mut self, harm: Harm, warning: Diagnostic, cluster: Option<&str>) {
+        let text = match warning.message.split_once(REMEDY_START) {
+            Some((_, remedy)) if cluster.is_some() => remedy.to_owned(),
+            Some(_) | None => warning.message.clone(),
+        };
+        let occurrence = Occurrence {
+            warning,
+            cluster: cluster.map(str::to_owned),
+        };
+
+        let occurrences = self.0.entry(Kind { harm, text }).or_default();
+        occurrences.insert(occurrence);
+    }
+
+    /// Returns one warning of each kind, by their harm and then by their first line.
     pub fn into_sorted(self) -> Vec<Diagnostic> {
-        self.0.into_iter().map(|(_, warning)| warning).collect()
+        let mut sorted = BTreeSet::new();
+        for (kind, occurrences) in self.0 {
+            sorted.extend(merge(occurrences).map(|warning| (kind.harm, warning)));
+        }
+
+        sorted.into_iter().map(|(_, warning)| warning).collect()
+    }
+}
+
+/// Returns the first warning, with a list of the other places in front of its remedy.
+fn merge(mut occurrences: BTreeSet<Occurrence>) -> Option<Diagnostic> {
+    let mut first = occurrences.pop_first()?.warning;
+
+    let places: Vec<String> = occurrences.iter().filter_map(Occurrence::place).collect();
+    if !places.is_empty() {
+        let list = format!("\n  the same applies to {}", places.join(", "));
+        let end_of_problem = first.message.find(REMEDY_START);
+        let position = end_of_problem.unwrap_or(first.message.len());
+        first.message.insert_str(position, &list);
+    }
+
+    Some(first)
+}
+
+impl Occurrence {
+    fn place(&self) -> Option<String> {
+        match (&self.cluster, self.warning.line) {
+            (Some(cluster), Some(line)) => Some(format!("{cluster} (line {line})")),
+            (Some(cluster), None) => Some(cluster.clone()),
+            (None, Some(line)) => Some(format!("line {line}")),
+            (None, None) => None,
+        }
     }
 }

@@ -287,6 +287,11 @@ codes! {
             beside an `EnvoyPatchPolicy`, since nothing else can set it.",
         remedy: "Set `failure_policy`, or Istio's `failStrategy`, to `FAIL_RELOAD`.",
     }
+    FilterDisabled = "filter-disabled" {
+        meaning: "Envoy's `disabled` switches the filter off, and no route enables it. All requests run \
+            unprotected. It is a warning if the files don't show the routes.",
+        remedy: "Remove `disabled`, or enable the filter in the `typed_per_filter_config` of the covered routes.",
+    }
     FilterOrder = "filter-order" {
         meaning: "The filter is behind the router or a rate limit, or in front of authentication, \
             authorization, the compressor or CORS. For Envoy Gateway, `filterOrder` is compared with the \

@@ -34,8 +34,8 @@ use crate::report::print::{to_json, to_text};
 use crate::rules::change::against;
 use crate::rules::config::{module_path, presence, rules as config_rules};
 use crate::rules::envoy::{
-    bypass, changed_requests, client_choices, hidden_metrics, host_settings, matcher, native,
-    order, process, reroute, routes, skipped_routes,
+    bypass, changed_requests, client_choices, disabled, hidden_metrics, host_settings, matcher,
+    native, order, process, reroute, routes, skipped_routes,
 };
 use crate::rules::execution::{direct, listener};
 use crate::rules::redis::{link, password, service};
@@ -175,9 +175,22 @@ pub fn compare_file(
     };
     loader::complete_configs(&mut old, config_loader);
 
+    compare_with_set(file, &old, allow)
+}
+
+/// The same comparison with Envoy's `/config_dump`, which is held in memory too.
+pub fn compare_with_dump(
+    file: File,
+    dump: File,
+    allow: &[String],
+) -> Result<Comparison, InputError> {
+    compare_with_set(file, &Set::from_file(dump)?, allow)
+}
+
+fn compare_with_set(file: File, old: &Set, allow: &[String]) -> Result<Comparison, InputError> {
     let set = Set::from_file(file)?;
     let mut reports = vec![Report::default()];
-    against::check(&set, &old, None, &mut reports);
+    against::check(&set, old, None, &mut reports);
 
     let outcome = Outcome::new(&set, reports, allow);
     let findings = outcome.files.into_iter().flat_map(|file| file.findings);
@@ -219,6 +232,7 @@ fn check_group(set: &Set, group: &Group, completed: Option<&LoadedConfig>) -> Re
         rules::envoy::unreadable::check(manifest, &config, &mut report);
         host_settings::check(manifest, filter, &config, &mut report);
         order::check(manifest, filter, &config, &mut report);
+        disabled::check(manifest, filter, &config, &mut report);
         matcher::check(filter, &config, &mut report);
         skipped_routes::check(manifest, filter, &config, &mut report);
         routes::check(manifest, filter, &config, &mut report);

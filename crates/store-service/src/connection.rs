@@ -28,6 +28,7 @@ use crate::refusal::{
     MALFORMED, NO_TOKEN, NOT_HTTP2, OfStream, TOO_MANY_STREAMS, WRONG_PATH, WRONG_TOKEN,
 };
 use crate::reply::Frames;
+use crate::settings::{STORE_DIGEST_HEADER, STORE_PATH};
 use crate::state::State;
 use crate::stream::{MAX_TIMEOUT, RETIRED, Stream, status_lines};
 use crate::token;
@@ -150,6 +151,10 @@ impl Connection {
 
     /// Starts the stream that a request opens, or refuses it with a gRPC status in the headers.
     fn answer(&self, request: Request<Incoming>) -> Response<Either<Frames, Empty<Bytes>>> {
+        if request.method() == Method::GET && request.uri().path() == STORE_PATH {
+            return self.identify_store();
+        }
+
         let admitted = match self.admit(&request) {
             Ok(_) if *self.is_retired.borrow() => Err(RETIRED),
             Ok(admission) => Ok(admission),
@@ -171,6 +176,14 @@ impl Connection {
         response
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        response
+    }
+
+    fn identify_store(&self) -> Response<Either<Frames, Empty<Bytes>>> {
+        let mut response = Response::new(Either::Right(Empty::new()));
+        if let Ok(digest) = HeaderValue::from_str(&self.state.settings.store_digest) {
+            response.headers_mut().insert(STORE_DIGEST_HEADER, digest);
+        }
         response
     }
 

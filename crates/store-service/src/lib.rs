@@ -33,6 +33,6 @@ mod token;
 pub use self::admin::{Probed, serve_probes};
 pub use self::local::Local;
 pub use self::server::{block_on, serve};
-pub use self::settings::{Limits, Settings};
+pub use self::settings::{Limits, STORE_DIGEST_HEADER, STORE_PATH, Settings};
 pub use self::store::Store;
 pub use self::token::Token;

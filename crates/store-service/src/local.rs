@@ -55,6 +55,7 @@ async fn accept_filters(listener: UnixListener, engine: Engine) {
     // There is no other instance to which a filter could move.
     let settings = Settings {
         key_prefix: String::new(),
+        store_digest: String::new(),
         tokens: Vec::new(),
         drain_time: Duration::ZERO,
         max_connection_age: Duration::MAX,

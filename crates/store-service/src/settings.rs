@@ -4,9 +4,16 @@ use std::time::Duration;
 
 use crate::token::Token;
 
+/// A `GET` of this path on the filters' address gets the store's digest, in the header
+/// [`STORE_DIGEST_HEADER`]. Like the probes, it needs no token.
+pub const STORE_PATH: &str = "/store";
+pub const STORE_DIGEST_HEADER: &str = "x-idempotency-store-digest";
+
 /// What the operator chooses.
 pub struct Settings {
     pub key_prefix: String,
+    /// Tells which store it serves, without its address.
+    pub store_digest: String,
     /// A stream needs one of these, unless there is none.
     pub tokens: Vec<Token>,
     /// How long the service still takes new streams after it has stopped being ready.

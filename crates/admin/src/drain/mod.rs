@@ -108,6 +108,7 @@ impl Drain {
         check_old_process(old_process, options)?;
 
         let mut warnings = warnings(&envoy, &dump.manifest);
+        warnings.extend(plan.describe_shared_prefixes());
         let health = health::check_may_fail(&envoy, &dump, &plan);
         warnings.extend(health.as_ref().err().map(|reason| health::warning(reason)));
         let hidden_counter = outcomes::hidden_counter(&dump, &first_stats);

@@ -105,6 +105,25 @@ impl Plan {
         }
         Ok(plan)
     }
+
+    /// Says that a closed listener shares its statistics with one that stays open, if one does.
+    pub(super) fn describe_shared_prefixes(&self) -> Option<String> {
+        let closed = &self.closed_scopes;
+        let mut prefixes = BTreeSet::new();
+        for scope in closed.of_connections.iter().chain(&closed.of_requests) {
+            if self.open_scopes.contains(scope) {
+                prefixes.extend(scope.split_once('.').map(|(_, prefix)| prefix));
+            }
+        }
+
+        (!prefixes.is_empty()).then(|| {
+            format!(
+                "a listener that stays open shares the stat_prefix {} with a closed one, so the drain may wait for its traffic \
+                 too\n  -> give each listener and each connection manager its own stat_prefix",
+                Vec::from_iter(prefixes).join(" and ")
+            )
+        })
+    }
 }
 
 pub fn refusal(faults: &[String]) -> Error {

@@ -53,10 +53,14 @@ impl<'a> Wait<'a> {
         envoy.check_same_process()?;
         match waited {
             Waited::Done(work) => Ok(work),
-            Waited::TimedOut(work) => Err(Error::unfinished(format!(
-                "the time is over, and Envoy still has {work}. It runs on, closed to new connections\n  -> {}",
-                self.advice(&work)
-            ))),
+            Waited::TimedOut(work) => {
+                let mut lines = vec![format!(
+                    "the time is over, and Envoy still has {work}. It runs on, closed to new connections\n  -> {}",
+                    self.advice(&work)
+                )];
+                lines.extend(self.drain.plan.describe_shared_prefixes());
+                Err(Error::unfinished(lines.join("\n")))
+            }
         }
     }
 

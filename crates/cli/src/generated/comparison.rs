@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
+use idempotency_lint::change::ALLOW_ONCE;
 use idempotency_lint::{Code, Finding, Severity, compare_file, is_allowed};
 use idempotency_manifest::{File, InputError, Span};
 use serde_json::{Map, Value, json};
@@ -31,6 +32,8 @@ pub struct Comparison {
     /// The most harmful one last.
     findings: Vec<Finding>,
     notes: Vec<String>,
+    /// What is wrong with the arguments of `--allow`.
+    allow_errors: Vec<String>,
 }
 
 /// The file that the result replaces. It is "named" if `--against` names it too.
@@ -132,7 +135,7 @@ impl Comparison {
 
     /// Prints the notes, and without `--json` the findings.
     fn print(&self, output: &Output) {
-        for note in &self.notes {
+        for note in self.notes.iter().chain(&self.allow_errors) {
             output.print_error(&format!("note: {note}"));
         }
         if output.json {
@@ -165,18 +168,40 @@ impl Comparison {
         }
     }
 
+    /// Adds the comparison with one more baseline. `explain` changes the findings that only this one
+    /// has.
+    pub fn add_further(
+        &mut self,
+        found: idempotency_lint::Comparison,
+        explain: impl Fn(&mut Finding),
+    ) {
+        // An `--allow` that matches a finding in either comparison is no mistake.
+        self.allow_errors
+            .retain(|error| found.allow_errors.contains(error));
+        self.add_findings(found.findings, explain);
+    }
+
     fn add(&mut self, found: idempotency_lint::Comparison) {
-        for finding in found.findings {
-            let is_same = |known: &Finding| known.identity() == finding.identity();
-            if !self.findings.iter().any(is_same) {
-                self.findings.push(finding);
-            }
-        }
+        self.add_findings(found.findings, |_| {});
 
         for error in found.allow_errors {
-            if !self.notes.contains(&error) {
-                self.notes.push(error);
+            if !self.allow_errors.contains(&error) {
+                self.allow_errors.push(error);
             }
+        }
+    }
+
+    fn add_findings(&mut self, findings: Vec<Finding>, explain: impl Fn(&mut Finding)) {
+        for mut finding in findings {
+            let is_same = |known: &Finding| known.identity() == finding.identity();
+            if self.findings.iter().any(is_same) {
+                continue;
+            }
+
+            // The file is written despite a warning, so there is nothing to accept.
+            finding.advice = finding.advice.replace(ALLOW_ONCE, "");
+            explain(&mut finding);
+            self.findings.push(finding);
         }
     }
 }

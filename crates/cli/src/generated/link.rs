@@ -35,16 +35,19 @@ impl Connection<'_> {
         Link {
             platform,
             login,
-            tls: self.tls(),
+            tls: self.tls(platform),
             ..Link::from_config(redis, topology, Nodes::new(self.addresses))
         }
     }
 
-    pub fn tls(&self) -> Option<Tls> {
+    pub fn tls(&self, platform: Platform) -> Option<Tls> {
         let ca_file = Scalar::quoted(self.ca_file?);
         let nodes = Nodes::new(self.addresses);
 
-        Some(Tls::new(Peer::Store, &nodes.sockets, ca_file))
+        let mut tls = Tls::new(Peer::Store, &nodes.sockets, ca_file);
+        // A mesh may run a build of Envoy for FIPS, which would reject the whole patch.
+        tls.allows_any_key = matches!(platform, Platform::Envoy | Platform::OwnEnvoy);
+        Some(tls)
     }
 
     /// The user that is given, or else that of an address.

@@ -5,32 +5,33 @@
 //! refused, and retries would run again.
 
 pub mod notes;
+pub mod ownership;
 pub mod search;
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use idempotency_manifest::{File, Node};
-use idempotency_model::envoy::Address;
 use idempotency_options::{ConfigFile, EnvoySection, StoreSettings};
 
 use self::notes::Notes;
+use self::ownership::SharedOutput;
 use crate::config_file;
 use crate::exit::Failure;
 use crate::generated::text::has_content;
 use crate::output::Output;
+use crate::running::envoy::admin_url;
 
 pub struct LastOutput {
     pub path: PathBuf,
     pub file: ConfigFile,
     /// The folder to which the paths of `store` are relative.
     pub folder: PathBuf,
-    /// `None` for the embedded store, and for a file of `envoy-snippet`.
-    pub store: Option<StoreSettings>,
     notes: Option<Notes>,
     admin_address: Option<Node>,
     /// The names of the inputs that have changed since.
     edited: Vec<String>,
+    /// Set if it was written from other settings than those that name it.
+    shared: Option<SharedOutput>,
 }
 
 impl LastOutput {
@@ -78,8 +79,11 @@ impl LastOutput {
             edited.extend(bootstrap.and_then(|path| edited_bootstrap(notes, &path)));
         }
 
-        let folder = Path::new(&settings.name).parent();
+        let settings_path = Path::new(&settings.name);
+        let shared = SharedOutput::find(settings_path, &last.file.file, last.notes.as_ref());
+        let folder = settings_path.parent();
         Ok(Some(Self {
+            shared,
             path,
             folder: folder.map(Path::to_owned).unwrap_or_default(),
             edited,
@@ -97,20 +101,36 @@ impl LastOutput {
             path: PathBuf::from(&file.file.name),
             folder: folder.unwrap_or_default(),
             file,
-            store: notes.as_ref().map(|notes| notes.store.clone()),
             notes,
             admin_address: manifest.admin_address,
             edited: Vec::new(),
+            shared: None,
         })
+    }
+
+    /// `None` for the embedded store, and for a file of `envoy-snippet`.
+    pub fn store(&self) -> Option<&StoreSettings> {
+        self.notes.as_ref().map(|notes| &notes.store)
+    }
+
+    /// Fails if other settings have written it, because it may name their store.
+    pub fn check_owner(&self) -> Result<(), Failure> {
+        match &self.shared {
+            Some(shared) => Err(shared.refusal()),
+            None => Ok(()),
+        }
     }
 
     /// Whether it is known to have all edits of its inputs.
     pub fn is_current(&self) -> bool {
-        self.store.is_some() && self.edited.is_empty()
+        self.notes.is_some() && self.edited.is_empty()
     }
 
-    /// Says that its inputs have changed, if they have.
+    /// Says that other settings have written it, or that its inputs have changed.
     pub fn warning(&self) -> Option<String> {
+        if let Some(shared) = &self.shared {
+            return Some(shared.warning());
+        }
         if self.edited.is_empty() {
             return None;
         }
@@ -125,22 +145,17 @@ impl LastOutput {
     /// The address of the admin interface, as a user would give it.
     pub fn admin(&self) -> Result<String, Failure> {
         let name = self.path.display();
-        let address = self.admin_address.as_ref().map(Address::from).ok_or_else(|| {
+        let address = self.admin_address.as_ref().ok_or_else(|| {
             Failure::usage(format!(
                 "{name} has no admin interface: add `admin: 127.0.0.1:9901` under `envoy`, run `idempotency protect`, and restart Envoy"
             ))
         })?;
 
-        match (address.pipe_path(), address.to_socket()) {
-            (Some((path, _)), _) if path.starts_with('@') => Ok(format!("unix:{path}")),
-            (Some((path, _)), _) => Ok(format!("unix:{}", self.folder.join(path).display())),
-            (None, Some(socket)) if socket.port() != 0 => {
-                Ok(format!("http://{}", on_this_machine(socket)))
-            }
-            (None, _) => Err(Failure::usage(format!(
+        admin_url(address, &self.folder).ok_or_else(|| {
+            Failure::usage(format!(
                 "the admin interface of {name} has no fixed address: give its URL"
-            ))),
-        }
+            ))
+        })
     }
 }
 
@@ -170,15 +185,4 @@ fn edited_bootstrap(notes: &Notes, path: &Path) -> Option<String> {
     let bootstrap = File::read(path).ok()?;
 
     (!notes.is_of_bootstrap(&bootstrap)).then_some(bootstrap.name)
-}
-
-/// Replaces the address of all interfaces with that of loopback.
-fn on_this_machine(mut socket: SocketAddr) -> SocketAddr {
-    if socket.ip().is_unspecified() {
-        socket.set_ip(match socket {
-            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
-        });
-    }
-    socket
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use idempotency_manifest::{File, Manifest, Node, Plugin};
 use idempotency_model::envoy::Cluster;
 use idempotency_options::{ConfigFile, StoreSettings};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::exit::Failure;
 use crate::generated::text::short_digest;
@@ -36,7 +36,7 @@ impl Notes {
             source: source.unwrap_or_default().to_string_lossy().into_owned(),
             store: store.clone(),
             settings_digest: digest_of_settings(&settings.plugin),
-            bootstrap_digest: digest(&bootstrap.bytes),
+            bootstrap_digest: digest_of_bootstrap(bootstrap),
         }
     }
 
@@ -91,7 +91,16 @@ impl Notes {
     }
 
     pub fn is_of_bootstrap(&self, bootstrap: &File) -> bool {
-        self.bootstrap_digest == digest(&bootstrap.bytes)
+        if self.bootstrap_digest == digest_of_bootstrap(bootstrap) {
+            return true;
+        }
+
+        // Version 0.9.0 noted the digest of the bytes, with either kind of line end.
+        let with_lf = String::from_utf8_lossy(&bootstrap.bytes).replace("\r\n", "\n");
+        let with_crlf = with_lf.replace('\n', "\r\n");
+        [&bootstrap.bytes, with_lf.as_bytes(), with_crlf.as_bytes()]
+            .into_iter()
+            .any(|bytes| self.bootstrap_digest == digest(bytes))
     }
 }
 
@@ -101,6 +110,19 @@ fn digest_of_settings(settings: &Plugin) -> String {
     written.sort_all_objects();
 
     digest(written.to_string().as_bytes())
+}
+
+/// Line ends, comments and layout don't count, because Git and formatters change them.
+fn digest_of_bootstrap(bootstrap: &File) -> String {
+    let text = String::from_utf8_lossy(bootstrap.text_bytes().unwrap_or_default());
+    let Ok(documents) = Node::parse_all(&text) else {
+        return digest(&bootstrap.bytes);
+    };
+
+    let documents = documents.iter().filter(|document| !document.is_null());
+    let mut content: Value = documents.map(Node::to_json).collect();
+    content.sort_all_objects();
+    digest(content.to_string().as_bytes())
 }
 
 fn digest(bytes: &[u8]) -> String {

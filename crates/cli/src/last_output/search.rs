@@ -41,7 +41,8 @@ fn find(
     found
 }
 
-fn files_for_envoy(folder: &Path) -> Vec<PathBuf> {
+/// The YAML and JSON files in a folder.
+pub(super) fn files_for_envoy(folder: &Path) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(Path::new(".").join(folder)) else {
         return Vec::new();
     };

@@ -170,8 +170,10 @@ impl Args {
 
     /// The rules of the last output of `protect`, and its store unless a flag names one.
     fn source_of_output(&self, last: &LastOutput) -> Result<Source, Failure> {
+        last.check_owner()?;
+
         let is_of_envoy = !self.store.is_named();
-        let settings = match &last.store {
+        let settings = match last.store() {
             Some(store) => Some(Settings::for_envoy_store(
                 &self.store,
                 store,

@@ -53,6 +53,10 @@ fn each_change_of_the_store_is_an_error() {
     let moved_behind_service = behind_service.replace(":1\n", ":2\n");
     let in_container = "store: redis://127.0.0.1:1\n  seen_by_envoy: { address: 127.0.0.2:6379 }";
     let moved_in_container = in_container.replace(":1\n", ":2\n");
+    // Here Envoy calls another store service, whose database the settings don't name.
+    let via_host = format!("{POSTGRES}\n  seen_by_envoy: {{ address: 127.0.0.2:9000 }}");
+    let via_other_host = via_host.replace("127.0.0.2", "127.0.0.3");
+    let by_option = "store: postgres:///payments?host=127.0.0.1&port=1&user=shop";
 
     for (old, new) in [
         (REDIS, "store: redis://127.0.0.1:2"),
@@ -65,6 +69,9 @@ fn each_change_of_the_store_is_an_error() {
         (behind_service, &moved_behind_service),
         (behind_service, POSTGRES),
         (in_container, &moved_in_container),
+        (&via_host, &via_other_host),
+        (by_option, &by_option.replace("127.0.0.1", "127.0.0.2")),
+        (POSTGRES, &format!("{POSTGRES}?options=-csearch_path%3Da")),
     ] {
         let folder = Folder::protected(&[old]);
         folder.edit("idempotency.yaml", old, new);
@@ -135,6 +142,22 @@ fn another_way_to_the_same_store_is_quiet() {
         let ended = folder.protect_offline().expect(0, "");
 
         assert!(!ended.err.contains("[changed-"), "{addition}: {ended:?}");
+    }
+}
+
+#[test]
+fn a_timeout_or_a_tls_option_in_the_url_of_postgresql_is_quiet() {
+    for option in ["connect_timeout=5", "keepalives_idle=30", "sslmode=require"] {
+        let folder = Folder::protected(&[POSTGRES]);
+        folder.edit(
+            "idempotency.yaml",
+            POSTGRES,
+            &format!("{POSTGRES}?{option}"),
+        );
+
+        let ended = folder.protect_offline().expect(0, "");
+
+        assert!(!ended.err.contains("[changed-"), "{option}: {ended:?}");
     }
 }
 

@@ -4,21 +4,25 @@
 //! writes the *output* `protected.yaml`, and the module `idempotency.wasm`.
 
 mod comparison;
+mod environments;
 mod files;
 mod operators;
 mod postgres;
 mod report;
+mod running;
 mod section;
 mod stores;
+mod tls;
 
 use std::fs;
 
 use serde_json::Value;
-use testkit::cli::{Ended, run_in};
+use testkit::cli::{Ended, command, run_in};
+use testkit::envoy::Builder;
 use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-use testkit::{Envoy, Origin, move_cluster};
+use testkit::{Envoy, Origin, Port, StoreService, move_cluster};
 
 /// A user's bootstrap: the listener `ingress`, whose routes retry twice, and the cluster `shop`.
 const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
@@ -97,13 +101,34 @@ impl Folder {
 
     /// Starts Envoy with the last output, in front of `service`.
     async fn start_envoy(&self, service: &Origin) -> Envoy {
+        self.envoy(service).start().await
+    }
+
+    /// The same with a fixed port for the admin interface, where the folder's commands find it.
+    async fn start_envoy_at(&self, admin: &Port, service: &Origin) -> Envoy {
+        self.envoy(service).ports(0, admin.number()).start().await
+    }
+
+    fn envoy(&self, service: &Origin) -> Builder {
         // The test's Envoy doesn't start in this folder.
         let module = self.0.path().join("idempotency.wasm");
         let text = self.text("protected.yaml");
         let mut bootstrap = value_of(&edit(&text, "idempotency.wasm", module.to_str().unwrap()));
         move_cluster(&mut bootstrap, "shop", service.addr());
 
-        Envoy::shipped(bootstrap).native(false).start().await
+        Envoy::shipped(bootstrap).native(false)
+    }
+
+    /// Starts the store service in this folder, without a flag that names a store.
+    async fn serve_store(&self) -> StoreService {
+        let mut command = command(&[
+            "serve-store",
+            "--admin-listen=127.0.0.1:0",
+            "--drain-time=0s",
+        ]);
+        command.current_dir(self.0.path());
+
+        StoreService::ready(command).await
     }
 }
 

@@ -10,7 +10,7 @@ use testkit::{
     Envoy, Origin, Protocol, Redis, RedisServer, Reply, ask, eventually, exit, new_payment,
 };
 
-use super::{Folder, REDIS};
+use super::{Folder, POSTGRES, REDIS};
 
 const UNAPPLIED: &str =
     "has not applied the edits of idempotency.yaml, so this command goes by protected.yaml";
@@ -112,6 +112,27 @@ fn assert_an_edited_bootstrap_gets_a_warning_but_a_comment_does_not(store: &str,
     folder
         .run("list")
         .expect(0, "has not applied the edits of envoy.yaml");
+}
+
+#[test]
+fn other_line_ends_are_no_edit() {
+    let folder = Folder::protected(&[REDIS]);
+    for name in ["envoy.yaml", "idempotency.yaml"] {
+        folder.0.put(name, &folder.text(name).replace('\n', "\r\n"));
+    }
+
+    let ended = folder.run("validate").expect(0, "");
+
+    assert!(!ended.err.contains("has not applied"), "{ended:?}");
+}
+
+#[test]
+fn explain_names_a_key_after_its_store() {
+    for (store, label) in [(REDIS, "Redis key"), (POSTGRES, "database key")] {
+        Folder::protected(&[store])
+            .run("explain --path /payments --header 'idempotency-key: order-1'")
+            .expect(0, label);
+    }
 }
 
 #[test]

@@ -5,25 +5,13 @@
 //! with the given lines under `envoy`. In `Folder::protected`, `protect` has run once. `POSTGRES`
 //! names the database `payments`.
 
-use testkit::cli::{Cli, command};
+use testkit::cli::Cli;
 use testkit::{
     Origin, Port, Postgres, Protocol, Redis, StoreService, ask, assert_replayed, eventually, exit,
     new_payment,
 };
 
 use super::{Folder, POSTGRES, RULES, without_writing};
-
-/// Starts the store service in the folder, without a flag that names a store.
-async fn serve_store(folder: &Folder) -> StoreService {
-    let mut command = command(&[
-        "serve-store",
-        "--admin-listen=127.0.0.1:0",
-        "--drain-time=0s",
-    ]);
-    command.current_dir(folder.0.path());
-
-    StoreService::ready(command).await
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
@@ -44,7 +32,7 @@ async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
         .run("protect")
         .expect(0, "next: idempotency serve-store");
 
-    let mut store_service = serve_store(&folder).await;
+    let mut store_service = folder.serve_store().await;
     let service = Origin::start().await;
     let envoy = folder.start_envoy(&service).await;
     let (_, payment) = new_payment("/payments");
@@ -59,7 +47,7 @@ async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
         .run("protect")
         .expect(exit::FINDINGS, "[changed-store]");
     store_service.stop().await;
-    let store_service = serve_store(&folder).await;
+    let store_service = folder.serve_store().await;
 
     // The new service still serves the applied database, so the retry is replayed.
     assert!(

@@ -136,6 +136,21 @@ fn a_store_service_that_is_added_later_is_among_the_next_steps_once() {
 }
 
 #[test]
+fn the_step_that_drains_has_the_address_of_the_users_own_admin_interface() {
+    let folder = Folder::new(&[REDIS]);
+    let admin = "admin: { address: { socket_address: { address: 127.0.0.1, port_value: 1 } } }";
+    let bootstrap = format!("{admin}\n{}", folder.text("envoy.yaml"));
+    folder.0.put("envoy.yaml", &bootstrap);
+    folder.protect_offline().expect(0, "");
+
+    folder.edit("envoy.yaml", "prefix: /search", "prefix: /find");
+
+    folder
+        .protect_offline()
+        .expect(0, "idempotency drain http://127.0.0.1:1 --stop");
+}
+
+#[test]
 fn json_says_what_was_written_or_why_not() {
     let folder = Folder::new(&[REDIS]);
 

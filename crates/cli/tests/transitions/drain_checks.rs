@@ -171,6 +171,14 @@ async fn a_request_of_an_open_listener_with_the_same_stat_prefix_does_not_hold_t
 }
 
 #[tokio::test]
+async fn a_stat_prefix_that_an_open_listener_shares_is_named() {
+    let shop = Shop::start(|file| add_own_calls(file, "OUTBOUND")).await;
+
+    let flags = ["--keep-open=own-calls", "--dry-run"];
+    shop.drain(&flags, 0, "shares the stat_prefix shop").await;
+}
+
+#[tokio::test]
 async fn the_embedded_store_gets_a_warning() {
     let embedded = read("envoy/embedded.yaml").replace("dist/idempotency.wasm", "idempotency.wasm");
     let shop = Shop::start(|file| *file = value_of(&embedded)).await;

@@ -21,8 +21,7 @@ pub struct Tls {
     pub client: Option<ClientCertificate>,
 }
 
-/// The kind of server. It decides the comments, and a service may use TLS 1.3, beyond Envoy's own
-/// limit for a cluster.
+/// The kind of server. It decides the comments.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Peer {
     Service,

@@ -135,7 +135,9 @@ pub fn redis_tls() -> Bootstrap {
         password,
     });
     let ca_file = Scalar::plain("/etc/ssl/certs/ca-certificates.crt");
-    link.tls = Some(Tls::new(Peer::Store, &link.nodes.sockets, ca_file));
+    let mut tls = Tls::new(Peer::Store, &link.nodes.sockets, ca_file);
+    tls.allows_any_key = true;
+    link.tls = Some(tls);
     link.has_numbered_steps = true;
 
     linked(about!("redis-tls"), link)

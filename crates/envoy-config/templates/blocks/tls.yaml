@@ -14,10 +14,10 @@ transport_socket:
         ecdh_curves: [X25519, P-256, P-384, P-521]
         signature_algorithms: [ecdsa_secp256r1_sha256, rsa_pss_rsae_sha256, rsa_pkcs1_sha256, ecdsa_secp384r1_sha384, rsa_pss_rsae_sha384,
           rsa_pkcs1_sha384, ecdsa_secp521r1_sha512, rsa_pss_rsae_sha512, rsa_pkcs1_sha512, ed25519, rsa_pkcs1_sha1]
-      {%- else if !peer.is_store() %}
-      tls_params: { tls_minimum_protocol_version: TLSv1_2, tls_maximum_protocol_version: TLSv1_3 }
       {%- else %}
-      tls_params: { tls_minimum_protocol_version: TLSv1_2 }
+      tls_params: { tls_minimum_protocol_version: TLSv1_2, tls_maximum_protocol_version: TLSv1_3 }
+      {%- endif %}
+      {%- if peer.is_store() && client.is_none() %}
       # For a client certificate (`tls-auth-clients yes`, Redis's default) add:
       #   tls_certificates: [ { certificate_chain: { filename: ... }, private_key: { filename: ... } } ]
       {%- endif %}

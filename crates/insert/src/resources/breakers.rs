@@ -53,7 +53,7 @@ pub fn separate(
         }
 
         if taken.contains(cluster.name()) || !is_in_bootstrap(&cluster.path) {
-            notices.warnings.add(Harm::Failures, [warning(cluster)]);
+            warn_of_default_breakers(cluster, notices);
         } else {
             raise(cluster, root, notices)?;
             raised.insert(cluster.name());
@@ -91,13 +91,14 @@ fn warn_of_whole_table(manifest: &Manifest, table: &mut Part, notices: &mut Noti
     let clusters = clusters_of(manifest, &mut actions(table));
 
     if !clusters.iter().copied().any(has_breakers) {
-        let warnings = clusters.into_iter().map(warning);
-        notices.warnings.add(Harm::Failures, warnings);
+        for cluster in clusters {
+            warn_of_default_breakers(cluster, notices);
+        }
     }
 }
 
-fn warning(cluster: &Placed) -> Diagnostic {
-    Diagnostic {
+fn warn_of_default_breakers(cluster: &Placed, notices: &mut Notices) {
+    let warning = Diagnostic {
         line: is_in_bootstrap(&cluster.path).then_some(cluster.node.line),
         message: format!(
             "{} has Envoy's default circuit breakers: one caller's detached requests can fill \
@@ -105,7 +106,10 @@ fn warning(cluster: &Placed) -> Diagnostic {
              max_connections and max_requests in its {BREAKERS}",
             cluster.name()
         ),
-    }
+    };
+
+    let name = Some(cluster.name());
+    notices.warnings.add_about(Harm::Failures, warning, name);
 }
 
 /// A cluster that is made of others has their breakers.

@@ -31,6 +31,9 @@ pub struct Finding {
     /// The rule that a warning of the loader is about.
     #[serde(skip)]
     pub rule: Option<String>,
+    /// The cluster that the message names, if nothing else tells the findings with this code apart.
+    #[serde(skip)]
+    pub cluster: Option<String>,
     /// The code under which version 0.8.0 reports this warning. Allowances for that one cover it too.
     #[serde(skip)]
     pub released_code: Option<Code>,
@@ -69,6 +72,7 @@ impl Finding {
             advice,
             resource: None,
             rule: None,
+            cluster: None,
             released_code: None,
         }
     }

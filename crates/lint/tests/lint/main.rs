@@ -17,6 +17,7 @@ mod bypass;
 mod codes;
 mod delegates;
 mod detached_gateway;
+mod disabled;
 mod documents;
 mod execute_else;
 mod execution;

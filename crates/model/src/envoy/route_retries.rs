@@ -169,8 +169,18 @@ impl<'m> RouteRetries<'m> {
 
     /// Whether the route's own policy, or a header, can end a try that is executing.
     pub fn limits_tries(&self) -> bool {
-        self.policy().is_some_and(RetryPolicy::limits_tries)
-            || self.header(RetryHeaderKind::PerTryTimeout).is_some()
+        !self.try_limits().is_empty()
+    }
+
+    /// The names of the settings that limit the time of each try.
+    pub fn try_limits(&self) -> Vec<&'static str> {
+        let of_policy = self.policy().into_iter().flat_map(RetryPolicy::try_limits);
+        let mut names: Vec<&str> = of_policy.map(|(name, _)| name).collect();
+
+        if self.header(RetryHeaderKind::PerTryTimeout).is_some() {
+            names.push("x-envoy-upstream-rq-per-try-timeout-ms");
+        }
+        names
     }
 
     /// Returns the first reason why the retry guard may not cover these retries, or `None` if it

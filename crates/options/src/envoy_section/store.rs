@@ -112,7 +112,7 @@ impl StoreSettings {
             .is_some_and(|address| !address.ip().to_canonical().is_loopback())
     }
 
-    pub(super) fn is_tls(&self) -> bool {
+    pub fn is_tls(&self) -> bool {
         self.urls.iter().any(|url| has_tls(url))
     }
 

@@ -62,6 +62,19 @@ impl Store {
         }
     }
 
+    /// A text that is the same for all spellings of the store's address, and has no password. A
+    /// released store service answers with its digest, so it must not change.
+    pub fn identity(&self) -> String {
+        match self {
+            Self::Unnamed => String::new(),
+            Self::Redis(redis) => redis.identity(),
+            Self::Database(database) => match &database.location {
+                Location::File(path) => resolved(path).display().to_string(),
+                Location::Postgres(server) => server.table_identity(),
+            },
+        }
+    }
+
     /// Checks the files for TLS. It needs no password.
     pub fn check_files(&self) -> Result<(), InputError> {
         match self {
@@ -92,7 +105,9 @@ impl Store {
 fn is_same_location(left: &Location, right: &Location) -> bool {
     match (left, right) {
         (Location::File(left), Location::File(right)) => resolved(left) == resolved(right),
-        (Location::Postgres(left), Location::Postgres(right)) => left.has_table_of(right),
+        (Location::Postgres(left), Location::Postgres(right)) => {
+            left.table_identity() == right.table_identity()
+        }
         (Location::File(_) | Location::Postgres(_), _) => false,
     }
 }

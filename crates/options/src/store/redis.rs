@@ -25,7 +25,7 @@ pub struct RedisStore {
     pub(super) password_file: Option<PathBuf>,
     /// A password that the subcommand has found elsewhere. It replaces that of the environment.
     pub given_password: Option<String>,
-    ca_file: Option<PathBuf>,
+    pub ca_file: Option<PathBuf>,
     client_certificate: Option<PathBuf>,
     client_key: Option<PathBuf>,
     /// The flag, variable or setting that has given the address, for messages.
@@ -75,6 +75,26 @@ impl RedisStore {
                 .map(|(host, port)| (host.to_ascii_lowercase(), port))
         };
         self.servers.iter().map(address).collect()
+    }
+
+    /// The servers in any order, each with its database, and the name of the Sentinels' primary.
+    pub(super) fn identity(&self) -> String {
+        let mut parts = Vec::new();
+        for server in self
+            .servers
+            .iter()
+            .filter_map(|url| url.connection_info().ok())
+        {
+            let address = server.addr().to_string().to_ascii_lowercase();
+            parts.push(format!(
+                "redis://{address}/{}",
+                server.redis_settings().db()
+            ));
+        }
+
+        parts.sort();
+        parts.extend(self.sentinel.clone());
+        parts.join("\0")
     }
 
     /// Builds what the client needs to connect, and reads the password and certificate files for

@@ -84,14 +84,19 @@ impl Postgres {
             .collect()
     }
 
-    /// Whether both URLs lead to the same table of records. The user and the options count too,
-    /// because they can choose the schema.
-    pub fn has_table_of(&self, other: &Self) -> bool {
-        self.to_string().eq_ignore_ascii_case(&other.to_string())
-            && self.config.get_dbname() == other.config.get_dbname()
-            && self.config.get_hostaddrs() == other.config.get_hostaddrs()
-            && self.user() == other.user()
-            && self.config.get_options() == other.config.get_options()
+    /// What chooses the table of records, in one spelling and without the password. The user and the
+    /// options count too, because they can choose the schema.
+    pub fn table_identity(&self) -> String {
+        let addresses = self.config.get_hostaddrs().iter().map(ToString::to_string);
+
+        [
+            self.to_string().to_ascii_lowercase(),
+            self.config.get_dbname().unwrap_or_default().to_owned(),
+            addresses.collect::<Vec<_>>().join(","),
+            self.user().unwrap_or_default().to_owned(),
+            self.config.get_options().unwrap_or_default().to_owned(),
+        ]
+        .join("\0")
     }
 
     /// Checks the files for TLS.

@@ -59,6 +59,7 @@ impl Instance {
         let key_prefix = "idem:".to_owned();
         let settings = Settings {
             key_prefix,
+            store_digest: String::new(),
             tokens: Vec::new(),
             drain_time: Duration::ZERO,
             max_connection_age,

@@ -15,6 +15,7 @@ module:
 filter:
   store: { redis: { key_prefix: "idem:payments:" } }    # only for a first install
   defaults:
+    # `settle` can only resolve records that were stored with the label `caller`. Add it, unless the header is a secret.
     labels: [ method, path, key, { name: order, from: { body: /order_id } } ]
     fingerprint: { authority: host }
     failed_ttl: 7d

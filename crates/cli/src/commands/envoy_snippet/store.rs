@@ -62,22 +62,22 @@ fn redis_store(
     };
     check_login(args, &connection, output)?;
 
+    let platform = if args.into.is_some() {
+        Platform::OwnEnvoy
+    } else {
+        Platform::Envoy
+    };
     if has_gateway {
         return Ok(Store::Gateway {
             name: redis.cluster.clone(),
             nodes: Nodes::new(&addresses),
-            tls: connection.tls(),
+            tls: connection.tls(platform),
         });
     }
 
     if !connection.is_cluster && addresses.len() > 1 {
         output.warn("--topology redis: Envoy sends each command to any of these addresses, so retries run again unless all lead to one Redis");
     }
-    let platform = if args.into.is_some() {
-        Platform::OwnEnvoy
-    } else {
-        Platform::Envoy
-    };
     Ok(Store::Link(connection.link(redis, platform)))
 }
 

@@ -44,6 +44,7 @@ use self::rules::{check_rules, why_bypassed};
 use crate::config_file;
 use crate::exit::{Exit, Failure};
 use crate::last_output::LastOutput;
+use crate::last_output::notes::Notes;
 use crate::output::Output;
 
 pub use self::args::Args;
@@ -76,7 +77,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if output.json {
         output.print_json(&serde_json::json!(report));
     } else {
-        output.print(&report.to_text(key_label(&settings.store, &config)));
+        output.print(&report.to_text(key_label(&settings.store, &file, &config)));
     }
     Ok(if matches!(report.verdict, Verdict::Refused { .. }) {
         Exit::Findings
@@ -119,14 +120,34 @@ fn warn_of_unused_store(
 }
 
 /// The report's label for the record's key in the store.
-fn key_label(store: &Store, config: &Config) -> &'static str {
-    let is_database = matches!(store, Store::Database(_))
-        && config.redis().is_some_and(|redis| redis.service.is_some());
-    if is_database {
-        "database key"
-    } else {
-        "Redis key"
+fn key_label(store: &Store, file: &ConfigFile, config: &Config) -> &'static str {
+    if config.redis().is_none_or(|redis| redis.service.is_none()) {
+        return "Redis key";
     }
+
+    match store_behind_service(store, file) {
+        Store::Redis(_) => "Redis key",
+        Store::Database(_) => "database key",
+        Store::Unnamed => "record name",
+    }
+}
+
+/// The store that the flags or the section `run` name, or else the section `envoy` or its output.
+fn store_behind_service(store: &Store, file: &ConfigFile) -> Store {
+    if store.is_named() {
+        return store.clone();
+    }
+
+    let noted = || {
+        let manifest = file.file.manifest().ok()?;
+        Some(Notes::read(&file.file, &manifest).ok()??.store)
+    };
+    let of_section = file.envoy.as_ref().map(|section| section.store.clone());
+
+    of_section
+        .or_else(noted)
+        .and_then(|settings| settings.store("".as_ref()).ok())
+        .unwrap_or_default()
 }
 
 /// Runs the request through the filter, and builds the report on what happened to it.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
 use envoy_config::starter::{Caller, Memory, Preamble, RunSetting};
-use idempotency::config::{Config, ConfigErrors, LabelWord};
+use idempotency::config::{Config, ConfigErrors};
 use idempotency_manifest as manifest;
 use idempotency_options::{
     Client, ConfigFile, Given, Handling, ProxyOptions, Settings, StoreArgs, for_envoy,
@@ -31,6 +31,10 @@ const MAX_RECORDS: u64 = 1 << 24;
 /// change the store keys.
 const OWN_NAMESPACE: &str = "If several applications share this store, give each its own `namespace` under `defaults` before its \
                              first request, or one gets the other's responses.";
+const SHARED_RECORDS: &str = "These listeners share their records, so that a retry can arrive at any of them. If they lead to \
+                              different services, such as a sandbox and the live one, a request can get the other service's \
+                              response. To separate them, add `{ property: [destination, port] }` to the list `scope` before \
+                              you enforce.";
 
 /// Write a short configuration with comments.
 ///
@@ -148,6 +152,9 @@ fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
     if rules.has_webhooks() && !args.has_run() {
         lines.push(recipe::NEEDS_STORE.to_owned());
     }
+    if args.listener.len() > 1 {
+        lines.push(SHARED_RECORDS.to_owned());
+    }
     if args.may_share_store() {
         lines.push(OWN_NAMESPACE.to_owned());
     }
@@ -165,19 +172,8 @@ fn starter_yaml(args: &Args) -> Result<String, Failure> {
     let record_ttl = args.record_ttl.unwrap_or(RECORD_TTL);
     let memory = Memory::plain(Size::sustaining(args.rate.unwrap_or(RATE), record_ttl));
 
-    let mut rules = args.rules.clone();
-    // `settle` needs the caller. A claim is no secret, but a header may be.
-    if args.proxy.settle.is_some() && rules.labels.is_empty() && matches!(scope, Caller::Jwt(_)) {
-        rules.labels = vec![
-            LabelWord::Method,
-            LabelWord::Path,
-            LabelWord::Key,
-            LabelWord::Caller,
-        ];
-    }
-
-    let preamble = args.preamble(memory, rules.inline)?;
-    Ok(rules.render_yaml(&scope, preamble, record_ttl))
+    let preamble = args.preamble(memory, args.rules.inline)?;
+    Ok(args.rules.render_yaml(&scope, preamble, record_ttl))
 }
 
 /// Applies the options to the recipes' rules, and generates the YAML of the configuration.
@@ -302,17 +298,26 @@ impl Args {
         Ok(given.write(|path| self.path_for_file(path))?)
     }
 
-    /// A path becomes absolute if the file is written to another folder, because it is read
-    /// relative to the file.
+    /// Spells a path of the command line for the file, whose paths are relative to its own folder.
+    /// It stays relative, so that each checkout reads its own files.
     fn path_for_file(&self, path: &Path) -> PathBuf {
-        let is_here = self
-            .file
-            .parent()
-            .is_none_or(|folder| ["", "."].map(Path::new).contains(&folder));
-        if is_here {
+        let folder = self.file.parent().unwrap_or("".as_ref());
+        if path.is_absolute() || ["", "."].map(Path::new).contains(&folder) {
             return path.to_owned();
         }
-        std::path::absolute(path).unwrap_or(path.to_owned())
+
+        let absolute = std::path::absolute(path).unwrap_or(path.to_owned());
+        // The folder may be a link, whose `..` is not the folder that holds the link.
+        let Ok(real_folder) = folder.canonicalize() else {
+            return absolute;
+        };
+        // A file such as /etc/idempotency.yaml doesn't move with the current folder.
+        let is_below_here = std::env::current_dir().is_ok_and(|here| real_folder.starts_with(here));
+        if folder.is_absolute() && !is_below_here {
+            return absolute;
+        }
+
+        pathdiff::diff_paths(&absolute, real_folder).unwrap_or(absolute)
     }
 
     fn next_command(&self, name: &str) -> String {

@@ -1,15 +1,21 @@
-//! Compares the result with the last output. Unlike `envoy-snippet`, it takes each change of the store
-//! for an error: two addresses may lead to the same data, but only the user knows, and a warning would
-//! show only once.
+//! Compares the result with the last output and the running Envoy. Unlike `envoy-snippet`, it takes
+//! each change of the store for an error: two addresses may lead to the same data, but only the user
+//! knows, and a warning would show only once.
 
-use idempotency_lint::{Code, Finding, Severity};
-use idempotency_manifest::Span;
+use idempotency_lint::{Code, Finding, Severity, compare_with_dump};
+use idempotency_manifest::{File, Span};
 
 use super::files::Files;
 use crate::exit::Failure;
 use crate::generated::comparison::{Baseline, Comparison};
+use crate::running::envoy::RunningEnvoy;
 
-pub fn compare(files: &Files, text: &str, allow: &[String]) -> Result<Comparison, Failure> {
+pub fn compare(
+    files: &Files,
+    text: &str,
+    envoy: Option<&RunningEnvoy>,
+    allow: &[String],
+) -> Result<Comparison, Failure> {
     let baseline = Baseline {
         replaced: Some(&files.output),
         against: match files.last {
@@ -22,12 +28,32 @@ pub fn compare(files: &Files, text: &str, allow: &[String]) -> Result<Comparison
     // A comment would accept a change for good, and so hide each later one of its kind.
     let without_comments = text.replace("--allow changed-", "");
     let mut comparison = Comparison::new(baseline, &without_comments, None)?;
+    if let Some(envoy) = envoy {
+        let result = File {
+            name: files.output.display().to_string(),
+            bytes: without_comments.into_bytes(),
+        };
+        let found = compare_with_dump(result, envoy.dump.clone(), allow)?;
+        comparison.add_further(found, |finding| name_envoy(finding, envoy));
+    }
     comparison.treat_as_error(Code::ChangedStore);
 
     if let Some(finding) = output_under_another_name(files) {
         comparison.add_unless_allowed(finding, allow);
     }
     Ok(comparison)
+}
+
+/// Says that a finding is about the running Envoy, since the last output doesn't explain it.
+fn name_envoy(finding: &mut Finding, envoy: &RunningEnvoy) {
+    finding.message = format!(
+        "compared with the Envoy that runs at {}: {}",
+        envoy.address, finding.message
+    );
+
+    if finding.code == Code::ChangedStore {
+        finding.message += ". That may be another environment's Envoy: if so, pass --offline";
+    }
 }
 
 /// Adds what takes the place of the comparison of stores if the last output doesn't name its store.
@@ -76,6 +102,6 @@ fn output_under_another_name(files: &Files) -> Option<Finding> {
     ))
 }
 
-fn error(code: Code, message: String, advice: String) -> Finding {
+pub fn error(code: Code, message: String, advice: String) -> Finding {
     Finding::new(Severity::Error, code, ("", Span::NONE), message, advice)
 }

@@ -3,12 +3,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use idempotency_manifest::{File, InputError, Loaded, limits};
+use idempotency_manifest::{File, InputError, Loaded, Node, limits};
 use idempotency_options::{EnvoySection, StoreSettings};
 
 use crate::exit::Failure;
 use crate::generated::text::{has_content, is_one_file, is_same_place, sources};
 use crate::last_output::notes::Notes;
+use crate::last_output::ownership::SharedOutput;
 use crate::last_output::search;
 use crate::replace_file;
 use crate::wasm::{self, MODULE};
@@ -33,6 +34,7 @@ pub struct Last {
     pub store: Option<StoreSettings>,
     /// Whether it enforces a rule, and calls a store service without saying which store that has.
     pub hides_store: bool,
+    pub admin_address: Option<Node>,
 }
 
 impl Files {
@@ -49,7 +51,7 @@ impl Files {
         let module = section.path(&section.module);
         let is_module_new = !has_module(&module, &bootstrap)?;
 
-        let last = Last::read(&output)?;
+        let last = Last::read(&output, settings)?;
         let earlier_output = match last {
             Some(_) => None,
             None => search::all_outputs(settings, &[&output, bootstrap.name.as_ref()]).pop(),
@@ -90,8 +92,9 @@ impl Files {
 }
 
 impl Last {
-    /// Fails for a file that can't be compared with: it may be the user's own, or hide a change.
-    fn read(path: &Path) -> Result<Option<Self>, Failure> {
+    /// Fails for a file that can't be compared with: it may be the user's own, hide a change, or belong
+    /// to other `settings`.
+    fn read(path: &Path, settings: &Path) -> Result<Option<Self>, Failure> {
         if !has_content(path) {
             return Ok(None);
         }
@@ -112,11 +115,18 @@ impl Last {
 
         let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
         let enforces = config.enforced_rules().next().is_some();
-        let store = Notes::read(&file, &file.manifest()?)?.map(|notes| notes.store);
+        let manifest = file.manifest()?;
+        let notes = Notes::read(&file, &manifest)?;
+        if let Some(shared) = SharedOutput::find(settings, &file, notes.as_ref()) {
+            return Err(shared.refusal());
+        }
+
+        let store = notes.map(|notes| notes.store);
         Ok(Some(Self {
             file,
             hides_store: enforces && has_service && store.is_none(),
             store,
+            admin_address: manifest.admin_address,
         }))
     }
 }

@@ -1,6 +1,7 @@
 //! `idempotency protect`: adds the filter to the user's own Envoy, as the section `envoy` says.
 
 mod comparison;
+mod deployed;
 mod files;
 mod probe;
 mod report;
@@ -16,6 +17,7 @@ use idempotency_manifest::File;
 use idempotency_options::{Completed, ConfigFile, EnvoySection};
 
 use self::comparison::{check_unnamed_store, compare};
+use self::deployed::Deployed;
 use self::files::Files;
 use self::probe::Probe;
 use self::report::Report;
@@ -32,8 +34,8 @@ use crate::output::Output;
 /// of idempotency.yaml says. `init --envoy` writes that section. Run it after each change, and then
 /// restart Envoy.
 ///
-/// It compares the result with its last output. If a retry of an earlier request could run again, it
-/// writes neither file.
+/// It compares the result with its last output, and with the running Envoy and store service if they
+/// answer. If a retry of an earlier request could run again, it writes neither file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency protect\n\n\
     Exit code 0: written; 1: the change affects retries; 2: a file or a setting is wrong; 3: the store can't be used; \
@@ -47,7 +49,8 @@ pub struct Args {
     /// Print all differences from your Envoy's file, and not only the new ones.
     #[arg(long)]
     all_changes: bool,
-    /// Don't connect to the store: in CI, during its outage, or if only Envoy can reach it.
+    /// Don't connect to the store, Envoy or the store service: in CI, during an outage, or if another
+    /// environment runs on this machine.
     #[arg(long)]
     offline: bool,
 }
@@ -72,7 +75,14 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let heading = heading(&path, section, &inserted);
     let text = text::finish(&inserted.text, Some(&files.output), &heading)?;
 
-    let mut comparison = compare(&files, &text, &args.allow)?;
+    let result = File {
+        name: files.output.display().to_string(),
+        bytes: text.clone().into_bytes(),
+    };
+    let deployed = Deployed::find(section, &files, &result, args.offline)?;
+    let mut comparison = compare(&files, &text, deployed.protected_envoy(), &args.allow)?;
+    deployed.check_store_service(&completed.config, &mut comparison, &args.allow);
+
     let mut probe = Probe::new(section, &settings.plugin)?;
     // A change that is refused anyway needs no server.
     if !comparison.has_error() {
@@ -96,6 +106,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         config: &completed.config,
         files: &files,
         inserted: &inserted,
+        deployed: &deployed,
         comparison: &comparison,
         probe: &probe,
         has_all_changes: args.all_changes,

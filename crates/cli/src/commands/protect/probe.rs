@@ -1,5 +1,6 @@
 //! Asks the store whether the filter can work with it, before Envoy finds out with payments.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use idempotency::config::Config;
@@ -13,6 +14,7 @@ use idempotency_transport::read_password;
 
 use crate::capacity::Server;
 use crate::exit::Failure;
+use crate::generated::link::DEFAULT_CA;
 
 /// As long as the commands on records wait without `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,6 +135,13 @@ fn has_table(database: &Database) -> Result<bool, Failure> {
     answer.map_err(|error| with_remedy(idempotency_runner::Error::from(error)))
 }
 
+/// The file with the CAs that Envoy will trust, if this machine has it too. The command's own client
+/// would also take those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+fn envoys_ca_file(section: &EnvoySection) -> Option<PathBuf> {
+    let path = section.path(section.ca_file_for_envoy().unwrap_or(DEFAULT_CA));
+    path.is_file().then_some(path)
+}
+
 /// Logs in with no more than Envoy has.
 fn ask_as_envoy(
     mut store: RedisStore,
@@ -142,6 +151,10 @@ fn ask_as_envoy(
     if section.password_file_for_envoy().is_none() {
         // An empty one takes the place of the variable, which Envoy doesn't read.
         store.given_password = Some(String::new());
+    }
+
+    if store.ca_file.is_none() && section.store.is_tls() {
+        store.ca_file = envoys_ca_file(section);
     }
 
     let login = store.login().map_err(with_remedy)?;

@@ -8,6 +8,7 @@ use idempotency_insert::{Diagnostic, Inserted};
 use idempotency_options::{EnvoySection, SERVICE_TOKEN, StoreSettings};
 use serde_json::{Map, Value, json};
 
+use super::deployed::Deployed;
 use super::files::Files;
 use super::probe::Probe;
 use super::reported;
@@ -26,6 +27,7 @@ pub struct Report<'a> {
     pub config: &'a Config,
     pub files: &'a Files,
     pub inserted: &'a Inserted,
+    pub deployed: &'a Deployed,
     pub comparison: &'a Comparison,
     pub probe: &'a Probe<'a>,
     pub has_all_changes: bool,
@@ -33,11 +35,8 @@ pub struct Report<'a> {
 
 impl Report<'_> {
     pub fn print(&self, output: &Output) -> Exit {
-        if self.files.last.is_none() && self.files.earlier_output.is_none() {
-            output.print_error(&format!(
-                "note: {} is missing or empty, so this is a first run, and nothing is compared",
-                self.files.output.display()
-            ));
+        if let Some(gaps) = self.deployed.describe_gaps(self.files) {
+            output.print_error(&format!("note: {gaps}"));
         }
 
         if output.json {
@@ -146,7 +145,8 @@ impl Report<'_> {
         let store = &self.section.store;
         let last = self.files.last.as_ref();
         let last_store = last.and_then(|last| last.store.as_ref());
-        if store.service.is_none() || last_store == Some(store) {
+        let serves_other_store = self.deployed.serves_other_store();
+        if store.service.is_none() || (last_store == Some(store) && !serves_other_store) {
             return Vec::new();
         }
 
@@ -157,7 +157,8 @@ impl Report<'_> {
             ));
         }
 
-        let was_served = last_store.is_some_and(|store| store.service.is_some());
+        let was_served =
+            serves_other_store || last_store.is_some_and(|store| store.service.is_some());
         let verb = if was_served { "restart " } else { "" };
         steps.push(format!("next: {verb}idempotency serve-store"));
         steps
@@ -175,14 +176,21 @@ impl Report<'_> {
             "next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate"
         );
 
-        if self.files.last.is_none() {
+        if self.files.last.is_none() && self.deployed.protected_envoy().is_none() {
             return start;
         }
-        let admin = section
-            .admin
-            .map_or("URL".to_owned(), |address| format!("http://{address}"));
-        format!(
-            "next, for one running Envoy after the other: idempotency drain {admin} --stop\n{start}"
-        )
+
+        let running = self.deployed.envoy.as_ref().ok();
+        let admin_url = running
+            .map(|envoy| &envoy.address)
+            .or(self.deployed.admin_url.as_ref());
+        let drain = match admin_url {
+            Some(url) => {
+                let url = shlex::try_quote(url).unwrap_or_default();
+                format!("idempotency drain {url} --stop")
+            }
+            None => "drain it at its admin interface, and stop it".to_owned(),
+        };
+        format!("next, for one running Envoy after the other: {drain}\n{start}")
     }
 }

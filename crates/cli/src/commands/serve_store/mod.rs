@@ -22,6 +22,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::target::{Flags, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::running::store_service::store_digest;
 
 const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 
@@ -76,6 +77,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let listen = target.listen;
     let settings = Settings {
         key_prefix: target.key_prefix.clone(),
+        store_digest: store_digest(&target.settings.store),
         tokens: args.tokens(&target)?,
         drain_time: args.drain_time,
         max_connection_age: args.max_connection_age,

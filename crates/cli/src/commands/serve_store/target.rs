@@ -65,10 +65,7 @@ impl Target {
                 "the Envoy of {name} calls no store service, so it needs no `serve-store`"
             )));
         };
-        let Some((store, listen)) = last
-            .store
-            .as_ref()
-            .and_then(|store| Some((store, store.service?)))
+        let Some((store, listen)) = last.store().and_then(|store| Some((store, store.service?)))
         else {
             return Err(Failure::usage(format!(
                 "{name} doesn't name the store: run `idempotency protect`, or give --listen and --store"

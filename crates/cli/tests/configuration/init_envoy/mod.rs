@@ -3,6 +3,8 @@
 //! `init --envoy` reads a user's bootstrap, and writes `idempotency.yaml` with rules in shadow
 //! mode. `protect` makes `protected.yaml` of the two.
 
+mod advice;
+mod changes;
 mod mistakes;
 mod settings;
 mod tokens;

@@ -4,8 +4,11 @@
 //! bootstrap has no authentication, and the tests use the embedded store, so each file gets the two
 //! warnings [`SCOPE`] and [`STORE`].
 
+use serde_json::json;
+use testkit::envoy::config::cluster;
 use testkit::files::{payment_rules, sample_bootstrap};
 use testkit::manifests::edit;
+use testkit::merge::value_of;
 use testkit::{Origin, new_payment};
 
 use super::insert;
@@ -96,6 +99,32 @@ fn each_cause_comes_once_and_the_most_harmful_one_last() {
     );
 }
 
+#[test]
+fn twelve_clusters_with_one_fault_get_one_warning_that_lists_them() {
+    let mut bootstrap = value_of(&sample_bootstrap());
+    let names = Vec::from_iter((1..=12).map(|number| format!("service-{number}")));
+
+    let (mut routes, mut clusters) = (Vec::new(), Vec::new());
+    for name in &names {
+        let prefix = format!("/payments/{name}/");
+        routes.push(json!({"match": {"prefix": prefix}, "route": {"cluster": name}}));
+        clusters.push(cluster(name, ([127, 0, 0, 1], 1).into(), false));
+    }
+    let resources = &mut bootstrap["static_resources"];
+    let manager = &mut resources["listeners"][0]["filter_chains"][0]["filters"][0]["typed_config"];
+    manager["route_config"]["virtual_hosts"][0]["routes"] = json!(routes);
+    resources["clusters"] = json!(clusters);
+
+    let messages = warnings(&format!("{bootstrap:#}"));
+
+    let mut of_connections = messages.clone();
+    of_connections.retain(|message| message.contains("[idle-connections]"));
+    assert_eq!(of_connections.len(), 1, "{messages:#?}");
+    for name in &names {
+        assert!(of_connections[0].contains(name), "{name}: {messages:#?}");
+    }
+}
+
 /// Returns `PREPARED` with these lines of YAML added to its route's action.
 fn with_route_settings(lines: &str) -> String {
     let next_line = "\n                  ";
@@ -115,6 +144,17 @@ fn a_route_without_a_time_limit_is_warned_of_unless_another_limit_is_short() {
     assert_warnings(&limited, &[SCOPE, STORE]);
     insert(DETACHED_RULE, &limited, &[])
         .expect(0, "the route's timeout (none) and its max_stream_duration");
+}
+
+#[test]
+fn the_warning_about_a_route_in_shadow_mode_names_its_cause_and_can_be_accepted() {
+    let rules = "rules: [{ name: payments, scope: shared, mode: shadow }]\n";
+    let source = edit(PREPARED, "num_retries: 2", "per_try_timeout: 2s");
+    insert(rules, &source, &[]).expect(0, "(per_try_timeout) [route-retries]");
+
+    let accepting = format!("# validate --allow route-retries\n{rules}");
+    let ended = insert(&accepting, &source, &[]).expect(0, "");
+    assert!(!ended.err.contains("[route-retries]"), "{ended:?}");
 }
 
 #[test]

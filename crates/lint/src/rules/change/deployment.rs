@@ -23,6 +23,17 @@ const SQL_SERVERS: [SqlServer; 1] = [SqlServer {
     setting: "URL of PostgreSQL",
 }];
 
+/// The options of a database's URL that set a timeout or TLS, by the beginning of their names. Any
+/// other option may choose another table.
+const CONNECTION_OPTIONS: [&str; 6] = [
+    "ssl",
+    "requiressl",
+    "channel_binding",
+    "connect_timeout",
+    "tcp_user_timeout",
+    "keepalives",
+];
+
 /// How a filter is deployed. What the files don't show is empty.
 #[derive(Default)]
 pub struct Deployment {
@@ -34,6 +45,9 @@ pub struct Deployment {
     pub(super) noted_redis: Option<Server>,
     /// The SQL database behind the store service.
     pub(super) database: Option<SqlDatabase>,
+    /// The addresses at which Envoy calls a store service, apart from the one on which the folder's
+    /// own `serve-store` listens. `None` without a store service, or without the notes of `protect`.
+    pub(super) other_services: Option<BTreeSet<String>>,
     /// How the store of `idempotency run` differs from that of the old version. Only the new
     /// version has it.
     pub(super) run_store: Option<RunStoreChange>,
@@ -77,7 +91,7 @@ struct SqlServer {
 pub(super) struct SqlDatabase {
     /// What a finding calls its URL.
     pub setting: &'static str,
-    /// The URL without its scheme and its options for TLS.
+    /// The URL without its scheme and its [`CONNECTION_OPTIONS`].
     location: String,
 }
 
@@ -123,6 +137,7 @@ impl Deployment {
             let link = cluster_behind_link(manifest, &redis.cluster);
             deployment.noted_redis = link.and_then(noted_settings).and_then(noted_redis);
             deployment.link_options = link.map(link_options);
+            deployment.other_services = other_services(manifest, &redis.cluster);
         }
 
         deployment
@@ -338,6 +353,15 @@ fn store_behind_service(
     (noted_redis(settings), urls.find_map(sql_database))
 }
 
+fn other_services(manifest: &Manifest, cluster: &str) -> Option<BTreeSet<String>> {
+    let cluster = Cluster::named(manifest, cluster)?;
+    let own_service = noted_settings(cluster)?.text_field("store_service")?;
+
+    let mut addresses = cluster.socket_addresses();
+    addresses.remove(own_service);
+    Some(addresses)
+}
+
 fn noted_settings(cluster: Cluster<'_>) -> Option<&Node> {
     cluster.protect_notes()?.get("settings")
 }
@@ -366,7 +390,11 @@ fn sql_database(word: &str) -> Option<SqlDatabase> {
     let (address, query) = rest.split_once('?').unwrap_or((rest, ""));
     let options: Vec<&str> = query
         .split('&')
-        .filter(|option| !option.starts_with("ssl"))
+        .filter(|option| {
+            !CONNECTION_OPTIONS
+                .iter()
+                .any(|name| option.starts_with(name))
+        })
         .collect();
     Some(SqlDatabase {
         setting: server.setting,

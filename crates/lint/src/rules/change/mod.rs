@@ -21,6 +21,10 @@ use idempotency::config::{Config, Rule, shown};
 pub use self::deployment::{Deployment, plugin_name};
 pub use self::rule::key_headers;
 
+/// Ends the advice of a warning about the listener. A command that doesn't fail for a warning leaves
+/// it out.
+pub const ALLOW_ONCE: &str = ". To accept this change, pass the code to --allow once: a comment would hide the next change too";
+
 /// A configuration, before or after the change.
 #[derive(Clone, Copy)]
 pub struct Version<'a> {
@@ -112,6 +116,12 @@ pub fn compare(old: Version<'_>, new: Version<'_>) -> Vec<Change> {
     changes.extend(succession::compare(old, new));
 
     changes
+}
+
+/// Whether two versions may keep their records in different places, in any mode of their rules.
+pub fn has_other_store(old: Version<'_>, new: Version<'_>) -> bool {
+    let changes = store::compare(old, new, "");
+    changes.iter().any(|change| change.kind == Kind::Store)
 }
 
 /// How long the records of a configuration live.

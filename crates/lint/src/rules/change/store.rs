@@ -256,6 +256,14 @@ fn redis_loss(
         return Some(Loss::unless_same_data("address of Redis"));
     }
 
+    // The notes name the store of the folder's own service, and say nothing about another one.
+    if let Some(old_services) = &old.deployment.other_services
+        && let Some(new_services) = &new.deployment.other_services
+        && old_services != new_services
+    {
+        return Some(Loss::unless_same_data("address of the store service"));
+    }
+
     let old_server = redis_server(old, before);
     let new_server = redis_server(new, after);
     match (&old.deployment.database, &new.deployment.database) {

@@ -3,7 +3,7 @@
 use idempotency_model::envoy::Cluster;
 
 use crate::codes::Code;
-use crate::report::{Report, with_lines};
+use crate::report::{Finding, Report, Severity, with_lines};
 
 const EXTENSIONS: &str = "typed_extension_protocol_options";
 const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
@@ -25,14 +25,15 @@ pub fn check(cluster: Cluster<'_>, report: &mut Report) {
     let name = cluster.name();
     let (parents, lines) = missing_lines(cluster);
     let place = if parents.is_empty() {
-        format!("in the cluster {name}")
+        "in the cluster".to_owned()
     } else {
-        format!("in the cluster {name}, under {}", parents.join(" > "))
+        format!("in the cluster, under {}", parents.join(" > "))
     };
     let advice =
         format!("set this {place}, with a time below the service's own (docs/reference/limits.md)");
 
-    report.warn(
+    let mut finding = Finding::new(
+        Severity::Warning,
         Code::IdleConnections,
         (cluster.path(), cluster.connection_options_span()),
         format!(
@@ -41,6 +42,8 @@ pub fn check(cluster: Cluster<'_>, report: &mut Report) {
         ),
         with_lines(&advice, &lines),
     );
+    finding.cluster = Some(name.to_owned());
+    report.push(finding);
 }
 
 /// Returns the keys that the cluster has already, from the outermost, and the lines that belong

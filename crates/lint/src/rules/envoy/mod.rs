@@ -4,6 +4,7 @@ pub mod buffers;
 pub mod bypass;
 pub mod changed_requests;
 pub mod client_choices;
+pub mod disabled;
 pub mod hidden_metrics;
 pub mod host_settings;
 mod idle_connections;

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use envoy_config::starter::RunSetting;
 use idempotency_insert::{Admin, Survey};
-use idempotency_options::EnvoySection;
 use serde_json::{Value, json};
 
 use crate::commands::init::Args;
+use crate::last_output::ownership::unused_output_name;
 
 const ADMIN_PORT: u16 = 9901;
 
@@ -23,7 +23,11 @@ pub fn files(args: &Args, bootstrap: &Path) -> Vec<RunSetting> {
             json!(args.path_for_file(bootstrap).to_string_lossy()),
             "Your bootstrap, which stays as it is, and its copy with the filter, which Envoy loads.",
         ),
-        setting("output", json!(EnvoySection::default_output(bootstrap)), ""),
+        setting(
+            "output",
+            json!(unused_output_name(&args.file, bootstrap)),
+            "",
+        ),
     ];
     if !args.listener.is_empty() {
         settings.push(setting("listeners", json!(args.listener), ""));

@@ -9,13 +9,13 @@ use idempotency_manifest::FileKind;
 use idempotency_model::envoy::Site;
 
 use super::front::Front;
-use super::needs::{Dependence, Input};
-use super::sources;
+use super::needs::{CLAIMS, Dependence, Input, Needs};
 use super::step::Step;
 use super::steps;
+use super::{issuers, sources};
 use crate::codes::Code;
 use crate::report::{Finding, Report, Severity};
-use crate::rules::change::{describe_life, pause_advice, record_life};
+use crate::rules::change::{ALLOW_ONCE, describe_life, pause_advice, record_life};
 
 /// A switch of the connection manager that is known to rewrite some URLs.
 struct Rewrite {
@@ -43,6 +43,11 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
         return;
     }
 
+    // After a rollback, `changed-coverage` says what happens to retries.
+    if new.config.enforced_rules().next().is_none() {
+        return;
+    }
+
     let mut old_tables = old.manager.possible_tables(old.manifest);
     let mut new_tables = new.manager.possible_tables(new.manifest);
     // Routes that only one side shows are no change.
@@ -52,10 +57,20 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
     }
     let old_front = Front::new(old, old.config, &old_tables);
     let new_front = Front::new(new, old.config, &new_tables);
-    let changed_inputs = sources::compare(&old_front, &new_front, report);
+    let mut changed_inputs = sources::compare(&old_front, &new_front, report);
+    if let Some(finding) = issuers::compare(&old_front, &new_front) {
+        report.push(finding);
+        changed_inputs.insert(Input::Scope);
+    }
 
-    let mut before = steps::list(&old_front);
-    let mut after = steps::list(&new_front);
+    // `protect` asks `jwt_authn` for the claims only while a rule reads them.
+    let mut needs = Needs::new(old.config);
+    if Needs::new(new.config).of_named_part(CLAIMS).is_none() {
+        needs.forget(|part| part == CLAIMS);
+    }
+
+    let mut before = steps::list(&old_front, needs.clone());
+    let mut after = steps::list(&new_front, needs);
     if is_dump(old) != is_dump(new) {
         before
             .iter_mut()
@@ -213,7 +228,9 @@ fn warning(site: Site<'_>, dependence: Dependence, names: &str) -> Finding {
         dependence.input.code(),
         (site.manager.path(), site.manager.span()),
         message,
-        "make sure that your clients' requests keep their rule, scope, key and fingerprint, or first let them stop retrying. \
-         To accept this change, pass the code to --allow once: a comment would hide the next change too".to_owned(),
+        format!(
+            "make sure that your clients' requests keep their rule, scope, key and fingerprint, or first let them stop \
+             retrying{ALLOW_ONCE}"
+        ),
     )
 }

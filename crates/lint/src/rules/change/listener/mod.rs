@@ -6,6 +6,7 @@ pub mod chains;
 mod filter_steps;
 mod front;
 mod inputs;
+mod issuers;
 mod mutations;
 mod needs;
 mod route_inputs;

@@ -50,6 +50,8 @@ pub struct Dependence {
 #[derive(Clone, Default)]
 pub struct Needs {
     parts: BTreeMap<String, Dependence>,
+    /// The same, but only for the dependences that the files show.
+    shown_parts: BTreeMap<String, Dependence>,
     /// The parts that nothing but rules reads, each with the names of those.
     readers: BTreeMap<String, BTreeSet<String>>,
     /// The dependence through a later filter that may read any part.
@@ -123,6 +125,7 @@ impl Needs {
 
         Self {
             parts,
+            shown_parts: self.shown_parts.clone(),
             readers: BTreeMap::new(),
             ..*self
         }
@@ -133,6 +136,14 @@ impl Needs {
 
         let known = self.parts.entry(part_name(part)).or_insert(dependence);
         *known = dependence.max(*known);
+
+        if dependence.is_shown {
+            let shown = self
+                .shown_parts
+                .entry(part_name(part))
+                .or_insert(dependence);
+            *shown = dependence.max(*shown);
+        }
     }
 
     /// Notes a filter that matters in this way, and may read any part.
@@ -148,6 +159,7 @@ impl Needs {
     /// Notes a filter that replaces these parts, so that their earlier values don't matter.
     pub fn forget(&mut self, is_replaced: impl Fn(&str) -> bool) {
         self.parts.retain(|part, _| !is_replaced(part));
+        self.shown_parts.retain(|part, _| !is_replaced(part));
     }
 
     /// Whether headers matter that are not among the [`Self::named_parts`].
@@ -194,6 +206,11 @@ impl Needs {
     /// What may depend on a writer of unknown parts.
     pub fn of_unknown_writer(&self) -> Option<Dependence> {
         self.of_writer(|_| true).map(Dependence::unshown)
+    }
+
+    /// What the files show to depend on this part.
+    pub fn shown_for(&self, part: &str) -> Option<Dependence> {
+        self.shown_parts.get(part).copied()
     }
 
     /// What depends on this part, without the filters that may read any.

@@ -91,6 +91,28 @@ pub fn compare(old: &Front<'_>, new: &Front<'_>, report: &mut Report) -> BTreeSe
     changed
 }
 
+/// Whether one of the headers in the rule's scope is made from this claim.
+pub fn scope_has_header_from_claim(
+    front: &Front<'_>,
+    rule: &Rule,
+    reader: Reader<'_>,
+    claim: &str,
+) -> bool {
+    let writers = writers(front);
+    let wanted = Piece::Claim(claim.to_owned());
+
+    for part in parts_of_scope(rule) {
+        for caller in callers([front, front], reader) {
+            let source = Trace::source_of(&part.to_ascii_lowercase(), &writers, caller);
+            if source.is_some_and(|pieces| pieces.contains(&wanted)) {
+                return true;
+            }
+        }
+    }
+
+    false
+}
+
 /// The headers of scopes and keys, each with its readers. The one whose records live longest is first.
 fn readers(config: &Config) -> BTreeMap<(Input, String), Vec<&Rule>> {
     let mut rules: Vec<&Rule> = config.enforced_rules().collect();

@@ -56,10 +56,9 @@ const GENERATES_ID: &str = "generate_request_id";
 /// The early mutation of `--into`, which removes only the project's own headers.
 const OWN_MUTATION: &str = "idempotency_own_headers";
 
-/// Lists the steps in front of a filter, the last one first.
-pub fn list(front: &Front<'_>) -> Vec<Step> {
+/// Lists the steps in front of a filter, the last one first. `needs` is what its rules read.
+pub fn list(front: &Front<'_>, mut needs: Needs) -> Vec<Step> {
     let Front { site, tables, .. } = *front;
-    let mut needs = Needs::new(front.config);
     let mut steps = Vec::new();
 
     let mut route_inputs = RouteInputs::new(front);
@@ -183,11 +182,13 @@ fn manager_steps(manager: &Node, needs: &Needs) -> Vec<Step> {
             continue;
         }
 
-        steps.push(Step::new(
-            name,
-            json!({ name: value }),
-            needs.of_parts(parts),
-        ));
+        // A normalized path names the same resource, so authentication finds the same caller.
+        let dependence = if parts == [PATH] {
+            needs.shown_for(PATH)
+        } else {
+            needs.of_parts(parts)
+        };
+        steps.push(Step::new(name, json!({ name: value }), dependence));
     }
 
     steps

@@ -191,7 +191,7 @@ fn compete(one: &Value, other: &Value, needs: &Needs) -> bool {
 }
 
 /// `None` if the provider may take a token of any issuer.
-fn fixed_issuer(provider: &Value) -> Option<&str> {
+pub fn fixed_issuer(provider: &Value) -> Option<&str> {
     text(provider, "/issuer").filter(|issuer| !issuer.is_empty() && !has_variable(issuer))
 }
 

@@ -13,7 +13,9 @@ use serde_json::{Value, json};
 use super::needs::{Dependence, Needs, PATH};
 use super::route_settings::RouteSettings;
 use super::settings::{fields, items, may_be_on, text};
-use super::token_providers::{Providers, claims_by_header, needed_claims, token_headers};
+use super::token_providers::{
+    Providers, claims_by_header, fixed_issuer, needed_claims, token_headers,
+};
 
 /// The settings of the filter that `Verifier` reads, and those that change no covered request.
 #[rustfmt::skip]
@@ -179,6 +181,20 @@ impl Verifier {
         }
 
         callers
+    }
+
+    /// The issuers whose tokens the files show the rule to accept. `None` if a provider may take a
+    /// token of any issuer.
+    pub fn issuers(&self, reader: Reader<'_>) -> Option<BTreeSet<&str>> {
+        let mut issuers = BTreeSet::new();
+
+        for choice in self.choices.iter().filter(|choice| choice.takes(reader)) {
+            for (_, provider) in self.providers.named_in(&choice.requirement) {
+                issuers.insert(fixed_issuer(provider)?);
+            }
+        }
+
+        Some(issuers)
     }
 
     /// The claim that the caller's token puts into the header, if the files show exactly one.

@@ -10,7 +10,7 @@
 
 # idle_connections.rs follows the lines for each kind of cluster on a real Envoy.
 - says: "[idle-connections]"
-  remedy: set this in the cluster shop, with a time
+  remedy: set this in the cluster, with a time
   given: { protocol: "" }
   then: { protocol: &idle 'typed_extension_protocol_options: { envoy.extensions.upstreams.http.v3.HttpProtocolOptions: { "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions, explicit_http_config: { http_protocol_options: {} }, common_http_protocol_options: { idle_timeout: 1s } } }' }
 - says: "[idle-connections]"

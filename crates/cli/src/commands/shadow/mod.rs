@@ -1,5 +1,7 @@
 //! `idempotency shadow`: says from the metrics of a shadow run whether enforcing is safe.
 
+mod environment;
+
 use std::time::Duration;
 
 use idempotency_admin::shadow::{Accepted, Report, Source, Verdict};
@@ -9,6 +11,7 @@ use serde_json::json;
 use crate::exit::{Exit, Failure};
 use crate::last_output::LastOutput;
 use crate::output::{ERROR, GOOD, Output, STRONG};
+use crate::running::envoy::RunningEnvoy;
 
 /// It is no condition of a pass, because the metrics don't show whether the service has restarted.
 const RESTART_ADVICE: &str = "A restart of your service can block payments. If this run had none, restart \
@@ -20,6 +23,8 @@ const UNKNOWN: &str = "unknown";
 /// Reads the metrics of each proxy, says how many duplicates enforcing would have stopped, and
 /// explains each counter that speaks against enforcing. Ends with 0 only if every proxy has claimed
 /// a key in the store, and has no such counter that you haven't accepted.
+///
+/// Without a URL, the Envoy must also have the store and the scopes of this folder.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency shadow http://127.0.0.1:9901")]
 pub struct Args {
@@ -34,16 +39,11 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let sources = if args.proxies.is_empty() {
-        Source::parse_all(&[LastOutput::in_this_folder("URL", output)?.admin()?])?
+    let reports = if args.proxies.is_empty() {
+        judge_envoy_of_folder(args, output)?
     } else {
-        Source::parse_all(&args.proxies)?
+        judge(&args.proxies, args)?
     };
-    let accepted = Accepted::parse(&args.accept)?;
-    let reports: Vec<Report> = sources
-        .iter()
-        .map(|source| Report::new(source.to_string(), source.read(), &accepted))
-        .collect();
 
     let has_passed = reports.iter().all(|report| report.verdict == Verdict::Pass);
     if output.json {
@@ -69,8 +69,51 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     }
 }
 
+fn judge(proxies: &[String], args: &Args) -> Result<Vec<Report>, Failure> {
+    let sources = Source::parse_all(proxies)?;
+    let accepted = Accepted::parse(&args.accept)?;
+
+    Ok(sources
+        .iter()
+        .map(|source| Report::new(source.to_string(), source.read(), &accepted))
+        .collect())
+}
+
+/// Judges the Envoy at the admin address of the last output, unless it runs with other settings.
+fn judge_envoy_of_folder(args: &Args, output: &Output) -> Result<Vec<Report>, Failure> {
+    let last = LastOutput::in_this_folder("URL", output)?;
+    let address = last.admin()?;
+    let mut reports = judge(std::slice::from_ref(&address), args)?;
+
+    for report in &mut reports {
+        if report.verdict == Verdict::Unreadable {
+            continue;
+        }
+
+        match RunningEnvoy::ask(&address) {
+            Ok(envoy) => {
+                if let Some(difference) = environment::describe_difference(&last, &envoy)? {
+                    report.verdict = Verdict::NoEvidence;
+                    report.error = Some(difference);
+                }
+            }
+            Err(why) => output.warn(&format!(
+                "{why}, so make sure that the Envoy there runs with {}",
+                last.path.display()
+            )),
+        }
+    }
+
+    Ok(reports)
+}
+
 fn to_text(report: &Report) -> String {
     let mut lines = vec![format!("{STRONG}{}{STRONG:#}", report.proxy)];
+
+    if let (Verdict::NoEvidence, Some(why)) = (report.verdict, &report.error) {
+        lines.push(format!("  {ERROR}NO EVIDENCE:{ERROR:#} {why}"));
+        return lines.join("\n") + "\n";
+    }
 
     if report.verdict != Verdict::Unreadable {
         lines.extend(numbers(report));

@@ -1,0 +1,171 @@
+//! Finds out what is deployed, and compares the result with that too.
+
+use std::net::SocketAddr;
+
+use idempotency::config::Config;
+use idempotency_lint::Code;
+use idempotency_manifest::File;
+use idempotency_options::{EnvoySection, StoreSettings};
+
+use super::comparison::error;
+use super::files::Files;
+use crate::exit::Failure;
+use crate::generated::comparison::Comparison;
+use crate::running::envoy::{RunningEnvoy, admin_url};
+use crate::running::store_service::{ask_for_digest, store_digest};
+
+const OFFLINE: &str = "--offline is given";
+const NO_ADMIN: &str = "Envoy has no admin interface with a fixed address";
+
+/// What answers at the folder's addresses. Each error is a clause that says why nothing is known.
+pub struct Deployed {
+    /// The admin interface of the last output, or else that of the new one.
+    pub admin_url: Option<String>,
+    pub envoy: Result<RunningEnvoy, String>,
+    /// `None` if the settings need no store service.
+    store_service: Option<Result<StoreService, String>>,
+}
+
+struct StoreService {
+    address: SocketAddr,
+    serves: ServedStore,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ServedStore {
+    OfSettings,
+    /// The settings name a new store, which `serve-store` takes only from the new output.
+    OfLastOutput,
+    Other,
+}
+
+impl Deployed {
+    /// Asks Envoy and the store service, unless `is_offline`. `result` is the new output.
+    pub fn find(
+        section: &EnvoySection,
+        files: &Files,
+        result: &File,
+        is_offline: bool,
+    ) -> Result<Self, Failure> {
+        let last_admin = files
+            .last
+            .as_ref()
+            .and_then(|last| last.admin_address.clone());
+        let new_admin = result.manifest()?.admin_address;
+        let mut urls: Vec<String> = [last_admin, new_admin]
+            .iter()
+            .flatten()
+            .filter_map(|address| admin_url(address, &section.folder))
+            .collect();
+        urls.dedup();
+
+        if is_offline {
+            return Ok(Self {
+                admin_url: urls.first().cloned(),
+                envoy: Err(OFFLINE.to_owned()),
+                store_service: None,
+            });
+        }
+
+        let service_address = section.store.service;
+        let store_service =
+            service_address.map(|address| StoreService::ask(address, section, files));
+        Ok(Self {
+            admin_url: urls.first().cloned(),
+            envoy: first_envoy(&urls),
+            store_service,
+        })
+    }
+
+    /// The running Envoy, unless it lacks the filter, as before a first deployment.
+    pub fn protected_envoy(&self) -> Option<&RunningEnvoy> {
+        self.envoy.as_ref().ok().filter(|envoy| envoy.has_filter())
+    }
+
+    /// Whether a running store service is known to serve another store than the settings name.
+    pub fn serves_other_store(&self) -> bool {
+        matches!(&self.store_service, Some(Ok(service)) if service.serves != ServedStore::OfSettings)
+    }
+
+    /// Refuses to enforce while the store service has a store that it will drop at its next restart.
+    pub fn check_store_service(
+        &self,
+        config: &Config,
+        comparison: &mut Comparison,
+        allow: &[String],
+    ) {
+        let Some(Ok(service)) = &self.store_service else {
+            return;
+        };
+        if service.serves != ServedStore::Other || config.enforced_rules().next().is_none() {
+            return;
+        }
+
+        let message = format!(
+            "the store service at {} serves another store than envoy.store. After its next restart, it would lack the records \
+             that Envoy writes until then, and retries of those requests would run again",
+            service.address
+        );
+        let advice = "if no Envoy enforces a rule yet, restart `serve-store`, and run this command again. Otherwise the records \
+                      are in the store that it serves, so name that one as envoy.store. If it is another environment's service, \
+                      pass --offline";
+        comparison.add_unless_allowed(error(Code::ChangedStore, message, advice.to_owned()), allow);
+    }
+
+    /// Says in one line what the result was not compared with. `None` if all was compared.
+    pub fn describe_gaps(&self, files: &Files) -> Option<String> {
+        let output = files.output.display();
+        let service_gap = self
+            .store_service
+            .as_ref()
+            .and_then(|service| service.as_ref().err());
+        let is_first_run = files.last.is_none() && files.earlier_output.is_none();
+
+        match (&self.envoy, service_gap) {
+            _ if is_first_run && self.protected_envoy().is_none() => Some(format!(
+                "{output} is missing or empty, so this is a first run, and nothing is compared"
+            )),
+            (Err(why), _) => Some(format!(
+                "{why}, so the result is compared only with {output}, which must be the deployed one"
+            )),
+            (Ok(_), Some(why)) => Some(format!(
+                "{why}, so make sure that it serves envoy.store when Envoy uses it"
+            )),
+            (Ok(_), None) => None,
+        }
+    }
+}
+
+impl StoreService {
+    fn ask(address: SocketAddr, section: &EnvoySection, files: &Files) -> Result<Self, String> {
+        let served = ask_for_digest(address)?;
+        let is_served = |settings: &StoreSettings| {
+            let store = settings.store(&section.folder);
+            store.is_ok_and(|store| store_digest(&store) == served)
+        };
+
+        let last_store = files.last.as_ref().and_then(|last| last.store.as_ref());
+        let serves = if is_served(&section.store) {
+            ServedStore::OfSettings
+        } else if last_store.is_some_and(is_served) {
+            ServedStore::OfLastOutput
+        } else {
+            ServedStore::Other
+        };
+        Ok(Self { address, serves })
+    }
+}
+
+/// The Envoy at the first of these admin addresses that answers.
+fn first_envoy(urls: &[String]) -> Result<RunningEnvoy, String> {
+    let mut first_error = None;
+
+    for url in urls {
+        match RunningEnvoy::ask(url) {
+            Ok(envoy) => return Ok(envoy),
+            Err(why) => first_error = first_error.or(Some(why)),
+        }
+    }
+
+    Err(first_error.unwrap_or(NO_ADMIN.to_owned()))
+}

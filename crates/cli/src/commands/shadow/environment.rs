@@ -1,0 +1,80 @@
+//! Checks that the Envoy at a folder's admin address is this folder's, and not that of another
+//! environment with the same port.
+
+use idempotency::config::{self, Config};
+use idempotency_lint::change::{Deployment, Version, has_other_store};
+use idempotency_manifest::{Filter, Manifest};
+
+use crate::exit::Failure;
+use crate::last_output::LastOutput;
+use crate::running::envoy::RunningEnvoy;
+
+/// Says how the running Envoy differs from the last output. `None` if it has the same store and scopes.
+pub fn describe_difference(
+    last: &LastOutput,
+    envoy: &RunningEnvoy,
+) -> Result<Option<String>, Failure> {
+    let manifest = last.file.file.manifest()?;
+    let Some(expected) = manifest
+        .filters
+        .iter()
+        .find_map(|filter| LoadedFilter::new(&manifest, filter))
+    else {
+        return Ok(None);
+    };
+
+    for filter in &envoy.manifest.filters {
+        let Some(running) = LoadedFilter::new(&envoy.manifest, filter) else {
+            continue;
+        };
+
+        let setting = if has_other_store(running.version(), expected.version()) {
+            "store"
+        } else if !has_scopes_of(&running.config, &expected.config) {
+            "scope"
+        } else {
+            continue;
+        };
+
+        let output = last.path.display();
+        return Ok(Some(format!(
+            "this Envoy has another {setting} than {output}, so its counters say nothing about this folder\n    -> it may be \
+             another environment's Envoy. Start Envoy with {output}, or give the address of one that runs with it"
+        )));
+    }
+
+    Ok(None)
+}
+
+struct LoadedFilter {
+    config: Config,
+    deployment: Deployment,
+}
+
+impl LoadedFilter {
+    fn new(manifest: &Manifest, filter: &Filter) -> Option<Self> {
+        let config = config::load(&filter.plugin.json).ok()?;
+        let deployment = Deployment::new(manifest, filter, &config);
+
+        Some(Self { config, deployment })
+    }
+
+    const fn version(&self) -> Version<'_> {
+        Version {
+            config: &self.config,
+            deployment: &self.deployment,
+        }
+    }
+}
+
+/// Whether each expected rule has the scope of the running rule with its name, or else that of any.
+fn has_scopes_of(running: &Config, expected: &Config) -> bool {
+    expected.active_rules().all(|rule| {
+        match running.active_rules().find(|other| other.name == rule.name) {
+            Some(namesake) => namesake.scope == rule.scope,
+            None => running
+                .active_rules()
+                .any(|other| other.scope == rule.scope),
+        }
+    })
+}

@@ -1,0 +1,115 @@
+//! Settings for several environments in one folder must not share an output, and so a store.
+//!
+//! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy`. In
+//! `Folder::protected`, `protect` has written the output `protected.yaml` from them.
+
+use std::fs;
+
+use testkit::{Port, Postgres, RedisServer, StoreService, cli, exit};
+
+use super::{Folder, REDIS, without_writing};
+
+const SHARED_OUTPUT: &str = "`protect` wrote that from idempotency.yaml";
+
+#[test]
+fn each_file_of_init_gets_its_own_output_and_store() {
+    let folder = Folder::new(&[]);
+    fs::remove_file(folder.0.path().join("idempotency.yaml")).unwrap();
+    let environments = ["production", "staging"].map(|name| (name, RedisServer::start()));
+
+    for (name, redis) in &environments {
+        let options = format!("--store {} --scope shared --path /payments", redis.url());
+        let init = format!("init {name}.yaml --envoy envoy.yaml {options}");
+        folder.run(&init).expect(0, "");
+    }
+    for (name, _) in &environments {
+        let protect = format!("protect {name}.yaml --offline");
+        folder.run(&protect).expect(0, "this is a first run");
+    }
+
+    for (name, redis) in &environments {
+        let used = format!("using Redis at {}", redis.addr());
+        folder
+            .run(&format!("list --config {name}.yaml"))
+            .expect(0, &used);
+    }
+}
+
+#[test]
+fn an_output_that_other_settings_wrote_is_refused_until_the_file_has_its_own() {
+    for store in [REDIS, "store: embedded"] {
+        let folder = Folder::protected(&[store]);
+        folder
+            .0
+            .put("staging.yaml", &folder.text("idempotency.yaml"));
+
+        for command in [
+            "protect staging.yaml --offline",
+            "list --config staging.yaml",
+            "forget 0123456789abcdef --config staging.yaml",
+        ] {
+            without_writing(&folder, || folder.run(command)).expect(exit::USAGE, SHARED_OUTPUT);
+        }
+
+        let own_output = format!("{store}\n  output: staging-protected.yaml");
+        folder.edit("staging.yaml", store, &own_output);
+        folder
+            .run("protect staging.yaml --offline")
+            .expect(0, "wrote staging-protected.yaml");
+    }
+}
+
+#[test]
+fn settings_that_were_renamed_keep_their_output() {
+    let folder = Folder::protected(&[REDIS]);
+    let path = |name| folder.0.path().join(name);
+    fs::rename(path("idempotency.yaml"), path("production.yaml")).unwrap();
+
+    let ended = folder
+        .run("protect production.yaml --offline")
+        .expect(0, "");
+
+    assert!(!ended.err.contains("first run"), "{ended:?}");
+}
+
+/// If it refused to start, a restart would stop all payments.
+#[tokio::test]
+async fn the_store_service_only_warns_of_a_shared_output() {
+    let postgres = Postgres::start();
+    let listen = Port::new();
+    let folder = Folder::protected(&[
+        &format!("store: {}", postgres.url()),
+        &format!("store_service: {}", listen.addr()),
+    ]);
+    folder
+        .0
+        .put("staging.yaml", &folder.text("idempotency.yaml"));
+
+    let mut command = cli::command(&["serve-store", "--config=staging.yaml"]);
+    command.arg("--admin-listen=127.0.0.1:0");
+    command.current_dir(folder.0.path());
+    let store_service = StoreService::ready(command).await;
+
+    let log = store_service.log_text();
+    assert!(log.contains(SHARED_OUTPUT), "{log}");
+}
+
+#[test]
+fn settings_in_a_subfolder_read_the_bootstrap_of_their_own_checkout() {
+    let first = Folder::new(&[]);
+    fs::create_dir(first.0.path().join("production")).unwrap();
+    let options = "--store redis://127.0.0.1:1 --scope shared --path /payments";
+    let init = format!("init production/idempotency.yaml --envoy envoy.yaml {options}");
+    first.run(&init).expect(0, "");
+
+    let second = Folder::new(&[]);
+    let settings = first.text("production/idempotency.yaml");
+    second.0.put("production/idempotency.yaml", &settings);
+    second.edit("envoy.yaml", "prefix: /search", "prefix: /second-checkout");
+    second
+        .run("protect production/idempotency.yaml --offline")
+        .expect(0, "");
+
+    let output = second.text("production/protected.yaml");
+    assert!(output.contains("/second-checkout"), "{settings}");
+}

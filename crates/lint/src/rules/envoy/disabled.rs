@@ -1,0 +1,50 @@
+//! Finds a filter that Envoy's `disabled` switches off in its chain, and that no route enables.
+
+use idempotency::config::Config;
+use idempotency_manifest::{Filter, Manifest};
+use idempotency_model::envoy::{HttpFilter, Site};
+use idempotency_model::paths::route_table;
+
+use crate::codes::Code;
+use crate::report::Report;
+
+pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
+    if config.active_rules().next().is_none() {
+        return;
+    }
+
+    for site in Site::all(manifest, filter, config) {
+        let Some(entry) = site.entry() else {
+            continue;
+        };
+
+        if entry.is_disabled_by_default().value {
+            check_for_enabling_route(site, entry, report);
+        }
+    }
+}
+
+/// Reports a filter that is disabled in its chain, unless a route enables it.
+fn check_for_enabling_route(site: Site<'_>, entry: HttpFilter<'_>, report: &mut Report) {
+    const MESSAGE: &str = "the filter is disabled, so every request runs unprotected unless its route enables the filter";
+    const ADVICE: &str = "remove `disabled` from the filter, or enable it in the typed_per_filter_config of the covered routes";
+
+    let at = (site.manager.path(), entry.is_disabled_by_default().span);
+    let tables = site.manager.possible_tables(site.manifest);
+    if tables.is_empty() {
+        let doubt = "the files don't show the routes";
+        return report.warn_in_doubt(doubt, Code::FilterDisabled, at, MESSAGE, ADVICE);
+    }
+
+    let mut is_enabled_by_route = false;
+    for table in &tables {
+        route_table::walk(&table.node, site.config, |visited| {
+            is_enabled_by_route |= entry.is_enabled(&visited.levels);
+        });
+    }
+
+    if !is_enabled_by_route {
+        let message = format!("{MESSAGE}, and no route does");
+        report.error(Code::FilterDisabled, at, message, ADVICE);
+    }
+}
