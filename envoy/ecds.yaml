@@ -154,6 +154,8 @@ static_resources:
                 # What the retry guard knows of all attempts replaces what Envoy says of the last one.
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-details, value: "%DYNAMIC_METADATA(idempotency_retry_guard:details)%" } }
                 - append: { append_action: OVERWRITE_IF_EXISTS_OR_ADD, header: { key: x-idempotency-execution-attempts, value: "%DYNAMIC_METADATA(idempotency_retry_guard:attempts)%" } }
+                # What the route has rewritten, so that the filter recognizes a second filter's refusal of this request.
+                - append: { header: { key: x-idempotency-execution-attempts, value: "target=%REQ(:AUTHORITY):255% %REQ(:PATH):1024%" } }
           # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
           # Every request here has a claim, so the retry guard applies to all.
           - name: idempotency_claimed

@@ -2,14 +2,15 @@
 
 use crate::config::{Condition, Config, Execution, Rule};
 use crate::http::header_names::{
-    ATTEMPTS_HEADER, DETAILS_HEADER, NO_BYTES_SENT, REDIRECTED_HEADER, ROUTE_ID_HEADER,
-    SERVICE_TIME_HEADER,
+    ATTEMPTS_HEADER, DETAILS_HEADER, MAX_REPORTED_PATH_BYTES, NO_BYTES_SENT, REDIRECTED_HEADER,
+    ROUTE_ID_HEADER, SERVICE_TIME_HEADER, TARGET_PREFIX,
 };
 use crate::http::headers::{HeaderBlock, RequestHead};
 use crate::http::portable::is_portable;
 use crate::request::policy::takes_detour;
 use crate::response::outcome::VIA_UPSTREAM;
 use crate::response::reply::fit_a_reply;
+use crate::response::request_checksums::SentTarget;
 
 /// The receiver of a detached execution's callout.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -159,6 +160,21 @@ impl<'a> ExecutionReport<'a> {
     pub fn is_redirected(rule: &Rule, headers: &HeaderBlock) -> bool {
         // The count is 0 after a redirect that Envoy has declined to follow.
         !rule.is_direct && reported(headers, REDIRECTED_HEADER).is_some_and(|count| count != b"0")
+    }
+
+    /// The host and the path that the execution listener's route has given the request. `None` for a
+    /// listener before 0.10.0, and for a path that the listener may have cut off.
+    pub fn sent_target(rule: &Rule, headers: &'a HeaderBlock) -> Option<SentTarget<'a>> {
+        if rule.is_direct {
+            return None;
+        }
+
+        let mut lines = headers.lines(ATTEMPTS_HEADER);
+        let target = lines.find_map(|line| line.strip_prefix(TARGET_PREFIX))?;
+        let mut parts = target.splitn(2, |byte| *byte == b' ');
+        let (host, path) = parts.next().zip(parts.next())?;
+
+        (path.len() < MAX_REPORTED_PATH_BYTES).then_some(SentTarget { host, path })
     }
 
     /// Whether this filter also runs in the execution listener and replied there, probably to this

@@ -24,6 +24,11 @@ pub const ATTEMPTS_HEADER: &str = "x-idempotency-execution-attempts";
 /// A second line of that header, if no attempt has sent a byte. An earlier module reads only the
 /// first line, and would pass a header of another name on to the client.
 pub const NO_BYTES_SENT: &[u8] = b"bytes=0";
+/// Begins a last line of that header, which has the request's host and path after the route's
+/// rewrites, with a space between them.
+pub const TARGET_PREFIX: &[u8] = b"target=";
+/// The execution listener cuts off a path of more bytes, so that the response's head stays small.
+pub const MAX_REPORTED_PATH_BYTES: usize = 1024;
 /// How many internal redirects the execution listener has followed. In files up to 0.7.0, it is the
 /// URL before the first one.
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";

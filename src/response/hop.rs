@@ -2,7 +2,7 @@
 
 use super::grpc_status::code_of;
 use super::intermediary::may_be_encoded_error;
-use super::request_checksums::RequestChecksums;
+use super::request_checksums::{RequestChecksums, SentTarget};
 use crate::http::grpc::Code;
 use crate::http::header_names::REFUSAL_HEADER;
 use crate::http::headers::HeaderBlock;
@@ -18,6 +18,7 @@ pub(crate) struct SentRequest<'a> {
     pub key: &'a IdempotencyKey,
     /// `None` after an internal redirect.
     pub checksums: Option<&'a RequestChecksums>,
+    pub target: Option<SentTarget<'a>>,
 }
 
 impl SentRequest<'_> {
@@ -32,7 +33,7 @@ impl SentRequest<'_> {
         has_same_key
             && self
                 .checksums
-                .is_some_and(|checksums| checksums.match_refusal(refusal))
+                .is_some_and(|checksums| checksums.match_refusal(refusal, self.target))
     }
 }
 

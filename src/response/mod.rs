@@ -18,7 +18,7 @@ pub mod refusal_reply;
 mod refusal_text;
 pub mod replay;
 pub mod reply;
-mod request_checksums;
+pub(crate) mod request_checksums;
 mod source;
 pub(crate) mod temporary;
 pub mod verdict;

@@ -130,6 +130,7 @@ impl RefusalContext {
         SentRequest {
             key,
             checksums: self.checksums.as_ref(),
+            target: None,
         }
     }
 

@@ -22,9 +22,18 @@ const BODY: &str = "body";
 const ORIGINAL_HOST_HEADER: &str = "x-envoy-original-host";
 const ORIGINAL_PATH_HEADER: &str = "x-envoy-original-path";
 
+/// The host and the path with which a request has left this Envoy, after its route's rewrites.
+#[derive(Debug, Clone, Copy)]
+pub struct SentTarget<'a> {
+    pub host: &'a [u8],
+    pub path: &'a [u8],
+}
+
 /// The checksums of one request, as far as it has arrived.
 #[derive(Debug)]
 pub struct RequestChecksums {
+    /// Has hashed the method, with which each target begins.
+    method: Hasher,
     /// Covers the method, the host and the path with its query.
     target: u32,
     /// The same before a proxy in front has rewritten the host, the path or both.
@@ -38,7 +47,9 @@ pub struct RequestChecksums {
 impl RequestChecksums {
     /// Starts with the request's headers.
     pub fn start(headers: &HeaderBlock) -> Self {
-        let method = headers.first(":method").unwrap_or_default();
+        let mut method = Hasher::new();
+        method.update(headers.first(":method").unwrap_or_default());
+
         let host = headers.first(":authority").unwrap_or_default();
         let path = headers.first(":path").unwrap_or_default();
         let original_host = headers.first(ORIGINAL_HOST_HEADER);
@@ -47,17 +58,18 @@ impl RequestChecksums {
         // The proxy that has rewritten one of them may stand in front of the other filter.
         let mut earlier_targets = Vec::new();
         if let Some(original_host) = original_host {
-            earlier_targets.push(target_checksum(method, original_host, path));
+            earlier_targets.push(target_checksum(&method, original_host, path));
         }
         if let Some(original_path) = original_path {
-            earlier_targets.push(target_checksum(method, host, original_path));
+            earlier_targets.push(target_checksum(&method, host, original_path));
         }
         if let Some((original_host, original_path)) = original_host.zip(original_path) {
-            earlier_targets.push(target_checksum(method, original_host, original_path));
+            earlier_targets.push(target_checksum(&method, original_host, original_path));
         }
 
         Self {
-            target: target_checksum(method, host, path),
+            target: target_checksum(&method, host, path),
+            method,
             earlier_targets,
             content_length: headers.number("content-length"),
             body: Hasher::new(),
@@ -89,28 +101,41 @@ impl RequestChecksums {
         members.join(", ")
     }
 
-    /// Whether the headers of a refusal show that it is about this request.
-    pub fn match_refusal(&self, refusal: &HeaderBlock) -> bool {
+    /// Whether the headers of a refusal show that it is about this request. Only an execution listener
+    /// reports the `sent` target. Without it, the target that has arrived is compared.
+    pub fn match_refusal(&self, refusal: &HeaderBlock, sent: Option<SentTarget<'_>>) -> bool {
         let Some(value) = refusal.first(REFUSED_REQUEST_HEADER) else {
             return false;
         };
-        let own_target = u64::from(self.target);
-        if !numbers_named(value, TARGET).any(|target| target == own_target) {
-            return false;
+        let own_target = match sent {
+            Some(SentTarget { host, path }) => target_checksum(&self.method, host, path),
+            None => self.target,
+        };
+        let has_same_body = self.compare_body(value);
+
+        let mut targets = numbers_named(value, TARGET);
+        if targets.next() == Some(own_target.into()) {
+            return has_same_body != Some(false);
         }
 
-        // A filter doesn't read an upload, and may refuse a request before its body has arrived.
+        // A service may have forwarded the header with an earlier target. So that counts only together
+        // with a body, and only if the request didn't have the header when it arrived here.
+        targets.any(|target| target == u64::from(own_target))
+            && !self.earlier_targets.contains(&own_target)
+            && has_same_body == Some(true)
+            && self.length() != Some(0)
+    }
+
+    /// Whether the refused request had the same body, or else the same length. `None` if neither is
+    /// known: a filter doesn't read an upload, and may refuse a request before its body has arrived.
+    fn compare_body(&self, value: &[u8]) -> Option<bool> {
         let refused_body = numbers_named(value, BODY).next();
         if let Some((own, refused)) = self.body_checksum().zip(refused_body) {
-            return u64::from(own) == refused;
-        }
-        let refused_length = numbers_named(value, LENGTH).next();
-        if let Some((own, refused)) = self.length().zip(refused_length) {
-            return own == refused;
+            return Some(u64::from(own) == refused);
         }
 
-        // An earlier target proves too little by itself: a service may have forwarded its header.
-        numbers_named(value, TARGET).next() == Some(own_target)
+        let refused_length = numbers_named(value, LENGTH).next()?;
+        Some(self.length()? == refused_length)
     }
 
     fn length(&self) -> Option<u64> {
@@ -126,11 +151,11 @@ impl RequestChecksums {
     }
 }
 
-fn target_checksum(method: &[u8], host: &[u8], path: &[u8]) -> u32 {
-    let mut hasher = Hasher::new();
-    for part in [method, host, path] {
-        hasher.update(part);
+fn target_checksum(method: &Hasher, host: &[u8], path: &[u8]) -> u32 {
+    let mut hasher = method.clone();
+    for part in [host, path] {
         hasher.update(b"\n");
+        hasher.update(part);
     }
     hasher.finalize()
 }

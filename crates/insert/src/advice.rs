@@ -93,8 +93,8 @@ pub fn discovered_listeners_warning(root: &Part) -> Option<Diagnostic> {
     Some(Diagnostic {
         line: source.line(),
         message: "the listeners from LDS get no filter, so each retry through them runs again\n  -> if one takes covered \
-                  requests, move them to static_resources and remove lds_config, which ends this warning. Or add \
-                  the filter to them by hand, with the same store: docs/reference/envoy.md#listeners-from-lds"
+                  requests, move them to static_resources and remove lds_config, which ends this warning. If you \
+                  can't, see docs/reference/envoy.md#listeners-from-lds"
             .to_owned(),
     })
 }

@@ -10,7 +10,8 @@ use crate::diagnostic::{Diagnostic, Error};
 /// `init` can't write one for such a bootstrap.
 pub const DYNAMIC_LISTENER_ADVICE: &str = "move the listener to static_resources.listeners of the bootstrap. Or add the \
     filter to it by hand. This command prints the parts: `idempotency init --scope header:NAME --path /PREFIX \
-    --on-abandoned retain - | idempotency envoy-snippet - --redis HOST:PORT`";
+    --on-abandoned retain - | idempotency envoy-snippet - --redis HOST:PORT`. Then run `idempotency validate`, \
+    which finds the routes whose retries would repeat a payment";
 
 /// Follows the flag `--listener` in a message.
 const AS_SETTING: &str = "(for `protect`: envoy.listeners)";

@@ -74,7 +74,8 @@ pub(super) fn classify(
         logged_time: cx.env.logged_time(),
         memory: None,
     };
-    let request = cx.refusal_context.sent_request(&lease.client_key);
+    let mut request = cx.refusal_context.sent_request(&lease.client_key);
+    request.target = ExecutionReport::sent_target(&lease.rule, headers);
     let mut capture = Capture::start(head, &lease.rule, request, purpose);
     capture.on_rest(body, response.trailers.as_ref(), &lease.rule);
     lease.note_response(&capture, cx);

@@ -152,11 +152,15 @@ async fn a_service_behind_a_rewriting_route_that_forwards_all_headers_debits_onc
     let redis = Port::new();
     let (inner, _charges) = inner_envoy_without_store(&redis).await;
     let service = Origin::start().await;
-    service.on("/", checkout(inner.addr(), Forwarded::AllHeaders, None));
     let rewrite = json!({"cluster": "origin", "prefix_rewrite": "/v2/"});
     let routes = vec![json!({"match": {"prefix": "/"}, "route": rewrite})];
 
-    for execution in EXECUTIONS {
+    // An inline execution can't see the rewritten path, so it needs another body to tell them apart.
+    for (execution, forwarded) in [
+        ("inline", Forwarded::AllHeaders),
+        ("detached", Forwarded::AllHeadersAndBody),
+    ] {
+        service.on("/", checkout(inner.addr(), forwarded, None));
         let outer = outer_envoy(execution, service.addr(), routes.clone()).await;
         assert_one_debit(&outer, &service, 503, execution).await;
     }
@@ -164,9 +168,12 @@ async fn a_service_behind_a_rewriting_route_that_forwards_all_headers_debits_onc
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_that_a_sidecar_has_refused_runs_once_on_a_retry_through_the_gateway() {
-    for execution in EXECUTIONS {
+    // A detached execution needs no `x-envoy-original-` headers, which an edge proxy removes.
+    for (execution, is_edge) in [("inline", false), ("detached", false), ("detached", true)] {
         let mut redis = Redis::start().await;
-        let builder = Envoy::builder().plugin(on_redis(default_plugin(), Pace::PATIENT));
+        let builder = Envoy::builder()
+            .plugin(on_redis(default_plugin(), Pace::PATIENT))
+            .hcm_patch(json!({"use_remote_address": is_edge}));
         let (sidecar, service) = linked(builder, redis.addr(), Pace::PATIENT)
             .with_origin()
             .await;

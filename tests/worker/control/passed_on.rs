@@ -61,18 +61,19 @@ impl Refusal {
         self
     }
 
+    fn headers(&self) -> Vec<(&str, &str)> {
+        self.headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect()
+    }
+
     /// Makes this the response to the outer filter's request, and asserts what a retry gets.
     #[track_caller]
     fn assert_retry(&self, rule: &Value, expected: &str, case: &str) {
-        let headers: Vec<(&str, &str)> = self
-            .headers
-            .iter()
-            .map(|(name, value)| (name.as_str(), value.as_str()))
-            .collect();
-
         for mut setup in Setup::each(rule) {
             let id = setup.post();
-            setup.respond(id, self.status, &headers, "it");
+            setup.respond(id, self.status, &self.headers(), "it");
             setup.assert_retry(expected, case);
         }
     }
@@ -134,6 +135,31 @@ fn a_refusal_of_this_very_request_releases_the_key() {
         ("both", with_new_host(with_new_path(payment()))),
     ] {
         Refusal::of_unavailable_store(&request).assert_retry(&json!({}), "runs", rewritten);
+    }
+}
+
+/// The service has forwarded `x-envoy-original-path` with a request to another path.
+#[test]
+fn an_earlier_path_proves_nothing_without_a_body_or_if_the_client_has_sent_it() {
+    let with_earlier_path = |request: Request| request.with("x-envoy-original-path", "/pay");
+    let without_body = Request::post("k", "");
+
+    for (case, outer) in [
+        ("no body", without_body),
+        ("from the client", with_earlier_path(payment())),
+    ] {
+        let inner = outer.clone().without("x-envoy-original-path");
+        let inner = with_earlier_path(inner.with(":path", "/charges"));
+        let refusal = Refusal::of_unavailable_store(&inner);
+
+        for mut setup in Setup::each(&json!({})) {
+            let id = setup.send(&outer);
+            setup.respond(id, refusal.status, &refusal.headers(), "it");
+
+            let retry = setup.send(&outer);
+            assert_eq!(setup.proxy.outcome(retry), FAILED, "{case}");
+            assert_eq!(setup.runs(), 1, "{case}");
+        }
     }
 }
 

@@ -159,6 +159,9 @@ filter_chains:
                 header: { key: x-idempotency-execution-{{ . }}, value: "%DYNAMIC_METADATA(idempotency_retry_guard:{{ . }})%" }
             {{- end }}
             {{- end }}
+            # What the route has rewritten, so that the filter recognizes a second filter's refusal of this request.
+            - append:
+                header: { key: x-idempotency-execution-attempts, value: "target=%REQ(:AUTHORITY):255% %REQ(:PATH):1024%" }
       {{- if eq $target "istio-sidecar" }}
       # Istio's inbound cluster would take the address from the client's connection.
       - name: original_destination

@@ -107,8 +107,8 @@ impl Deployed {
             service.address
         );
         let advice = "if no Envoy enforces a rule yet, restart `serve-store`, and run this command again. Otherwise the records \
-                      are in the store that it serves, so name that one as envoy.store. If it is another environment's service, \
-                      pass --offline";
+                      are in the store that it serves, so name that one as envoy.store, and pass --allow changed-store. If it is \
+                      another environment's service, pass --offline";
         comparison.add_unless_allowed(error(Code::ChangedStore, message, advice.to_owned()), allow);
     }
 

@@ -39,7 +39,7 @@ pub fn describe_difference(
         let output = last.path.display();
         return Ok(Some(format!(
             "this Envoy has another {setting} than {output}, so its counters say nothing about this folder\n    -> it may be \
-             another environment's Envoy. Start Envoy with {output}, or give the address of one that runs with it"
+             another environment's Envoy. Start Envoy and any `serve-store` with {output}, or give the address of one that runs with it"
         )));
     }
 

@@ -113,6 +113,8 @@ filter_chains:
             {%- if is_pinned && !has_retry_guard %}
             - append: { header: { key: x-idempotency-execution-attempts, value: "bytes=%UPSTREAM_WIRE_BYTES_SENT%" } }
             {%- endif %}
+            # What the route has rewritten, so that the filter recognizes a second filter's refusal of this request.
+            - append: { header: { key: x-idempotency-execution-attempts, value: "target=%REQ(:AUTHORITY):255% %REQ(:PATH):1024%" } }
       # The filters that are behind the idempotency filter in the main listener follow here, but never that filter itself.
       {%- if has_retry_guard %}
       {{ RetryGuard::claimed_filter()|indent(6) }}
