@@ -136,7 +136,7 @@ fn with_clusters(all_settings: &[&str], origin: &Origin) -> Value {
     bootstrap
 }
 
-fn advice_on_idle_connections(bootstrap: &Value) -> Vec<String> {
+fn warnings_of_idle_connections(bootstrap: &Value) -> Vec<Value> {
     let scratch = Scratch::new();
     let file = scratch.put("envoy.json", &format!("{bootstrap:#}"));
     let report = run(&["--json", "validate", &file]).json();
@@ -144,23 +144,25 @@ fn advice_on_idle_connections(bootstrap: &Value) -> Vec<String> {
     let findings = report["files"][0]["findings"].as_array().unwrap().iter();
     findings
         .filter(|finding| finding["code"] == "idle-connections")
-        .map(|finding| finding["advice"].as_str().unwrap().to_owned())
+        .cloned()
         .collect()
 }
 
 /// Pastes the lines at the place that the advice names. None may replace a setting.
-fn follow(advice: &str, bootstrap: &mut Value) {
-    // The advice names the place as "in the cluster NAME, under KEY > KEY, with a time …".
-    let (sentence, lines) = advice.split_once('\n').unwrap();
-    let place = sentence.split_once("in the cluster ").unwrap().1;
-    let place = place
-        .split_once(", with a time")
-        .unwrap()
-        .0
-        .replace(", under ", " > ");
-    let mut keys = place.split(" > ");
+fn follow(warning: &Value, bootstrap: &mut Value) {
+    let message = warning["message"].as_str().unwrap();
+    let (_, rest) = message.split_once("idle connections to ").unwrap();
+    let (name, _) = rest.split_once(' ').unwrap();
 
-    let name = keys.next().unwrap();
+    // The advice names the place as "in the cluster, under KEY > KEY, with a time …".
+    let advice = warning["advice"].as_str().unwrap();
+    let (sentence, lines) = advice.split_once('\n').unwrap();
+    let (place, _) = sentence.split_once(", with a time").unwrap();
+    let keys = place
+        .split_once(", under ")
+        .into_iter()
+        .flat_map(|(_, keys)| keys.split(" > "));
+
     let clusters = bootstrap["static_resources"]["clusters"]
         .as_array_mut()
         .unwrap();
@@ -187,12 +189,13 @@ async fn the_lines_of_the_warning_close_idle_connections_and_keep_each_protocol(
     let mut bootstrap = with_clusters(&all_settings, &origin);
 
     // Each cluster gets the warning, and none does once its advice is followed.
-    let all_advice = advice_on_idle_connections(&bootstrap);
-    assert_eq!(all_advice.len(), all_settings.len(), "{all_advice:#?}");
-    for advice in all_advice {
-        follow(&advice, &mut bootstrap);
+    let warnings = warnings_of_idle_connections(&bootstrap);
+    assert_eq!(warnings.len(), all_settings.len(), "{warnings:#?}");
+    for warning in warnings {
+        follow(&warning, &mut bootstrap);
     }
-    assert_eq!(advice_on_idle_connections(&bootstrap), [""; 0]);
+    let remaining = warnings_of_idle_connections(&bootstrap);
+    assert!(remaining.is_empty(), "{remaining:#?}");
 
     let envoy = Envoy::shipped(bootstrap).start().await;
     assert_each_cluster_keeps_its_protocol(&envoy).await;

@@ -120,8 +120,10 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
 
 #[test]
 fn a_split_route_names_the_paths_that_keep_their_time_limits() {
-    insert(RULES, &with_try_limit(SHOP), &[])
-        .expect(0, "with their time limits if their path has a dot segment");
+    insert(RULES, &with_try_limit(SHOP), &[]).expect(
+        0,
+        "with their time limits (per_try_timeout) if their path has a dot segment",
+    );
 }
 
 #[test]

@@ -10,6 +10,9 @@
 - says: "[failure-policy]"
   remedy: "set failure_policy: FAIL_RELOAD"
   mistake: [["failure_policy: FAIL_RELOAD", "failure_policy: FAIL_CLOSED"]]
+- says: "[filter-disabled]"
+  remedy: remove `disabled` from the filter
+  mistake: [["- name: idempotency\n", "- name: idempotency\n            disabled: true\n"]]
 - says: "[module-path]"
   remedy: correct the path
   validate: --require-module
