@@ -116,7 +116,8 @@ RUST
         'reply.content.truncate(body.end.saturating_sub(usize::from(crate::planted("replayed_body_cut"))));'
     edit src/exchange/saving.rs 'Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,' \
         'Self::After { .. } | Self::Before(_) | Self::NoClient => if crate::planted("detached_request_goes_on") { Gate::Pass } else { Gate::HoldRequest },'
-    edit src/exchange/target.rs 'if rule.is_direct {' 'if rule.is_direct && !crate::planted("service_forges_report") {'
+    edit src/exchange/target.rs 'if rule.is_direct {
+            // No listener' 'if rule.is_direct && !crate::planted("service_forges_report") { //'
     edit src/exchange/detached/stale_route.rs '|| pins_routes(config),' '|| pins_routes(config) && !crate::planted("stale_route_is_final"),'
     edit src/exchange/lease.rs 'Write::Renew {
             lock_ttl: self.rule.lock_ttl,' \

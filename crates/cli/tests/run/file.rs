@@ -409,10 +409,7 @@ fn a_file_in_another_folder_names_the_certificate_of_the_folder_where_init_ran()
     run("init sub/a.yaml --upstream 127.0.0.1:8080 --tls-cert chain --tls-key key")
         .expect(0, "run --config sub/a.yaml");
     // The certificate doesn't exist, so the finding shows where it was looked for.
-    run("validate sub/a.yaml").expect(
-        exit::FINDINGS,
-        &format!("{}/chain", scratch.path().canonicalize().unwrap().display()),
-    );
+    run("validate sub/a.yaml").expect(exit::FINDINGS, "run.tls_cert: sub/../chain");
 }
 
 /// Runs `init -`, which prints the file instead of writing it.

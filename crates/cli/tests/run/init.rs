@@ -165,7 +165,7 @@ fn a_shared_store_gets_advice_and_settle_gets_a_caller_that_is_no_secret() {
     let settle = "--settle http://127.0.0.1:1/open --scope";
     init(&format!("{settle} header:x-api-key"))
         .expect(0, "--labels method,path,key,caller adds them");
-    assert!(!written().contains("caller]"));
+    assert!(written().contains("  labels: [method, path, key]\n"));
 
     // The subject of a token is no secret, so it becomes a label.
     let tokens = init(&format!(
