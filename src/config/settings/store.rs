@@ -53,6 +53,10 @@ const URLS: Items<String> = list(
 
 /// The size of a table in shared data.
 const TABLE_BYTES: RangeInclusive<u64> = 1024 * 1024..=64 * 1024 * 1024 * 1024;
+/// The quotas of a store outside Envoy, which only count. They allow about 30,000 new keys per second
+/// for a day.
+pub const QUOTA_RECORDS: RangeInclusive<u64> = 1..=4_000_000_000;
+pub const QUOTA_BYTES: RangeInclusive<u64> = 1 << 20..=64 << 40;
 
 settings! {
     /// Where records are stored, see [Store](#store).
@@ -110,11 +114,11 @@ settings! {
         /// How many records this Envoy may have in Redis at the same time. If it is set, no caller
         /// can take all of these records: one that has too many gets 429 `over-share`, and the
         /// others are served. Size Redis for this many records per Envoy.
-        max_records: u32 [1..=16_777_216];
+        max_records: u32 [QUOTA_RECORDS];
         /// How many bytes of responses this Envoy may have in Redis at the same time. If it is set,
         /// no caller can take all of them. A response over its caller's share reaches the client,
         /// but its retries get 409 `response-not-kept`.
-        max_bytes: u64 [TABLE_BYTES];
+        max_bytes: u64 [QUOTA_BYTES];
         /// How many streams one worker keeps open to Redis. Each carries the operations of a part
         /// of the slots, so that a shard that hangs delays its own part only: 1 for one server, 16
         /// for a Redis Cluster. Gateways have none.

@@ -3,6 +3,7 @@
 //! `protect` adds the filter to a user's `envoy.yaml`, by the settings in `idempotency.yaml`. It
 //! writes the *output* `protected.yaml`, and the module `idempotency.wasm`.
 
+mod capacity;
 mod comparison;
 mod environments;
 mod files;

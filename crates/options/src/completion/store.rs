@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use envoy_config::defaults::{RATE, RECORD_TTL, Size};
 use idempotency::config::{
-    Config, ConfigError, ConfigWarning, StoreConfig, camel_case, longest_store_timeout, shown,
+    Config, ConfigError, ConfigWarning, QUOTA_BYTES, QUOTA_RECORDS, StoreConfig, camel_case,
+    longest_store_timeout, shown,
 };
 use idempotency_manifest::Plugin;
 use serde_json::{Value, json};
@@ -24,9 +25,6 @@ const SERVER_SETTINGS: [&str; 5] = ["url", "urls", "sentinel", "password_env", "
 /// About what a record takes in a database besides its response, with its index entries.
 const ROW_BYTES: u64 = 330;
 const PAGE_BYTES: u64 = 4096;
-/// The ranges of `max_records` and `max_bytes`.
-const RECORDS: RangeInclusive<u64> = 1..=1 << 24;
-const BYTES: RangeInclusive<u64> = 1 << 20..=64 << 30;
 
 /// The variable with the token that filters send to `serve-store`.
 pub const SERVICE_TOKEN: &str = "IDEMPOTENCY_STORE_TOKEN";
@@ -112,14 +110,14 @@ fn add_quotas(settings: &mut Object, size_limit: u64) {
     let bytes = size_limit / 3;
     // `max_bytes` can't be set so low, so the number of records alone must bound the size, with a
     // page for each.
-    let records = if bytes < *BYTES.start() {
+    let records = if bytes < *QUOTA_BYTES.start() {
         size_limit / (PAGE_BYTES + ROW_BYTES)
     } else {
         size_limit / 2 / ROW_BYTES
     };
 
-    add_quota(settings, "max_records", records, RECORDS);
-    add_quota(settings, "max_bytes", bytes, BYTES);
+    add_quota(settings, "max_records", records, QUOTA_RECORDS);
+    add_quota(settings, "max_bytes", bytes, QUOTA_BYTES);
 }
 
 /// Sets a quota to `amount`, clamped to `range`, unless the file has it in either spelling.

@@ -17,6 +17,7 @@ use idempotency_options::{
     Client, ConfigFile, Given, Handling, ProxyOptions, Settings, StoreArgs, for_envoy,
     parse_duration,
 };
+use idempotency_sql_store::ServerKind;
 use serde_json::json;
 
 use self::recipe::Rules;
@@ -31,6 +32,8 @@ const MAX_RECORDS: u64 = 1 << 24;
 /// change the store keys.
 const OWN_NAMESPACE: &str = "If several applications share this store, give each its own `namespace` under `defaults` before its \
                              first request, or one gets the other's responses.";
+const NO_QUOTAS: &str = "PostgreSQL gets no limit and no quotas, so monitor its disk: one caller's flood can fill it. To limit \
+                         each caller's share, write the file with --rate.";
 const SHARED_RECORDS: &str = "These listeners share their records, so that a retry can arrive at any of them. If they lead to \
                               different services, such as a sandbox and the live one, a request can get the other service's \
                               response. To separate them, add `{ property: [destination, port] }` to the list `scope` before \
@@ -81,7 +84,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
     record_ttl: Option<Duration>,
     /// How many new keys per second the embedded store, or that of --envoy, must sustain [default:
-    /// 10, or less if a recipe keeps them beyond a day].
+    /// 10, or less if a recipe keeps them beyond a day; no limit for PostgreSQL].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with = "upstream")]
     rate: Option<u32>,
     #[command(flatten)]
@@ -151,6 +154,9 @@ fn next_steps(args: &Args, rules: &Rules, name: &str) -> String {
     let mut lines = vec![format!("wrote {name}")];
     if rules.has_webhooks() && !args.has_run() {
         lines.push(recipe::NEEDS_STORE.to_owned());
+    }
+    if args.has_unlimited_database() {
+        lines.push(NO_QUOTAS.to_owned());
     }
     if args.listener.len() > 1 {
         lines.push(SHARED_RECORDS.to_owned());
@@ -238,6 +244,15 @@ impl Args {
     /// Whether the file gets the field `run`, which names the store.
     fn has_run(&self) -> bool {
         self.proxy != ProxyOptions::default() || self.store != StoreArgs::default()
+    }
+
+    /// Whether a user's own Envoy gets an SQL server without a limit.
+    fn has_unlimited_database(&self) -> bool {
+        let options = &self.store.options;
+        let server = options.store.as_deref().and_then(ServerKind::of_url);
+        let has_limit = self.rate.is_some() || options.store_limit.is_some();
+
+        self.envoy.is_some() && server.is_some() && !has_limit
     }
 
     /// Whether the store is a server, which other applications may use too, and not a file.

@@ -34,7 +34,7 @@ fn wrong_options() {
         (format!("{PAYMENTS} {REDIS} --redis 127.0.0.1:2"), "leave out one"),
         (format!("{PAYMENTS} {REDIS} --store-limit 1GiB"), "not for Redis"),
         (format!("{PAYMENTS} {POSTGRES} --store-limit 1GiB --rate 5"), "leave out one"),
-        (format!("{PAYMENTS} {REDIS} --rate 1000"), "give a lower --rate"),
+        (format!("{PAYMENTS} {REDIS} --rate 100000"), "give a lower --rate"),
         (format!("{PAYMENTS} {REDIS} --inline --timeout 5s"), "the timeout of its route"),
         (format!("{PAYMENTS} {REDIS} --redis-client-cert a --redis-client-key b"), "log in with a password"),
         (format!("{PAYMENTS} {REDIS} --upstream http://127.0.0.1:1"), "cannot be used with '--upstream"),

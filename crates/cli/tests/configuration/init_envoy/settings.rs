@@ -106,25 +106,43 @@ fn the_quotas_hold_the_rate_for_one_caller_with_responses_of_a_kibibyte() {
     /// The bytes of a record with a body of 1 KiB.
     const RESPONSE_WITH_HEADERS: u64 = 1250;
 
-    for store in [REDIS, POSTGRES] {
-        // The options, the keys per second, and the days for which a record lives.
-        for (options, rate, days) in [("", 10.0, 1.0), ("--rate 3 --record-ttl 2d", 3.0, 2.0)] {
-            let live_keys = rate * days * DAY;
-            let folder = Folder::with(SHOP);
-            folder.settings(&format!("{store} {PAYMENTS} {options}"));
+    // The store, the options, the keys per second, and the days for which a record lives.
+    for (store, options, rate, days) in [
+        (REDIS, "", 10.0, 1.0),
+        (REDIS, "--rate 3 --record-ttl 2d", 3.0, 2.0),
+        (REDIS, "--rate 2000", 2000.0, 1.0),
+        (POSTGRES, "--rate 3 --record-ttl 2d", 3.0, 2.0),
+        (POSTGRES, "--rate 2000", 2000.0, 1.0),
+    ] {
+        let live_keys = rate * days * DAY;
+        let folder = Folder::with(SHOP);
+        folder.settings(&format!("{store} {PAYMENTS} {options}"));
 
-            let config = config_of(&folder.protect());
+        let config = config_of(&folder.protect());
 
-            let redis = config.redis().unwrap();
-            let responses = redis.max_bytes.unwrap() / RESPONSE_WITH_HEADERS;
-            let records = responses.min(redis.max_records.unwrap().into());
+        let redis = config.redis().unwrap();
+        let responses = redis.max_bytes.unwrap() / RESPONSE_WITH_HEADERS;
+        let records = responses.min(redis.max_records.unwrap().into());
 
-            // The tighter of the two quotas holds the live keys, and less than a tenth more. The
-            // lower bound is just below 1 to allow for rounding.
-            let ratio = records as f64 * USABLE / live_keys;
-            assert!((0.9999..1.1).contains(&ratio), "{store} {options}: {ratio}");
-        }
+        // The tighter of the two quotas holds the live keys, and less than a tenth more. The
+        // lower bound is just below 1 to allow for rounding.
+        let ratio = records as f64 * USABLE / live_keys;
+        assert!((0.9999..1.1).contains(&ratio), "{store} {options}: {ratio}");
     }
+}
+
+#[test]
+fn postgresql_gets_no_limit_unless_the_user_asks_for_one() {
+    let folder = Folder::with(SHOP);
+
+    folder
+        .init(&format!("{POSTGRES} {PAYMENTS}"))
+        .expect(0, "write the file with --rate");
+
+    assert!(!folder.text("idempotency.yaml").contains("store_limit"));
+    let config = config_of(&folder.protect());
+    let store = config.redis().unwrap();
+    assert_eq!((store.max_records, store.max_bytes), (None, None));
 }
 
 #[test]

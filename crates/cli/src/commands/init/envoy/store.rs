@@ -6,6 +6,7 @@ use std::time::Duration;
 use envoy_config::defaults::Size;
 use envoy_config::quotas::Quotas;
 use envoy_config::starter::{Memory, Preamble, RunSetting};
+use idempotency::config::QUOTA_RECORDS;
 use idempotency_insert::Survey;
 use idempotency_options::{StoreOptions, StoreSettings};
 use idempotency_sql_store::ServerKind;
@@ -71,6 +72,8 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
     match kind {
         Kind::Embedded => preamble.memory = Some(memory(demand)?),
         Kind::Redis => preamble.quotas = Some(quotas(demand)?),
+        // People monitor their disks, but not a counter inside the filter.
+        Kind::Sql(ServerKind::Postgres) if args.rate.is_none() => {}
         Kind::Sql(ServerKind::Postgres) => preamble.envoy.push(setting(
             "store_limit",
             json!(format!("{}MiB", quotas(demand)?.database_mebibytes())),
@@ -172,7 +175,7 @@ fn access(args: &Args) -> Result<Vec<RunSetting>, Failure> {
 
 fn memory(demand: Demand) -> Result<Memory, Failure> {
     let size = Size::sustaining(demand.rate, demand.span);
-    check_records(size.max_records)?;
+    check_records(size.max_records, MAX_RECORDS)?;
 
     let per_day = size.keys_per_day(demand.record_ttl);
     let notes = [
@@ -186,14 +189,14 @@ fn memory(demand: Demand) -> Result<Memory, Failure> {
 
 fn quotas(demand: Demand) -> Result<Quotas, Failure> {
     let quotas = Quotas::holding(demand.rate, demand.span, demand.record_ttl);
-    check_records(quotas.max_records)?;
+    check_records(quotas.max_records, *QUOTA_RECORDS.end())?;
     Ok(quotas)
 }
 
-fn check_records(records: u64) -> Result<(), Failure> {
-    if records > MAX_RECORDS {
+fn check_records(records: u64, limit: u64) -> Result<(), Failure> {
+    if records > limit {
         return Err(Failure::usage(format!(
-            "--rate: that takes {records} records, and one Envoy can have {MAX_RECORDS}: give a lower --rate, which is for \
+            "--rate: that takes {records} records, and one Envoy can have {limit}: give a lower --rate, which is for \
              each Envoy, or shorten --record-ttl"
         )));
     }
