@@ -1,7 +1,7 @@
-//! Estimates how many new keys per second a store sustains.
+//! Estimates how many new keys per second a store sustains, and warns if it holds less than expected.
 
 use envoy_config::defaults::RATE;
-use envoy_config::quotas::RESPONSE_BYTES;
+use envoy_config::quotas::{RESPONSE_BYTES, redis_mebibytes};
 use idempotency::config::{Config, RecordFormat, RedisConfig};
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
@@ -65,6 +65,47 @@ pub fn estimate(config: &Config, server: Server) -> (Option<f64>, Option<String>
     (None, Some(sentence(rate, &note)))
 }
 
+/// Warns if the quotas of one Envoy can take more memory than Redis has.
+pub fn memory_warning(config: &Config, server: Server) -> Option<String> {
+    let Server::Redis {
+        max_memory: Some(max_memory),
+    } = server
+    else {
+        return None;
+    };
+    let store = config.redis()?;
+
+    let records = store.max_records.unwrap_or_default().into();
+    let needed = redis_mebibytes(records, store.max_bytes.unwrap_or_default());
+    let available = max_memory >> 20;
+    (available < needed).then(|| {
+        format!(
+            "Redis has {available} MiB, but the quotas of one Envoy can take {needed} MiB. Once Redis is full, every new payment \
+             gets 503\n  -> raise its maxmemory to {needed}mb for each Envoy, or lower store.redis.max_records and max_bytes"
+        )
+    })
+}
+
+/// Warns if the store sustains a lower rate with the `new` configuration than with the `old` one.
+pub fn lower_rate_warning(old: &Config, new: &Config, server: Server) -> Option<String> {
+    /// Leaves room for rounding.
+    const NOTABLY_LESS: f64 = 0.99;
+
+    let (old_rate, _) = estimate(old, server);
+    let (new_rate, _) = estimate(new, server);
+    let (old_rate, new_rate) = old_rate.zip(new_rate)?;
+
+    (new_rate < old_rate * NOTABLY_LESS).then(|| {
+        format!(
+            "with this change, the store sustains {} new keys per second instead of {}. Beyond that, payments are refused, or \
+             lose their replay\n  -> if you need more, raise the store's limits with record_ttl: \
+             docs/deploy/sql.md#size-and-quotas",
+            format_rate(new_rate),
+            format_rate(old_rate)
+        )
+    })
+}
+
 fn estimate_embedded(config: &Config) -> (Option<f64>, Option<String>) {
     let rate = config
         .sustained_keys_per_100_seconds()
@@ -107,6 +148,11 @@ fn record_limits(
 }
 
 fn sentence(rate: f64, note: &str) -> String {
+    let rate = format_rate(rate);
+    format!("the store sustains {rate} new keys per second {note}")
+}
+
+fn format_rate(rate: f64) -> String {
     let digits = if rate < 0.1 { 3 } else { 1 };
-    format!("the store sustains {rate:.digits$} new keys per second {note}")
+    format!("{rate:.digits$}")
 }

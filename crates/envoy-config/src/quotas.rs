@@ -54,12 +54,19 @@ impl Quotas {
 
     /// The memory that Redis needs if both quotas are full.
     pub const fn redis_mebibytes(&self) -> u64 {
-        let records = self.max_records.saturating_mul(REDIS_RECORD_BYTES);
-        self.mebibytes.saturating_add(records.div_ceil(MEBIBYTE))
+        redis_mebibytes(self.max_records, self.mebibytes.saturating_mul(MEBIBYTE))
     }
 
     /// The size limit of a database from which at least these quotas follow.
     pub const fn database_mebibytes(&self) -> u64 {
         self.mebibytes.saturating_mul(LIMITS_PER_QUOTA)
     }
+}
+
+/// The memory that Redis needs for this many records, whose responses have `response_bytes` together.
+pub const fn redis_mebibytes(records: u64, response_bytes: u64) -> u64 {
+    let record_bytes = records.saturating_mul(REDIS_RECORD_BYTES);
+    record_bytes
+        .saturating_add(response_bytes)
+        .div_ceil(MEBIBYTE)
 }

@@ -22,6 +22,8 @@ pub struct Redis {
     pub names: Vec<Address>,
     /// The memory that records can fill; `None` if Redis has no limit, or doesn't tell.
     pub max_bytes: Option<u64>,
+    /// Whether a replica is connected to one of its primaries.
+    pub has_replica: bool,
     /// The ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
     pub(crate) store: Store,
@@ -52,13 +54,18 @@ impl Redis {
 
         let mut limits = Vec::new();
         let mut risks = Vec::new();
+        let mut has_replica = false;
         for node in &mut session.into_nodes()? {
-            if Info::read(node, "replication").get("role") == Some("slave") {
+            let replication = Info::read(node, "replication");
+            if replication.get("role") == Some("slave") {
                 let name = node.name();
                 return Err(Error::store(format!(
                     "Redis at {name} is a replica: give the primary's address"
                 )));
             }
+
+            let replicas = replication.get("connected_slaves");
+            has_replica |= replicas.is_some_and(|count| count != "0");
 
             let memory = Info::read(node, "memory");
             for risk in find_risks(node, &memory) {
@@ -81,6 +88,7 @@ impl Redis {
             address,
             is_cluster,
             max_bytes,
+            has_replica,
             risks,
             store,
         })

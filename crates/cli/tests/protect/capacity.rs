@@ -2,9 +2,12 @@
 //!
 //! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy`.
 
-use testkit::{Origin, Redis, assert_runs_once};
+use testkit::{Origin, Redis, RedisServer, assert_runs_once};
 
-use super::{Folder, POSTGRES};
+use super::{Folder, POSTGRES, REDIS};
+
+/// What `init --envoy` writes for Redis.
+const DEFAULT_QUOTAS: &str = "max_records: 1267200, max_bytes: 1547MiB";
 
 fn add_quotas(folder: &Folder, quotas: &str) {
     let store = format!("store: {{ redis: {{ {quotas} }} }}\nrules:");
@@ -31,4 +34,54 @@ async fn the_module_runs_with_the_largest_quotas() {
     let envoy = folder.start_envoy(&service).await;
 
     assert_runs_once(&envoy, &service, "/payments").await;
+}
+
+#[test]
+fn a_redis_that_is_smaller_than_the_quotas_gets_a_warning_until_it_has_the_advised_size() {
+    let redis = RedisServer::start_with(&["--maxmemory", "100mb"]);
+    let folder = Folder::new(&[&format!("store: {}", redis.url())]);
+    add_quotas(&folder, DEFAULT_QUOTAS);
+
+    folder
+        .run("protect")
+        .expect(0, "Redis has 100 MiB, but the quotas")
+        .expect(0, "raise its maxmemory to 2091mb");
+
+    redis.command(&["CONFIG", "SET", "maxmemory", "2091mb"]);
+    let ended = folder.run("protect").expect(0, "");
+    assert!(!ended.err.contains("the quotas of one Envoy"), "{ended:?}");
+}
+
+#[test]
+fn a_change_that_lowers_the_sustained_rate_gets_a_warning() {
+    const LOWER_RATE: &str = "sustains 4.4 new keys per second instead of 13.3";
+    let folder = Folder::new(&[REDIS]);
+    add_quotas(&folder, DEFAULT_QUOTAS);
+    folder.protect_offline().expect(0, "sustains 13.3");
+
+    folder.edit("idempotency.yaml", "mode:", "record_ttl: 72h\n  mode:");
+    folder.protect_offline().expect(0, LOWER_RATE);
+
+    folder.edit("idempotency.yaml", "72h", "48h");
+    let ended = folder.protect_offline().expect(0, "");
+    assert!(!ended.err.contains("per second instead of"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_redis_with_a_replica_gets_a_warning() {
+    const WARNING: &str = "Redis has a replica";
+    let primary = Redis::start().await;
+    let folder = Folder::new(&[&format!("store: redis://{}", primary.addr())]);
+    let alone = folder.run("protect").expect(0, "");
+    assert!(!alone.err.contains(WARNING), "{alone:?}");
+
+    let _replica = Redis::replica_of(primary.addr()).await;
+    primary
+        .wait_reply("INFO replication", "connected_slaves:1")
+        .await;
+
+    folder
+        .run("protect")
+        .expect(0, WARNING)
+        .expect(0, "--min-replicas");
 }

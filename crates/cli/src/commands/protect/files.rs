@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use idempotency::config::Config;
 use idempotency_manifest::{File, InputError, Loaded, Node, limits};
 use idempotency_options::{EnvoySection, StoreSettings};
 
@@ -35,6 +36,7 @@ pub struct Last {
     /// Whether it enforces a rule, and calls a store service without saying which store that has.
     pub hides_store: bool,
     pub admin_address: Option<Node>,
+    pub config: Config,
 }
 
 impl Files {
@@ -127,6 +129,7 @@ impl Last {
             hides_store: enforces && has_service && store.is_none(),
             store,
             admin_address: manifest.admin_address,
+            config,
         }))
     }
 }

@@ -20,6 +20,9 @@ use crate::generated::link::DEFAULT_CA;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const REMEDY: &str = "correct envoy.store and its login, or start the store. If this machine can't use it, as in CI or \
                       during an outage, pass --offline";
+const REPLICA: &str = "Redis has a replica, but Envoy can't wait until that has a record. After a failover, retries of the \
+    latest payments can run again\n  -> add envoy.store_service, and start `serve-store` with --min-replicas \
+    (docs/reference/redis.md#replicas). Or use PostgreSQL with a synchronous standby, or never promote the replica";
 
 /// The clients of the stores give advice for a command with flags.
 #[rustfmt::skip]
@@ -91,6 +94,9 @@ impl<'a> Probe<'a> {
                 };
                 let risks = redis.risks.iter().map(|risk| format!("Redis: {risk}"));
                 self.warnings.extend(risks);
+                if redis.has_replica {
+                    self.warnings.push(REPLICA.to_owned());
+                }
             }
             Store::Redis(_) => {
                 self.open()?;

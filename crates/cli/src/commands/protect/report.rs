@@ -97,6 +97,16 @@ impl Report<'_> {
     fn warnings(&self) -> Vec<Diagnostic> {
         let mut messages = self.probe.warnings.clone();
 
+        let server = self.probe.server;
+        messages.extend(capacity::memory_warning(self.config, server));
+        if let Some(last) = &self.files.last {
+            messages.extend(capacity::lower_rate_warning(
+                &last.config,
+                self.config,
+                server,
+            ));
+        }
+
         if self.replaces_module() && self.section.store.service.is_some() {
             messages.push(format!(
                 "the module is now of version {VERSION}, and an older store service may refuse its requests\n  -> upgrade and restart \
