@@ -10,6 +10,7 @@ mod risks;
 mod server;
 mod session;
 mod setup;
+mod sweep;
 mod tls;
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,6 +24,7 @@ use tokio_postgres::types::{FromSql, Type};
 use self::clock::Reading;
 pub use self::server::{PASSWORD, Postgres};
 use self::session::{Failure, Parameter, Session};
+use self::sweep::Sweeper;
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
@@ -45,10 +47,6 @@ const READ_ONE: Select<'_> = Select {
     columns: "version, expires, head, substr(response, $2, $3)",
     joined: "idempotency_v1.records ON key = $1",
 };
-/// A row that was claimed again in the meantime is locked, or no longer expired.
-const SWEEP: &str = "DELETE FROM idempotency_v1.records WHERE ctid = ANY (ARRAY(
-    SELECT ctid FROM idempotency_v1.records WHERE expires <= $1 ORDER BY expires LIMIT $2 FOR UPDATE SKIP LOCKED
-)) AND expires <= $1 RETURNING 1";
 /// Keeps a deadline within the range of PostgreSQL's times.
 const MAX_WITHIN: Duration = Duration::from_secs(3600);
 /// A table without a primary key needs this once a publication has it.
@@ -78,6 +76,7 @@ struct Select<'a> {
 pub struct Connection {
     session: Session,
     latest: Latest,
+    sweeper: Sweeper,
     /// Whether this connection has created the tables.
     pub is_new: bool,
 }
@@ -135,6 +134,7 @@ impl Connection {
         Ok(Self {
             session,
             latest: Latest::default(),
+            sweeper: Sweeper::default(),
             is_new,
         })
     }
@@ -355,12 +355,7 @@ impl Backend for Connection {
     }
 
     fn sweep(&mut self, now: Timestamp, max_rows: usize) -> Result<usize, Error> {
-        let parameters: [Parameter<'_>; 2] = [
-            (&signed(now.as_millis()), Type::INT8),
-            (&signed(max_rows), Type::INT8),
-        ];
-        let deleted = self.session.query(SWEEP, &parameters)?;
-        Ok(deleted.len())
+        self.sweeper.sweep(&self.session, now, max_rows)
     }
 
     fn page(&mut self, page: &Page<'_>) -> Result<(Vec<Listed>, Now), Error> {

@@ -19,6 +19,7 @@ mod filter;
 mod forms;
 mod pinned;
 mod postgres;
+mod sweeps;
 mod wire;
 
 /// Declares a test on SQLite and one on PostgreSQL for each function, which takes an empty
