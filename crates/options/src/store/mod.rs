@@ -54,7 +54,7 @@ impl Store {
     pub fn has_address_of(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Unnamed, Self::Unnamed) => true,
-            (Self::Redis(left), Self::Redis(right)) => left.addresses() == right.addresses(),
+            (Self::Redis(left), Self::Redis(right)) => left.identity() == right.identity(),
             (Self::Database(left), Self::Database(right)) => {
                 is_same_location(&left.location, &right.location)
             }

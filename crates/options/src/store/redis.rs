@@ -69,14 +69,6 @@ impl RedisStore {
         self.is_in_arguments && self.servers.iter().any(|url| url.password().is_some())
     }
 
-    pub(super) fn addresses(&self) -> Vec<Option<(String, u16)>> {
-        let address = |url: &RedisUrl| {
-            url.host_and_port()
-                .map(|(host, port)| (host.to_ascii_lowercase(), port))
-        };
-        self.servers.iter().map(address).collect()
-    }
-
     /// The servers in any order, each with its database, and the name of the Sentinels' primary.
     pub(super) fn identity(&self) -> String {
         let mut parts = Vec::new();
@@ -103,7 +95,7 @@ impl RedisStore {
         self.access_with(self.user.as_deref(), self.password()?.as_deref())
     }
 
-    pub(super) fn session(&self, timeout: Duration) -> Result<session::Store, InputError> {
+    pub fn session(&self, timeout: Duration) -> Result<session::Store, InputError> {
         Ok(session::Store {
             access: self.access()?,
             timeout,
