@@ -33,8 +33,6 @@ pub struct Last {
     pub file: File,
     /// `None` for a file of `envoy-snippet`, and for the embedded store.
     pub store: Option<StoreSettings>,
-    /// Whether it enforces a rule, and calls a store service without saying which store that has.
-    pub hides_store: bool,
     pub admin_address: Option<Node>,
     pub config: Config,
 }
@@ -94,6 +92,17 @@ impl Files {
 }
 
 impl Last {
+    /// Whether it enforces a rule, and calls a store service without saying which store that has.
+    pub fn hides_store(&self) -> bool {
+        let has_service = self
+            .config
+            .redis()
+            .is_some_and(|redis| redis.service.is_some());
+        let enforces = self.config.enforced_rules().next().is_some();
+
+        enforces && has_service && self.store.is_none()
+    }
+
     /// Fails for a file that can't be compared with: it may be the user's own, hide a change, or belong
     /// to other `settings`.
     fn read(path: &Path, settings: &Path) -> Result<Option<Self>, Failure> {
@@ -115,8 +124,6 @@ impl Last {
         }
         let config = Loaded::new(&file, &plugin).map_err(unusable)?.config;
 
-        let has_service = config.redis().is_some_and(|redis| redis.service.is_some());
-        let enforces = config.enforced_rules().next().is_some();
         let manifest = file.manifest()?;
         let notes = Notes::read(&file, &manifest)?;
         if let Some(shared) = SharedOutput::find(settings, &file, notes.as_ref()) {
@@ -126,7 +133,6 @@ impl Last {
         let store = notes.map(|notes| notes.store);
         Ok(Some(Self {
             file,
-            hides_store: enforces && has_service && store.is_none(),
             store,
             admin_address: manifest.admin_address,
             config,

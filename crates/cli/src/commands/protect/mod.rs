@@ -90,7 +90,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             probe.ask(&completed.config)?;
         }
 
-        if let Some(last) = files.last.as_ref().filter(|last| last.hides_store) {
+        if let Some(last) = files.last.as_ref().filter(|last| last.hides_store()) {
             let was_served = (!args.offline).then(|| probe.was_served(&completed.config));
             let was_served = was_served.transpose()?;
             check_unnamed_store(&mut comparison, &last.file.name, was_served, &args.allow);
