@@ -55,7 +55,7 @@ pub use crate::options::Options;
 use crate::plugin::Plugin;
 use crate::probes::Probes;
 use crate::records::Records;
-pub use crate::redis::Redis;
+pub use crate::redis::{Redis, RedisPrimaries};
 use crate::settle::PreparedSettle;
 pub use crate::signals::Signals;
 use crate::supervisor::{Supervisor, Watches};

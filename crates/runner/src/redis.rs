@@ -20,13 +20,18 @@ pub struct Redis {
     pub is_cluster: bool,
     /// `address` under each name by which a node is known.
     pub names: Vec<Address>,
+    pub primaries: RedisPrimaries,
+    pub(crate) store: Store,
+}
+
+/// What the servers that hold the records say about themselves.
+pub struct RedisPrimaries {
     /// The memory that records can fill; `None` if Redis has no limit, or doesn't tell.
     pub max_bytes: Option<u64>,
     /// Whether a replica is connected to one of its primaries.
     pub has_replica: bool,
     /// The ways in which it can lose records, each as a sentence about "it".
     pub risks: Vec<String>,
-    pub(crate) store: Store,
 }
 
 /// A section of `INFO`. It is empty if the user lacks the permission.
@@ -52,6 +57,32 @@ impl Redis {
         }
         let names = names(&address, session.shards());
 
+        Ok(Self {
+            names,
+            address,
+            is_cluster,
+            primaries: RedisPrimaries::inspect(session)?,
+            store,
+        })
+    }
+
+    pub(crate) fn password(&self) -> Option<&str> {
+        self.address.password.as_deref()
+    }
+
+    pub(crate) const fn certificates(&self) -> &Certificates {
+        &self.store.access.certificates
+    }
+
+    /// Opens a connection to each primary.
+    pub(crate) fn primaries(&self) -> Result<Vec<Node>, Error> {
+        Ok(Session::open(self.store.clone())?.into_nodes()?)
+    }
+}
+
+impl RedisPrimaries {
+    /// Fails if one of the servers is a replica.
+    pub fn inspect(session: Session) -> Result<Self, Error> {
         let mut limits = Vec::new();
         let mut risks = Vec::new();
         let mut has_replica = false;
@@ -84,27 +115,10 @@ impl Redis {
         let max_bytes = smallest.map(|bytes| bytes.saturating_mul(limits.len() as u64));
 
         Ok(Self {
-            names,
-            address,
-            is_cluster,
             max_bytes,
             has_replica,
             risks,
-            store,
         })
-    }
-
-    pub(crate) fn password(&self) -> Option<&str> {
-        self.address.password.as_deref()
-    }
-
-    pub(crate) const fn certificates(&self) -> &Certificates {
-        &self.store.access.certificates
-    }
-
-    /// Opens a connection to each primary.
-    pub(crate) fn primaries(&self) -> Result<Vec<Node>, Error> {
-        Ok(Session::open(self.store.clone())?.into_nodes()?)
     }
 }
 

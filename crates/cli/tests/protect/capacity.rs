@@ -2,14 +2,14 @@
 //!
 //! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy`.
 
-use testkit::{Origin, Redis, RedisServer, assert_runs_once};
+use testkit::{Origin, Port, Redis, RedisServer, assert_runs_once};
 
 use super::{Folder, POSTGRES, REDIS};
 
 /// What `init --envoy` writes for Redis.
 const DEFAULT_QUOTAS: &str = "max_records: 1267200, max_bytes: 1547MiB";
 
-fn add_quotas(folder: &Folder, quotas: &str) {
+pub fn add_quotas(folder: &Folder, quotas: &str) {
     let store = format!("store: {{ redis: {{ {quotas} }} }}\nrules:");
     folder.edit("idempotency.yaml", "rules:", &store);
 }
@@ -84,4 +84,24 @@ async fn a_redis_with_a_replica_gets_a_warning() {
         .run("protect")
         .expect(0, WARNING)
         .expect(0, "--min-replicas");
+}
+
+#[tokio::test]
+async fn a_redis_behind_a_store_service_gets_the_same_warnings() {
+    let primary = Redis::start_with(&["--maxmemory", "100mb"]).await;
+    let _replica = Redis::replica_of(primary.addr()).await;
+    primary
+        .wait_reply("INFO replication", "connected_slaves:1")
+        .await;
+    let port = Port::new();
+    let folder = Folder::new(&[
+        &format!("store: redis://{}", primary.addr()),
+        &format!("store_service: {}", port.addr()),
+    ]);
+    add_quotas(&folder, DEFAULT_QUOTAS);
+
+    folder
+        .run("protect")
+        .expect(0, "Redis has 100 MiB, but the quotas")
+        .expect(0, "make sure that `serve-store` runs with --min-replicas");
 }

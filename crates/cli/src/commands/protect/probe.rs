@@ -7,9 +7,9 @@ use idempotency::config::Config;
 use idempotency_manifest::{InputError, Plugin};
 use idempotency_options::{Client, Database, EnvoySection, RedisStore, Store, StoreArgs};
 use idempotency_records::scan::Selection;
-use idempotency_records::session::LOGIN_ADVICE;
+use idempotency_records::session::{LOGIN_ADVICE, Session};
 use idempotency_records::store::Records;
-use idempotency_runner::Redis;
+use idempotency_runner::{Redis, RedisPrimaries};
 use idempotency_transport::read_password;
 
 use crate::capacity::Server;
@@ -23,6 +23,9 @@ const REMEDY: &str = "correct envoy.store and its login, or start the store. If 
 const REPLICA: &str = "Redis has a replica, but Envoy can't wait until that has a record. After a failover, retries of the \
     latest payments can run again\n  -> add envoy.store_service, and start `serve-store` with --min-replicas \
     (docs/reference/redis.md#replicas). Or use PostgreSQL with a synchronous standby, or never promote the replica";
+const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until that has a record, retries of \
+    the latest payments can run again after a failover\n  -> make sure that `serve-store` runs with --min-replicas \
+    (docs/reference/redis.md#replicas), which `protect` can't see";
 
 /// The clients of the stores give advice for a command with flags.
 #[rustfmt::skip]
@@ -89,23 +92,31 @@ impl<'a> Probe<'a> {
             Store::Unnamed => {}
             Store::Redis(redis) if self.section.store.is_reached_directly() => {
                 let redis = ask_as_envoy((**redis).clone(), self.section, config)?;
-                self.server = Server::Redis {
-                    max_memory: redis.max_bytes,
-                };
-                let risks = redis.risks.iter().map(|risk| format!("Redis: {risk}"));
-                self.warnings.extend(risks);
-                if redis.has_replica {
-                    self.warnings.push(REPLICA.to_owned());
-                }
+                self.note_redis(&redis.primaries, REPLICA);
             }
-            Store::Redis(_) => {
-                self.open()?;
+            Store::Redis(redis) => {
+                let store = redis.session(TIMEOUT).map_err(with_remedy)?;
+                let session = Session::open(store).map_err(with_remedy)?;
+                let primaries = RedisPrimaries::inspect(session).map_err(with_remedy)?;
+                self.note_redis(&primaries, REPLICA_BEHIND_SERVICE);
             }
             Store::Database(database) => {
                 has_table(database)?;
             }
         }
         Ok(())
+    }
+
+    fn note_redis(&mut self, primaries: &RedisPrimaries, replica_warning: &str) {
+        self.server = Server::Redis {
+            max_memory: primaries.max_bytes,
+        };
+
+        let risks = primaries.risks.iter().map(|risk| format!("Redis: {risk}"));
+        self.warnings.extend(risks);
+        if primaries.has_replica {
+            self.warnings.push(replica_warning.to_owned());
+        }
     }
 
     /// Whether a database has the table of records, or a Redis has a record.

@@ -57,7 +57,7 @@ fn size(bytes: u64) -> String {
 pub fn risks(started: &Started<'_>) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(redis) = started.redis {
-        for risk in &redis.risks {
+        for risk in &redis.primaries.risks {
             lines.push(format!("{WARNING_LABEL} Redis: {risk}"));
         }
     }
@@ -73,7 +73,7 @@ pub fn risks(started: &Started<'_>) -> Vec<String> {
 pub fn capacity(started: &Started<'_>) -> (Option<f64>, Option<String>) {
     let server = match started.redis {
         Some(redis) => Server::Redis {
-            max_memory: redis.max_bytes,
+            max_memory: redis.primaries.max_bytes,
         },
         None => Server::Database {
             limit_option: Some("--store-limit"),
