@@ -1,8 +1,8 @@
 # Prometheus alert rules for the filter. The names are Envoy's, of /stats/prometheus; docs/operate/monitor.md says what each
 # metric counts. `runbook_url` is a path in this repository: `make dist RUNBOOKS=https://…` puts an address before it.
 #
-# `critical` says that a request may have run twice, or that requests are refused: look now. `warning`: open a
-# ticket, and look today.
+# `critical` says that a request may have run twice, or that requests are refused or will be within hours: look now.
+# `warning`: open a ticket, and look today.
 #
 # No alert selects its metrics by a pattern, which Google's managed Prometheus refuses. Only the last group does.
 groups:
@@ -37,8 +37,8 @@ groups:
     for: 1m
     labels: { severity: critical }
     annotations:
-      summary: 'The idempotency store does not answer {{ $labels.instance }}'
-      description: '{{ $value | humanizePercentage }} of the store operations gave no answer. Covered requests are refused 503, or run unprotected under on_store_error allow.'
+      summary: 'The idempotency store does not answer {{ $labels.instance }}, or refuses writes'
+      description: '{{ $value | humanizePercentage }} of the store operations failed. Covered requests get 503, or run unprotected under on_store_error allow. If IdempotencyStoreFull fires too, the store is full.'
       runbook_url: docs/runbooks/store-unreachable.md
 
   - alert: IdempotencyStoreSlow
@@ -52,12 +52,59 @@ groups:
       description: 'One in a hundred operations takes longer than {{ $value | printf "%.0f" }} ms. Beyond store.redis.timeout it counts as no answer.'
       runbook_url: docs/runbooks/store-slow.md
 
+  - alert: IdempotencyQuotaFilling
+    expr: |
+      idempotency_capacity_records / (idempotency_capacity_records_limit > 0) >= 0.8
+      or idempotency_capacity_response_bytes / (idempotency_capacity_response_bytes_limit > 0) >= 0.8
+      or idempotency_capacity_label_bytes / (idempotency_capacity_label_bytes_limit > 0) >= 0.8
+    for: 1m
+    labels: { severity: warning }
+    annotations:
+      summary: 'A quota of {{ $labels.instance }} is almost used up'
+      description: 'The quota is {{ $value | humanizePercentage }} full. At 100%, new requests are refused, or their responses are no longer stored.'
+      runbook_url: docs/runbooks/store-filling.md
+
+  - alert: IdempotencyQuotaRunningOut
+    # The first condition says that the quota can't sustain the recent rate; a record counts for up to 1.1 times its TTL.
+    # The second says that it will be used up within 4 hours, so that the daily peak of a healthy shop doesn't page.
+    expr: |
+      (
+        1.1 * rate(idempotency_capacity_record_seconds[10m]) / (idempotency_capacity_records_limit > 0) > 1
+        and predict_linear(idempotency_capacity_records[10m], 4 * 3600) > idempotency_capacity_records_limit
+      ) or (
+        1.1 * rate(idempotency_capacity_response_byte_seconds[10m]) / (idempotency_capacity_response_bytes_limit > 0) > 1
+        and predict_linear(idempotency_capacity_response_bytes[10m], 4 * 3600) > idempotency_capacity_response_bytes_limit
+      )
+    for: 2m
+    labels: { severity: critical }
+    annotations:
+      summary: 'A quota of {{ $labels.instance }} will be used up within 4 hours'
+      description: 'The traffic of the last 10 minutes is {{ $value | printf "%.1f" }} times what the quota can sustain. Once it is used up, new requests are refused, or their responses are no longer stored.'
+      runbook_url: docs/runbooks/store-filling.md
+
+  - alert: IdempotencyStoreFilling
+    expr: idempotency_capacity_store_bytes / (idempotency_capacity_store_bytes_limit > 0) >= 0.8
+    for: 1m
+    labels: { severity: warning }
+    annotations:
+      summary: 'The idempotency store of {{ $labels.instance }} is almost full'
+      description: 'Redis or the database has reached {{ $value | humanizePercentage }} of its limit. At 100%, it accepts no new key.'
+      runbook_url: docs/runbooks/store-filling.md
+
+  - alert: IdempotencyResponsesDropped
+    expr: increase(idempotency_capacity_responses_dropped[5m]) > 0
+    labels: { severity: critical }
+    annotations:
+      summary: '{{ $labels.instance }} has no room to store responses'
+      description: '{{ $value | printf "%.0f" }} responses of the last 5 minutes were dropped, because max_bytes or a share of it is used up. Their retries get 409 instead of a replay.'
+      runbook_url: docs/runbooks/store-full.md
+
   - alert: IdempotencyStoreFull
     expr: increase(idempotency_store_full[5m]) > 0
     labels: { severity: critical }
     annotations:
-      summary: 'The embedded store of {{ $labels.instance }} is full'
-      description: '{{ $value | printf "%.0f" }} requests of the last 5 minutes were refused 503 store-full.'
+      summary: 'The idempotency store of {{ $labels.instance }} is full, or its quota is used up'
+      description: '{{ $value | printf "%.0f" }} requests of the last 5 minutes found no room for their record. They got 503, or may have run unprotected under on_store_error allow.'
       runbook_url: docs/runbooks/store-full.md
 
   - alert: IdempotencyOverShare
@@ -223,6 +270,15 @@ groups:
       summary: '{{ $labels.instance }} gave up writes to its store'
       description: '{{ $value | printf "%.0f" }} writes were given up in 15 minutes. If they were completions, their retries run again.'
       runbook_url: docs/runbooks/writes-lost.md
+
+  - alert: IdempotencyExecutionMemoryFilling
+    # This memory fills and empties within seconds, so a single peak counts.
+    expr: max_over_time(idempotency_capacity_detached_percent[5m]) >= 80
+    labels: { severity: warning }
+    annotations:
+      summary: 'A worker of {{ $labels.instance }} has little memory left for detached executions'
+      description: 'Running requests have taken {{ $value | printf "%.0f" }}% of it. At 100%, new requests are refused.'
+      runbook_url: docs/runbooks/execution-unavailable.md
 
   - alert: IdempotencyExecutionUnavailable
     expr: increase(idempotency_execution_unavailable[5m]) > 0

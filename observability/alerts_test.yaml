@@ -131,6 +131,116 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyStoreSlow",alertstate="firing"}) or vector(0)
     eval_time: 30m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyQuotaFilling fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_label_bytes{job="envoy",instance="a"}', values: '85x40' }
+  - { series: 'idempotency_capacity_label_bytes_limit{job="envoy",instance="a"}', values: '100x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyQuotaFilling",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyQuotaFilling stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_records{job="envoy",instance="a"}', values: '67x40' }
+  - { series: 'idempotency_capacity_records_limit{job="envoy",instance="a"}', values: '100x40' }
+  - { series: 'idempotency_capacity_label_bytes{job="envoy",instance="a"}', values: '0x40' }
+  - { series: 'idempotency_capacity_label_bytes_limit{job="envoy",instance="a"}', values: '0x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyQuotaFilling",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyQuotaRunningOut fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_records{job="envoy",instance="a"}', values: '0+12000x40' }
+  - { series: 'idempotency_capacity_records_limit{job="envoy",instance="a"}', values: '950400x40' }
+  - { series: 'idempotency_capacity_record_seconds{job="envoy",instance="a"}', values: '0+1036800000x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyQuotaRunningOut",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyQuotaRunningOut fires for twice the sustained rate, before the quota is 80 % full
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_records{job="envoy",instance="a"}', values: '660000+1200x40' }
+  - { series: 'idempotency_capacity_records_limit{job="envoy",instance="a"}', values: '950400x40' }
+  - { series: 'idempotency_capacity_record_seconds{job="envoy",instance="a"}', values: '0+103680000x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyQuotaRunningOut",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyQuotaRunningOut stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_records{job="envoy",instance="a"}', values: '0+7800x40' }
+  - { series: 'idempotency_capacity_records_limit{job="envoy",instance="a"}', values: '950400x40' }
+  - { series: 'idempotency_capacity_record_seconds{job="envoy",instance="a"}', values: '0+28080000x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyQuotaRunningOut",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyQuotaRunningOut stays quiet in the daily peak of a shop at half of its quota
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_records{job="envoy",instance="a"}', values: '475000+1200x40' }
+  - { series: 'idempotency_capacity_records_limit{job="envoy",instance="a"}', values: '950400x40' }
+  - { series: 'idempotency_capacity_record_seconds{job="envoy",instance="a"}', values: '0+103680000x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyQuotaRunningOut",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyStoreFilling fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '85x40' }
+  - { series: 'idempotency_capacity_store_bytes_limit{job="envoy",instance="a"}', values: '100x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyStoreFilling",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyStoreFilling stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_store_bytes{job="envoy",instance="a"}', values: '85x40' }
+  - { series: 'idempotency_capacity_store_bytes_limit{job="envoy",instance="a"}', values: '0x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyStoreFilling",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyResponsesDropped fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_responses_dropped{job="envoy",instance="a"}', values: '0x20 2x20' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyResponsesDropped",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyResponsesDropped stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_responses_dropped{job="envoy",instance="a"}', values: '2x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyResponsesDropped",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencyExecutionMemoryFilling fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_detached_percent{job="envoy",instance="a"}', values: '0x19 85 0x20' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyExecutionMemoryFilling",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencyExecutionMemoryFilling stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_capacity_detached_percent{job="envoy",instance="a"}', values: '60x40' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencyExecutionMemoryFilling",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
 - name: IdempotencyStoreFull fires
   interval: 1m
   input_series:

@@ -131,7 +131,9 @@ metrics! {
         StoredWithRetryAfter = "stored_with_retry_after",
         /// Store operations without a usable reply.
         StoreErrors = "store_errors",
-        /// 503: no room for a new record.
+        /// Requests that found no room for a new record. If a quota is used up, they get 503
+        /// `store-full`. If Redis or the database itself is full, they also count in `store_errors`,
+        /// and `on_store_error` decides their answer.
         StoreFull = "store_full",
         /// 429: a caller uses more than its share.
         OverShare = "over_share",
@@ -214,11 +216,21 @@ metrics! {
         UnexpectedEvents = "unexpected_events",
         /// Calls to Envoy that failed.
         HostErrors = "host_errors",
+        /// Responses that were dropped because `max_bytes`, or their caller's share of it, was used
+        /// up. They also count in `tombstones`.
+        ResponsesDropped = "capacity.responses_dropped",
+        /// The sum of the TTLs of all new records, also in shadow mode. Its rate is the number of
+        /// records that the store will hold if the traffic stays as it is.
+        RecordSeconds = "capacity.record_seconds",
+        /// The same sum for the bytes of the responses. Shadow mode counts them before compression.
+        ResponseByteSeconds = "capacity.response_byte_seconds",
+        /// The time over which these two sums were taken.
+        ObservedSeconds = "capacity.observed_seconds",
     }
 }
 
 metrics! {
-    /// A gauge, summed over workers.
+    /// A gauge. Those of `capacity` show the fullest worker, and the others the sum of all workers.
     Gauge {
         /// Claims held at the moment.
         InFlight = "in_flight",
@@ -242,6 +254,29 @@ metrics! {
         RedisEvictionUnknown = "redis.eviction_unknown",
         /// Workers whose Redis has no append-only file, so that a crash loses records.
         RedisWithoutAof = "redis.without_aof",
+        /// The records that count against `store.redis.max_records`.
+        Records = "capacity.records",
+        /// The number of records at which refusals begin. It is below `max_records` if one caller
+        /// has much of the traffic, because that caller reaches its share first.
+        RecordsLimit = "capacity.records_limit",
+        /// The bytes of responses that count against `store.redis.max_bytes`.
+        ResponseBytes = "capacity.response_bytes",
+        /// The bytes at which the responses of the heaviest caller are no longer stored.
+        ResponseBytesLimit = "capacity.response_bytes_limit",
+        /// The bytes of the labels of open records. Behind a store service, they have a quota of an
+        /// eighth of `max_bytes`.
+        LabelBytes = "capacity.label_bytes",
+        /// The bytes of labels at which refusals begin.
+        LabelBytesLimit = "capacity.label_bytes_limit",
+        /// The memory that Redis uses, or the size of the database. Of a Redis Cluster, it shows
+        /// the fullest shard.
+        StoreBytes = "capacity.store_bytes",
+        /// Redis's `maxmemory`, or the database's `store_limit`. For SQLite, it is lower if the disk
+        /// will be full first.
+        StoreBytesLimit = "capacity.store_bytes_limit",
+        /// The memory that the detached executions of the fullest worker have reserved, in percent
+        /// of the amount at which refusals begin.
+        DetachedPercent = "capacity.detached_percent",
     }
 }
 

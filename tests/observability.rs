@@ -179,7 +179,7 @@ fn assert_runbook_is_complete(name: &str, runbook: &str) {
     // Its first shell block begins with a tool that an operator has.
     let command = page.split("```sh\n").nth(1).unwrap();
     assert!(
-        ["idempotency ", "redis-cli ", "helm "]
+        ["idempotency ", "redis-cli ", "helm ", "curl "]
             .iter()
             .any(|name| command.starts_with(name)),
         "{runbook}"

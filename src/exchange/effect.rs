@@ -115,6 +115,8 @@ pub enum Warning {
     SealedRecord,
     /// A claim was lost while its exchange lived.
     LeaseLost,
+    /// `max_bytes` has no room for a response.
+    ResponseDropped,
     /// `limits.detached_bytes` is used up.
     NoRoomToExecute,
     /// The host could not return a held request.
@@ -221,6 +223,10 @@ impl Warning {
             Self::LeaseLost => {
                 "another claim took this key over while its request was still being executed: lock_ttl is too short \
                  for this worker to renew it in time"
+            }
+            Self::ResponseDropped => {
+                "a response was dropped, because the store's max_bytes, or its caller's share of that, is used up. Its \
+                 retries get 409 instead of a replay. Raise the limit: docs/runbooks/store-full.md"
             }
             Self::NoRoomToExecute => {
                 "limits.detached_bytes of this worker is used up: a request was refused before it ran. Each detached \

@@ -4,13 +4,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Effect;
-use super::records::Records;
+use super::records::{QuotaFills, Records};
 use super::reservation::reserve_for;
 use super::shadow::ShadowTable;
 use crate::clock::{Timestamp, UnixTime};
 use crate::config::{BodyFrom, Config, Execution, RecordFormat, Rule, StoreConfig};
 use crate::http::headers::HeaderBlock;
 use crate::quota::budget::Budget;
+use crate::quota::fill::Fill;
 use crate::record::ClaimRef;
 use crate::record::Provenance;
 use crate::record::codec::DecodeError;
@@ -92,6 +93,23 @@ impl ExchangeEnv {
             spare_effects: Vec::new(),
             config,
         }
+    }
+
+    pub(crate) fn quota_fills(&self, now: Timestamp) -> QuotaFills {
+        self.records.fills(self.has_one_caller, now)
+    }
+
+    /// Returns how close the worker is to refusing a detached execution.
+    pub(crate) fn detached_fill(&self) -> Fill {
+        let detached = self.detached.fill(self.has_one_caller);
+        let reserve = self.reserve.fill(self.has_one_caller);
+
+        // Once the reserve is used up, `detached` has to cover whole responses, and fills suddenly.
+        let together = Fill {
+            used: detached.used.saturating_add(reserve.used),
+            limit: detached.limit.saturating_add(reserve.limit),
+        };
+        detached.fuller(together)
     }
 
     /// Reads a request's identifiers, if a record in Redis or a log field will show them.

@@ -7,6 +7,8 @@ use std::time::Duration;
 use crate::clock::Timestamp;
 use crate::config::{Mode, Rule};
 use crate::quota::budget::QuotaError;
+use crate::quota::demand::Demand;
+use crate::quota::fill::Fill;
 use crate::quota::usage::{Charge, Usage, Witness};
 use crate::record::Owner;
 use crate::response::replay::{bare_tombstone_of, tombstone_of};
@@ -29,6 +31,16 @@ pub struct Records {
     /// This worker's claims that have not ended.
     open: BTreeMap<Owner, Open>,
     next_sweep: Timestamp,
+    /// The demand of all rules, also of those in shadow mode, and also without a quota.
+    pub(crate) record_demand: Demand,
+    pub(crate) byte_demand: Demand,
+}
+
+/// How full the quotas of the enforced rules are.
+pub struct QuotaFills {
+    pub records: Fill,
+    pub bytes: Fill,
+    pub labels: Fill,
 }
 
 /// What a claim that has not ended is charged to the quotas.
@@ -98,6 +110,27 @@ impl Records {
         due
     }
 
+    pub(super) fn fills(&self, has_one_caller: bool, now: Timestamp) -> QuotaFills {
+        let measure = |usage: &Usage| usage.occupancy(has_one_caller, now);
+        let shadow = self.shadow.as_ref().map(measure).unwrap_or_default();
+
+        let fill = |usage: &Usage| {
+            let enforced = measure(usage);
+            // Until a rule is enforced, the shadow records show how the callers divide the traffic.
+            let callers = if enforced.used == 0 { shadow } else { enforced };
+            Fill {
+                used: enforced.used,
+                limit: callers.usable_part(usage.limit()),
+            }
+        };
+
+        QuotaFills {
+            records: self.enforced.as_ref().map(fill).unwrap_or_default(),
+            bytes: self.bytes.as_ref().map(fill).unwrap_or_default(),
+            labels: self.labels.as_ref().map(fill).unwrap_or_default(),
+        }
+    }
+
     /// Returns the largest form of `response` that fits the byte quota, and counts it: all of it,
     /// or a tombstone. If neither fits, returns only the status, uncounted.
     pub(super) fn admit_response(
@@ -107,6 +140,8 @@ impl Records {
         ttl: Duration,
         now: Timestamp,
     ) -> Vec<u8> {
+        self.byte_demand.add(response.len() as u64, ttl);
+
         let Some(usage) = &mut self.bytes else {
             return response;
         };
@@ -187,6 +222,7 @@ impl Records {
             Write::Renew { .. } => return,
         };
         let open = self.open.remove(&claim.owner);
+        self.record_demand.add(1, ttl);
 
         // The first attempt has counted the record of a takeover.
         if claim.attempt == 1

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::access_log::outcome_of_end;
 use super::lease::Lease;
 use super::reservation::ExecutionMemory;
-use super::{Effect, Gate, Head, PendingReplay, State, StepContext, StoreOp};
+use super::{Effect, Gate, Head, PendingReplay, State, StepContext, StoreOp, Warning};
 use crate::config::{Commit, Rule};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
@@ -199,8 +199,7 @@ impl Lease {
             ClaimEnd::Complete => {
                 let Captured { encoded, memory } = response.unwrap_or_default();
                 let ttl = terms.record_ttl(&rule);
-                let encoded = cx.env.compress(&claim, encoded);
-                let encoded = cx.env.records.admit_response(&claim, encoded, ttl, cx.now);
+                let encoded = fit_into_quota(&claim, encoded, ttl, cx);
 
                 has_body = !is_tombstone(&encoded);
                 if !has_body {
@@ -247,11 +246,7 @@ fn store_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut
         return;
     }
 
-    let redirect = cx.env.compress(&claim, redirect);
-    let redirect = cx
-        .env
-        .records
-        .admit_response(&claim, redirect, rule.record_ttl, cx.now);
+    let redirect = fit_into_quota(&claim, redirect, rule.record_ttl, cx);
     let write = completion_write(&claim, redirect, rule.record_ttl, cx);
 
     cx.env.records.end(&claim, &write, rule, cx.now);
@@ -260,6 +255,27 @@ fn store_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut
         write,
         rule: Rc::clone(rule),
     });
+}
+
+/// Compresses a response, and drops its body if `max_bytes` has no room for it.
+fn fit_into_quota(
+    claim: &ClaimRef,
+    encoded: Vec<u8>,
+    ttl: Duration,
+    cx: &mut StepContext<'_>,
+) -> Vec<u8> {
+    let had_body = !is_tombstone(&encoded);
+    let compressed = cx.env.compress(claim, encoded);
+    let admitted = cx
+        .env
+        .records
+        .admit_response(claim, compressed, ttl, cx.now);
+
+    if had_body && is_tombstone(&admitted) {
+        cx.count(Counter::ResponsesDropped);
+        cx.push(Effect::Warn(Warning::ResponseDropped));
+    }
+    admitted
 }
 
 /// Builds the write that completes `claim` with the response `encoded`, encrypted if configured.

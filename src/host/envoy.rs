@@ -419,6 +419,12 @@ impl Host for Envoy {
         add_to_metric(self.metrics.gauge(gauge), by);
     }
 
+    fn set_gauge(&mut self, gauge: Gauge, value: u64) {
+        if let Some(id) = self.metrics.gauge(gauge) {
+            let _ = sdk::record_metric(id, value);
+        }
+    }
+
     fn record(&mut self, histogram: Histogram, value: u64) {
         if let Some(id) = self.metrics.histogram(histogram) {
             let _ = sdk::record_metric(id, value);

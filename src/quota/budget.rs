@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
-use crate::quota::share::{Caller, is_heavy};
+use crate::quota::fill::{Fill, Occupancy};
+use crate::quota::share::{Caller, headroom, is_heavy};
 
 /// A number of bytes, or of slots such as those for waiting requests, of which callers reserve
 /// parts.
@@ -50,6 +51,22 @@ impl Budget {
     #[must_use]
     pub fn free(&self) -> u64 {
         self.limit.saturating_sub(self.taken())
+    }
+
+    /// Returns how close the budget is to refusing its heaviest caller.
+    #[must_use]
+    pub fn fill(&self, has_one_caller: bool) -> Fill {
+        let callers = self.held.take();
+        let occupancy = Occupancy {
+            used: self.taken(),
+            headroom: headroom(&callers, has_one_caller),
+        };
+        self.held.set(callers);
+
+        Fill {
+            used: occupancy.used,
+            limit: occupancy.usable_part(self.limit),
+        }
     }
 
     /// Returns an empty reservation, which may grow.

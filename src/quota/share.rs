@@ -8,8 +8,10 @@
 //! The scope `"shared"` stands for many callers, and gets fifteen sixteenths. If all rules have one
 //! scope that names no caller, there are no others, and it gets everything.
 
+use std::collections::BTreeMap;
+
 pub use crate::request::caller::Caller;
-use crate::request::scope::Reach;
+use crate::request::scope::{Reach, SHARED_CALLER};
 
 /// A caller may hold this multiple of the free capacity.
 const TIMES_FREE: u64 = 3;
@@ -20,6 +22,26 @@ const TIMES_FREE_IF_SHARED: u64 = 15;
 #[must_use]
 pub const fn is_heavy(held: u64, whole: u64) -> bool {
     held > whole / 4
+}
+
+/// Returns how much must stay free so that no caller exceeds its share. `held` has the amount of each
+/// caller, by its number.
+#[must_use]
+pub fn headroom(held: &BTreeMap<u64, u64>, has_one_caller: bool) -> u64 {
+    if has_one_caller {
+        return 0;
+    }
+
+    let mut largest = 0;
+    for (&caller, &amount) in held {
+        let times_free = if caller == SHARED_CALLER {
+            TIMES_FREE_IF_SHARED
+        } else {
+            TIMES_FREE
+        };
+        largest = largest.max(amount / times_free);
+    }
+    largest
 }
 
 impl Caller {

@@ -16,13 +16,15 @@
 //! ```
 //! Numbers are u64, little endian. Version 0.2 keeps bytes under another name, without witnesses.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::cas::{Cas, CasError, Slot};
 use crate::clock::Timestamp;
 use crate::encoding::framing::Reader;
 use crate::quota::budget::QuotaError;
-use crate::quota::share::{Caller, is_heavy};
+use crate::quota::fill::Occupancy;
+use crate::quota::share::{Caller, headroom, is_heavy};
 use crate::record::ClaimRef;
 use crate::record::Owner;
 use crate::request::key::StoreKey;
@@ -219,6 +221,36 @@ impl Usage {
     pub fn flush(&mut self, now: Timestamp) {
         if !self.batch.is_empty() {
             let _ = self.synchronize(None, now);
+        }
+    }
+
+    #[must_use]
+    pub const fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    /// Measures the shared summary, because the view of an idle worker is out of date.
+    #[must_use]
+    pub fn occupancy(&self, has_one_caller: bool, now: Timestamp) -> Occupancy {
+        let stored = self
+            .shared
+            .load(&self.name)
+            .map(|slot| self.stored_parts(&slot));
+        let parts = stored.as_ref().unwrap_or(&self.parts);
+
+        let mut used: u64 = 0;
+        let mut held_by_caller = BTreeMap::<u64, u64>::new();
+        for part in parts.iter().filter(|part| part.end > now.as_millis()) {
+            used = used.saturating_add(part.total);
+            for caller in &part.callers {
+                let held = held_by_caller.entry(caller.hash).or_default();
+                *held = held.saturating_add(caller.amount);
+            }
+        }
+
+        Occupancy {
+            used,
+            headroom: headroom(&held_by_caller, has_one_caller),
         }
     }
 

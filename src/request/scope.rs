@@ -27,6 +27,9 @@ const FIRST_INEXACT: f64 = 9_007_199_254_740_992.0;
 /// The initial buffer capacity, in bytes.
 const INITIAL_CAPACITY_BYTES: usize = 128;
 
+/// Takes the place of a caller's hash under `scope: "shared"`.
+pub(crate) const SHARED_CALLER: u64 = 1;
+
 pub(crate) const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
 
 /// A request's scope, framed: whether it is shared or the number of parts, then each part's source,
@@ -156,7 +159,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
         Scope::Shared => {
             return Ok(ScopeValues {
                 framed: vec![0],
-                caller: 1,
+                caller: SHARED_CALLER,
                 reach: Reach::Shared,
             });
         }

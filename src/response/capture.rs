@@ -285,7 +285,15 @@ impl Capture {
 
     /// Whether nothing that has arrived reduces the response to a tombstone.
     pub const fn is_kept_so_far(&self) -> bool {
-        matches!(self.kept, Kept::Whole { .. } | Kept::Measured)
+        matches!(self.kept, Kept::Whole { .. } | Kept::Measured { .. })
+    }
+
+    /// The bytes that a response which is only measured would take in the store, before compression.
+    pub const fn measured_bytes(&self) -> u64 {
+        match self.kept {
+            Kept::Measured { head_bytes } => head_bytes.saturating_add(self.received),
+            Kept::Whole { .. } | Kept::Tombstone(_) | Kept::Nothing => 0,
+        }
     }
 
     /// Counts, searches and keeps the next part of the body. `skipped_bytes` is the number of

@@ -30,7 +30,7 @@ pub(super) enum Kept {
         trailers: Option<HeaderBlock>,
     },
     /// The response could be kept, and only its length is followed.
-    Measured,
+    Measured { head_bytes: u64 },
     /// A tombstone's encoding.
     Tombstone(Vec<u8>),
     /// The response is not one to replay.
@@ -91,7 +91,10 @@ impl Kept {
             mut memory,
         } = purpose
         else {
-            return Some(Self::Measured);
+            let head = ResponseEncoder::begin(status, lines, None)?.finish();
+            return Some(Self::Measured {
+                head_bytes: head.len() as u64,
+            });
         };
 
         let time = logged_time.map(|time| time.to_string());
@@ -202,7 +205,7 @@ impl Kept {
             Self::Whole { encoder, .. } => {
                 *self = Self::Tombstone(encoder.to_tombstone(is_kept_by_tombstones))
             }
-            Self::Measured => *self = Self::Tombstone(Vec::new()),
+            Self::Measured { .. } => *self = Self::Tombstone(Vec::new()),
             Self::Tombstone(_) | Self::Nothing => {}
         }
     }
@@ -236,7 +239,7 @@ impl Kept {
                 encoded,
                 memory: None,
             }),
-            Self::Measured | Self::Nothing => None,
+            Self::Measured { .. } | Self::Nothing => None,
         }
     }
 }

@@ -11,10 +11,10 @@ use super::staged_reply::StagedReply;
 use super::store::Backend;
 use crate::clock::Timestamp;
 use crate::config::Rule;
-use crate::exchange::{Effect, Io, PendingReplay, StoreAnswer, StoreOp};
+use crate::exchange::{Effect, Io, PendingReplay, StoreAnswer, StoreOp, Warning};
 use crate::metrics::{Counter, Gauge};
 use crate::response::reply::{CLOSING_STATUS, LocalReply};
-use crate::store::{ClaimRef, Store as _, Write};
+use crate::store::{ClaimRef, Store as _, Write, WriteReply};
 
 /// The request headers that are removed only once the request has a claim. `None` if they are
 /// removed at once.
@@ -215,6 +215,15 @@ impl<H: Host> Io for Effects<'_, H> {
                 }
                 if events.evicted_bodies > 0 {
                     host.count(Counter::Tombstones, events.evicted_bodies);
+                }
+
+                let was_dropped =
+                    matches!(answer, StoreAnswer::End(Ok(WriteReply::AppliedAsTombstone)));
+                let dropped = events.evicted_bodies + u64::from(was_dropped);
+                if dropped > 0 {
+                    host.count(Counter::ResponsesDropped, dropped);
+                    let text = Warning::ResponseDropped.as_str();
+                    self.services.warn(text, text, self.now);
                 }
 
                 Some(answer)

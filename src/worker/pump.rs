@@ -51,6 +51,7 @@ impl<H: Host> Worker<H> {
             self.services.host.wake();
         }
         self.report_findings(now);
+        self.count_claims_without_room();
         self.services.update_detached_gauge();
     }
 

@@ -3,10 +3,9 @@
 use envoy_config::defaults::RATE;
 use envoy_config::quotas::{RESPONSE_BYTES, redis_mebibytes};
 use idempotency::config::{Config, RecordFormat, RedisConfig};
+use idempotency::quota::demand::COUNTED_LIFE;
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
-/// A record counts against a quota for up to a tenth longer than it lives.
-const COUNTED_LIFE: f64 = 1.1;
 const SHARE: &str = "; one of several callers gets three quarters of the quotas";
 
 /// What has the records of a configuration with `store.redis`.
@@ -152,7 +151,7 @@ fn sentence(rate: f64, note: &str) -> String {
     format!("the store sustains {rate} new keys per second {note}")
 }
 
-fn format_rate(rate: f64) -> String {
+pub fn format_rate(rate: f64) -> String {
     let digits = if rate < 0.1 { 3 } else { 1 };
     format!("{rate:.digits$}")
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use idempotency::quota::demand::MIN_RECORD_BYTES;
+
 /// A body of 1 KiB, with its headers and what a stored response adds to them.
 pub const RESPONSE_BYTES: u64 = 1024 + 256;
-/// What Redis needs for a record in the compact format, besides the response.
-const REDIS_RECORD_BYTES: u64 = 450;
 /// Responses may fill a third of a database's limit.
 const LIMITS_PER_QUOTA: u64 = 3;
 const MEBIBYTE: u64 = 1 << 20;
@@ -65,7 +65,7 @@ impl Quotas {
 
 /// The memory that Redis needs for this many records, whose responses have `response_bytes` together.
 pub const fn redis_mebibytes(records: u64, response_bytes: u64) -> u64 {
-    let record_bytes = records.saturating_mul(REDIS_RECORD_BYTES);
+    let record_bytes = records.saturating_mul(MIN_RECORD_BYTES);
     record_bytes
         .saturating_add(response_bytes)
         .div_ceil(MEBIBYTE)

@@ -20,6 +20,7 @@ pub struct Metrics {
     pub ids: Ids<Metric>,
     pub panics: Option<Metric>,
     decrement: Change,
+    set: Change,
     outbox: Arc<AtomicI64>,
 }
 
@@ -40,6 +41,7 @@ impl Metrics {
         let increment = look_up("increment_gauge")?;
         let record = look_up("record_histogram_value")?;
         let decrement = look_up("decrement_gauge")?;
+        let set = look_up("set_gauge")?;
 
         let define = |kind, name: &str| {
             let (define, change): (Define, _) = match kind {
@@ -61,16 +63,13 @@ impl Metrics {
             ids,
             panics,
             decrement,
+            set,
             outbox: Arc::clone(&OUTBOX),
         };
 
         // Envoy's gauge is new, so it lacks the writes that earlier configurations have spilled.
-        if is_only_configuration
-            && let Ok(spilled @ 1..) = u64::try_from(OUTBOX.load(Relaxed))
-            && let Some(set) = look_up("set_gauge")
-            && let Some(Metric { id, .. }) = metrics.ids.gauge(Gauge::Outbox)
-        {
-            metrics.add_or_record(Some(Metric { id, change: set }), spilled);
+        if is_only_configuration && let Ok(spilled @ 1..) = u64::try_from(OUTBOX.load(Relaxed)) {
+            metrics.set_gauge(Gauge::Outbox, spilled);
         }
 
         Some(metrics)
@@ -82,6 +81,13 @@ impl Metrics {
         if let Some(Metric { id, change }) = metric {
             // SAFETY: the configuration outlives its workers, and there are no labels.
             unsafe { change(self.config, id, ptr::null(), 0, by) };
+        }
+    }
+
+    pub fn set_gauge(&self, gauge: Gauge, value: u64) {
+        if let Some(Metric { id, .. }) = self.ids.gauge(gauge) {
+            let change = self.set;
+            self.add_or_record(Some(Metric { id, change }), value);
         }
     }
 

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
+use idempotency::quota::fill::Fill;
 use idempotency::record::row::Now;
 
 use crate::error::Error;
@@ -36,6 +37,9 @@ pub trait Backend: Send {
 
     /// Why there is no room for new records, if there is none.
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error>;
+
+    /// Its size in bytes, and the size from which `lack_of_room` reports that it is full.
+    fn fill(&mut self, limit: Option<u64>) -> Result<Fill, Error>;
 
     /// The ways in which it can lose records or outgrow `limit` at the moment, each as a sentence
     /// about "it".

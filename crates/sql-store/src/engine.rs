@@ -10,6 +10,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SendError, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use idempotency::quota::fill::Fill;
 use idempotency::record::Owner;
 use idempotency::record::row::{Now, Reply, Request};
 
@@ -17,7 +18,7 @@ use crate::backend::Backend;
 use crate::batch::{Batches, execute};
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
-use crate::wire::{Call, encode_reply};
+use crate::wire::{Call, encode_description, encode_reply};
 
 /// The bounds of a batch. The bytes are those of responses in either direction; one call may exceed
 /// them.
@@ -25,6 +26,8 @@ const MAX_BATCH_CALLS: usize = 256;
 const MAX_BATCH_BYTES: usize = 32 << 20;
 /// How often the risks are looked at, since a setting or another session can add one at any time.
 const RISKS_PAUSE: Duration = Duration::from_secs(10);
+/// Every worker of every Envoy asks for the size, so one measurement serves for this long.
+const FILL_MAX_AGE: Duration = Duration::from_secs(2);
 /// How often the room is checked and expired rows are deleted, unless there are more of them.
 const TICK: Duration = Duration::from_secs(1);
 /// After so many bytes, the room is checked before the next tick.
@@ -88,6 +91,8 @@ struct Worker {
     next_attempt: Instant,
     next_risks: Instant,
     size_limit: Option<u64>,
+    fill: Fill,
+    next_fill: Instant,
     batches: Batches,
     /// The bytes that were written since the room was checked.
     unchecked_bytes: usize,
@@ -117,6 +122,8 @@ impl Engine {
             reopen,
             next_attempt: Instant::now(),
             size_limit,
+            fill: Fill::default(),
+            next_fill: Instant::now(),
             batches: Batches::default(),
             unchecked_bytes: 0,
             health: Arc::clone(&health),
@@ -225,7 +232,7 @@ impl Worker {
     fn carry_out(&mut self, mut batch: Vec<Queued>) {
         self.with_backend(|worker, backend| {
             worker.run_jobs(backend, &mut batch)?;
-            answer_eviction_checks(backend, &mut batch);
+            worker.answer_eviction_checks(backend, &mut batch);
 
             if worker.unchecked_bytes >= BYTES_BETWEEN_CHECKS {
                 worker.refresh_lack_of_room(backend)?;
@@ -273,6 +280,28 @@ impl Worker {
         }
 
         Ok(())
+    }
+
+    /// Takes the eviction checks, the calls without a job, out of `batch`, and answers them.
+    fn answer_eviction_checks(&mut self, backend: &mut dyn Backend, batch: &mut Vec<Queued>) {
+        for queued in batch.extract_if(.., |queued| queued.call.job.is_none()) {
+            let outcome = match self.describe(backend, queued.call.nonce) {
+                Ok(reply) => Outcome::Reply(reply),
+                Err(_) => Outcome::Unsent,
+            };
+            (queued.on_outcome)(outcome);
+        }
+    }
+
+    fn describe(&mut self, backend: &mut dyn Backend, nonce: u64) -> Result<Vec<u8>, Error> {
+        if Instant::now() >= self.next_fill {
+            self.fill = backend.fill(self.size_limit)?;
+            self.next_fill = Instant::now() + FILL_MAX_AGE;
+        }
+
+        // A read of no rows returns only the time.
+        let (_, now) = backend.read(&[])?;
+        Ok(encode_description(nonce, now.store, self.fill))
     }
 
     /// Does the periodic upkeep: checks the room, probes the database if its health is in doubt,
@@ -381,22 +410,9 @@ impl Worker {
     }
 }
 
-/// Takes the eviction checks, the calls without a job, out of `batch`, and answers them. The answer
-/// is fixed, apart from the store's time.
-fn answer_eviction_checks(backend: &mut dyn Backend, batch: &mut Vec<Queued>) {
-    for queued in batch.extract_if(.., |queued| queued.call.job.is_none()) {
-        // A read of no rows returns only the time.
-        let outcome = match backend.read(&[]) {
-            Ok((_, now)) => Outcome::Reply(encode_reply(queued.call.nonce, now.store, None)),
-            Err(_) => Outcome::Unsent,
-        };
-        (queued.on_outcome)(outcome);
-    }
-}
-
 fn outcome_of(nonce: u64, answer: Result<(Reply, Now), Error>) -> Outcome {
     match answer {
-        Ok((reply, now)) => Outcome::Reply(encode_reply(nonce, now.store, Some(&reply))),
+        Ok((reply, now)) => Outcome::Reply(encode_reply(nonce, now.store, &reply)),
         Err(error) if error.kind == ErrorKind::Full => Outcome::Full,
         Err(_) => Outcome::Unknown,
     }

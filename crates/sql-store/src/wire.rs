@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;
+use idempotency::quota::fill::Fill;
 use idempotency::record::row::{Claim, Reply, Request, Writer};
 use idempotency::record::{ClaimTerms, Owner, Provenance, Reason};
 use idempotency::request::fingerprint::Fingerprint;
@@ -15,10 +16,6 @@ use idempotency::store::redis::resp::{push_bulk, push_length};
 
 use crate::batch::Job;
 use crate::key::Key;
-
-/// The reply to the filter's eviction check. It describes a Redis that evicts nothing, is no
-/// cluster, doesn't name its version, and flushes its writes.
-const DESCRIPTION: [&str; 6] = ["memory", "0", "noeviction", "0", "", "1"];
 
 pub struct Call {
     /// The number with which the reply begins.
@@ -186,15 +183,23 @@ fn parse_write(operation: &str, writer: Writer, arguments: &[&[u8]]) -> Option<R
     })
 }
 
-/// Encodes a reply as RESP, as the Redis scripts would give it. Without a `reply`, it encodes the
-/// answer to the filter's eviction check.
-pub fn encode_reply(nonce: u64, now: Timestamp, reply: Option<&Reply>) -> Vec<u8> {
+/// Encodes the reply to the filter's eviction check. It describes a Redis of the database's size that
+/// evicts nothing, is no cluster, doesn't name its version, and flushes its writes.
+pub fn encode_description(nonce: u64, now: Timestamp, fill: Fill) -> Vec<u8> {
+    let limit = fill.limit.to_string();
+    let used = fill.used.to_string();
+
+    frame(
+        nonce,
+        now,
+        &["memory", &limit, "noeviction", "0", "", "1", &used],
+    )
+}
+
+/// Encodes a reply as RESP, as the Redis scripts would give it.
+pub fn encode_reply(nonce: u64, now: Timestamp, reply: &Reply) -> Vec<u8> {
     let framed = |words: &[&[u8]]| frame(nonce, now, words);
     let texts = |words: &[&str]| frame(nonce, now, words);
-
-    let Some(reply) = reply else {
-        return texts(&DESCRIPTION);
-    };
 
     match reply {
         Reply::Late => texts(&["late"]),

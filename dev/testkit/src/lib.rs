@@ -9,6 +9,7 @@
     reason = "real processes run in real time; tests need no more than `new` and `next`"
 )]
 
+pub mod alerts;
 pub mod cli;
 pub mod client;
 pub mod differential;

@@ -112,6 +112,7 @@ impl Shadow {
 
     fn note_response(&mut self, capture: &Capture, cx: &mut StepContext<'_>) {
         self.terms = capture.verdict().terms;
+        self.response_bytes = capture.measured_bytes();
         self.temporary_error = capture.temporary_error();
         report_objection(capture.verdict(), &self.rule, cx);
     }
@@ -241,10 +242,17 @@ impl Shadow {
         }
 
         let write = match end {
-            ClaimEnd::Complete => Write::Complete {
-                response: kept.encode(&self.body_hash),
-                record_ttl: self.terms.record_ttl(&self.rule),
-            },
+            ClaimEnd::Complete => {
+                let record_ttl = self.terms.record_ttl(&self.rule);
+                cx.env
+                    .records
+                    .byte_demand
+                    .add(self.response_bytes, record_ttl);
+                Write::Complete {
+                    response: kept.encode(&self.body_hash),
+                    record_ttl,
+                }
+            }
             ClaimEnd::Fail(reason) => Write::Fail {
                 reason,
                 failed_ttl: self.terms.failed_ttl(&self.rule, reason),

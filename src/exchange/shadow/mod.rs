@@ -74,6 +74,8 @@ pub(super) struct Shadow {
     /// A hash of the raw body if the rule compares values; otherwise empty.
     body_hash: Vec<u8>,
     response: Option<Capture>,
+    /// What the response would take of `max_bytes`.
+    response_bytes: u64,
     terms: RecordTerms,
     /// Set if the response asks for a retry, and would be replayed.
     temporary_error: Option<TemporaryError>,
@@ -139,6 +141,7 @@ impl Shadow {
             },
             body_hash: Vec::new(),
             response: None,
+            response_bytes: 0,
             terms: RecordTerms::default(),
             temporary_error: None,
         };

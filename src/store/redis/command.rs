@@ -612,6 +612,13 @@ impl PendingCommand {
             return Settled::Again(self);
         }
 
+        if cause == Cause::OutOfMemory
+            && let Some(Operation::Claim(claim)) = self.operation()
+        {
+            context
+                .rules_without_room
+                .push(claim.provenance.rule.clone());
+        }
         self.give_up()
     }
 

@@ -46,6 +46,8 @@ pub struct Context {
     missed: BTreeMap<&'static str, u64>,
     /// The causes of failures that have not been reported yet.
     causes: Vec<Cause>,
+    /// The rule of each claim that a full store has refused, until the worker has counted it.
+    pub(crate) rules_without_room: Vec<String>,
     /// An operation has failed in a way that a new connection may mend. The transport clears it.
     pub(crate) needs_new_connection: bool,
 }
@@ -67,6 +69,7 @@ impl Context {
             last_nonce: 0,
             missed: BTreeMap::new(),
             causes: Vec::new(),
+            rules_without_room: Vec::new(),
             needs_new_connection: false,
         }
     }

@@ -1,5 +1,5 @@
-//! Periodically checks whether Redis evicts keys, has no append-only file, or is too old. On a
-//! cluster, it asks the server of each range of slots.
+//! Periodically checks how full Redis is, and whether it evicts keys, has no append-only file, or is
+//! too old. On a cluster, it asks the server of each range of slots.
 //!
 //! If a record is evicted, its request can run again. Every record has an expiry, so the
 //! `volatile-*` policies evict it as the `allkeys-*` ones do. `CONFIG` does not pass `redis_proxy`;
@@ -14,6 +14,7 @@ use super::resp::Value;
 use super::slot::{RANGES, range_of};
 use super::version::ignores_min_replicas;
 use crate::clock::Timestamp;
+use crate::quota::fill::Fill;
 
 const SCRIPT: &str = concat!(
     include_str!("scripts/now.lua"),
@@ -29,6 +30,10 @@ const KEY: &str = "eviction-check";
 const MAX_NAMES: u32 = 4096;
 /// The delay before retrying an unanswered check.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// The longest time between two checks of a store that has a limit, and so can fill up.
+const FILL_PAUSE: Duration = Duration::from_secs(10);
+/// The same for a cluster, where a check takes a command for each range of slots.
+const CLUSTER_FILL_PAUSE: Duration = Duration::from_secs(120);
 const MAX_POLICY_BYTES: usize = 32;
 
 /// What to tell the operator of a server with `appendonly no`.
@@ -106,6 +111,8 @@ pub struct ServerInfo {
     pub ignores_min_replicas: bool,
     /// The server says that it has no append-only file.
     pub is_without_aof: bool,
+    /// `used_memory` and `maxmemory`.
+    pub memory: Fill,
 }
 
 /// The schedule and the latest results of the check whether Redis evicts keys. It sends nothing
@@ -123,7 +130,7 @@ pub struct EvictionWatch {
 }
 
 impl EvictionWatch {
-    /// Checks immediately, then every `pause`.
+    /// Checks immediately, then at least every `pause`.
     #[must_use]
     pub const fn new(pause: Duration) -> Self {
         let next = Timestamp::from_millis(0);
@@ -170,6 +177,14 @@ impl EvictionWatch {
                 if !report.is_cluster {
                     self.by_range.clear();
                 }
+                if report.memory.limit > 0 {
+                    let pause = if report.is_cluster {
+                        CLUSTER_FILL_PAUSE
+                    } else {
+                        FILL_PAUSE
+                    };
+                    self.next = self.next.min(now.after(pause));
+                }
                 self.by_range.insert(range, report);
             }
             None => self.next = now.after(self.pause.min(RETRY_PAUSE)),
@@ -199,6 +214,13 @@ impl EvictionWatch {
             }
         }
         worst
+    }
+
+    /// The memory of the fullest server.
+    #[must_use]
+    pub fn memory(&self) -> Fill {
+        let servers = self.by_range.values().map(|report| report.memory);
+        servers.fold(Fill::default(), Fill::fuller)
     }
 
     /// Whether a server is known to evict.
@@ -264,13 +286,25 @@ pub fn read(words: &[Value<'_>]) -> Option<ServerInfo> {
         _ => return None,
     };
 
-    // `server` holds `cluster_enabled`, the version and `aof_enabled`, as far as they are known.
+    // `server` begins with `cluster_enabled`, the version and `aof_enabled`, as far as they are known.
     let is_too_old = |version| std::str::from_utf8(version).is_ok_and(ignores_min_replicas);
     Some(ServerInfo {
         eviction,
         is_cluster: matches!(server, [Value::Bulk(b"1"), ..]),
         ignores_min_replicas: matches!(server, [_, Value::Bulk(version), ..] if is_too_old(version)),
-        is_without_aof: matches!(server, [_, _, Value::Bulk(b"0")]),
+        is_without_aof: matches!(server, [_, _, Value::Bulk(b"0"), ..]),
+        memory: read_memory(words).unwrap_or_default(),
+    })
+}
+
+fn read_memory(words: &[Value<'_>]) -> Option<Fill> {
+    let [_, maxmemory, _, _, _, _, used_memory, ..] = words else {
+        return None;
+    };
+
+    Some(Fill {
+        used: used_memory.number()?,
+        limit: maxmemory.number()?,
     })
 }
 
@@ -390,6 +424,7 @@ mod tests {
             is_cluster,
             ignores_min_replicas: false,
             is_without_aof: false,
+            memory: Fill::default(),
         })
     }
 }

@@ -24,6 +24,7 @@ use super::store::{Request, Ticket};
 use crate::clock::Timestamp;
 use crate::config::{RecordFormat, RedisConfig};
 use crate::metrics::Gauge;
+use crate::quota::fill::Fill;
 use crate::store::redis::resp::decode;
 use crate::store::redis::script::Scripts;
 use crate::store::redis::version::TOO_OLD;
@@ -351,6 +352,16 @@ impl Link {
             self.eviction.is_eviction_unknown(),
             self.eviction.is_without_aof(),
         ]
+    }
+
+    /// The store's size and limit, as of the latest check.
+    pub fn store_fill(&self) -> Fill {
+        self.eviction.memory()
+    }
+
+    /// Returns the rule of each claim that a full store has refused since the last call.
+    pub fn take_rules_without_room(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.session.context.rules_without_room)
     }
 
     /// Returns the findings since the last call.

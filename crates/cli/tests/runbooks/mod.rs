@@ -4,6 +4,7 @@
 //! To *play* an alert is to do all that for it. The tables group the alerts by the stage of a test
 //! that plays them.
 
+mod capacity;
 mod decision;
 mod mesh_names;
 mod settle;
@@ -110,6 +111,7 @@ fn each_alert_is_played() {
         &WRITES,
         &BACKSTOP,
         &settle::ALERTS,
+        &capacity::ALERTS,
     ]
     .concat();
     assert_eq!(

@@ -458,6 +458,10 @@ impl Host for Envoy {
             .add_or_record(self.metrics.ids.by_rule(index), 1);
     }
 
+    fn set_gauge(&mut self, gauge: Gauge, value: u64) {
+        self.metrics.set_gauge(gauge, value);
+    }
+
     fn shift(&mut self, gauge: Gauge, by: i64) {
         self.metrics.shift(gauge, by);
     }

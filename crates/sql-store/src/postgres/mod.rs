@@ -10,6 +10,7 @@ mod risks;
 mod server;
 mod session;
 mod setup;
+mod size;
 mod sweep;
 mod tls;
 
@@ -17,6 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use idempotency::clock::Timestamp;
+use idempotency::quota::fill::Fill;
 use idempotency::record::row::Now;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{FromSql, Type};
@@ -52,14 +54,6 @@ const MAX_WITHIN: Duration = Duration::from_secs(3600);
 /// A table without a primary key needs this once a publication has it.
 const SET_REPLICA_IDENTITY: &str =
     "SET LOCAL lock_timeout = '200ms'; ALTER TABLE idempotency_v1.clock REPLICA IDENTITY FULL";
-const SIZE: &str = "SELECT pg_total_relation_size('idempotency_v1.records'), pg_relation_size('idempotency_v1.records')";
-/// The bytes of the rows in `$1` percent of the pages, with about what their headers and the
-/// indexes add.
-const SAMPLE: &str =
-    "SELECT coalesce(sum(octet_length(head) + octet_length(response) + 200), 0)::bigint
-    FROM idempotency_v1.records TABLESAMPLE SYSTEM ($1)";
-/// About how much of the table is read to estimate the size of its live rows.
-const SAMPLED_BYTES: f64 = 4e6;
 
 /// The latest reading of the server's clock. It outlasts a connection, as a jump at a failover
 /// does.
@@ -398,24 +392,19 @@ impl Backend for Connection {
         self.query_number("SELECT greatest(reltuples::bigint, pg_stat_get_live_tuples(oid)) FROM pg_class WHERE oid = 'idempotency_v1.records'::regclass", &[])
     }
 
-    /// Says that the table is full if its size has reached `limit` and its live rows, estimated
-    /// from a sample, fill three quarters of that. The size alone doesn't tell: a table never
-    /// shrinks, but reuses the space of deleted rows.
+    fn fill(&mut self, limit: Option<u64>) -> Result<Fill, Error> {
+        // Far below the limit, it does no harm that reusable space counts as used.
+        let exact_from = limit.map_or(u64::MAX, |limit| limit / 4 * 3);
+
+        Ok(Fill {
+            used: size::used_bytes(&self.session, exact_from)?,
+            limit: limit.unwrap_or_default(),
+        })
+    }
+
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {
         let Some(limit) = limit else { return Ok(None) };
-
-        let sizes = self.session.query(SIZE, &[])?;
-        let total_bytes: i64 = column(first(&sizes)?, 0)?;
-        let heap_bytes: i64 = column(first(&sizes)?, 1)?;
-        if total_bytes < signed(limit) {
-            return Ok(None);
-        }
-
-        let share = (SAMPLED_BYTES / heap_bytes.max(1) as f64).min(1.0);
-        let percent = (share * 100.0) as f32;
-        let sampled_bytes = self.query_number(SAMPLE, &[(&percent, Type::FLOAT4)])?;
-        let live_bytes = sampled_bytes as f64 / share;
-        if live_bytes < limit as f64 * 0.75 {
+        if size::used_bytes(&self.session, limit)? < limit {
             return Ok(None);
         }
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
+use idempotency::quota::fill::Fill;
 use idempotency::record::row::Now;
 use rusqlite::{MAIN_DB, OptionalExtension as _, params};
 
@@ -107,25 +108,34 @@ impl Backend for File {
         })
     }
 
+    fn fill(&mut self, limit: Option<u64>) -> Result<Fill, Error> {
+        let size = self.size()?;
+        let room_on_disk = volume::room(&self.path, size.unused_bytes);
+        let disk_limit = room_on_disk.map(|room| size.used_bytes.saturating_add(room));
+
+        Ok(Fill {
+            used: size.used_bytes,
+            limit: limit
+                .into_iter()
+                .chain(disk_limit)
+                .min()
+                .unwrap_or_default(),
+        })
+    }
+
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {
-        let [pages, unused_pages, page_bytes] = self.transact("BEGIN", |file| {
-            Ok([
-                file.query_number("PRAGMA page_count")?,
-                file.query_number("PRAGMA freelist_count")?,
-                file.query_number("PRAGMA page_size")?,
-            ])
-        })?;
+        let size = self.size()?;
 
         let path = self.path.display();
         if let Some(limit) = limit
-            && pages.saturating_sub(unused_pages) * page_bytes >= limit
+            && size.used_bytes >= limit
         {
             return Ok(Some(format!(
                 "{path} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
             )));
         }
 
-        Ok(volume::lack_of_room(&self.path, unused_pages * page_bytes))
+        Ok(volume::lack_of_room(&self.path, size.unused_bytes))
     }
 
     fn risks(&mut self, _: Option<u64>) -> Result<Vec<String>, Error> {
@@ -136,7 +146,26 @@ impl Backend for File {
     }
 }
 
+struct FileSize {
+    used_bytes: u64,
+    /// The pages of deleted rows, which SQLite reuses.
+    unused_bytes: u64,
+}
+
 impl File {
+    fn size(&mut self) -> Result<FileSize, Error> {
+        self.transact("BEGIN", |file| {
+            let pages = file.query_number("PRAGMA page_count")?;
+            let unused_pages = file.query_number("PRAGMA freelist_count")?;
+            let page_bytes = file.query_number("PRAGMA page_size")?;
+
+            Ok(FileSize {
+                used_bytes: pages.saturating_sub(unused_pages) * page_bytes,
+                unused_bytes: unused_pages * page_bytes,
+            })
+        })
+    }
+
     /// Reads one row with the wanted bytes of its response. A short response comes with the query,
     /// and a longer one is read in place.
     fn read_row(&self, Wanted { key, bytes }: &Wanted<'_>) -> rusqlite::Result<Option<Row>> {

@@ -50,17 +50,31 @@ pub fn default_size_limit(path: &Path) -> u64 {
     usable_bytes.clamp(MIB, DEFAULT_SIZE_LIMIT)
 }
 
-/// Says why the disk has no room for new records, if its free space is below the reserve. The
-/// file's `unused_bytes` count as free, since they are reused. The log can't use them, so an eighth
-/// of the reserve must be left without them.
-pub fn lack_of_room(path: &Path, unused_bytes: u64) -> Option<String> {
+/// Returns how many more bytes of records the disk takes before its free space is down to the
+/// reserve. The file's `unused_bytes` count as free, since they are reused. The log can't use them,
+/// so an eighth of the reserve must be left without them.
+pub fn room(path: &Path, unused_bytes: u64) -> Option<u64> {
     let volume = Volume::of(path)?;
     let reserve = volume.reserved_bytes();
     let free_bytes = volume.free.saturating_add(log_bytes(path));
-    if free_bytes.saturating_add(unused_bytes) >= reserve && free_bytes >= reserve / 8 {
+    if free_bytes < reserve / 8 {
+        return Some(0);
+    }
+
+    Some(
+        free_bytes
+            .saturating_add(unused_bytes)
+            .saturating_sub(reserve),
+    )
+}
+
+/// Says why the disk has no room for new records, if it has none.
+pub fn lack_of_room(path: &Path, unused_bytes: u64) -> Option<String> {
+    if room(path, unused_bytes)? > 0 {
         return None;
     }
 
+    let reserve = Volume::of(path)?.reserved_bytes();
     Some(format!(
         "the disk of {} has less than {} MiB free",
         path.display(),

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use idempotency::clock::Timestamp;
+use idempotency::quota::fill::Fill;
 use idempotency::record::row::Now;
 use idempotency_sql_store::{
     Backend, Engine, Error, Key, Listed, Location, Page, Purpose, Row, Swap, Wanted,
@@ -178,6 +179,10 @@ impl Backend for Connection {
 
     fn estimate_rows(&mut self) -> Result<u64, Error> {
         self.inner.estimate_rows()
+    }
+
+    fn fill(&mut self, limit: Option<u64>) -> Result<Fill, Error> {
+        self.inner.fill(limit)
     }
 
     fn lack_of_room(&mut self, limit: Option<u64>) -> Result<Option<String>, Error> {

@@ -182,7 +182,7 @@ pub fn batch(
         calls.map(|call| (call.nonce, call.job.unwrap())).unzip();
     let mut replies = vec![None; jobs.len()];
     let _ = batches.run(backend, &jobs, &mut |index, answer| {
-        let reply = answer.map(|(reply, now)| encode_reply(nonces[index], now.store, Some(&reply)));
+        let reply = answer.map(|(reply, now)| encode_reply(nonces[index], now.store, &reply));
         assert!(
             replies[index].replace(reply).is_none(),
             "a job is answered once"

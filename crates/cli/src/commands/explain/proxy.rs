@@ -195,6 +195,8 @@ impl Host for Proxy<'_> {
 
     fn shift(&mut self, _: Gauge, _: i64) {}
 
+    fn set_gauge(&mut self, _: Gauge, _: u64) {}
+
     fn record(&mut self, _: Histogram, _: u64) {}
 
     fn warn(&mut self, _: &str) {}

@@ -451,6 +451,11 @@ impl Host for FakeHost {
         self.note(false);
     }
 
+    fn set_gauge(&mut self, gauge: Gauge, value: u64) {
+        self.note(false);
+        self.gauges.insert(gauge, value.try_into().unwrap());
+    }
+
     fn shift(&mut self, gauge: Gauge, by: i64) {
         self.note(false);
         *self.gauges.entry(gauge).or_default() += by;

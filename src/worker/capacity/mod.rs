@@ -1,0 +1,161 @@
+//! Reports in metrics and in the log how close the quotas, the store and the worker's memory are to
+//! their limits, so that an alert comes before the first refusal.
+
+mod peaks;
+
+use std::time::Duration;
+
+use self::peaks::Fills;
+use super::Worker;
+use super::host::Host;
+use crate::clock::Timestamp;
+use crate::metrics::{Counter, Gauge};
+use crate::quota::fill::Fill;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The shipped alerts have the same threshold.
+const WARNING_PERCENT: u64 = 80;
+const STORE_RUNBOOK: &str = "docs/runbooks/store-filling.md";
+const MEMORY_RUNBOOK: &str = "docs/runbooks/execution-unavailable.md";
+
+#[derive(Default)]
+pub struct CapacityReport {
+    due_at: Timestamp,
+    /// What this worker has last written into the gauges.
+    shown: Fills,
+}
+
+impl<H: Host> Worker<H> {
+    /// Updates the metrics `capacity.*`, if that is due.
+    pub(super) fn report_capacity(&mut self, now: Timestamp) {
+        if now < self.capacity.due_at {
+            return;
+        }
+        self.capacity.due_at = now.after(REPORT_INTERVAL);
+
+        let own = self.measure_fills(now);
+        self.warn_of_high_fills(&own, now);
+
+        // The gauges belong to the whole process, so a filter with nothing to report leaves them to
+        // the others.
+        if own == Fills::default() && self.capacity.shown == own {
+            return;
+        }
+
+        let merged = peaks::merge(&self.services.host.shared_data(), own, now);
+        self.set_capacity_gauges(merged.fullest);
+
+        let records = &mut self.env.records;
+        let host = &mut self.services.host;
+        host.count(
+            Counter::RecordSeconds,
+            records.record_demand.take_unit_seconds(),
+        );
+        host.count(
+            Counter::ResponseByteSeconds,
+            records.byte_demand.take_unit_seconds(),
+        );
+        host.count(Counter::ObservedSeconds, merged.elapsed_seconds);
+    }
+
+    /// Keeps a removed filter from holding an alert. The remaining workers set the gauges again.
+    pub(super) fn clear_capacity_gauges(&mut self) {
+        self.set_capacity_gauges(Fills::default());
+    }
+
+    /// Counts the claims that a full Redis or database has refused. Their exchanges only learn that
+    /// the store was unavailable.
+    pub(super) fn count_claims_without_room(&mut self) {
+        let Some(link) = &mut self.link else { return };
+        let config = &self.env.config;
+
+        for name in link.take_rules_without_room() {
+            if !config.enforced_rules().any(|rule| *rule.name == name) {
+                continue;
+            }
+
+            self.services.host.count(Counter::StoreFull, 1);
+            if config.counts_by_rule
+                && let Some(rule) = config.rules.iter().position(|rule| *rule.name == name)
+                && let Some(index) = Counter::StoreFull.index_by_rule(rule)
+            {
+                self.services.host.count_by_rule(index);
+            }
+        }
+    }
+
+    fn measure_fills(&self, now: Timestamp) -> Fills {
+        let quotas = self.env.quota_fills(now);
+        let mut fills = Fills {
+            records: quotas.records,
+            response_bytes: quotas.bytes,
+            label_bytes: quotas.labels,
+            ..Fills::default()
+        };
+
+        if let Some(link) = &self.link {
+            fills.store = link.store_fill();
+        }
+        let detached = self.env.detached_fill();
+        if detached.percent() > 0 {
+            fills.detached = detached;
+        }
+        fills
+    }
+
+    fn warn_of_high_fills(&mut self, fills: &Fills, now: Timestamp) {
+        let limits: [(Fill, &str, &str); 5] = [
+            (fills.records, "the quota for records", STORE_RUNBOOK),
+            (
+                fills.response_bytes,
+                "the quota for responses",
+                STORE_RUNBOOK,
+            ),
+            (
+                fills.label_bytes,
+                "the quota for the labels of open records",
+                STORE_RUNBOOK,
+            ),
+            (fills.store, "the store", STORE_RUNBOOK),
+            (
+                fills.detached,
+                "this worker's memory for detached executions",
+                MEMORY_RUNBOOK,
+            ),
+        ];
+
+        for (fill, name, runbook) in limits {
+            let percent = fill.percent();
+            if percent >= WARNING_PERCENT {
+                let text = format!(
+                    "{name} is {percent} % full. At 100 %, requests are refused, so raise its limit: {runbook}"
+                );
+                self.services.warn(name, &text, now);
+            }
+        }
+    }
+
+    fn set_capacity_gauges(&mut self, fills: Fills) {
+        let shown = std::mem::replace(&mut self.capacity.shown, fills);
+
+        for ((gauge, value), (_, shown)) in gauges(&fills).into_iter().zip(gauges(&shown)) {
+            if value > 0 || shown > 0 {
+                self.services.host.set_gauge(gauge, value);
+            }
+        }
+    }
+}
+
+fn gauges(fills: &Fills) -> [(Gauge, u64); 9] {
+    [
+        (Gauge::RecordsLimit, fills.records.limit),
+        (Gauge::Records, fills.records.used),
+        (Gauge::ResponseBytesLimit, fills.response_bytes.limit),
+        (Gauge::ResponseBytes, fills.response_bytes.used),
+        (Gauge::LabelBytesLimit, fills.label_bytes.limit),
+        (Gauge::LabelBytes, fills.label_bytes.used),
+        (Gauge::StoreBytesLimit, fills.store.limit),
+        (Gauge::StoreBytes, fills.store.used),
+        (Gauge::DetachedPercent, fills.detached.percent()),
+    ]
+}
