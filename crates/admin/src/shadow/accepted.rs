@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::counters::{CRASHES_OF_NATIVE, OBJECTIONS};
+use super::counters::{CAPACITY, CRASHES_OF_NATIVE, OBJECTIONS};
 use super::metrics::{flat, is_vm_reload};
 use crate::error::Error;
 
@@ -14,6 +14,7 @@ impl Accepted {
     /// Takes names as a report has them, or with `_` for each `.`.
     pub fn parse(names: &[String]) -> Result<Self, Error> {
         let mut known: Vec<&str> = OBJECTIONS.iter().map(|counter| counter.name).collect();
+        known.push(CAPACITY.name);
         known.push(CRASHES_OF_NATIVE);
         let mut flat_names = BTreeSet::new();
 

@@ -3,7 +3,10 @@
 use serde::Serialize;
 
 use super::accepted::Accepted;
-use super::counters::{CLAIMED, CRASHES, Counter, DUPLICATES, OBJECTIONS, OPTIONAL, WITHOUT_KEY};
+use super::capacity::Capacity;
+use super::counters::{
+    CAPACITY, CLAIMED, CRASHES, Counter, DUPLICATES, OBJECTIONS, OPTIONAL, WITHOUT_KEY,
+};
 use super::metrics::Metrics;
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -26,6 +29,7 @@ pub struct Report {
     pub without_key: Option<u64>,
     /// For how long the proxy has been counting.
     pub uptime_seconds: Option<u64>,
+    pub capacity: Option<Capacity>,
     pub counters: Vec<Counted>,
     /// The counters that would be in `counters`, had the user not accepted them.
     pub accepted: Vec<Counted>,
@@ -53,6 +57,7 @@ impl Report {
             duplicates: None,
             without_key: None,
             uptime_seconds: None,
+            capacity: None,
             counters: Vec::new(),
             accepted: Vec::new(),
             missing: Vec::new(),
@@ -76,6 +81,7 @@ impl Report {
         });
         self.without_key = metrics.get(WITHOUT_KEY);
         self.uptime_seconds = metrics.uptime_seconds;
+        self.capacity = Capacity::project(metrics);
         self.not_counted = OPTIONAL
             .into_iter()
             .filter(|name| metrics.get(name).is_none())
@@ -94,6 +100,12 @@ impl Report {
                 None if OPTIONAL.contains(&counter.name) => {}
                 None => self.missing.push(counter.name),
             }
+        }
+
+        if let Some(capacity) = &self.capacity
+            && capacity.is_exceeded()
+        {
+            self.note(&CAPACITY, CAPACITY.name, capacity.percent());
         }
 
         let crashes = metrics.crashes();

@@ -7,6 +7,7 @@ mod capacity;
 mod comparison;
 mod environments;
 mod files;
+mod growth;
 mod operators;
 mod postgres;
 mod report;

@@ -267,3 +267,78 @@ fn a_wrong_address_is_refused_without_its_password() {
         assert!(!ended.err.contains("secret"));
     }
 }
+
+/// The metrics after `requests` with responses of `bytes` in `seconds`, under the default quotas and
+/// TTL of `init --envoy`, with a Redis of `store_mebibytes`.
+fn after_traffic(requests: u64, bytes: u64, seconds: u64, store_mebibytes: u64) -> String {
+    const TTL_SECONDS: u64 = 86_400;
+
+    let mut metrics = passing().replace(" 7", &format!(" {requests}"));
+    for (name, value) in [
+        ("executed", 0),
+        ("capacity_observed_seconds", seconds),
+        ("capacity_record_seconds", requests * TTL_SECONDS),
+        (
+            "capacity_response_byte_seconds",
+            requests * bytes * TTL_SECONDS,
+        ),
+        ("capacity_records_limit", 1_267_200),
+        ("capacity_response_bytes_limit", 1547 << 20),
+        ("capacity_store_bytes_limit", store_mebibytes << 20),
+    ] {
+        metrics += &format!("idempotency_{name}{{}} {value}\n");
+    }
+    metrics
+}
+
+#[test]
+fn lasting_traffic_must_fit_the_limits_but_a_burst_need_not() {
+    for (traffic, metrics, verdict) in [
+        (
+            "13 a second",
+            after_traffic(46_800, 1000, 3600, 3000),
+            "pass",
+        ),
+        (
+            "14 a second",
+            after_traffic(50_400, 100, 3600, 3000),
+            "not_yet",
+        ),
+        (
+            "large responses",
+            after_traffic(3600, 20_000, 3600, 3000),
+            "not_yet",
+        ),
+        (
+            "a small Redis",
+            after_traffic(3600, 1000, 3600, 100),
+            "not_yet",
+        ),
+        (
+            "a run of verify",
+            after_traffic(30, 1 << 20, 2, 100),
+            "pass",
+        ),
+        (
+            "a short load test",
+            after_traffic(2000, 1000, 10, 3000),
+            "pass",
+        ),
+    ] {
+        let report = shadow(&metrics).json()["proxies"][0].take();
+        assert_eq!(report["verdict"], verdict, "{traffic}: {report}");
+    }
+}
+
+#[test]
+fn the_projection_stands_beside_what_the_quota_holds() {
+    let report = shadow(&after_traffic(72_000, 100, 3600, 3000)).json()["proxies"][0].take();
+
+    assert_eq!(report["capacity"]["keys_per_second"], 20.0);
+    assert_eq!(
+        report["capacity"]["records"],
+        json!({"projected": 1_728_000, "limit": 1_152_000})
+    );
+    assert_eq!(report["counters"][0]["name"], "capacity");
+    assert_eq!(report["counters"][0]["value"], 150);
+}

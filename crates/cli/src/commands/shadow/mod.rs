@@ -1,5 +1,6 @@
 //! `idempotency shadow`: says from the metrics of a shadow run whether enforcing is safe.
 
+mod capacity;
 mod environment;
 
 use std::time::Duration;
@@ -22,7 +23,8 @@ const UNKNOWN: &str = "unknown";
 ///
 /// Reads the metrics of each proxy, says how many duplicates enforcing would have stopped, and
 /// explains each counter that speaks against enforcing. Ends with 0 only if every proxy has claimed
-/// a key in the store, and has no such counter that you haven't accepted.
+/// a key in the store, and has no such counter that you haven't accepted. `capacity` counts as one
+/// if the quotas or the store won't hold the observed traffic.
 ///
 /// Without a URL, the Envoy must also have the store and the scopes of this folder.
 #[derive(Debug, clap::Args)]
@@ -182,6 +184,7 @@ fn numbers(report: &Report) -> Vec<String> {
         format!("  duplicates that enforcing would have stopped: {duplicates}"),
         format!("  requests without a key: {without_key}"),
     ];
+    lines.extend(capacity::describe(report.capacity.as_ref()));
     if !report.not_counted.is_empty() {
         lines.push(format!(
             "  not counted, as by a module before 0.9.0: {}",

@@ -1,0 +1,52 @@
+//! Prints the projected traffic beside what the quotas and the store hold.
+
+use idempotency_admin::shadow::{Capacity, Projection};
+
+use crate::capacity::format_rate;
+
+const UNKNOWN: &str = "  room in the store: not checked. That needs a store outside Envoy, a module of 0.10.0 or newer, and a few \
+    seconds of traffic";
+const TOO_SHORT: &str =
+    "    that doesn't fit, but the run is too short to tell whether it was only a burst";
+
+pub fn describe(capacity: Option<&Capacity>) -> Vec<String> {
+    let Some(capacity) = capacity else {
+        return vec![UNKNOWN.to_owned()];
+    };
+
+    let rate = format_rate(capacity.keys_per_second);
+    let mut lines = vec![
+        format!("  if the traffic stays at {rate} new keys per second, the store must keep:"),
+        compare(&capacity.records, "records", "the quota", |count| {
+            count.to_string()
+        }),
+        compare(
+            &capacity.response_bytes,
+            "of responses before compression",
+            "the quota",
+            mebibytes,
+        ),
+        compare(&capacity.store_bytes, "in all", "the store", mebibytes),
+    ];
+
+    if capacity.percent() > 100 && !capacity.is_exceeded() {
+        lines.push(TOO_SHORT.to_owned());
+    }
+    lines
+}
+
+fn compare(projection: &Projection, what: &str, holder: &str, format: fn(u64) -> String) -> String {
+    let projected = format(projection.projected);
+
+    match projection.limit {
+        Some(limit) => format!(
+            "    {projected} {what}, and {holder} holds {}",
+            format(limit)
+        ),
+        None => format!("    {projected} {what}, with no known limit"),
+    }
+}
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
+}
