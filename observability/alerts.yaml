@@ -104,7 +104,7 @@ groups:
     labels: { severity: critical }
     annotations:
       summary: 'The idempotency store of {{ $labels.instance }} is full, or its quota is used up'
-      description: '{{ $value | printf "%.0f" }} requests of the last 5 minutes found no room for their record. They got 503, or may have run unprotected under on_store_error allow.'
+      description: '{{ $value | printf "%.0f" }} writes of the last 5 minutes found no room. New requests get 503, or may run unprotected under on_store_error allow.'
       runbook_url: docs/runbooks/store-full.md
 
   - alert: IdempotencyOverShare

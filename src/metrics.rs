@@ -133,7 +133,8 @@ metrics! {
         StoreErrors = "store_errors",
         /// Requests that found no room for a new record. If a quota is used up, they get 503
         /// `store-full`. If Redis or the database itself is full, they also count in `store_errors`,
-        /// and `on_store_error` decides their answer.
+        /// and `on_store_error` decides their answer. Each attempt to write a response into such a store
+        /// counts too.
         StoreFull = "store_full",
         /// 429: a caller uses more than its share.
         OverShare = "over_share",
@@ -268,8 +269,8 @@ metrics! {
         LabelBytes = "capacity.label_bytes",
         /// The bytes of labels at which refusals begin.
         LabelBytesLimit = "capacity.label_bytes_limit",
-        /// The memory that Redis uses, or the size of the database. Of a Redis Cluster, it shows
-        /// the fullest shard.
+        /// The memory that Redis uses, or the size of the database. Of a Redis Cluster, this and
+        /// its limit are those of the fullest shard, times the number of shards.
         StoreBytes = "capacity.store_bytes",
         /// Redis's `maxmemory`, or the database's `store_limit`. For SQLite, it is lower if the disk
         /// will be full first.

@@ -51,7 +51,7 @@ impl<H: Host> Worker<H> {
             self.services.host.wake();
         }
         self.report_findings(now);
-        self.count_claims_without_room();
+        self.count_out_of_memory();
         self.services.update_detached_gauge();
     }
 

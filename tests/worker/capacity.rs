@@ -7,6 +7,7 @@ use simulation::proxy::{Proxy, Request};
 use crate::SECOND;
 use crate::attacks::{EMBEDDED, EMBEDDED_DETACHED, MEBIBYTE, REDIS, Target};
 use crate::limits::{limited, payment};
+use crate::redis::on_redis;
 
 fn payment_from(accounts: usize, number: usize) -> Request {
     payment(number).with("x-account-id", format!("account{}", number % accounts))
@@ -120,4 +121,18 @@ fn each_response_that_max_bytes_drops_is_counted() {
             "{store:?}"
         );
     }
+}
+
+#[test]
+fn a_redis_that_takes_the_claim_but_not_the_response_counts_as_full() {
+    let (mut proxy, mut redis) = on_redis(json!({}), json!({}));
+    let id = proxy.post("k", "b");
+    redis.serve(&mut proxy);
+
+    redis.is_full = true;
+    proxy.respond(id, 201, "paid");
+    redis.pass(&mut proxy, SECOND);
+
+    assert!(proxy.count(Counter::StoreFull) > 0);
+    assert_eq!(proxy.executions.len(), 1);
 }

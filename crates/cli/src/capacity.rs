@@ -72,10 +72,8 @@ pub fn memory_warning(config: &Config, server: Server) -> Option<String> {
     else {
         return None;
     };
-    let store = config.redis()?;
 
-    let records = store.max_records.unwrap_or_default().into();
-    let needed = redis_mebibytes(records, store.max_bytes.unwrap_or_default());
+    let needed = mebibytes_for_quotas(config)?;
     let available = max_memory >> 20;
     (available < needed).then(|| {
         format!(
@@ -83,6 +81,30 @@ pub fn memory_warning(config: &Config, server: Server) -> Option<String> {
              gets 503\n  -> raise its maxmemory to {needed}mb for each Envoy, or lower store.redis.max_records and max_bytes"
         )
     })
+}
+
+/// Warns if the quotas of one Envoy can take more than a database's `size_limit`.
+pub fn size_limit_warning(config: &Config, size_limit: u64) -> Option<String> {
+    let needed = mebibytes_for_quotas(config)?;
+    let available = size_limit >> 20;
+
+    (available < needed).then(|| {
+        format!(
+            "envoy.store_limit is {available} MiB, but the quotas of one Envoy can take {needed} MiB. So the database is full before \
+             the quotas are, and every new payment gets 503\n  -> raise the limit, or remove store.redis.max_records and max_bytes, \
+             which then follow from it"
+        )
+    })
+}
+
+fn mebibytes_for_quotas(config: &Config) -> Option<u64> {
+    let store = config.redis()?;
+    let records = store.max_records.unwrap_or_default().into();
+
+    Some(redis_mebibytes(
+        records,
+        store.max_bytes.unwrap_or_default(),
+    ))
 }
 
 /// Warns if the store sustains a lower rate with the `new` configuration than with the `old` one.
@@ -97,7 +119,7 @@ pub fn lower_rate_warning(old: &Config, new: &Config, server: Server) -> Option<
     (new_rate < old_rate * NOTABLY_LESS).then(|| {
         format!(
             "with this change, the store sustains {} new keys per second instead of {}. Beyond that, payments are refused, or \
-             lose their replay\n  -> if you need more, raise the store's limits with record_ttl: \
+             lose their replay\n  -> if you need more, raise the store's limits, or shorten record_ttl: \
              docs/deploy/sql.md#size-and-quotas",
             format_rate(new_rate),
             format_rate(old_rate)

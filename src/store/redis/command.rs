@@ -612,12 +612,13 @@ impl PendingCommand {
             return Settled::Again(self);
         }
 
-        if cause == Cause::OutOfMemory
-            && let Some(Operation::Claim(claim)) = self.operation()
-        {
-            context
-                .rules_without_room
-                .push(claim.provenance.rule.clone());
+        if cause == Cause::OutOfMemory {
+            let refused = &mut context.out_of_memory;
+            match self.operation() {
+                Some(Operation::Claim(claim)) => refused.claims.push(claim.provenance.rule.clone()),
+                Some(Operation::Write(_, Write::Complete { .. })) => refused.completions += 1,
+                Some(Operation::Write(..) | Operation::Probe(..)) | None => {}
+            }
         }
         self.give_up()
     }

@@ -46,10 +46,17 @@ pub struct Context {
     missed: BTreeMap<&'static str, u64>,
     /// The causes of failures that have not been reported yet.
     causes: Vec<Cause>,
-    /// The rule of each claim that a full store has refused, until the worker has counted it.
-    pub(crate) rules_without_room: Vec<String>,
+    pub(crate) out_of_memory: OutOfMemory,
     /// An operation has failed in a way that a new connection may mend. The transport clears it.
     pub(crate) needs_new_connection: bool,
+}
+
+/// What a full store has refused, until the worker has counted it.
+#[derive(Debug, Default)]
+pub struct OutOfMemory {
+    /// The name of each claim's rule.
+    pub claims: Vec<String>,
+    pub completions: u64,
 }
 
 impl Context {
@@ -69,7 +76,7 @@ impl Context {
             last_nonce: 0,
             missed: BTreeMap::new(),
             causes: Vec::new(),
-            rules_without_room: Vec::new(),
+            out_of_memory: OutOfMemory::default(),
             needs_new_connection: false,
         }
     }

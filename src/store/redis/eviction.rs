@@ -6,7 +6,7 @@
 //! a script's `INFO` does.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// The longest time between two checks of a store that has a limit, and so can fill up.
 const FILL_PAUSE: Duration = Duration::from_secs(10);
 /// The same for a cluster, where a check takes a command for each range of slots.
-const CLUSTER_FILL_PAUSE: Duration = Duration::from_secs(120);
+const CLUSTER_FILL_PAUSE: Duration = Duration::from_secs(60);
 const MAX_POLICY_BYTES: usize = 32;
 
 /// What to tell the operator of a server with `appendonly no`.
@@ -113,6 +113,8 @@ pub struct ServerInfo {
     pub is_without_aof: bool,
     /// `used_memory` and `maxmemory`.
     pub memory: Fill,
+    /// A checksum of `run_id`, which tells the shards of a cluster apart.
+    pub server_id: u32,
 }
 
 /// The schedule and the latest results of the check whether Redis evicts keys. It sends nothing
@@ -216,11 +218,22 @@ impl EvictionWatch {
         worst
     }
 
-    /// The memory of the fullest server.
+    /// The memory of all servers, as if each were as full as the fullest. Keys spread evenly, so the
+    /// first full shard ends the growth of the whole cluster.
     #[must_use]
     pub fn memory(&self) -> Fill {
-        let servers = self.by_range.values().map(|report| report.memory);
-        servers.fold(Fill::default(), Fill::fuller)
+        let mut fullest = Fill::default();
+        let mut servers = BTreeSet::new();
+        for report in self.by_range.values() {
+            fullest = fullest.fuller(report.memory);
+            servers.insert(report.server_id);
+        }
+
+        let shards = servers.len() as u64;
+        Fill {
+            used: fullest.used.saturating_mul(shards),
+            limit: fullest.limit.saturating_mul(shards),
+        }
     }
 
     /// Whether a server is known to evict.
@@ -294,6 +307,10 @@ pub fn read(words: &[Value<'_>]) -> Option<ServerInfo> {
         ignores_min_replicas: matches!(server, [_, Value::Bulk(version), ..] if is_too_old(version)),
         is_without_aof: matches!(server, [_, _, Value::Bulk(b"0"), ..]),
         memory: read_memory(words).unwrap_or_default(),
+        server_id: match server {
+            [_, _, _, _, Value::Bulk(run_id), ..] => crc32fast::hash(run_id),
+            _ => 0,
+        },
     })
 }
 
@@ -418,6 +435,37 @@ mod tests {
         );
     }
 
+    #[test]
+    fn a_cluster_is_as_large_as_all_its_shards_and_as_full_as_the_fullest() {
+        let shards = [("a", "10"), ("b", "90"), ("c", "20")];
+        let mut watch = EvictionWatch::new(Duration::from_secs(600));
+        watch.begin(Timestamp::default());
+
+        while let Some(range) = watch.asking() {
+            let (run_id, used) = shards[range % shards.len()];
+            let words = [
+                "memory",
+                "100",
+                "noeviction",
+                "1",
+                "7.0.15",
+                "1",
+                used,
+                run_id,
+            ];
+            let reply = words.map(|word| Value::Bulk(word.as_bytes()));
+            watch.on_answer(read(&reply), Timestamp::default());
+        }
+
+        assert_eq!(
+            watch.memory(),
+            Fill {
+                used: 270,
+                limit: 300
+            }
+        );
+    }
+
     fn report(eviction: Eviction, is_cluster: bool) -> Option<ServerInfo> {
         Some(ServerInfo {
             eviction,
@@ -425,6 +473,7 @@ mod tests {
             ignores_min_replicas: false,
             is_without_aof: false,
             memory: Fill::default(),
+            server_id: 0,
         })
     }
 }

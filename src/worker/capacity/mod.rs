@@ -63,13 +63,21 @@ impl<H: Host> Worker<H> {
         self.set_capacity_gauges(Fills::default());
     }
 
-    /// Counts the claims that a full Redis or database has refused. Their exchanges only learn that
+    /// Counts the writes that a full Redis or database has refused. Their exchanges only learn that
     /// the store was unavailable.
-    pub(super) fn count_claims_without_room(&mut self) {
+    pub(super) fn count_out_of_memory(&mut self) {
         let Some(link) = &mut self.link else { return };
         let config = &self.env.config;
+        let refused = link.take_out_of_memory();
 
-        for name in link.take_rules_without_room() {
+        // A Redis that has no room for a response may go on accepting the much smaller claims.
+        if refused.completions > 0 && config.enforced_rules().next().is_some() {
+            self.services
+                .host
+                .count(Counter::StoreFull, refused.completions);
+        }
+
+        for name in refused.claims {
             if !config.enforced_rules().any(|rule| *rule.name == name) {
                 continue;
             }
@@ -128,7 +136,7 @@ impl<H: Host> Worker<H> {
             let percent = fill.percent();
             if percent >= WARNING_PERCENT {
                 let text = format!(
-                    "{name} is {percent} % full. At 100 %, requests are refused, so raise its limit: {runbook}"
+                    "{name} is {percent} % full. At 100 %, new requests or their retries are refused, so raise its limit: {runbook}"
                 );
                 self.services.warn(name, &text, now);
             }

@@ -25,6 +25,7 @@ use crate::clock::Timestamp;
 use crate::config::{RecordFormat, RedisConfig};
 use crate::metrics::Gauge;
 use crate::quota::fill::Fill;
+use crate::store::redis::context::OutOfMemory;
 use crate::store::redis::resp::decode;
 use crate::store::redis::script::Scripts;
 use crate::store::redis::version::TOO_OLD;
@@ -359,9 +360,9 @@ impl Link {
         self.eviction.memory()
     }
 
-    /// Returns the rule of each claim that a full store has refused since the last call.
-    pub fn take_rules_without_room(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.session.context.rules_without_room)
+    /// Returns what a full store has refused since the last call.
+    pub fn take_out_of_memory(&mut self) -> OutOfMemory {
+        std::mem::take(&mut self.session.context.out_of_memory)
     }
 
     /// Returns the findings since the last call.

@@ -33,7 +33,7 @@ pub const CRASHES: Counter = Counter {
 /// Its value is the projected fill in percent.
 pub const CAPACITY: Counter = Counter {
     name: "capacity",
-    under_enforce: "the traffic needs this many percent of a limit. Under enforce, requests are refused, \
+    under_enforce: "the traffic needs this percentage of the tightest limit above. Under enforce, requests are refused, \
         or their retries get 409, once the limit is reached",
     advice: "raise the limit that is too small: docs/runbooks/store-filling.md. If the observed traffic \
         is above your daily average, let the run last a whole day, or pass --accept capacity",

@@ -105,3 +105,15 @@ async fn a_redis_behind_a_store_service_gets_the_same_warnings() {
         .expect(0, "Redis has 100 MiB, but the quotas")
         .expect(0, "make sure that `serve-store` runs with --min-replicas");
 }
+
+#[test]
+fn a_database_that_is_smaller_than_the_quotas_gets_a_warning() {
+    const WARNING: &str = "but the quotas of one Envoy can take";
+    let folder = Folder::new(&[POSTGRES, "store_limit: 16MiB"]);
+    let with_derived_quotas = folder.protect_offline().expect(0, "");
+    assert!(!with_derived_quotas.err.contains(WARNING));
+
+    add_quotas(&folder, DEFAULT_QUOTAS);
+
+    folder.protect_offline().expect(0, WARNING);
+}

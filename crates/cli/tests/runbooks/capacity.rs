@@ -202,21 +202,23 @@ async fn fill_store(store: &Store) {
     shop.timeline.advance(2, &metrics);
     shop.timeline.assert_fired(1, &[STORE_FILLING]);
 
-    // Redis may fill up between a claim and its response, so only a later payment is refused.
-    poll_until(PATIENCE, "the store refuses a claim", async || {
-        let (answer, runs) = shop.pay_until_refused().await;
-        (answer.kind() == refusal(503, "store-unavailable") && runs == 0).then_some(())
-    })
-    .await;
-    let metrics = shop
-        .observe(1, |metrics| metrics.get("store_full") > 0)
+    // At its limit, Redis may still have room for a small claim, so it is put above the limit.
+    if let Store::Redis(redis) = store {
+        let used = metrics.get("capacity.store_bytes") * 9 / 10;
+        redis
+            .ask(&["CONFIG", "SET", "maxmemory", &used.to_string()])
+            .await;
+    }
+    let (answer, runs) = shop.pay_until_refused().await;
+    assert_eq!(
+        (answer.kind(), runs),
+        (refusal(503, "store-unavailable"), 0)
+    );
+
+    shop.observe(1, |metrics| metrics.get("by_rule.store_full.payments") > 0)
         .await;
     shop.timeline
         .assert_fired(1, &[STORE_FILLING, "IdempotencyStoreFull"]);
-    assert_eq!(
-        metrics.get("by_rule.store_full.payments"),
-        metrics.get("store_full")
-    );
 }
 
 async fn fill_each_limit(store: &Store) {

@@ -12,7 +12,7 @@ use idempotency_records::store::Records;
 use idempotency_runner::{Redis, RedisPrimaries};
 use idempotency_transport::read_password;
 
-use crate::capacity::Server;
+use crate::capacity::{self, Server};
 use crate::exit::Failure;
 use crate::generated::link::DEFAULT_CA;
 
@@ -105,6 +105,19 @@ impl<'a> Probe<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Warns if the quotas can take more room than the store has.
+    pub fn size_warning(&self, config: &Config) -> Option<String> {
+        let has_own_quota = matches!(self.server, Server::Database { limit_option: None });
+
+        match &self.store {
+            Store::Database(database) if has_own_quota => {
+                capacity::size_limit_warning(config, database.size_limit?)
+            }
+            Store::Redis(_) => capacity::memory_warning(config, self.server),
+            Store::Database(_) | Store::Unnamed => None,
+        }
     }
 
     fn note_redis(&mut self, primaries: &RedisPrimaries, replica_warning: &str) {

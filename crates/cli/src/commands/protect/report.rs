@@ -98,7 +98,7 @@ impl Report<'_> {
         let mut messages = self.probe.warnings.clone();
 
         let server = self.probe.server;
-        messages.extend(capacity::memory_warning(self.config, server));
+        messages.extend(self.probe.size_warning(self.config));
         if let Some(last) = &self.files.last {
             messages.extend(capacity::lower_rate_warning(
                 &last.config,

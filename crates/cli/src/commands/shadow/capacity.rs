@@ -6,8 +6,10 @@ use crate::capacity::format_rate;
 
 const UNKNOWN: &str = "  room in the store: not checked. That needs a store outside Envoy, a module of 0.10.0 or newer, and a few \
     seconds of traffic";
-const TOO_SHORT: &str =
-    "    that doesn't fit, but the run is too short to tell whether it was only a burst";
+const BELOW_SETTING: &str = "    a quota holds less than its setting, because records count a tenth longer than they live, and one \
+    caller may use only its share";
+const TOO_SHORT: &str = "    that doesn't fit, but the run is too short to tell whether it was only a burst. Check again \
+    after at least ten minutes and 100 requests";
 
 pub fn describe(capacity: Option<&Capacity>) -> Vec<String> {
     let Some(capacity) = capacity else {
@@ -29,6 +31,14 @@ pub fn describe(capacity: Option<&Capacity>) -> Vec<String> {
         compare(&capacity.store_bytes, "in all", "the store", mebibytes),
     ];
 
+    if capacity
+        .records
+        .limit
+        .or(capacity.response_bytes.limit)
+        .is_some()
+    {
+        lines.push(BELOW_SETTING.to_owned());
+    }
     if capacity.percent() > 100 && !capacity.is_exceeded() {
         lines.push(TOO_SHORT.to_owned());
     }
