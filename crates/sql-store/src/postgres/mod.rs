@@ -26,7 +26,7 @@ use tokio_postgres::types::{FromSql, Type};
 use self::clock::Reading;
 pub use self::server::{PASSWORD, Postgres};
 use self::session::{Failure, Parameter, Session};
-use self::sweep::Sweeper;
+use self::sweep::{Sweeper, stored_expiry};
 use crate::backend::{Backend, Listed, Page, Row, Swap, Wanted, signed, timestamp};
 use crate::error::{Error, ErrorKind};
 use crate::key::Key;
@@ -257,8 +257,9 @@ impl Connection {
         Ok((rows, now))
     }
 
-    /// Returns whether the row was written. `deadline` is on the server's clock.
-    fn swap_one(&self, swap: &Swap<'_>, deadline: SystemTime) -> Result<bool, Error> {
+    /// Returns whether the row was written. `now` is on the store's clock, and `deadline` on the
+    /// server's.
+    fn swap_one(&self, swap: &Swap<'_>, now: i64, deadline: SystemTime) -> Result<bool, Error> {
         let statement = match swap.expected {
             Some(_) => format!(include_str!("update_one.sql"), settings = SETTINGS),
             None => format!(include_str!("insert_one.sql"), settings = SETTINGS),
@@ -267,7 +268,7 @@ impl Connection {
             (&swap.key.0, Type::BYTEA),
             (&swap.expected, Type::INT8),
             (&swap.version, Type::INT8),
-            (&millis(swap.expires), Type::INT8),
+            (&stored_expiry(swap.expires, now), Type::INT8),
             (&swap.open_since.map(millis), Type::INT8),
             (&swap.head, Type::BYTEA),
             (&swap.response, Type::BYTEA),
@@ -279,7 +280,12 @@ impl Connection {
     }
 
     /// Does what `swap_one` does for any number of rows, in one transaction.
-    fn swap_batch(&self, swaps: &[Swap<'_>], deadline: SystemTime) -> Result<Vec<bool>, Error> {
+    fn swap_batch(
+        &self,
+        swaps: &[Swap<'_>],
+        now: i64,
+        deadline: SystemTime,
+    ) -> Result<Vec<bool>, Error> {
         fn each<'s, T>(swaps: &'s [Swap<'_>], field: impl Fn(&'s Swap<'_>) -> T) -> Vec<T> {
             swaps.iter().map(field).collect()
         }
@@ -287,7 +293,7 @@ impl Connection {
         let keys = each(swaps, |swap| &*swap.key.0);
         let expected = each(swaps, |swap| swap.expected);
         let versions = each(swaps, |swap| swap.version);
-        let expires = each(swaps, |swap| millis(swap.expires));
+        let expires = each(swaps, |swap| stored_expiry(swap.expires, now));
         let open_since = each(swaps, |swap| swap.open_since.map(millis));
         let heads = each(swaps, |swap| &*swap.head);
         let responses = each(swaps, |swap| swap.response);
@@ -333,18 +339,17 @@ impl Backend for Connection {
 
     fn swap(&mut self, swaps: &[Swap<'_>], within: Duration) -> Result<Vec<bool>, Error> {
         // `within` counts from the latest read, which a caller always makes before a swap.
-        let read_at = self
+        let reading = self
             .latest
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .ok_or_else(unexpected)?
-            .server;
-        let read_at = UNIX_EPOCH + Duration::from_millis(read_at.unsigned_abs());
+            .ok_or_else(unexpected)?;
+        let read_at = UNIX_EPOCH + Duration::from_millis(reading.server.unsigned_abs());
         let deadline = read_at + within.min(MAX_WITHIN);
 
         match swaps {
-            [one] => Ok(vec![self.swap_one(one, deadline)?]),
-            _ => self.swap_batch(swaps, deadline),
+            [one] => Ok(vec![self.swap_one(one, reading.store(), deadline)?]),
+            _ => self.swap_batch(swaps, reading.store(), deadline),
         }
     }
 
