@@ -6,6 +6,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use crate::scan::Scan;
+
 /// A server rests this many times as long as it has worked. That is 4 %, and leaves room for single
 /// records below 5 %.
 const REST_FACTOR: u32 = 24;
@@ -63,6 +65,13 @@ impl Pace {
             reserved_until: None,
         });
         rest.until = rest.until.max(now) + busy.min(MAX_STEP) * REST_FACTOR;
+    }
+
+    /// Charges the scan's latest step, and returns how long to wait before its next one.
+    pub fn charge_step(&mut self, scan: &mut dyn Scan, now: Instant) -> Duration {
+        let busy = scan.take_busy_time();
+        self.charge(scan.server(), busy, now);
+        self.wait_for(scan.server(), Priority::Usual, now)
     }
 
     /// Keeps the server's next step for an urgent pass.

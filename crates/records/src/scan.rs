@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::Error;
+use crate::kind::Kind;
 pub use crate::record::DIGITS;
 use crate::record::Found;
 
@@ -30,9 +31,12 @@ pub struct Read {
     pub moved: usize,
 }
 
-/// A pass over the keys of one server. It may find a record twice.
+/// A pass over the keys of one server. It may find a record twice in Redis, or if the
+/// selection's beginnings overlap.
 pub trait Scan {
     fn server(&self) -> &str;
+
+    fn kind(&self) -> Kind;
 
     fn is_done(&self) -> bool;
 

@@ -1,7 +1,11 @@
-//! Passes over all records of a store at full speed, and shows the progress.
+//! Passes over all records of a store, and shows the progress. A long pass over an SQL store
+//! rests between its pages, so that the database has time for payments.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::thread;
 
+use idempotency_records::clock;
+use idempotency_records::pace::Pace;
 use idempotency_records::record::Found;
 use idempotency_records::scan::{DIGITS, Selection};
 use idempotency_records::store::{Kind, Records};
@@ -113,11 +117,18 @@ pub fn scan_where(
     let mut scanned = Scanned::default();
     let mut seen = HashSet::new();
     let mut progress = Progress::default();
+    let mut pace = Pace::default();
 
     for mut scan in records.scans(selection)? {
         scanned.is_only_open |= scan.is_only_open();
+        let is_database = scan.kind() != Kind::Redis;
+        // Millions of remembered keys would take memory from a store service on the same machine.
+        let has_unique_keys = is_database && selection.beginnings.len() == 1;
+
         while !scan.is_done() {
-            let read = scan.step(&mut |key| is_wanted(key) && seen.insert(key.to_owned()))?;
+            let read = scan.step(&mut |key| {
+                is_wanted(key) && (has_unique_keys || seen.insert(key.to_owned()))
+            })?;
             scanned.moved = scanned.moved.saturating_add(read.moved);
             scanned.records = scanned.records.saturating_add(read.found.len());
             for record in read.found {
@@ -132,6 +143,10 @@ pub fn scan_where(
                     scanned.records
                 )
             });
+
+            if is_database && !scan.is_done() {
+                thread::sleep(pace.charge_step(&mut *scan, clock::now()));
+            }
         }
     }
 

@@ -6,6 +6,7 @@ use idempotency::config::RecordFormat;
 
 use super::fetch;
 use crate::Error;
+use crate::kind::Kind;
 use crate::scan::{DIGITS, Read, Scan, is_hexadecimal};
 use crate::session::{Node, describe};
 
@@ -71,6 +72,10 @@ impl KeyScan {
 impl Scan for KeyScan {
     fn server(&self) -> &str {
         self.node.name()
+    }
+
+    fn kind(&self) -> Kind {
+        Kind::Redis
     }
 
     fn is_done(&self) -> bool {

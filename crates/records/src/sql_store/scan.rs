@@ -5,11 +5,19 @@ use std::time::Duration;
 use idempotency_sql_store::{Key, Listed, Page};
 
 use super::{Database, row, unavailable};
-use crate::Error;
+use crate::kind::Kind;
 use crate::scan::{DIGITS, Read, Scan, Selection};
+use crate::{Error, clock};
 
 /// The rows of a page.
 const PAGE_ROWS: usize = 2_000;
+/// A scan of this many rows is over too soon to matter, so it doesn't rest.
+const UNPACED_ROWS: u64 = 10_000;
+/// Even a quick page evicts the payments' rows from the database's cache, so it counts as this long.
+const MIN_PAGE_TIME: Duration = Duration::from_millis(21);
+/// Unlike Redis, a database serves payments during a step, and only shares its processors and disks.
+/// Counting a sixth of the step's time makes the rest four times as long as the step.
+const BUSY_DIVISOR: u32 = 6;
 
 pub struct RowScan {
     database: Database,
@@ -20,6 +28,7 @@ pub struct RowScan {
     only_open: bool,
     keys: u64,
     passed: u64,
+    busy: Duration,
 }
 
 impl RowScan {
@@ -68,6 +77,7 @@ impl RowScan {
             only_open,
             keys,
             passed: 0,
+            busy: Duration::ZERO,
         })
     }
 }
@@ -75,6 +85,10 @@ impl RowScan {
 impl Scan for RowScan {
     fn server(&self) -> &str {
         &self.database.name
+    }
+
+    fn kind(&self) -> Kind {
+        self.database.kind
     }
 
     fn is_done(&self) -> bool {
@@ -100,6 +114,7 @@ impl Scan for RowScan {
             only_open: self.only_open,
             max_rows: PAGE_ROWS,
         };
+        let began = clock::now();
         let (rows, now) = self.database.backend.page(&page).map_err(unavailable)?;
 
         self.passed = self.passed.saturating_add(rows.len() as u64);
@@ -128,11 +143,15 @@ impl Scan for RowScan {
                 read.found.push(found);
             }
         }
+
+        // Blocked payments wait for the scan of the open records, which has an index of its own.
+        if !self.only_open && self.passed > UNPACED_ROWS {
+            self.busy += began.elapsed().max(MIN_PAGE_TIME) / BUSY_DIVISOR;
+        }
         Ok(read)
     }
 
-    /// A reader holds up no other client of a database.
     fn take_busy_time(&mut self) -> Duration {
-        Duration::ZERO
+        std::mem::take(&mut self.busy)
     }
 }

@@ -4,6 +4,7 @@
 //! has the tables `records` and `clock`.
 
 mod cases;
+mod pacing;
 
 mod sqlite {
     use tempfile::TempDir;
