@@ -4,14 +4,14 @@
 
 comma := ,
 BENCH_SECTIONS = $(subst $(comma), ,$(or $(SECTIONS),mesh others))
-# These sections need the CLI, and no native module. In two of them, NEW_COMMAND replaces it.
-BENCH_OF_CLI = builds console failure mesh release run verdicts
-BENCH_NEEDS = $(if $(filter $(filter-out $(if $(NEW_COMMAND),failure release),$(BENCH_OF_CLI)),$(BENCH_SECTIONS)),cli) \
+# These sections need the CLI, and no native module. In three of them, NEW_COMMAND replaces it.
+BENCH_OF_CLI = builds capacity console failure mesh release run verdicts
+BENCH_NEEDS = $(if $(filter $(filter-out $(if $(NEW_COMMAND),capacity failure release),$(BENCH_OF_CLI)),$(BENCH_SECTIONS)),cli) \
     $(if $(filter-out $(filter-out verdicts,$(BENCH_OF_CLI)),$(BENCH_SECTIONS)),setup-webdis) \
     $(if $(filter-out $(BENCH_OF_CLI),$(BENCH_SECTIONS)),native)
 
 .PHONY: bench
-bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,run,builds,release,scale,console,failure,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE OLD_COMMAND=FILE NEW_COMMAND=FILE STATIC_COMMAND=FILE SUBJECTS=a,b WITHOUT=peer
+bench: setup setup-redis build $(BENCH_NEEDS) ## run the benchmarks; SECTIONS=cpu,redis,detached,run,builds,release,scale,console,failure,mesh,grpc,body,grid,shards,peers,verdicts,growth,memory,callgrind,capacity ROUNDS=5 SECONDS_EACH=1 FULL=1 OLD=FILE OLD_COMMAND=FILE NEW_COMMAND=FILE STATIC_COMMAND=FILE SUBJECTS=a,b WITHOUT=peer
 	@cargo build --quiet --locked --profile optimized --package idempotency-bench
 	@mkdir -p target/bench; floor() { rustc --edition 2024 --target wasm32-wasip1 --crate-type cdylib -O -C panic=abort -C strip=symbols "$${@:2}" dev/bench/floor/filter.rs -o "target/bench/$$1.wasm"; }; \
 	    floor filter_that_does_nothing; floor filter_that_holds --cfg holds; floor filter_that_reads --cfg reads; floor filter_that_calls --cfg calls

@@ -105,7 +105,7 @@ fn run() -> Fallible<()> {
     for name in names {
         let known = section::ALL
             .iter()
-            .chain([&section::TRAINING])
+            .chain(section::ON_REQUEST)
             .find(|(candidate, _)| *candidate == name);
         let (_, measure) = known.ok_or_else(|| format!("SECTIONS: no section {name}"))?;
 

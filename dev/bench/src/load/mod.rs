@@ -2,7 +2,7 @@
 
 mod content;
 mod meter;
-mod paced;
+pub mod paced;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -2,6 +2,7 @@
 
 mod body;
 mod callgrind;
+mod capacity;
 mod console;
 mod cpu;
 mod detached;
@@ -24,8 +25,11 @@ use crate::{Bench, Fallible};
 
 type Measure = fn(&Bench) -> Fallible<Value>;
 
-/// It runs only if `SECTIONS` names it.
-pub const TRAINING: (&str, Measure) = ("training", training::measure);
+/// These sections run only if `SECTIONS` names them.
+pub const ON_REQUEST: &[(&str, Measure)] = &[
+    ("capacity", capacity::measure),
+    ("training", training::measure),
+];
 
 /// The sections in execution order.
 pub const ALL: &[(&str, Measure)] = &[
