@@ -3,7 +3,8 @@
 #
 #   install -m 755 deploy/restart/restart-service.sh /usr/local/bin/restart-service
 #
-# The pause is Envoy's maintenance mode. In it, a new payment gets 503 and its key is released, while replays go on.
+# A pause sets one runtime key in Envoy for each cluster: either that of maintenance mode, which refuses every request, or
+# that of a route which refuses only payments. A refused payment's key is released, and replays go on.
 [ -n "${BASH_VERSION:-}" ] || exec bash "$0" "$@"
 set -u
 
@@ -14,15 +15,18 @@ Pauses the requests to a service, waits for its running payments, runs COMMAND, 
 
   --admin URL        the admin interface of Envoy, or the path of its socket; once for each Envoy
   --cluster NAME     the cluster that your routes name; may be repeated. Default: those of "idempotency run"
+  --payments-only    let other requests pass. Where Envoy has no route for that, pause all requests
   --ready URL        keep the pause until this URL of the service answers with 2xx
-  --timeout SECONDS  the limit for the running payments, for COMMAND, and for --ready, each. Default: 130
+  --timeout SECONDS  the limit for each step: another restart, the running payments, COMMAND, --ready. Default: 130
   --pause            only pause, and wait for the running payments
-  --resume           only end a pause
+  --resume           only end a pause, of either kind
 
 Exits with 2 after a wrong option, with the status of a failed COMMAND, and with 1 after any other failure.'
 
-KEY=upstream.maintenance_mode
+MAINTENANCE_KEY=upstream.maintenance_mode
+PAYMENTS_KEY=idempotency.pause
 GAUGES='/stats?filter=in_flight$|rq_active$|rq_pending_active$'
+OUTCOMES='/stats?filter=idempotency.(retained|released|outbox_dropped)'
 POLL_SECONDS=0.5
 # How long to wait for requests that hold no claim, such as payments in shadow mode. A WebSocket would never end.
 UNCLAIMED_SECONDS=4
@@ -34,13 +38,18 @@ admins=()
 named_clusters=()
 # The clusters to pause: the named ones, or else those of `run`, which has the second only with gRPC.
 clusters=(payments payments-grpc)
+payments_only=false
 ready_url=
+ready_status=none
 timeout=130
 action=
 restart_command=()
 # The Envoys whose pause this run must end.
 paused=()
 paused_at=0
+locks=()
+# For each Envoy: the runtime keys that pause it, one in each line, and its counters from before the pause.
+declare -A pause_keys outcomes_before
 
 say() { echo "restart-service: $*" >&2; }
 
@@ -62,6 +71,10 @@ parse_options() {
                 [[ -n ${2:-} ]] || refuse_usage "$1 needs a value"
                 set_option "$1" "$2"
                 shift 2
+                ;;
+            --payments-only)
+                payments_only=true
+                shift
                 ;;
             --pause | --resume)
                 set_action "${1#--}"
@@ -87,7 +100,8 @@ parse_options() {
     ((${#admins[@]})) || refuse_usage '--admin is missing'
     [[ $timeout =~ ^[1-9][0-9]{0,5}$ ]] || refuse_usage '--timeout takes whole seconds, such as 130'
     case $action in
-        pause | resume) [[ -z $ready_url ]] || refuse_usage '--ready needs a command' ;;
+        pause) [[ -z $ready_url ]] || refuse_usage '--ready needs a command, or --resume' ;;
+        resume) ;;
         *) ((${#restart_command[@]})) || refuse_usage 'the command is missing' ;;
     esac
 }
@@ -117,18 +131,18 @@ ask() {
     esac
 }
 
-# set_maintenance ADMIN PERCENT. An empty value removes the keys.
-set_maintenance() {
-    local cluster query=
-    for cluster in "${clusters[@]}"; do
-        query+="&$KEY.$cluster=$2"
-    done
+# set_keys ADMIN KEYS PERCENT. An empty PERCENT removes the keys.
+set_keys() {
+    local key query=
+    while read -r key; do
+        query+="&$key=$3"
+    done <<<"$2"
 
     ask "$1" "/runtime_modify?${query#&}" --request POST --output /dev/null
 }
 
-# Prints the clusters that an Envoy pauses, one in each line.
-paused_clusters() {
+# Prints the runtime keys that are at 100 percent in an Envoy, one in each line.
+active_keys() {
     local runtime
     if ! runtime=$(ask "$1" /runtime); then
         say "can't read /runtime at $1"
@@ -136,8 +150,34 @@ paused_clusters() {
     fi
 
     # Each entry of that JSON gets a line of its own.
-    tr -d ' \n' <<<"$runtime" | tr '}' '\n' | grep -F '"final_value":"100"' | sed -n "s/.*\"$KEY\.\([^\"]*\)\".*/\1/p"
+    tr -d ' \n' <<<"$runtime" | tr '}' '\n' | grep -F '"final_value":"100"' | sed -n 's/.*"\([^"]*\)":{.*/\1/p'
 }
+
+# Prints the clusters that an Envoy pauses in either way, one in each line.
+paused_clusters() {
+    local keys
+    keys=$(active_keys "$1") || return 1
+    sed -nE "s/^($MAINTENANCE_KEY|$PAYMENTS_KEY)\.//p" <<<"$keys" | sort -u
+}
+
+# Prints what an Envoy's active routes name, in lines of "cluster NAME" and "runtime_key KEY". The line "any_cluster"
+# means that a header or a plugin chooses. The dump can hold secrets, so nothing else of it leaves this function.
+read_routes() (
+    set -o pipefail
+    # Envoy prints one field in each line, and indents it by its depth.
+    ask "$1" /config_dump 2>/dev/null | awk -F '"' '
+        { depth = match($0, /[^ ]/) }
+        skipped && depth > skipped { next }
+        { skipped = 0 }
+        depth <= weighted { weighted = 0 }
+
+        $2 ~ /^(bootstrap|static_route_configs|(draining|warming|error)_state)$/ { skipped = depth }
+        $2 == "weighted_clusters" { weighted = depth }
+        $2 == "cluster" || (weighted && $2 == "name") { if ($4 != "") print "cluster", $4 }
+        $2 == "runtime_key" { print "runtime_key", $4 }
+        $2 ~ /^cluster_header$|cluster_specifier_plugin$/ { print "any_cluster" }
+    '
+)
 
 # has_line TEXT LINE
 has_line() { grep -qxF -e "$2" <<<"$1"; }
@@ -152,9 +192,9 @@ resume_command() {
     echo --resume
 }
 
-# Envoy answers "OK" to the pause of a cluster that it doesn't have.
-check_envoy() {
-    local admin=$1 listing cluster
+# plan_pause ADMIN ROUTES. Chooses the Envoy's pause_keys. Envoy answers "OK" to any key, even if nothing reads it.
+plan_pause() {
+    local admin=$1 routes=$2 listing cluster
     if ! listing=$(ask "$admin" /clusters) || ! ask "$admin" "$GAUGES" >/dev/null; then
         say "can't read /clusters and /stats at $admin. Check that Envoy's admin interface answers there, and its allow_paths. \`idempotency run\` opens it only with \`admin\`"
         return 1
@@ -166,6 +206,75 @@ check_envoy() {
         if ! has_line "$known" "$cluster"; then
             say "$admin has no cluster $cluster. Give --cluster the one that your service's route names, of: ${known//$'\n'/, }"
             return 1
+        fi
+    done
+
+    pause_keys[$admin]=$(
+        for cluster in "${clusters[@]}"; do
+            if has_line "$known" "$cluster"; then
+                choose_key "$admin" "$routes" "$cluster"
+            fi
+        done
+    )
+}
+
+# choose_key ADMIN ROUTES CLUSTER. It falls back rather than fails, because systemd stops the service in any case.
+choose_key() {
+    local admin=$1 routes=$2 cluster=$3
+    if $payments_only; then
+        if has_line "$routes" "runtime_key $PAYMENTS_KEY.$cluster"; then
+            echo "$PAYMENTS_KEY.$cluster"
+            return
+        fi
+
+        local reason="has no route that pauses only payments. \`protect\` and \`run\` add that route if all covered routes of the cluster are detached and enforced"
+        [[ -n $routes ]] || reason="doesn't show its routes. Add /config_dump to its allow_paths"
+        say "using maintenance mode, which refuses all requests to $cluster, because $admin $reason"
+    fi
+    echo "$MAINTENANCE_KEY.$cluster"
+}
+
+# check_routed ADMIN ROUTES. A pause acts on the cluster that a route names, and not on the members of an aggregate.
+check_routed() {
+    local admin=$1 routes=$2 cluster
+    if [[ -z $routes ]] || has_line "$routes" any_cluster; then
+        return 0
+    fi
+
+    for cluster in ${named_clusters[@]+"${named_clusters[@]}"}; do
+        if ! has_line "$routes" "cluster $cluster"; then
+            say "no route of $admin names $cluster, so its pause has no effect. If it is a member of an aggregate cluster, give --cluster the aggregate instead"
+            return 1
+        fi
+    done
+}
+
+# The names are sorted, so that two runs can't wait for each other.
+lock_names() {
+    local admin cluster
+    for admin in "${admins[@]}"; do
+        for cluster in "${clusters[@]}"; do
+            echo "${admin%/} $cluster" | cksum | tr ' ' -
+        done
+    done | LC_ALL=C sort -u
+}
+
+# Without a lock, two runs could both find Envoy unpaused, and the faster one would end the pause of the other.
+take_locks() {
+    local name path lock
+    for name in $(lock_names); do
+        # Every user can lock a directory, and nobody can redirect a write through it.
+        path=${TMPDIR:-/tmp}/restart-service-$name.lock
+        mkdir -m 755 "$path" 2>/dev/null
+        if ! command -v flock >/dev/null || ! exec {lock}<"$path/."; then
+            say "can't lock $path with flock, so make sure that no other restart runs"
+            return
+        fi
+        locks+=("$lock")
+
+        if ! flock -n "$lock"; then
+            say 'waiting for another restart to end'
+            await flock -n "$lock" || fail "another restart still runs after $timeout s, so nothing was restarted"
         fi
     done
 }
@@ -182,27 +291,65 @@ check_not_paused() {
     done
 }
 
+is_paused() {
+    local admin=$1 active key
+    active=$(active_keys "$admin") || return 1
+
+    while read -r key; do
+        has_line "$active" "$key" || return 1
+    done <<<"${pause_keys[$admin]}"
+}
+
 pause() {
-    local admin=$1 refusing cluster
-    if ! set_maintenance "$admin" 100; then
+    local admin=$1
+    outcomes_before[$admin]=$(ask "$admin" "$OUTCOMES" 2>/dev/null)
+
+    if ! set_keys "$admin" "${pause_keys[$admin]}" 100; then
         say "$admin has not accepted the pause. After a 503, add this last entry to layered_runtime.layers: { name: admin, admin_layer: {} }. After a 403, add /runtime_modify to allow_paths"
         return 1
     fi
     paused_at=$SECONDS
 
-    refusing=$(paused_clusters "$admin") || return 1
-    for cluster in "${clusters[@]}"; do
-        if ! has_line "$refusing" "$cluster"; then
-            say "the pause of $cluster has no effect on $admin. The admin layer must be the last of layered_runtime.layers"
-            return 1
-        fi
+    if ! is_paused "$admin"; then
+        say "the pause has no effect on $admin. The admin layer must be the last of layered_runtime.layers"
+        return 1
+    fi
+}
+
+# sum_counters STATS PATTERN
+sum_counters() { awk -v pattern="idempotency[.]$2" '$1 ~ pattern { sum += $2 } END { printf "%.0f", sum }' <<<"$1"; }
+
+# report_rise BEFORE AFTER PATTERN SUBJECT ADVICE
+report_rise() {
+    local rise=$(($(sum_counters "$2" "$3") - $(sum_counters "$1" "$3")))
+    ((rise <= 0)) || say "$4: $rise. $5"
+}
+
+# It leaves out released.not_sent, which counts the payments that the pause itself has refused.
+report_outcomes() {
+    local admin=$1 before=${outcomes_before[$1]:-} after
+    [[ -n $before ]] && after=$(ask "$admin" "$OUTCOMES" 2>/dev/null) || return 0
+
+    report_rise "$before" "$after" retained "payments that failed on $admin during the pause" \
+        "Find them with \`idempotency list --state failed\`"
+    report_rise "$before" "$after" 'released.(status|header|failure)' \
+        "payments that ended without a result on $admin during the pause" 'They will run again if they are retried'
+    report_rise "$before" "$after" outbox_dropped "writes to the store that $admin gave up during the pause" \
+        "Find their records with \`idempotency list --state abandoned\`, once their claims have expired"
+}
+
+report_all_outcomes() {
+    local admin
+    for admin in ${paused[@]+"${paused[@]}"}; do
+        report_outcomes "$admin"
     done
 }
 
-# Ends the pause on one Envoy, or says how to.
+# Ends both kinds of pause on one Envoy, or says how to.
 resume() {
-    local admin=$1 refusing
-    set_maintenance "$admin" '' 2>/dev/null && return 0
+    local admin=$1 keys refusing
+    keys=$(printf '%s\n' "${clusters[@]/#/$MAINTENANCE_KEY.}" "${clusters[@]/#/$PAYMENTS_KEY.}")
+    set_keys "$admin" "$keys" '' 2>/dev/null && return 0
 
     # An Envoy without an admin layer refuses that call, and was never paused.
     refusing=$(paused_clusters "$admin") && [[ -z $refusing ]] && return 0
@@ -214,6 +361,8 @@ resume() {
 # With a wrong --cluster, Envoy would answer "OK", and stay paused.
 resume_all() {
     local admin refusing status=0
+    await_service || status=1
+
     for admin in "${admins[@]}"; do
         if ! resume "$admin" || ! refusing=$(paused_clusters "$admin"); then
             status=1
@@ -232,13 +381,25 @@ resume_at_exit() {
     for admin in ${paused[@]+"${paused[@]}"}; do
         resume "$admin" || status=1
     done
+    report_all_outcomes
     exit "$status"
 }
 
-# Bash also runs the trap for EXIT when a signal ends it. But without a trap of its own, a second Ctrl-C would cut that short.
+# Bash delays a signal's trap until the running command has ended, so the pause outlasts that command. To end the command
+# instead would not help: systemd goes on with a restart after systemctl is killed.
 set_traps() {
+    local signal
     trap resume_at_exit EXIT
-    trap 'trap "" INT; exit 130' INT
+    for signal in HUP INT TERM USR1 USR2 ALRM; do
+        # shellcheck disable=SC2064 # Each trap keeps its own signal.
+        trap "trap '' HUP INT TERM USR1 USR2 ALRM; exit $((128 + $(kill -l "$signal")))" "$signal"
+    done
+}
+
+# are_zero GAUGES PATTERN. At least one gauge must match.
+are_zero() {
+    local matching
+    matching=$(grep -E "$2" <<<"$1") && ! grep -qv ': 0$' <<<"$matching"
 }
 
 # has_no_requests LISTING GAUGES CLUSTER. A gauge that is missing, as behind a stats_matcher, proves nothing.
@@ -254,14 +415,19 @@ has_no_requests() {
         has_line "$gauges" "cluster.$name.upstream_rq_pending_active: 0"
 }
 
-# Either proof will do: in_flight also counts the payments of other services, and a cluster also counts WebSockets.
+# Any one proof will do: the execution listeners and in_flight also count the payments of other services, and a cluster
+# also counts requests that are no payments.
 has_no_payments() {
     local admin=$1 gauges listing cluster
     gauges=$(ask "$admin" "$GAUGES") || return 1
 
-    local claims
-    claims=$(grep -E '(^|\.)idempotency\.in_flight: ' <<<"$gauges")
-    if ((SECONDS - paused_at >= UNCLAIMED_SECONDS)) && [[ -n $claims ]] && ! grep -qv ': 0$' <<<"$claims"; then
+    # Only a cluster with a route for the pause is known to get its payments through an execution listener.
+    if [[ ${pause_keys[$admin]} != *"$MAINTENANCE_KEY"* ]] &&
+        are_zero "$gauges" '^http\.idempotency_execute.*\.downstream_rq_active: '; then
+        return 0
+    fi
+
+    if ((SECONDS - paused_at >= UNCLAIMED_SECONDS)) && are_zero "$gauges" '(^|\.)idempotency\.in_flight: '; then
         return 0
     fi
 
@@ -278,25 +444,69 @@ none_has_payments() {
     done
 }
 
+# It names each new status at once, so that nobody has to sit out the pause to learn of a wrong URL.
 is_ready() {
-    [[ $(fetch --output /dev/null --write-out '%{http_code}' "$ready_url" 2>/dev/null) == 2?? ]]
+    local status
+    status=$(fetch --output /dev/null --write-out '%{http_code}' "$ready_url" 2>/dev/null)
+    case $status in
+        000) return 1 ;;
+        2?? | "$ready_status") ;;
+        3??) say "$ready_url redirects with status $status. --ready needs a URL that answers with 2xx itself" ;;
+        *) say "$ready_url answers with status $status, so the pause goes on" ;;
+    esac
+
+    ready_status=$status
+    [[ $status == 2?? ]]
 }
 
-# await CHECK. It sleeps first, because a pause takes a moment to reach Envoy's workers, and a reload the service's.
+# systemd sets MAINPID for the drop-in's commands, and can't start a crashed service again until they have ended.
+has_service_exited() {
+    [[ $action == resume && -n ${MAINPID:-} && ! -d /proc/$MAINPID ]]
+}
+
+is_start_over() { has_service_exited || is_ready; }
+
+await_service() {
+    [[ -n $ready_url ]] || return 0
+
+    if ! await is_start_over; then
+        say "$ready_url has not answered with 2xx within $timeout s. Its last status: $ready_status"
+        return 1
+    elif [[ $ready_status != 2?? ]]; then
+        say "the service has exited before $ready_url answered with 2xx"
+        return 1
+    fi
+}
+
+# await CHECK… It sleeps first, because a pause takes a moment to reach Envoy's workers, and a reload the service's.
 await() {
     local deadline=$((SECONDS + timeout))
     while sleep "$POLL_SECONDS"; do
-        "$1" && return 0
+        "$@" && return 0
         ((SECONDS <= deadline)) || return 1
     done
     return 1
 }
 
+# A service that the command starts must not inherit the locks, or it would hold them for as long as it runs.
+run_command() (
+    for lock in ${locks[@]+"${locks[@]}"}; do
+        exec {lock}<&-
+    done
+    exec timeout --foreground --kill-after 5 "$timeout" "${restart_command[@]}"
+)
+
 restart() {
-    local admin status
+    local admin routes status
     command -v "${restart_command[0]}" >/dev/null || fail "${restart_command[0]}: no such command"
+    timeout --foreground 60 true 2>/dev/null || fail "this needs the timeout command of coreutils. BusyBox's won't do"
+
+    take_locks
     for admin in "${admins[@]}"; do
-        check_envoy "$admin" || fail 'nothing was restarted'
+        routes=$(read_routes "$admin") || routes=
+        if ! plan_pause "$admin" "$routes" || ! check_routed "$admin" "$routes"; then
+            fail 'nothing was restarted'
+        fi
         check_not_paused "$admin"
     done
 
@@ -308,7 +518,11 @@ restart() {
     done
     await none_has_payments || fail "requests still run after $timeout s, so nothing was restarted. Try again, or raise --timeout"
 
-    timeout --foreground --kill-after 5 "$timeout" "${restart_command[@]}"
+    for admin in "${admins[@]}"; do
+        is_paused "$admin" || fail "$admin has lost the pause, perhaps because Envoy has restarted, so nothing was restarted. Try again"
+    done
+
+    run_command
     status=$?
     if ((status != 0)); then
         ((status != 124)) || say "the command has not ended within $timeout s. It must return once it has started the service"
@@ -316,17 +530,17 @@ restart() {
         exit "$status"
     fi
 
-    if [[ -n $ready_url ]]; then
-        await is_ready || fail "$ready_url has not answered with 2xx within $timeout s"
-    fi
+    await_service
 }
 
 # The caller stops the service in any case, so one Envoy's failure must not leave the others unpaused.
 pause_all() {
-    local admin status=0
+    local admin routes status=0
     set_traps
     for admin in "${admins[@]}"; do
-        if check_envoy "$admin"; then
+        routes=$(read_routes "$admin") || routes=
+        if plan_pause "$admin" "$routes"; then
+            check_routed "$admin" "$routes" || status=1
             paused+=("$admin")
             pause "$admin" || status=1
         else
@@ -338,6 +552,14 @@ pause_all() {
         say "requests still run after $timeout s"
         status=1
     fi
+
+    for admin in ${paused[@]+"${paused[@]}"}; do
+        if ! is_paused "$admin"; then
+            say "$admin is not paused, so a stop of the service can block payments"
+            status=1
+        fi
+    done
+    report_all_outcomes
 
     # From here on, the pause is the caller's to end.
     paused=()
