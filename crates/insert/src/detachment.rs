@@ -100,11 +100,13 @@ impl<'m> Detachment<'m> {
     }
 
     pub fn is_detached(&self, position: RoutePosition) -> bool {
-        let pinned = self
-            .pinned
-            .binary_search_by_key(&position, |route| route.position);
+        self.is_repeated() || self.is_pinned(position)
+    }
 
-        self.is_repeated() || pinned.is_ok()
+    pub fn is_pinned(&self, position: RoutePosition) -> bool {
+        self.pinned
+            .binary_search_by_key(&position, |route| route.position)
+            .is_ok()
     }
 
     /// Gives each covered route to `pinned` or to `fallbacks`.
@@ -211,6 +213,11 @@ pub fn has_room_for_condition(config: &Config) -> bool {
     config.execute_if.len() < MAX_CONDITIONS
 }
 
+/// Whether a filter may bring a covered request to a route that its rule doesn't match.
+pub fn may_take_any_route(hop: &Hop<'_>) -> bool {
+    hop.may_change_target() || changes_route(&hop.filters_behind, hop.execution)
+}
+
 /// Whether one of the filters behind the idempotency filter may give a request another route.
 fn changes_route(filters: &[HttpFilter<'_>], manager: ConnectionManager<'_>) -> bool {
     let keeps_route = |filter: &HttpFilter<'_>| {
@@ -228,8 +235,7 @@ fn changes_route(filters: &[HttpFilter<'_>], manager: ConnectionManager<'_>) -> 
 /// Lists the routes that requests of detached rules may take, with their differences.
 fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
     let rules = RuleSet::new(config);
-    let takes_any_route =
-        hop.may_change_target() || changes_route(&hop.filters_behind, hop.execution);
+    let takes_any_route = may_take_any_route(hop);
     let takes = |visited: &VisitedRoute<'_, '_>, rule: &Rule| {
         takes_any_route
             || visited

@@ -13,6 +13,7 @@ use crate::detachment::Detachment;
 use crate::diagnostic::{Error, require_editable};
 use crate::metadata::field_or_empty;
 use crate::notices::Notices;
+use crate::pause::PausePlan;
 use crate::routes::{Routes, TABLE};
 use crate::{guard, pinning};
 
@@ -90,6 +91,17 @@ impl Executions {
 
         self.0.push(new);
         ListenerIndex(self.0.len() - 1)
+    }
+
+    /// Gives the pinned listeners their pause routes, once all are added.
+    pub fn insert_pause_routes(&mut self, plan: &PausePlan) -> Result<(), EditError> {
+        for listener in &mut self.0 {
+            if let Some(table) = &mut listener.pinned_table {
+                plan.insert_routes(table)?;
+            }
+        }
+
+        Ok(())
     }
 
     /// The name of the cluster that leads to a listener. It is final once all are added.

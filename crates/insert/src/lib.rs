@@ -11,7 +11,8 @@
 //! 3. `guard` adds the retry guard where `guard_plan` finds a need. `route_plan` finds the retries,
 //!    hedging and mirrors that remain, and `routes` gives covered requests a route without them.
 //! 4. `execution` makes an execution listener, with the copies of routes from `pinning`.
-//!    `access_log` and `tracing` keep its requests in the user's logs and traces.
+//!    `access_log` and `tracing` keep its requests in the user's logs and traces, and `pause` adds
+//!    the routes that hold them while the service restarts.
 //!
 //! `direction` then marks the listener for a drain, `resources` adds the listeners and clusters, and
 //! `admin` what is asked for the admin interface. Last,
@@ -40,6 +41,7 @@ mod listeners;
 mod metadata;
 mod notices;
 mod obsolete;
+mod pause;
 mod pinning;
 mod protector;
 mod resources;
@@ -66,6 +68,7 @@ use self::detachment::{Detachment, Inputs};
 pub use self::diagnostic::{Diagnostic, Error};
 use self::execution::Executions;
 use self::notices::Notices;
+use self::pause::PausePlan;
 use self::protector::Protector;
 pub use self::survey::{Admin, Survey, TokenChain, TokenProvider};
 use self::warnings::{Harm, Warnings};
@@ -135,6 +138,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
         written_settings: insertion.written_settings,
         allowed: insertion.allowed,
         executions: Executions::default(),
+        pause_plan: PausePlan::default(),
         notices: &mut notices,
     };
     let executions = protector.protect(&managers, &mut document.root)?;

@@ -14,8 +14,8 @@ use crate::notices::Notices;
 use crate::routes::Routes;
 use crate::{metadata, safe_retries};
 
-const HOSTS: &str = "virtual_hosts";
-const ROUTES: &str = "routes";
+pub const HOSTS: &str = "virtual_hosts";
+pub const ROUTES: &str = "routes";
 const WEIGHTED: &str = "weighted_clusters";
 
 /// Marks the routes as detached, and lets the table remove the context from the requests that it
@@ -119,6 +119,19 @@ pub fn merge_tables(table: &mut Part, mut other: Part) {
             host.push(ROUTES, route.copy());
         }
     }
+}
+
+/// Lists the clusters that a route's action names.
+pub fn cluster_names(action: &mut Part) -> Vec<String> {
+    let Some(weighted) = action.get_mut(WEIGHTED) else {
+        return Vec::from_iter(action.get("cluster").and_then(Part::text));
+    };
+
+    weighted
+        .list_mut("clusters")
+        .iter()
+        .filter_map(|cluster| cluster.get("name")?.text())
+        .collect()
 }
 
 /// Lets the route match by its ID. A route with weighted clusters becomes one route for each of

@@ -12,6 +12,7 @@ use crate::diagnostic::{Diagnostic, Error, require_editable};
 use crate::execution::{ExecutionListener, ExecutionParts, Executions, Features, ListenerIndex};
 use crate::guard_plan::Guarded;
 use crate::notices::Notices;
+use crate::pause::PausePlan;
 use crate::route_plan::Planner;
 use crate::routes::{Routes, TABLE};
 use crate::{access_log, advice, cors, guard, limits, pinning, settings, skipping, tracing};
@@ -24,6 +25,7 @@ pub struct Protector<'a> {
     /// The codes of the warnings that the user has accepted.
     pub allowed: &'a [String],
     pub executions: Executions,
+    pub pause_plan: PausePlan,
     pub notices: &'a mut Notices,
 }
 
@@ -55,6 +57,7 @@ impl Protector<'_> {
             self.insert_filters(adapted, root)?;
         }
 
+        self.executions.insert_pause_routes(&self.pause_plan)?;
         Ok(self.executions.to_parts(self.filter)?)
     }
 
@@ -189,6 +192,7 @@ impl Protector<'_> {
             access_log::skip_executed(hop, self.filter, manager, &mut self.notices.changes)?;
         }
 
+        self.pause_plan.add_manager(self.inputs, detachment);
         Ok((self.executions.add(listener), detached))
     }
 

@@ -130,7 +130,8 @@ impl EnvoyFiles {
         self.write(FILTER, self.run.filter(&json))
     }
 
-    /// Gives Envoy the routes of both listeners, with the time limits of this configuration.
+    /// Gives Envoy the routes of both listeners, with the time limits and the pause routes of this
+    /// configuration.
     pub fn write_routes(&self, plugin: &Plugin) -> Result<(), Error> {
         self.write(
             ROUTES,
@@ -139,7 +140,8 @@ impl EnvoyFiles {
         let longest = plugin.execute_timeout.unwrap_or(plugin.timeout);
         self.write(
             EXECUTION_ROUTES,
-            self.run.execution_routes(longest, plugin.hang_timeout()),
+            self.run
+                .execution_routes(&plugin.config, longest, plugin.hang_timeout()),
         )
     }
 

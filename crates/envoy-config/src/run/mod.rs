@@ -34,7 +34,8 @@ pub use self::listener::{Trust, forwarded_names, has_peer_as_caller};
 use self::routes::{Limit, Requests, Route, RoutesFile};
 use crate::address::Address;
 use crate::blocks::{
-    Admin, Bootstrap, Endpoints, FilterFile, Node, Plugin, Scalar, Seconds, Store, Vm, WasmFilter,
+    Admin, Bootstrap, Endpoints, FilterFile, Node, PauseRoute, Plugin, Scalar, Seconds, Store, Vm,
+    WasmFilter,
 };
 use crate::limits::route_timeout;
 
@@ -175,10 +176,22 @@ impl Run {
         self.routes_file(routes::INGRESS, routes, idle)
     }
 
-    /// The routes of the execution listener.
-    pub fn execution_routes(&self, execute_timeout: Duration, idle: Duration) -> String {
+    /// The routes of the execution listener. `config` is the current plugin configuration, which
+    /// decides whether they can pause the payments.
+    pub fn execution_routes(
+        &self,
+        config: &Config,
+        execute_timeout: Duration,
+        idle: Duration,
+    ) -> String {
         let limit = Limit::Whole(Seconds::Millis(route_timeout(execute_timeout)));
-        let route = Route::new(Requests::All, limit);
+        let has_pause = PauseRoute::is_possible_with(config)
+            && config.active_rules().all(PauseRoute::holds_requests_of);
+
+        let route = Route {
+            has_pause,
+            ..Route::new(Requests::All, limit)
+        };
         self.routes_file(routes::EXECUTION, vec![route], idle)
     }
 

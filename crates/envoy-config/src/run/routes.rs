@@ -6,7 +6,7 @@ use idempotency::http::header_names::REMOVED;
 
 use super::key::ForwardedKey;
 use crate::address::Address;
-use crate::blocks::{Routes, Scalar, Seconds};
+use crate::blocks::{PauseRoute, PausedRequests, Routes, Scalar, Seconds};
 
 /// The names by which the listeners ask for their routes.
 pub const INGRESS: &str = "ingress";
@@ -30,6 +30,8 @@ pub struct RoutesFile<'a> {
 pub struct Route {
     pub requests: Requests,
     pub limit: Limit,
+    /// Whether a [`PauseRoute`] stands before it.
+    pub has_pause: bool,
 }
 
 /// Which requests a route takes.
@@ -56,7 +58,26 @@ pub enum Limit {
 
 impl Route {
     pub const fn new(requests: Requests, limit: Limit) -> Self {
-        Self { requests, limit }
+        Self {
+            requests,
+            limit,
+            has_pause: false,
+        }
+    }
+
+    /// The pause for this route's gRPC calls, or for its other requests.
+    fn pause(&self, is_grpc: bool) -> Option<PauseRoute<'static>> {
+        let (cluster, requests) = if is_grpc {
+            ("payments-grpc", PausedRequests::GrpcCalls)
+        } else {
+            ("payments", PausedRequests::All)
+        };
+
+        self.has_pause.then_some(PauseRoute {
+            cluster,
+            requests,
+            has_body: true,
+        })
     }
 }
 

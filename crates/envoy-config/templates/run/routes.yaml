@@ -26,6 +26,9 @@ resources:
     routes:
     {%- for route in routes %}
     {%- for is_grpc in protocols %}
+    {%- if let Some(pause) = route.pause(**is_grpc) %}
+    - {{ pause|indent(6) }}
+    {%- endif %}
     - match:
         prefix: /
         {%- if *is_grpc %}

@@ -16,6 +16,7 @@ use crate::diagnostic::{Diagnostic, require_editable};
 use crate::listeners::is_in_bootstrap;
 use crate::metadata::field_or_empty;
 use crate::notices::Notices;
+use crate::pinning::cluster_names;
 use crate::routes::TABLE;
 use crate::warnings::Harm;
 
@@ -154,17 +155,5 @@ fn clusters_of<'m>(manifest: &'m Manifest, actions: &mut [&mut Part]) -> Vec<&'m
     names
         .iter()
         .filter_map(|name| manifest.cluster(name))
-        .collect()
-}
-
-fn cluster_names(action: &mut Part) -> Vec<String> {
-    let Some(weighted) = action.get_mut("weighted_clusters") else {
-        return Vec::from_iter(action.get("cluster").and_then(Part::text));
-    };
-
-    weighted
-        .list_mut("clusters")
-        .iter()
-        .filter_map(|cluster| cluster.get("name")?.text())
         .collect()
 }

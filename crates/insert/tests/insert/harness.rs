@@ -90,7 +90,8 @@ pub fn protect_file(file: &File, mut rule: Value, names: &[&str]) -> Result<Inse
     )
 }
 
-/// The routes of the listener for clients, which is the first, or of the execution listener.
+/// The routes of the listener for clients, which is the first, or of the execution listener,
+/// without the pause routes.
 pub fn routes(inserted: &Inserted, listener: usize) -> Vec<Value> {
     let bootstrap: Value = serde_json::from_str(&inserted.text).unwrap();
     let manager =
@@ -98,8 +99,15 @@ pub fn routes(inserted: &Inserted, listener: usize) -> Vec<Value> {
 
     manager["typed_config"]["route_config"]["virtual_hosts"][0]["routes"]
         .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|route| !is_pause(route))
         .cloned()
-        .unwrap_or_default()
+        .collect()
+}
+
+pub fn is_pause(route: &Value) -> bool {
+    route["name"] == "idempotency_pause"
 }
 
 /// The settings that make a rule detached.
@@ -112,8 +120,11 @@ pub fn manager(bootstrap: &mut Value, listener: usize) -> &mut Value {
     &mut bootstrap["static_resources"]["listeners"][listener]["filter_chains"][0]["filters"][0]["typed_config"]
 }
 
+/// The first route of this listener that is not a pause route.
 pub fn first_route(bootstrap: &mut Value, listener: usize) -> &mut Value {
-    &mut manager(bootstrap, listener)["route_config"]["virtual_hosts"][0]["routes"][0]
+    let routes = host(bootstrap, listener)["routes"].as_array_mut().unwrap();
+
+    routes.iter_mut().find(|route| !is_pause(route)).unwrap()
 }
 
 /// The first virtual host of this listener.

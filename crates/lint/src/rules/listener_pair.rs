@@ -135,13 +135,14 @@ impl<'m> ListenerPair<'m> {
 
     /// Visits the routes that a detached request may take. An uncertain match counts, because the
     /// client chooses the spelling of its path. The routes that `idempotency run` adds for requests
-    /// which the filter lets pass are left out.
+    /// which the filter lets pass are left out, and so are the pause routes.
     pub fn walk_covered(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
         let entry = self.main.and_then(Site::entry);
 
         route_table::walk(&table.node, self.config, |visited| {
             if visited.runs(entry)
                 && !visited.route().reads_verdict()
+                && !visited.route().is_pause()
                 && visited.overlap(&self.rules) != Overlap::No
             {
                 visit(visited);

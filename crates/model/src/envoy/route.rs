@@ -1,9 +1,9 @@
 //! A route table and its parts.
 
 use envoy_config::ROUTE_SECONDS;
-use envoy_config::blocks::RetryGuard;
+use envoy_config::blocks::{PauseRoute, RetryGuard};
 use idempotency::http::retry_guard;
-use idempotency_manifest::{Node, Span};
+use idempotency_manifest::{Node, Span, may_have_variable};
 
 use super::path_rewrite::PathRewrite;
 use super::retry_fields::RETRY_FIELDS;
@@ -346,6 +346,17 @@ impl<'m> Route<'m> {
             .any(|state| state.text_field("key") == Some(VERDICT))
     }
 
+    /// Whether this is a generated [`PauseRoute`], which forwards nothing.
+    pub fn is_pause(self) -> bool {
+        let key = self
+            .0
+            .at(&["match", "runtime_fraction", "runtime_key"])
+            .and_then(Node::text);
+
+        self.0.get("direct_response").is_some()
+            && key.is_some_and(|key| key.starts_with(PauseRoute::KEY_PREFIX))
+    }
+
     /// Lists the choices by chance on this route.
     pub(crate) fn random_choices(self) -> Vec<RandomChoice<'m>> {
         let mut choices = Vec::new();
@@ -466,6 +477,13 @@ impl<'m> RouteAction<'m> {
         let mut destinations = std::iter::once(self.destination()).chain(self.weighted_clusters());
 
         destinations.all(|destination| destination.cluster_choices().is_empty())
+    }
+
+    /// Whether it names no cluster, or a template's variable may decide which.
+    pub fn has_unreadable_cluster(self) -> bool {
+        let mut settings = self.0.get("cluster").into_iter().chain(self.weighted());
+
+        self.clusters().next().is_none() || settings.any(may_have_variable)
     }
 
     fn weighted(self) -> Option<&'m Node> {

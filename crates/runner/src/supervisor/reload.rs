@@ -245,7 +245,7 @@ impl Supervisor<'_> {
         }
 
         if let Err(error) = self.files.write_routes(plugin) {
-            self.warn(&format!("the time limits stay as they were: {error}"));
+            self.warn(&format!("the time limits stay as they were, and so do the routes that pause payments: {error}"));
             return Ok(Ok(()));
         }
         self.wait_for_envoy(|admin| {

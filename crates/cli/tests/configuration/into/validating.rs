@@ -49,12 +49,17 @@ fn router(bootstrap: &mut Value, listener: usize) -> &mut Value {
     &mut filters.last_mut().unwrap()["typed_config"]
 }
 
-/// Changes each route of both listeners.
+/// Changes each forwarding route of both listeners.
 fn with_routes(mut bootstrap: Value, change: impl Fn(&mut Value)) -> Value {
     for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
         let routes =
             &mut manager(&mut bootstrap, listener)["route_config"]["virtual_hosts"][0]["routes"];
-        routes.as_array_mut().unwrap().iter_mut().for_each(&change);
+        routes
+            .as_array_mut()
+            .unwrap()
+            .iter_mut()
+            .filter(|route| route["route"].is_object())
+            .for_each(&change);
     }
 
     bootstrap

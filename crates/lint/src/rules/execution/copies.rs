@@ -17,7 +17,7 @@ pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
     };
 
     for route in table.virtual_hosts().flat_map(|host| host.routes()) {
-        if route.required_value(Pinning::ROUTE_ID_HEADER).is_none() {
+        if route.required_value(Pinning::ROUTE_ID_HEADER).is_none() && !route.is_pause() {
             let message = "this route of the execution listener takes requests that the listener for clients gave another route";
             report.error(
                 Code::ExecuteRoutes,

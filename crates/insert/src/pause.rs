@@ -1,0 +1,114 @@
+//! Gives a cluster a pause route in the execution listeners, if that holds all its payments.
+//!
+//! Without the route, `restart-service` falls back to maintenance mode. With a route that misses
+//! some payments, it would restart the service under them. So any doubt means no route.
+
+use std::collections::{BTreeSet, HashSet};
+
+use envoy_config::blocks::{PauseRoute, PausedRequests};
+use idempotency::config::Rule;
+use idempotency_manifest::Manifest;
+use idempotency_manifest::edit::{EditError, Part};
+use idempotency_model::envoy::{Cluster, RouteAction};
+use idempotency_model::paths::overlap::{Overlap, RuleSet};
+use idempotency_model::paths::route_table;
+
+use crate::detachment::{Detachment, Inputs, may_take_any_route};
+use crate::pinning::{HOSTS, ROUTES, cluster_names};
+
+/// The clusters that get no pause route, collected over all protected connection managers.
+#[derive(Default)]
+pub struct PausePlan {
+    excluded_clusters: HashSet<String>,
+    /// Whether the file doesn't show where some payments go.
+    excludes_all: bool,
+}
+
+impl PausePlan {
+    /// Excludes each cluster that this manager's payments may reach without a pinned route.
+    pub fn add_manager(&mut self, inputs: Inputs<'_>, detachment: &Detachment<'_>) {
+        let config = inputs.config;
+        let Some(table) = detachment.hop.execution.static_routes() else {
+            self.excludes_all = true;
+            return;
+        };
+        self.excludes_all |= !PauseRoute::is_possible_with(config);
+
+        let escapes_pause = |rule: &Rule| !PauseRoute::holds_requests_of(rule);
+        let has_escaping_rule = config.active_rules().any(escapes_pause);
+        let escaping_rules = RuleSet::filtered(config, escapes_pause);
+        let all_rules = RuleSet::new(config);
+        let takes_any_route = may_take_any_route(&detachment.hop);
+
+        route_table::walk(table, config, |visited| {
+            let Some(action) = visited.route().action() else {
+                return;
+            };
+            let is_covered_by = |rules| takes_any_route || visited.overlap(rules) != Overlap::No;
+
+            let is_pinned = visited
+                .position
+                .is_some_and(|position| detachment.is_pinned(position));
+            if !is_pinned && !is_covered_by(&all_rules) {
+                return;
+            }
+
+            self.exclude_indirect_clusters(inputs.manifest, action);
+            if !is_pinned || (has_escaping_rule && is_covered_by(&escaping_rules)) {
+                self.excluded_clusters
+                    .extend(action.clusters().map(str::to_owned));
+            }
+        });
+    }
+
+    /// Puts the pause routes first in each virtual host of a pinned table.
+    pub fn insert_routes(&self, table: &mut Part) -> Result<(), EditError> {
+        if self.excludes_all {
+            return Ok(());
+        }
+
+        // Envoy would refuse the whole file if the user's limit is below our text.
+        let has_body = table.get("max_direct_response_body_size_bytes").is_none();
+
+        for host in table.list_mut(HOSTS) {
+            let clusters: BTreeSet<String> = host
+                .list_mut(ROUTES)
+                .into_iter()
+                .filter_map(|route| route.get_mut("route"))
+                .flat_map(cluster_names)
+                .filter(|cluster| !self.excluded_clusters.contains(cluster))
+                .collect();
+
+            for (index, cluster) in clusters.iter().enumerate() {
+                let route = PauseRoute {
+                    cluster,
+                    requests: PausedRequests::ByClusterHeader,
+                    has_body,
+                };
+                host.insert(ROUTES, index, Part::parse(&route.to_string())?);
+            }
+        }
+
+        Ok(())
+    }
+
+    /// Excludes the clusters that a covered route may reach without naming them, such as the
+    /// members of an aggregate cluster.
+    fn exclude_indirect_clusters(&mut self, manifest: &Manifest, action: RouteAction<'_>) {
+        self.excludes_all |= !action.names_all_clusters()
+            || action.has_unreadable_cluster()
+            || action.internal_redirect_span().is_some();
+
+        for name in action.clusters() {
+            let Some(cluster) = Cluster::named(manifest, name) else {
+                continue;
+            };
+
+            for member in cluster.connecting_clusters(manifest).into_iter().flatten() {
+                if member.name() != name {
+                    self.excluded_clusters.insert(member.name().to_owned());
+                }
+            }
+        }
+    }
+}
