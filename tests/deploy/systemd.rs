@@ -50,9 +50,42 @@ fn the_systemd_unit_is_valid_and_hardened() {
 
     assert_has_the_three_sections(&lines);
     assert_is_hardened(&lines);
+    // With "yes", V8, which runs Wasm in Envoy, could not compile the filter.
+    assert_eq!(service_values(&lines, "MemoryDenyWriteExecute"), ["no"]);
     assert_validates_at_the_start_and_drains_at_the_stop(&lines);
     assert_the_stop_outlasts_an_execution(&lines);
     assert_systemd_accepts(&text);
+}
+
+#[test]
+fn the_store_services_unit_is_valid_and_hardened() {
+    let text = read("deploy/envoy-idempotency-store.service");
+    let lines = unit_lines(&text);
+
+    assert_has_the_three_sections(&lines);
+    assert_is_hardened(&lines);
+    assert_systemd_accepts(&text);
+}
+
+/// Otherwise a reboot loses the results of running payments, as `make systemd-test` shows.
+#[test]
+fn every_unit_stops_before_the_stores() {
+    for unit in [
+        "deploy/envoy-idempotency.service",
+        "deploy/envoy-idempotency-store.service",
+        "deploy/run/idempotency.service",
+    ] {
+        let lines = unit_lines(&read(unit));
+        let stopped_later: Vec<&str> = lines
+            .iter()
+            .filter(|(section, key, _)| section == "Unit" && key == "After")
+            .flat_map(|(.., value)| value.split(' '))
+            .collect();
+
+        for store in ["postgresql.service", "redis-server.service"] {
+            assert!(stopped_later.contains(&store), "{unit}: {store}");
+        }
+    }
 }
 
 fn assert_has_the_three_sections(lines: &[Line]) {
@@ -72,8 +105,6 @@ fn assert_is_hardened(lines: &[Line]) {
         ("ProtectSystem", "strict"),
         ("CapabilityBoundingSet", ""),
         ("SystemCallFilter", "@system-service"),
-        // With "yes", V8, which runs Wasm in Envoy, could not compile the filter.
-        ("MemoryDenyWriteExecute", "no"),
     ] {
         assert_eq!(service_values(lines, key), [value], "{key}");
     }
@@ -105,10 +136,11 @@ fn assert_the_stop_outlasts_an_execution(lines: &[Line]) {
 /// `systemd-analyze` wants the programs to exist, so the copy that it checks names `/bin/sh`.
 fn assert_systemd_accepts(text: &str) {
     let folder = tempfile::tempdir().unwrap();
-    let copy = folder.path().join("envoy-idempotency.service");
+    let copy = folder.path().join("checked.service");
     let verify = |text: &str| {
         let text = text
             .replace("/usr/bin/envoy", "/bin/sh")
+            .replace("/usr/local/bin/idempotency", "/bin/sh")
             .replace("/usr/bin/curl", "/bin/sh");
         std::fs::write(&copy, text).unwrap();
         let output = Command::new("systemd-analyze")
