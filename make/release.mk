@@ -1,6 +1,6 @@
 # The files of a release, and their checks: see docs/dev/release.md.
 
-PARTS ?= dist dist-test install-test compat test-repeats e2e-matrix fuzz native-miri native-asan clients chaos
+PARTS ?= dist dist-test install-test systemd-test compat test-repeats e2e-matrix fuzz native-miri native-asan clients chaos
 
 ##@ Release
 
@@ -23,6 +23,13 @@ images: image-tools build ## build the chart and its two images for this machine
 .PHONY: install-test
 install-test: install-test-tools setup build ## install the CLI from the last commit with Cargo, and protect a service with it
 	@$(CARGO_TEST) --test installed -- from_source::
+
+# Not the target `cli`, which would add a file to the release in dist/.
+.PHONY: systemd-test
+systemd-test: systemd-test-tools $(if $(COMMAND),,build) ## reboot and restart the shipped units under a real systemd (as root on Debian); COMMAND=FILE ARGS=redis
+	@$(if $(COMMAND),,cargo build $(WORKSPACE) --bin idempotency)
+	@envoy=$$(scripts/tool.sh envoy); gunicorn=$$(scripts/tool.sh gunicorn); \
+	python3 -B tests/systemd/main.py --command '$(or $(COMMAND),$(TARGET_DIR)/debug/idempotency)' --envoy "$$envoy" --gunicorn "$$gunicorn" $(ARGS)
 
 .PHONY: dist-test
 dist-test: dist-test-tools setup ## check that dist/ is reproducible, and that its archive, wheel, image and CLI work (as root on Debian)

@@ -40,6 +40,10 @@ dist-test-tools:
 install-test-tools:
 	@scripts/require.sh $(BUILD_TOOLS) python3 pip git
 
+.PHONY: systemd-test-tools
+systemd-test-tools:
+	@scripts/require.sh $(if $(COMMAND),,$(BUILD_TOOLS)) $(NAMESPACE_TOOLS) python3 pip curl redis-server postgres systemctl dbus-daemon ip nsenter setpriv
+
 .PHONY: compat-tools
 compat-tools:
 	@scripts/require.sh $(TEST_TOOLS) postgres git micromamba

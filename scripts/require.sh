@@ -15,8 +15,10 @@ declare -A packages=(
     [chromedriver]=chromium-driver
     [chromium]='chromium fonts-dejavu-core'
     [cmp]=diffutils
+    [dbus-daemon]=dbus
     [debugfs]=e2fsprogs
     [find]=findutils
+    [ip]=iproute2
     [javac]=default-jdk-headless
     [node]=nodejs
     [pip]=python3-pip
@@ -24,8 +26,8 @@ declare -A packages=(
     [qemu-aarch64-static]=qemu-user-static
     [qemu-img]=qemu-utils
     [redis-cli]=redis-tools
-    [chrt]=util-linux [setarch]=util-linux [unshare]=util-linux
-    [systemd-analyze]=systemd
+    [chrt]=util-linux [nsenter]=util-linux [setarch]=util-linux [setpriv]=util-linux [unshare]=util-linux
+    [systemctl]=systemd [systemd-analyze]=systemd
     [venv]=python3-venv
 )
 # What Debian doesn't have, or not in a version that will do.

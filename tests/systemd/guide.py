@@ -1,0 +1,69 @@
+"""Sets a machine up with the commands of docs/deploy/envoy.md."""
+
+import re
+import shlex
+from pathlib import Path
+
+from checks import Failure
+from machine import Machine
+from payments import await_service
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = "docs/deploy/envoy.md"
+SETTINGS = "/etc/envoy-idempotency/settings/idempotency.yaml"
+# The machine's folder with deploy/, and the folder in which the reader begins.
+CLONE = "/opt"
+FIRST_FOLDER = "/root"
+
+
+def follow(machine: Machine, store: str) -> None:
+    machine.run("cp /opt/guest/shop.service /etc/systemd/system/; systemctl enable --now shop")
+    if store == "redis":
+        start_redis(machine)
+    else:
+        start_postgres(machine)
+
+    machine.path(f"{FIRST_FOLDER}/envoy.yaml").write_text(block("test: save envoy.yaml"))
+    for script in [
+        block("test: run", "> password"),
+        block(f"test/{store}: run", "idempotency init"),
+        block("test: run", "idempotency protect"),
+        block("test: run", "s/mode: shadow/mode: enforce/"),
+        block("systemd: files"),
+    ]:
+        machine.run(script, FIRST_FOLDER)
+
+    for step in ["unit", store, "enable"]:
+        machine.run(block(f"systemd: {step}"), CLONE)
+    protect_and_restart(machine)
+
+
+def protect_and_restart(machine: Machine) -> None:
+    machine.run(block("systemd: apply"))
+    await_service()
+
+
+def block(mark: str, containing: str = "") -> str:
+    """The first block of code that follows `<!-- MARK -->` and contains the text."""
+    for found in re.finditer(rf"<!-- {re.escape(mark)} -->\n```\w+\n((?:.*\n)*?)```", (ROOT / PAGE).read_text()):
+        if containing in found[1]:
+            return found[1]
+    raise Failure(f"{PAGE} has no block {mark!r} with {containing!r}")
+
+
+def start_redis(machine: Machine) -> None:
+    """Starts Debian's unit, with the page's flags as its configuration."""
+    command = " ".join(shlex.split(block("test/redis: start 6390").replace("\\\n", "")))
+    settings = ["dir /var/lib/redis", *command.split(" --")[1:]]
+    machine.path("/etc/redis/redis.conf").write_text("\n".join(settings))
+    machine.run("systemctl enable --now redis-server")
+
+
+def start_postgres(machine: Machine) -> None:
+    # The page's administrator logs in without a password, but the store service must need one.
+    machine.run("""
+        pg_createcluster --port 5432 "$(ls -v /usr/lib/postgresql | tail -1)" main -o ssl=off
+        sed -i '1i host all postgres 127.0.0.1/32 trust' /etc/postgresql/*/main/pg_hba.conf
+        systemctl enable --now postgresql
+    """)
+    machine.run(block("test/postgres: run", "CREATE USER"))
