@@ -49,7 +49,9 @@ pub const OBJECTIONS: [Counter; 12] = [
         name: "shadow.unchecked",
         under_enforce: "the filter could not follow these requests, so their outcome under \
             enforce is unknown",
-        advice: "unless store_errors explains them, look in the access log for requests that were \
+        advice: "the pause of a restart (docs/operate/restart.md) counts each payment that it refuses \
+            here. If the counter rose only during such a pause, pass --accept shadow.unchecked. Otherwise, \
+            unless store_errors explains them, look in the access log for requests that were \
             answered before their bodies ended. Under a detached rule, also look for a retry after the \
             route's timeout, and for one that failed or was too slow after the first client had left",
     },
