@@ -35,6 +35,15 @@ impl Application {
         Self::start(node).await
     }
 
+    /// A server without the shop's routes, which speaks only HTTP/2 and always answers 200.
+    pub async fn http2_only() -> Self {
+        let program = "require('http2').createServer((_, response) => response.end())\
+            .listen(process.argv[1], '127.0.0.1')";
+        let mut node = Command::new("node");
+        node.args(["--eval", program]);
+        Self::start(node).await
+    }
+
     async fn python(framework: &str) -> Self {
         let packages = format!(
             "{}:{}",

@@ -1,10 +1,18 @@
 """A service for gunicorn that notes the key of each payment in the file `ledger` of its folder.
 
 A payment waits while the file `hold` exists, and /healthz fails while the file `unhealthy` does.
+The file `slow` delays the start, and the file `broken` makes it crash. In both cases gunicorn already listens.
 """
 
 import pathlib
 import time
+
+if pathlib.Path("slow").exists():
+    time.sleep(2)
+
+if pathlib.Path("broken").exists():
+    time.sleep(0.5)
+    raise ImportError("this release is broken")
 
 
 def application(environ, start_response):

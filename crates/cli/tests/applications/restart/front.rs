@@ -36,8 +36,6 @@ impl Front {
         let folder = tempfile::tempdir().unwrap();
         let admin = Port::new();
 
-        let mut rule = value_of(&payment_rules())["rules"][0].take();
-        deep_merge(&mut rule, rule_patch);
         let settings = json!({
             "run": {
                 "upstream": format!("http://{service}"),
@@ -45,7 +43,7 @@ impl Front {
                 "admin": admin.addr(),
                 "store": "records.db",
             },
-            "rules": [rule],
+            "rules": [patched_rule(rule_patch)],
         });
         std::fs::write(folder.path().join("idempotency.yaml"), settings.to_string()).unwrap();
         let run = Running::start_in(folder.path()).await;
@@ -58,10 +56,15 @@ impl Front {
 
     /// Protects the file on Redis, as the guide does, and starts Envoy with the result.
     pub async fn own_envoy(source: &Value) -> Self {
+        Self::own_envoy_with(source, &json!({})).await
+    }
+
+    /// Like [`Self::own_envoy`], with this patch merged into the rule for payments.
+    pub async fn own_envoy_with(source: &Value, rule_patch: &Value) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let redis = Redis::start().await;
 
-        let protected = protect(folder.path(), source, redis.addr());
+        let protected = protect(folder.path(), source, rule_patch, redis.addr());
         let envoy = Envoy::shipped(protected).workers(2).start().await;
 
         Self {
@@ -105,13 +108,14 @@ impl Front {
         )
     }
 
-    /// Whether Envoy's maintenance mode is set, with which the restart script pauses payments.
+    /// Whether the restart script has set either kind of pause.
     pub async fn is_paused(&self) -> bool {
         let runtime = send_once(self.admin(), Protocol::Http1, &Request::get("/runtime"))
             .await
             .unwrap();
 
-        runtime.text().contains("maintenance_mode")
+        let keys = runtime.text();
+        keys.contains("maintenance_mode") || keys.contains("idempotency.pause.")
     }
 }
 
@@ -149,11 +153,19 @@ pub fn shop_cluster(source: &mut Value) -> &mut Value {
     &mut source["static_resources"]["clusters"][0]
 }
 
+/// Returns the rule for payments. They wait for the service only if the patch says so.
+fn patched_rule(patch: &Value) -> Value {
+    let mut rule = value_of(&payment_rules())["rules"][0].take();
+    rule.as_object_mut().unwrap().remove("wait_for_service");
+    deep_merge(&mut rule, patch);
+    rule
+}
+
 /// Runs `idempotency protect` on this bootstrap, and returns its output.
-fn protect(folder: &Path, source: &Value, redis: SocketAddr) -> Value {
+fn protect(folder: &Path, source: &Value, rule_patch: &Value, redis: SocketAddr) -> Value {
     std::fs::write(folder.join("envoy.json"), format!("{source:#}")).unwrap();
 
-    let mut settings = value_of(&payment_rules());
+    let mut settings = json!({"rules": [patched_rule(rule_patch)]});
     settings["envoy"] = json!({
         "file": "envoy.json",
         "store": format!("redis://{redis}"),

@@ -1,4 +1,4 @@
-//! Clients that pay without a break, and retry each payment until its answer is final.
+//! Clients that pay without a break, and retry each payment until its answer is final or they give up.
 //!
 //! An answer is final unless it is 409 or a 5xx. At the end, the service's ledger shows how often
 //! each payment ran.
@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use testkit::{Protocol, eventually, send_once, unique_key};
 use tokio::task::JoinSet;
@@ -18,6 +18,10 @@ use crate::restart::shop::Shop;
 const CLIENTS: usize = 8;
 const BACK_OFF: Duration = Duration::from_millis(200);
 
+const ORDER_INTERVAL: Duration = Duration::from_millis(100);
+/// The delays before the only two retries of an impatient client.
+const QUICK_RETRIES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(1)];
+
 pub struct Load {
     clients: JoinSet<Vec<Payment>>,
     progress: Arc<Progress>,
@@ -25,6 +29,7 @@ pub struct Load {
 
 #[derive(Default)]
 struct Progress {
+    begun: AtomicUsize,
     finished: AtomicUsize,
     is_over: AtomicBool,
 }
@@ -33,6 +38,7 @@ struct Payment {
     key: String,
     final_status: u16,
     retries: usize,
+    duration: Duration,
 }
 
 /// How many payments ended in which way.
@@ -44,9 +50,13 @@ pub struct Tally {
     pub blocked: usize,
     /// They got 424, and ran once.
     pub interrupted: usize,
+    /// Their clients gave up after a 503, and they never ran.
+    pub failed: usize,
     pub ran_twice: usize,
     /// Those of all the above that needed a retry.
     pub retried: usize,
+    /// The longest that a payment took, with its retries.
+    pub slowest: Duration,
 }
 
 impl Load {
@@ -60,10 +70,19 @@ impl Load {
         Self { clients, progress }
     }
 
-    /// Waits until the clients have finished what they began, and as many payments again.
+    /// Starts ten orders a second, each from a client that gives up after two quick retries.
+    pub fn impatient(front: SocketAddr) -> Self {
+        let progress = Arc::<Progress>::default();
+        let mut clients = JoinSet::new();
+        clients.spawn(keep_ordering(front, progress.clone()));
+
+        Self { clients, progress }
+    }
+
+    /// Waits until the clients have finished what they began, and some more payments.
     pub async fn go_on(&self) {
         let finished = || self.progress.finished.load(Ordering::Relaxed);
-        let goal = finished() + 2 * CLIENTS;
+        let goal = self.progress.begun.load(Ordering::Relaxed) + CLIENTS;
 
         eventually("payments go on", async || finished() >= goal).await;
     }
@@ -89,7 +108,7 @@ impl Load {
 impl Tally {
     #[track_caller]
     pub fn assert_all_paid_once(&self) {
-        let harmed = self.blocked + self.interrupted + self.ran_twice;
+        let harmed = self.failed + self.blocked + self.interrupted + self.ran_twice;
         assert!(self.paid > 0 && harmed == 0, "{self:?}");
     }
 
@@ -99,9 +118,11 @@ impl Tally {
             (201, 1) => self.paid += 1,
             (424, 0) => self.blocked += 1,
             (424, 1) => self.interrupted += 1,
+            (503, 0) => self.failed += 1,
             (status, _) => panic!("a payment ended with {status}, and ran {runs} times"),
         }
         self.retried += usize::from(payment.retries > 0);
+        self.slowest = self.slowest.max(payment.duration);
     }
 }
 
@@ -109,28 +130,48 @@ async fn keep_paying(front: SocketAddr, progress: Arc<Progress>) -> Vec<Payment>
     let mut payments = Vec::new();
 
     while !progress.is_over.load(Ordering::Relaxed) {
-        payments.push(pay(front).await);
-        progress.finished.fetch_add(1, Ordering::Relaxed);
+        payments.push(pay(front, std::iter::repeat(BACK_OFF), progress.clone()).await);
     }
     payments
 }
 
-async fn pay(front: SocketAddr) -> Payment {
+/// New orders keep arriving while earlier ones wait, as they do in a real shop.
+async fn keep_ordering(front: SocketAddr, progress: Arc<Progress>) -> Vec<Payment> {
+    let mut orders = JoinSet::new();
+    let mut arrivals = tokio::time::interval(ORDER_INTERVAL);
+
+    while !progress.is_over.load(Ordering::Relaxed) {
+        arrivals.tick().await;
+        orders.spawn(pay(front, QUICK_RETRIES.into_iter(), progress.clone()));
+    }
+    orders.join_all().await
+}
+
+async fn pay(
+    front: SocketAddr,
+    mut retry_delays: impl Iterator<Item = Duration>,
+    progress: Arc<Progress>,
+) -> Payment {
     let key = unique_key();
     let request = payment(&key);
+    let start = Instant::now();
     let mut retries = 0;
+    progress.begun.fetch_add(1, Ordering::Relaxed);
 
-    loop {
+    let final_status = loop {
         let response = send_once(front, Protocol::Http1, &request).await.unwrap();
-        if !matches!(response.status, 409 | 500..) {
-            return Payment {
-                key,
-                final_status: response.status,
-                retries,
-            };
+        match (response.status, retry_delays.next()) {
+            (409 | 500.., Some(delay)) => tokio::time::sleep(delay).await,
+            (status, _) => break status,
         }
-
         retries += 1;
-        tokio::time::sleep(BACK_OFF).await;
+    };
+
+    progress.finished.fetch_add(1, Ordering::Relaxed);
+    Payment {
+        key,
+        final_status,
+        retries,
+        duration: start.elapsed(),
     }
 }

@@ -1,11 +1,15 @@
 //! Follows docs/operate/restart.md with real services and proxies, and counts how often each payment ran.
 
 mod front;
+mod health_check;
 mod load;
 mod page;
+mod payments_only;
 mod proxies;
 mod proxy;
 mod remedies;
 mod script;
 mod shop;
+mod site;
 mod terminal;
+mod waiting;

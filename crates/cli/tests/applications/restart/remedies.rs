@@ -7,9 +7,9 @@
 
 use std::process::Command;
 
-use testkit::deep_merge;
 use testkit::files::{project, read};
 use testkit::merge::value_of;
+use testkit::{deep_merge, eventually};
 
 use crate::command::replaced;
 use crate::restart::front::{Front, guides_file, pausable_file, shop_cluster};
@@ -36,6 +36,17 @@ async fn without_a_remedy_a_graceful_restart_blocks_payments_that_never_ran() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reload_of_gunicorn_needs_no_pause_and_refuses_no_payment() {
+    let mut shop = Shop::new(Server::Gunicorn).await;
+    let front = Front::run(shop.addr()).await;
+
+    let tally = restart_under_load(&front, &mut shop, &page::block("reload")).await;
+
+    tally.assert_all_paid_once();
+    assert_eq!(tally.retried, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_script_blocks_no_payment_behind_run() {
     let mut shop = Shop::new(Server::Gunicorn).await;
     let front = Front::run(shop.addr()).await;
@@ -50,10 +61,13 @@ async fn the_script_blocks_no_payment_behind_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_script_blocks_no_payment_behind_ones_own_envoy() {
+async fn maintenance_mode_blocks_no_payment_behind_ones_own_envoy() {
     let mut shop = Shop::new(Server::Gunicorn).await;
     let front = Front::own_envoy(&pausable_file(shop.addr())).await;
-    let command = page::restart_command(&front, shop.addr());
+    let command = replaced(
+        &page::restart_command(&front, shop.addr()),
+        &[("--payments-only", "")],
+    );
 
     let tally = restart_under_load(&front, &mut shop, &command).await;
 
@@ -100,6 +114,7 @@ fn restart_with_the_drop_in(front: &Front) -> String {
         value("ExecStop=-"),
         "systemctl stop shop",
         value("ExecStopPost=-"),
+        value("ExecStartPre=-"),
         "systemctl start shop",
         value("ExecStartPost=-"),
     ];
@@ -177,15 +192,23 @@ async fn a_failed_health_check_takes_an_instance_out_without_any_refusal() {
 /// Runs `command` ten times while clients pay. It must replace the service's workers each time.
 /// `load.go_on()` waits for further payments, so that some fall between any two restarts.
 pub async fn restart_under_load(front: &Front, shop: &mut Shop, command: &str) -> Tally {
-    let load = Load::start(front.addr());
+    restart_repeatedly(Load::start(front.addr()), shop, command, RESTARTS).await
+}
+
+pub async fn restart_repeatedly(
+    load: Load,
+    shop: &mut Shop,
+    command: &str,
+    restarts: usize,
+) -> Tally {
     load.go_on().await;
 
-    for _ in 0..RESTARTS {
+    for _ in 0..restarts {
         let old_workers = shop.workers();
         Terminal::run(command, shop).await;
 
+        eventually("the workers change", async || shop.workers() != old_workers).await;
         load.go_on().await;
-        assert_ne!(shop.workers(), old_workers);
     }
 
     load.finish(&[shop]).await

@@ -7,12 +7,13 @@
 //! service's cluster is named `payments`, and in the guide's own Envoy `shop`.
 
 use serde_json::json;
-use testkit::{Client, Pending, Port, Protocol, Request, eventually, unique_key};
+use testkit::{Origin, Port, Reply, Request, eventually, unique_key};
 
 use crate::command::replaced;
 use crate::restart::front::{Front, guides_file, pausable_file, payment, shop_cluster};
 use crate::restart::page;
 use crate::restart::shop::{Server, Shop};
+use crate::restart::site::{Site, begin_held};
 use crate::restart::terminal::Terminal;
 
 const RESTART: &str = "-- systemctl restart shop";
@@ -41,12 +42,16 @@ async fn a_failed_restart_ends_the_pause() {
     let mut site = Site::behind_run().await;
     let closed = Port::new();
     let never_ready = format!("--timeout 1 --ready 'http://{}' -- true", closed.addr());
+    let login = Origin::start().await;
+    login.respond("/", Reply::status(302));
+    let redirected = format!("--timeout 1 --ready 'http://{}' -- true", login.addr());
 
     // The script's arguments, its exit status, and a part of its message.
     for (arguments, status, message) in [
         ("-- sh -c 'exit 7'", 7, "failed with status 7"),
         ("--timeout 1 -- tail -f /dev/null", 124, "has not ended"),
         (&never_ready, 1, "has not answered"),
+        (&redirected, 1, "redirects with status 302"),
         ("-- no-such-program", 1, "no such command"),
     ] {
         site.assert_fails(arguments, status, message).await;
@@ -66,14 +71,165 @@ async fn a_signal_ends_the_pause() {
         site.assert_payments_pass().await;
     }
 
-    // These signals go only to the script, as from `kill`. Its command keeps running.
+    // These signals go only to the script, as from `kill`. Its command goes on, and so must the pause.
     for number in [libc::SIGTERM, libc::SIGHUP, libc::SIGUSR1] {
         let mut terminal = site.begin_restart().await;
         terminal.signal_shell(number);
 
-        assert_ne!(terminal.exit_code().await, Some(0), "signal {number}");
+        // This terminal has its own lock, so only the pause can stop it.
+        let mut next = site.call("-- true");
+        assert_eq!(next.exit_code().await, Some(1), "signal {number}");
+        assert!(site.front.is_paused().await, "signal {number}");
+
+        terminal.acknowledge_order();
+        assert_eq!(terminal.exit_code().await, Some(128 + number));
         site.assert_payments_pass().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn it_says_how_many_payments_failed_during_the_pause() {
+    let mut site = Site::behind_run().await;
+
+    // The second round must not count the failure of the first.
+    for round in 1..=2 {
+        let _running = begin_held(&site.front, &site.shop, payment).await;
+        let mut terminal = site.call(RESTART);
+        eventually("it pauses", async || site.front.is_paused().await).await;
+        site.shop.kill_workers();
+
+        eventually("the script calls systemctl", async || terminal.has_order()).await;
+        let retry = payment(site.shop.ledger().last().unwrap());
+        assert_eq!(site.front.ask(&retry).await.status, 424);
+        terminal.acknowledge_order();
+
+        assert!(terminal.finish(&mut site.shop).await.success());
+        let screen = terminal.screen();
+        assert!(
+            screen.contains("during the pause: 1. Find them"),
+            "{screen}"
+        );
+        assert_eq!(site.shop.ledger().len(), round);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_restarted_if_the_pause_is_lost_during_the_wait() {
+    let mut site = Site::behind_run().await;
+    let _running = begin_held(&site.front, &site.shop, payment).await;
+
+    // The trace shows when the script has confirmed its pause, and begins to wait.
+    let admin = site.front.admin();
+    let mut terminal = Terminal::open(&format!(
+        "bash -x restart-service --admin 'http://{admin}' {RESTART}"
+    ));
+    terminal.wait_for_text("+ sleep").await;
+
+    // A restart of Envoy removes the runtime key in the same way.
+    assert_eq!(site.call("--resume").exit_code().await, Some(0));
+    site.shop.release();
+
+    assert_eq!(terminal.finish(&mut site.shop).await.code(), Some(1));
+    assert!(terminal.screen().contains("has lost the pause"));
+    assert!(terminal.orders.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_restart_waits_for_the_lock_but_the_drop_ins_calls_do_not() {
+    let site = Site::behind_run().await;
+    let script = format!(
+        "TMPDIR='{}' restart-service --admin 'http://{}'",
+        site.shop.folder().display(),
+        site.front.admin()
+    );
+
+    // The command leaves a process behind, which must not keep the lock.
+    let mut first = Terminal::open(&format!(
+        "{script} -- sh -c 'tail -f /dev/null & systemctl restart shop'"
+    ));
+    eventually("the first calls systemctl", async || first.has_order()).await;
+    let mut drop_in = Terminal::open(&format!("{script} --pause; {script} --resume"));
+    assert_eq!(drop_in.exit_code().await, Some(0));
+
+    let mut second = Terminal::open(&format!("{script} {RESTART}"));
+    second.wait_for_text("waiting for another restart").await;
+    first.acknowledge_order();
+    assert_eq!(first.exit_code().await, Some(0));
+
+    eventually("the second calls systemctl", async || second.has_order()).await;
+    assert!(site.front.is_paused().await);
+    second.acknowledge_order();
+    assert_eq!(second.exit_code().await, Some(0));
+    site.assert_payments_pass().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_of_an_aggregate_cluster_is_refused() {
+    let shop = Shop::new(Server::Gunicorn).await;
+    let mut source = pausable_file(shop.addr());
+    shop_cluster(&mut source)["name"] = json!("primary");
+    let aggregate = json!({
+        "name": "shop",
+        "lb_policy": "CLUSTER_PROVIDED",
+        "cluster_type": {
+            "name": "envoy.clusters.aggregate",
+            "typed_config": {
+                "@type": "type.googleapis.com/envoy.extensions.clusters.aggregate.v3.ClusterConfig",
+                "clusters": ["primary"],
+            },
+        },
+    });
+    let clusters = source["static_resources"]["clusters"].as_array_mut();
+    clusters.unwrap().push(aggregate);
+    let front = Front::own_envoy(&source).await;
+    let mut site = Site { front, shop };
+
+    site.assert_fails(
+        &format!("--cluster primary {RESTART}"),
+        1,
+        "give --cluster the aggregate",
+    )
+    .await;
+
+    let _restart = site.begin_restart().await;
+    site.assert_payments_are_refused().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_drop_ins_resume_waits_until_the_service_answers_or_exits() {
+    let site = Site::behind_run().await;
+    let unhealthy = site.shop.folder().join("unhealthy");
+    std::fs::write(&unhealthy, "").unwrap();
+    let script = format!("restart-service --admin 'http://{}'", site.front.admin());
+    let start = format!(
+        "{script} --pause; {script} --ready 'http://{}/healthz' --resume",
+        site.shop.addr()
+    );
+
+    let mut crashed = Terminal::open(&format!("true & wait; export MAINPID=$!; {start}"));
+    assert_eq!(crashed.exit_code().await, Some(1));
+    assert!(crashed.screen().contains("the service has exited"));
+    assert!(!site.front.is_paused().await);
+
+    let mut starting = Terminal::open(&format!("export MAINPID=$$; {start}"));
+    starting.wait_for_text("answers with status 503").await;
+    site.assert_payments_are_refused().await;
+
+    std::fs::remove_file(unhealthy).unwrap();
+    assert_eq!(starting.exit_code().await, Some(0));
+    site.assert_payments_pass().await;
+}
+
+#[tokio::test]
+async fn it_asks_for_coreutils_if_timeout_lacks_the_long_options() {
+    let closed = Port::new();
+    let mut terminal = Terminal::open(&format!(
+        "ln -s /bin/false timeout; restart-service --admin 'http://{}' -- true",
+        closed.addr()
+    ));
+
+    assert_eq!(terminal.exit_code().await, Some(1));
+    assert!(terminal.screen().contains("coreutils"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,10 +357,9 @@ async fn a_stream_that_never_ends_does_not_keep_it_waiting() {
     let stream = |key: &str| Request::get("/events").key(key);
     let _open = begin_held(&site.front, &site.shop, stream).await;
 
-    let terminal = site.begin_restart().await;
+    let terminal = site.call(RESTART);
 
-    // The script has got as far as `systemctl`, although the stream is still open.
-    assert!(terminal.has_order());
+    eventually("the script calls systemctl", async || terminal.has_order()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -242,8 +397,8 @@ async fn a_gauge_that_is_hidden_is_not_taken_for_zero() {
     // The cluster's own gauges, under their other name, show the payment's end.
     site.shop.release();
     assert_eq!(running.finish().await.unwrap().status, 201);
-    let restart = page::restart_command(&site.front, site.shop.addr());
-    let terminal = Terminal::run(&restart, &mut site.shop).await;
+    let mut terminal = site.call(&format!("--cluster shop {RESTART}"));
+    assert!(terminal.finish(&mut site.shop).await.success());
     assert_eq!(terminal.orders, ["restart"]);
 }
 
@@ -265,69 +420,6 @@ async fn a_wrong_command_line_gets_the_usage() {
         assert_eq!(terminal.exit_code().await, Some(2), "{arguments}");
         assert!(terminal.screen().contains(message), "{}", terminal.screen());
     }
-}
-
-/// An Envoy with the filter, `front`, and the service behind it, `shop`.
-struct Site {
-    front: Front,
-    shop: Shop,
-}
-
-impl Site {
-    async fn behind_run() -> Self {
-        let shop = Shop::new(Server::Gunicorn).await;
-        let front = Front::run(shop.addr()).await;
-        Self { front, shop }
-    }
-
-    /// Starts the script with the front's `--admin` and these arguments.
-    fn call(&self, arguments: &str) -> Terminal {
-        let admin = self.front.admin();
-        Terminal::open(&format!(
-            "exec restart-service --admin 'http://{admin}' {arguments}"
-        ))
-    }
-
-    /// Begins the page's restart, and returns when the script has paused and called `systemctl`.
-    async fn begin_restart(&self) -> Terminal {
-        let command = page::restart_command(&self.front, self.shop.addr());
-        let terminal = Terminal::open(&format!("exec {command}"));
-
-        eventually("the script calls systemctl", async || terminal.has_order()).await;
-        assert!(self.front.is_paused().await);
-        terminal
-    }
-
-    /// The script must fail without a call of `systemctl`, and leave no pause behind.
-    async fn assert_fails(&mut self, arguments: &str, status: i32, message: &str) {
-        let mut terminal = self.call(arguments);
-        let ended = terminal.finish(&mut self.shop).await;
-
-        let screen = terminal.screen();
-        assert_eq!(ended.code(), Some(status), "{arguments}: {screen}");
-        assert!(screen.contains(message), "{arguments}: {screen}");
-        assert!(!screen.contains("can't end the pause"), "{screen}");
-        assert!(terminal.orders.is_empty(), "{arguments}");
-        assert!(!self.front.is_paused().await, "{arguments}");
-    }
-
-    async fn assert_payments_pass(&self) {
-        let key = unique_key();
-        let response = self.front.ask(&payment(&key)).await;
-
-        assert_eq!((response.status, self.shop.runs_of(&key)), (201, 1));
-    }
-}
-
-/// Sends a request with a new key, and returns once the service holds it.
-async fn begin_held(front: &Front, shop: &Shop, request: impl Fn(&str) -> Request) -> Pending {
-    let key = unique_key();
-    shop.hold();
-
-    let client = Client::connect(front.addr(), Protocol::Http1).await;
-    let pending = client.start(&request(&key)).await.unwrap();
-    eventually("the request runs", async || shop.runs_of(&key) == 1).await;
-    pending
 }
 
 /// Gives the guide's cluster the name that it has under `run`, so that one call can name both Envoys.

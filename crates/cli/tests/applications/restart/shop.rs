@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use testkit::files::{project, read};
@@ -109,6 +110,31 @@ impl Shop {
         let mut process = self.process.take().unwrap();
         process.terminate();
         process.exit_code().await;
+    }
+
+    /// Lets each later start take two seconds more.
+    pub fn slow_down_starts(&self) {
+        fs::write(self.folder().join("slow"), "").unwrap();
+    }
+
+    /// Starts a broken release again and again, for at least this long. Returns how often it crashed.
+    pub async fn crash_in_a_loop(&mut self, duration: Duration) -> usize {
+        let marker = self.folder().join("broken");
+        fs::write(&marker, "").unwrap();
+
+        let end = Instant::now() + duration;
+        let mut crashes = 0;
+        while Instant::now() < end {
+            self.spawn();
+            let mut process = self.process.take().unwrap();
+            assert_ne!(process.exit_code().await, Some(0));
+            // As systemd does, end any worker that is left.
+            process.signal_group(libc::SIGKILL);
+            crashes += 1;
+        }
+
+        fs::remove_file(marker).unwrap();
+        crashes
     }
 
     pub fn reload(&self) {

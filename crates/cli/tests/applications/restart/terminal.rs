@@ -11,7 +11,7 @@ use std::process::{Command, ExitStatus};
 use tempfile::TempDir;
 use testkit::files::project;
 use testkit::process::heed_hangups;
-use testkit::{PATIENCE, Process, poll_until};
+use testkit::{PATIENCE, Process, eventually, poll_until};
 
 use crate::restart::page::SCRIPT;
 use crate::restart::shop::Shop;
@@ -49,6 +49,7 @@ impl Terminal {
             .args(["--default-signal=INT,QUIT", "bash", "-e", "-c", lines])
             .current_dir(folder.path())
             .env("PATH", path)
+            .env("TMPDIR", folder.path())
             .env("no_proxy", "127.0.0.1");
         heed_hangups(&mut shell);
 
@@ -86,6 +87,10 @@ impl Terminal {
         self.shell.output()
     }
 
+    pub async fn wait_for_text(&self, text: &str) {
+        eventually(text, async || self.screen().contains(text)).await;
+    }
+
     pub fn signal_shell(&self, number: libc::c_int) {
         self.shell.signal(number);
     }
@@ -117,7 +122,13 @@ impl Terminal {
             other => panic!("systemctl {other}"),
         }
 
-        self.orders.push(order);
+        self.acknowledge_order();
+    }
+
+    /// Lets the waiting `systemctl` return.
+    pub fn acknowledge_order(&mut self) {
+        self.orders
+            .push(fs::read_to_string(self.order_file()).unwrap());
         fs::remove_file(self.order_file()).unwrap();
     }
 

@@ -1,0 +1,109 @@
+//! What `restart-service --payments-only` pauses, and when it falls back to maintenance mode.
+
+use serde_json::json;
+use testkit::cli::run_in;
+use testkit::{Request, eventually};
+
+use crate::restart::front::{Front, pausable_file, payment};
+use crate::restart::shop::{Server, Shop};
+use crate::restart::site::{Site, begin_held};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn behind_run_other_requests_pass() {
+    assert_only_payments_pause(Site::behind_run().await, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn behind_ones_own_envoy_other_requests_pass() {
+    let shop = Shop::new(Server::Gunicorn).await;
+    let front = Front::own_envoy(&pausable_file(shop.addr())).await;
+
+    assert_only_payments_pause(Site { front, shop }, "--cluster shop").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_access_to_the_configuration_it_pauses_all_requests() {
+    let shop = Shop::new(Server::Gunicorn).await;
+    let mut source = pausable_file(shop.addr());
+    // The last three are for the test kit, which starts Envoy.
+    let allowed = [
+        "/clusters",
+        "/stats",
+        "/runtime",
+        "/ready",
+        "/listeners",
+        "/server_info",
+    ];
+    source["admin"] = json!({
+        "address": {"socket_address": {"address": "127.0.0.1", "port_value": 9901}},
+        "allow_paths": allowed.map(|path| json!({"prefix": path})),
+    });
+    let front = Front::own_envoy(&source).await;
+
+    assert_falls_back(&Site { front, shop }, "Add /config_dump").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_shadow_mode_it_pauses_all_requests_and_the_verdict_names_the_pause() {
+    let shop = Shop::new(Server::Gunicorn).await;
+    let front = Front::run_with(shop.addr(), &json!({"mode": "shadow"})).await;
+    let site = Site { front, shop };
+
+    assert_falls_back(&site, "detached and enforced").await;
+
+    let admin = format!("http://{}", site.front.admin());
+    let folder = site.shop.folder();
+    eventually(
+        "the verdict passes if the counter is accepted",
+        async || {
+            run_in(folder, &["shadow", &admin, "--accept", "shadow.unchecked"])
+                .out
+                .contains("PASS")
+        },
+    )
+    .await;
+    let verdict = run_in(folder, &["shadow", &admin]).out;
+    assert!(verdict.contains("the pause of a restart"), "{verdict}");
+}
+
+async fn assert_only_payments_pause(mut site: Site, cluster_option: &str) {
+    let hasty = format!("{cluster_option} --payments-only --timeout 1");
+
+    // The script waits for a running payment.
+    let running = begin_held(&site.front, &site.shop, payment).await;
+    site.assert_fails(&format!("{hasty} -- true"), 1, "requests still run")
+        .await;
+    site.shop.release();
+    assert_eq!(running.finish().await.unwrap().status, 201);
+
+    // It doesn't wait for another request, which keeps the cluster busy.
+    let _open = begin_held(&site.front, &site.shop, |key| {
+        Request::get("/events").key(key)
+    })
+    .await;
+    let mut pause = site.call(&format!("{hasty} --pause"));
+    assert_eq!(pause.exit_code().await, Some(0), "{}", pause.screen());
+    assert_eq!(pause.screen(), "");
+    site.shop.release();
+
+    site.assert_payments_are_refused().await;
+    assert_eq!(site.front.ask(&Request::get("/healthz")).await.status, 200);
+
+    let mut resume = site.call(&format!("{cluster_option} --resume"));
+    assert_eq!(resume.exit_code().await, Some(0));
+    site.assert_payments_pass().await;
+}
+
+async fn assert_falls_back(site: &Site, reason: &str) {
+    let mut terminal = site.begin_restart().await;
+
+    let screen = terminal.screen();
+    assert!(screen.contains("using maintenance mode"), "{screen}");
+    assert!(screen.contains(reason), "{screen}");
+    site.assert_payments_are_refused().await;
+    assert_eq!(site.front.ask(&Request::get("/healthz")).await.status, 503);
+
+    terminal.acknowledge_order();
+    assert_eq!(terminal.exit_code().await, Some(0));
+    site.assert_payments_pass().await;
+}

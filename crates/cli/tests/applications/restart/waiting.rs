@@ -1,0 +1,129 @@
+//! Deploys of gunicorn through the restart script, while clients that give up after two quick retries keep ordering.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use testkit::merge::value_of;
+
+use crate::restart::front::{Front, pausable_file};
+use crate::restart::load::{Load, Tally};
+use crate::restart::page;
+use crate::restart::remedies::restart_repeatedly;
+use crate::restart::shop::{Server, Shop};
+use crate::restart::site::Site;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarts_fail_no_order() {
+    restart(behind_protect(&waiting()).await, 2)
+        .await
+        .assert_all_paid_once();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_loop_fails_no_order() {
+    deploy_broken_release(behind_run(&waiting()).await, Duration::from_secs(3))
+        .await
+        .assert_all_paid_once();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_the_setting_a_restart_fails_orders() {
+    assert_orders_failed(&restart(behind_run(&json!({})).await, 1).await);
+}
+
+mod longest {
+    use super::*;
+
+    const CRASH_LOOP: Duration = Duration::from_secs(15);
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn ten_restarts_fail_no_order_behind_run() {
+        restart(behind_run(&waiting()).await, 10)
+            .await
+            .assert_all_paid_once();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn ten_restarts_fail_no_order_behind_protect() {
+        restart(behind_protect(&waiting()).await, 10)
+            .await
+            .assert_all_paid_once();
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn without_the_setting_ten_restarts_fail_orders() {
+        assert_orders_failed(&restart(behind_run(&json!({})).await, 10).await);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_crash_loop_of_15_seconds_fails_no_order() {
+        for site in [
+            behind_run(&waiting()).await,
+            behind_protect(&waiting()).await,
+        ] {
+            deploy_broken_release(site, CRASH_LOOP)
+                .await
+                .assert_all_paid_once();
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn without_the_setting_a_crash_loop_fails_orders() {
+        let site = behind_run(&json!({})).await;
+        assert_orders_failed(&deploy_broken_release(site, CRASH_LOOP).await);
+    }
+}
+
+/// Returns the page's `wait_for_service`, as a patch for the rule.
+fn waiting() -> Value {
+    value_of(&page::block("wait"))
+}
+
+async fn behind_run(rule_patch: &Value) -> Site {
+    let shop = Shop::new(Server::Gunicorn).await;
+    let front = Front::run_with(shop.addr(), rule_patch).await;
+    Site { front, shop }
+}
+
+async fn behind_protect(rule_patch: &Value) -> Site {
+    let shop = Shop::new(Server::Gunicorn).await;
+    let front = Front::own_envoy_with(&pausable_file(shop.addr()), rule_patch).await;
+    Site { front, shop }
+}
+
+/// Each start takes longer than the clients keep retrying.
+async fn restart(mut site: Site, restarts: usize) -> Tally {
+    site.shop.slow_down_starts();
+    let command = page::restart_command(&site.front, site.shop.addr());
+    let load = Load::impatient(site.front.addr());
+
+    restart_repeatedly(load, &mut site.shop, &command, restarts).await
+}
+
+/// Deploys a release that listens and then crashes, and rolls it back after `crash_loop`.
+async fn deploy_broken_release(mut site: Site, crash_loop: Duration) -> Tally {
+    let load = Load::impatient(site.front.addr());
+    load.go_on().await;
+
+    let mut terminal = site.begin_restart().await;
+    site.shop.stop().await;
+    terminal.acknowledge_order();
+    let crashes = site.shop.crash_in_a_loop(crash_loop).await;
+    println!("crashes: {crashes}");
+    site.shop.spawn();
+
+    assert_eq!(terminal.exit_code().await, Some(0));
+    assert_eq!(terminal.screen(), "");
+    load.finish(&[&site.shop]).await
+}
+
+/// The pause alone loses orders, although it blocks none.
+#[track_caller]
+fn assert_orders_failed(tally: &Tally) {
+    assert!(tally.failed > 0, "{tally:?}");
+    assert_eq!(
+        tally.blocked + tally.interrupted + tally.ran_twice,
+        0,
+        "{tally:?}"
+    );
+}
