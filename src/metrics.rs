@@ -34,7 +34,8 @@ macro_rules! metrics {
 metrics! {
     /// A counter.
     Counter {
-        /// Covered requests that were forwarded, with a claim or unprotected.
+        /// Covered requests that were forwarded, with a claim or unprotected. One that waits for
+        /// the service counts once.
         Executed = "executed",
         /// Stored responses that were replayed.
         Replayed = "replayed",
@@ -235,6 +236,9 @@ metrics! {
     Gauge {
         /// Claims held at the moment.
         InFlight = "in_flight",
+        /// Requests that wait for a service that is down or paused, under `wait_for_service`. They
+        /// hold no claim, so they are not in `in_flight`.
+        WaitingForService = "waiting_for_service",
         /// Executions that have been running for 1 s or longer.
         RunningOver1s = "running.over_1s",
         /// Executions that have been running for 10 s or longer.

@@ -206,6 +206,8 @@ pub struct Rule {
     pub is_direct: bool,
     /// `None`: the client waits until the execution ends, as it does under every inline rule.
     pub respond_timeout: Option<Duration>,
+    /// Zero if requests don't wait, as under every inline rule.
+    pub wait_for_service: Duration,
     pub labels: Labels,
     pub commit: Commit,
     /// As written.

@@ -12,11 +12,10 @@ use super::replying::Rejection;
 use super::request::Request;
 use super::{Effect, State, StepContext, StoreOp, Warning, lease};
 use crate::clock::Timestamp;
-use crate::config::{InFlight, OnAbandoned, OnStoreError, Rule};
+use crate::config::{InFlight, OnAbandoned, OnStoreError};
 use crate::metrics::Counter;
 use crate::quota::budget::{QuotaError, Reservation};
 use crate::record::{ClaimTerms, in_flight_ttl};
-use crate::request::caller::Caller;
 use crate::request::fingerprint::{Fingerprint, RequestDigests};
 use crate::request::key::StoreKey;
 use crate::response::refusal::{Problem, retry_after_seconds};
@@ -169,7 +168,8 @@ impl Claiming {
                 cx.count(Counter::StoreErrors);
                 cx.count(Counter::Unprotected);
                 let claim = self.request.claim_ref(fingerprint, 1);
-                self.request.execute(claim, false, self.asked_at, cx)
+                self.request
+                    .execute(claim, self.digests, false, self.asked_at, cx)
             }
             Err(error) => self.on_store_error(error, fingerprint, cx),
         }
@@ -177,6 +177,7 @@ impl Claiming {
 
     /// Whether `on_store_error: allow` lets the request run without a claim. It doesn't if there is
     /// a sign of an earlier execution: a record, or a key that is older than the store's memory.
+    /// Nor does it after a wait for the service, during which a retry may have run.
     fn may_run_unprotected(
         &self,
         answer: &Result<ClaimReply, StoreError>,
@@ -185,6 +186,7 @@ impl Claiming {
         matches!(answer, Err(StoreError::Unavailable))
             && cx.env.config.on_store_error == OnStoreError::Allow
             && !self.has_seen_record
+            && self.request.service_wait.is_none()
             && !self.request.may_be_forgotten(cx)
     }
 
@@ -280,7 +282,7 @@ impl Claiming {
             return request.refuse_forgotten(claim, cx);
         }
 
-        request.execute(claim, true, self.asked_at, cx)
+        request.execute(claim, self.digests, true, self.asked_at, cx)
     }
 
     /// Lets a duplicate wait for the execution that is in flight, or refuses it.
@@ -293,7 +295,7 @@ impl Claiming {
         let mut request = self.request;
         let has_waited = self.wait.is_some();
 
-        if let Some(wait) = next_wait(&request.rule, request.key.caller(), self.wait, cx)
+        if let Some(wait) = next_wait(&request, self.wait, cx)
             && request.reserve_upload(WAITING_UPLOAD_BYTES, cx).is_ok()
         {
             if !has_waited {
@@ -386,17 +388,19 @@ impl Claiming {
 
 /// Reserves a waiting slot, or computes a waiter's next pause. Returns `None` if the request must
 /// be refused.
-fn next_wait(
-    rule: &Rule,
-    caller: Caller,
-    wait: Option<Wait>,
-    cx: &StepContext<'_>,
-) -> Option<Wait> {
+fn next_wait(request: &Request, wait: Option<Wait>, cx: &StepContext<'_>) -> Option<Wait> {
+    let rule = &request.rule;
+    // The client's patience doesn't begin again after a wait for the service.
+    let waiting_since = request
+        .service_wait
+        .as_ref()
+        .map_or(cx.now, |wait| wait.first_claim);
+
     match wait {
         None if rule.in_flight == InFlight::Wait => Some(Wait {
-            until: cx.now.after(rule.wait_timeout),
+            until: waiting_since.after(rule.wait_timeout),
             pause: FIRST_POLL,
-            _slot: cx.env.waiters.reserve(caller, 1).ok()?,
+            _slot: cx.env.waiters.reserve(request.key.caller(), 1).ok()?,
         }),
         None => None,
         Some(wait) if cx.now >= wait.until => None,

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Effect;
+use super::outages::Outages;
 use super::records::{QuotaFills, Records};
 use super::reservation::reserve_for;
 use super::shadow::ShadowTable;
@@ -44,8 +45,12 @@ pub struct ExchangeEnv {
     pub(super) held: Rc<Budget>,
     /// Bytes of request bodies that rules in shadow mode are hashing.
     pub(super) shadow_held: Rc<Budget>,
-    /// Duplicates that wait for the first execution.
+    /// Requests that wait, for the first execution or for their service.
     pub(super) waiters: Rc<Budget>,
+    /// Those that wait for their service. They get only half of the slots, so that they can't crowd
+    /// out the duplicates of a healthy service.
+    pub(super) service_waiters: Rc<Budget>,
+    pub(super) outages: Outages,
     /// A body callback came while its request was held: `allow_on_headers_stop_iteration` is set.
     pub(super) has_seen_body: bool,
     /// Bytes that were compressed or inflated, until the worker has counted them as effort.
@@ -82,6 +87,8 @@ impl ExchangeEnv {
             shadow_table: None,
             has_one_caller: have_one_caller(&config.rules),
             waiters: Budget::new(u64::from(config.limits.waiters)),
+            service_waiters: Budget::new(u64::from(config.limits.waiters / 2)),
+            outages: Outages::default(),
             has_seen_body: false,
             work_bytes: 0,
             unix_seconds: 0,

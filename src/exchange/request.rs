@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use super::{Effect, StepContext, Target};
+use crate::clock::Timestamp;
 use crate::config::{Config, Rule};
 use crate::http::header_names::{COPIES, REMOVED};
 use crate::http::headers::{HeaderBlock, RequestHead};
@@ -35,6 +36,30 @@ pub(super) struct Request {
     pub target: Option<Target>,
     /// If the request runs inline, as trailers can still make it, the router must not retry it.
     pub has_single_attempt: bool,
+    /// The cluster of its route, if the rule has `wait_for_service`.
+    pub cluster: Vec<u8>,
+    /// Set once the request has waited for its service.
+    pub service_wait: Option<ServiceWait>,
+}
+
+/// The start of a wait for the service, and its slots. The request keeps them while it is tried, so
+/// that a newer one can't take its place.
+#[derive(Debug)]
+pub(super) struct ServiceWait {
+    pub first_claim: Timestamp,
+    pub _service_slot: Reservation,
+    pub _waiter_slot: Reservation,
+}
+
+/// Reads the route's cluster, unless the rule has no use for it, because that costs a call to Envoy.
+pub(super) fn cluster_to_wait_for(rule: &Rule, head: &RequestHead<'_>) -> Vec<u8> {
+    if rule.wait_for_service.is_zero() {
+        return Vec::new();
+    }
+
+    head.attributes
+        .attribute(&["xds", "cluster_name"])
+        .unwrap_or_default()
 }
 
 /// Whether a request that runs inline must forbid the router's retries, because a mark says that
@@ -53,7 +78,7 @@ pub(super) fn needs_single_attempt(rule: &Rule, config: &Config, head: &RequestH
 }
 
 /// Request headers to strip before forwarding.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct HeadersToStrip(Vec<&'static str>);
 
 impl HeadersToStrip {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::access_log::outcome_of_end;
 use super::lease::Lease;
 use super::reservation::ExecutionMemory;
+use super::service_wait::WaitingForService;
 use super::{Effect, Gate, Head, PendingReplay, State, StepContext, StoreOp, Warning};
 use crate::config::{Commit, Rule};
 use crate::http::headers::HeaderBlock;
@@ -62,6 +63,8 @@ pub(super) enum Delivery {
     },
     /// The filter replied, and keeps its headers until Envoy builds the response.
     Before(Option<HeaderBlock>),
+    /// The write is a release, after which the request waits for its service.
+    Postponed(Box<WaitingForService>),
     /// The client is gone.
     NoClient,
 }
@@ -77,14 +80,16 @@ impl Delivery {
                 holds_response: false,
             } => Gate::Pass,
             // The client's own request is never forwarded after a detached execution.
-            Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,
+            Self::After { .. } | Self::Before(_) | Self::Postponed(_) | Self::NoClient => {
+                Gate::HoldRequest
+            }
         }
     }
 
     /// Returns what the exchange needs to see of the response's head.
     pub const fn head(&self) -> Head {
         match self {
-            Self::After { .. } => Head::Arrival,
+            Self::After { .. } | Self::Postponed(_) => Head::Arrival,
             Self::Before(Some(_)) => Head::Lines,
             Self::Stream { .. } | Self::Before(None) | Self::NoClient => Head::Unseen,
         }
@@ -103,7 +108,9 @@ impl Delivery {
             Self::Stream { .. } => Self::Stream {
                 holds_response: false,
             },
-            Self::After { .. } | Self::Before(_) | Self::NoClient => Self::NoClient,
+            Self::After { .. } | Self::Before(_) | Self::Postponed(_) | Self::NoClient => {
+                Self::NoClient
+            }
         };
     }
 }
@@ -300,6 +307,11 @@ impl FinalWrite {
         State::Saving(Box::new(self.into_saving(delivery, None)))
     }
 
+    /// Lets the request wait for its service, once the store has confirmed this release.
+    pub fn then_wait(self, waiting: Box<WaitingForService>) -> Saving {
+        self.into_saving(Delivery::Postponed(waiting), None)
+    }
+
     /// Takes over the memory of a detached execution, and sends its `reply` now or after the write,
     /// as the rule's `commit` says. `reply` is `None` if no client waits.
     pub fn deliver_detached(
@@ -386,7 +398,7 @@ impl Saving {
             Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
             Delivery::Before(own_head) => restore_own_head(own_head.take(), headers, cx),
             // Envoy has already replied to the client.
-            Delivery::After { .. } | Delivery::NoClient => {
+            Delivery::After { .. } | Delivery::Postponed(_) | Delivery::NoClient => {
                 let may_have_run = self.write != Write::Release;
                 if may_have_run {
                     cx.mark_outcome_unknown();
@@ -449,6 +461,10 @@ impl Saving {
                 cx.send(reply)
             }
             Delivery::Before(own_head) => State::Replying(own_head),
+            Delivery::Postponed(waiting) if answer == Ok(WriteReply::Applied) => {
+                State::WaitingForService(waiting)
+            }
+            Delivery::Postponed(waiting) => waiting.give_up(cx),
             Delivery::NoClient => State::ClientGone,
         }
     }

@@ -7,6 +7,7 @@ use super::forwarded::Forwarded;
 use super::reading::Reading;
 use super::responding::Responding;
 use super::saving::Saving;
+use super::service_wait::WaitingForService;
 use super::shadow::Shadow;
 use crate::http::headers::HeaderBlock;
 use crate::response::capture::Capture;
@@ -31,6 +32,8 @@ pub(super) enum State {
     Executing(Box<Executing>),
     /// The claim's final write is pending.
     Saving(Box<Saving>),
+    /// The claim is released, and the request waits for a service that is down.
+    WaitingForService(Box<WaitingForService>),
     /// The filter replied, and keeps its headers until Envoy builds the response.
     Replying(Option<HeaderBlock>),
     /// `mode: shadow`.
@@ -115,6 +118,7 @@ impl State {
             Self::Executing(executing) if executing.own_head.is_some() => row(Unseen, Lines, Unseen, false, HoldRequest),
             Self::Executing(_)                    => row(Unseen, Arrival,         Unseen,           false, HoldRequest),
             Self::Saving(saving)                  => row(Unseen, saving.delivery.head(), Unseen,  false, saving.delivery.gate()),
+            Self::WaitingForService(_)            => row(Unseen, Arrival,         Unseen,           false, HoldRequest),
             Self::Replying(own_head)              => row(Unseen, if own_head.is_some() { Lines } else { Head::Unseen }, Unseen, false, Pass),
             Self::Shadow(shadow)                  => shadow.needs(),
             Self::ClientGone                      => row(Unseen, Head::Unseen,    Unseen,           false, HoldRequest),
@@ -148,7 +152,7 @@ mod tests {
     use crate::store::{ClaimReply, WriteReply};
 
     /// In the order in which a request may meet them.
-    const NAMES: [&str; 13] = [
+    const NAMES: [&str; 14] = [
         "Idle",
         "Bypassed",
         "Shadow",
@@ -159,6 +163,7 @@ mod tests {
         "Responding",
         "Executing",
         "Saving",
+        "WaitingForService",
         "Replying",
         "ClientGone",
         "Done",
@@ -175,6 +180,7 @@ mod tests {
             State::Responding(_) => "Responding",
             State::Executing(_) => "Executing",
             State::Saving(_) => "Saving",
+            State::WaitingForService(_) => "WaitingForService",
             State::Replying(_) => "Replying",
             State::Shadow(_) => "Shadow",
             State::ClientGone => "ClientGone",
@@ -266,7 +272,14 @@ mod tests {
         let headers = HeaderBlock::from_pairs([
             (":status", status_text.as_str()),
             ("content-length", "4"),
-            (details, "via_upstream"),
+            (
+                details,
+                if status == 503 {
+                    "no_healthy_upstream"
+                } else {
+                    "via_upstream"
+                },
+            ),
             ("x-idempotency-execution-attempts", "1"),
         ]);
 
@@ -383,6 +396,10 @@ mod tests {
                 walk(rule, claim, status, client_leaves, &mut seen);
             }
         }
+
+        let waits =
+            r#", "execution": "detached", "execute_timeout": "60s", "wait_for_service": "20s""#;
+        walk(waits, claimed, 503, false, &mut seen);
 
         let path =
             std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/dev/architecture.md");

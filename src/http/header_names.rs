@@ -29,6 +29,8 @@ pub const NO_BYTES_SENT: &[u8] = b"bytes=0";
 pub const TARGET_PREFIX: &[u8] = b"target=";
 /// The execution listener cuts off a path of more bytes, so that the response's head stays small.
 pub const MAX_REPORTED_PATH_BYTES: usize = 1024;
+/// Marks the 503 with which the execution listener answers while payments are paused.
+pub const PAUSED_HEADER: &str = "x-idempotency-paused";
 /// How many internal redirects the execution listener has followed. In files up to 0.7.0, it is the
 /// URL before the first one.
 pub const REDIRECTED_HEADER: &str = "x-idempotency-execution-redirected";

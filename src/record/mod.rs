@@ -30,6 +30,8 @@ pub mod row;
 use std::fmt;
 use std::time::Duration;
 
+use sha2::{Digest as _, Sha256};
+
 pub use self::claim_ref::ClaimRef;
 use crate::clock::Timestamp;
 use crate::config::{OnAbandoned, Rule};
@@ -52,6 +54,13 @@ impl Owner {
     #[must_use]
     pub const fn bytes(&self) -> &[u8; 16] {
         &self.0
+    }
+
+    /// Derives the owner of the same request's next claim. It is as unpredictable as this one.
+    #[must_use]
+    pub fn successor(&self) -> Self {
+        let digest: [u8; 32] = Sha256::digest(self.0).into();
+        Self(digest.first_chunk().copied().unwrap_or_default())
     }
 }
 

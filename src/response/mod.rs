@@ -12,6 +12,7 @@ mod hop;
 mod intermediary;
 mod kept;
 pub(crate) mod mcp;
+pub(crate) mod outage;
 pub mod outcome;
 pub mod refusal;
 pub mod refusal_reply;

@@ -212,7 +212,7 @@ fn is_timeout_text(text: &[u8]) -> bool {
 }
 
 /// Returns the text between `prefix`, which ends with `{`, and the next `|` or `}`.
-fn text_in_braces<'a>(details: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+pub(super) fn text_in_braces<'a>(details: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     let rest = details.strip_prefix(prefix)?;
     let end = rest.iter().position(|byte| matches!(byte, b'|' | b'}'))?;
     rest.get(..end)

@@ -333,10 +333,6 @@ impl Entry {
             .make_room(u64::try_from(bytes).unwrap_or(u64::MAX))
     }
 
-    pub fn running_since(&self) -> Option<Timestamp> {
-        self.exchange.running_since()
-    }
-
     /// Forgets the stream, which has closed, and any staged reply.
     pub fn close(&mut self) {
         self.stream = None;

@@ -39,7 +39,7 @@ impl Ticker {
         let waits = config
             .rules
             .iter()
-            .any(|rule| rule.in_flight == InFlight::Wait);
+            .any(|rule| rule.in_flight == InFlight::Wait || !rule.wait_for_service.is_zero());
         let store_timeout = match &config.store {
             StoreConfig::SharedData(_) => None,
             StoreConfig::Redis(settings) => Some(settings.timeout),

@@ -65,6 +65,28 @@ impl RuleArgs {
     /// Renders the YAML of a configuration with these options. `preamble` is what stands above the
     /// rules: the field `run` or `envoy`, and the store.
     pub fn render_yaml(&self, scope: &Caller, preamble: Preamble, record_ttl: Duration) -> String {
+        self.starter(scope, preamble, record_ttl).to_string()
+    }
+
+    /// Renders the configuration of `run` without a file. Its requests don't wait for the service,
+    /// because that would change the answers of an existing command line.
+    pub fn render_for_flags(
+        &self,
+        scope: &Caller,
+        preamble: Preamble,
+        record_ttl: Duration,
+    ) -> String {
+        let mut starter = self.starter(scope, preamble, record_ttl);
+        starter.waits_for_service = false;
+        starter.to_string()
+    }
+
+    fn starter<'a>(
+        &'a self,
+        scope: &'a Caller,
+        preamble: Preamble,
+        record_ttl: Duration,
+    ) -> Starter<'a> {
         // A file with `run` or `envoy` has other defaults than flags alone:
         // docs/deploy/choose.md#defaults-of-each-set-up.
         let has_section = preamble.has_section();
@@ -79,7 +101,7 @@ impl RuleArgs {
             self.timeouts()
         };
 
-        let starter = Starter {
+        Starter {
             labels: self.labels_for(scope, &preamble),
             head: preamble,
             scope,
@@ -87,12 +109,12 @@ impl RuleArgs {
             timeouts,
             on_abandoned: self.on_abandoned.unwrap_or(default_on_abandoned).setting(),
             is_inline: self.inline,
+            waits_for_service: true,
             has_grpc: self.grpc,
             is_key_optional: self.optional_key,
             max_body: self.max_body.as_deref(),
             paths: &self.path,
-        };
-        starter.to_string()
+        }
     }
 
     pub const fn timeouts(&self) -> Timeouts {

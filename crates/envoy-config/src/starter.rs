@@ -32,6 +32,7 @@ pub struct Starter<'a> {
     pub labels: LabelList,
     pub on_abandoned: &'static str,
     pub is_inline: bool,
+    pub waits_for_service: bool,
     pub has_grpc: bool,
     pub is_key_optional: bool,
     /// As the user wrote it.

@@ -7,6 +7,10 @@ use crate::defaults::{LATE_EXECUTION, TIMEOUT};
 /// The limit of `execute_timeout`.
 pub const MAX_EXECUTE_TIMEOUT: Duration = Duration::from_hours(1);
 
+const MAX_WAIT_FOR_SERVICE: Duration = Duration::from_secs(20);
+/// What `init` writes above `wait_for_service`.
+pub const WAIT_FOR_SERVICE_COMMENT: &str = "A request waits while your service restarts. Remove this if a load balancer in front fails over on a quick 503.";
+
 /// The two options, as they were given.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Timeouts {
@@ -27,6 +31,16 @@ impl Timeouts {
         let client = self.client.unwrap_or(TIMEOUT);
         let outlasts_client = self.execution.is_some() && client < execute_timeout;
         outlasts_client.then_some(client)
+    }
+
+    /// The `wait_for_service` that leaves a third of the client's time for the execution.
+    pub fn wait_for_service(self) -> Duration {
+        let execute_timeout = self.execute_timeout();
+        let shorter_timeout = self
+            .respond_timeout(execute_timeout)
+            .unwrap_or(execute_timeout);
+
+        (shorter_timeout * 2 / 3).min(MAX_WAIT_FOR_SERVICE)
     }
 
     /// Lets an execution outlast its client: unless `execution` is given, it becomes twice the

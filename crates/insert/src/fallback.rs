@@ -21,7 +21,7 @@ const PRICE_WITH_RELEASE: &str =
 const RULE_PREFIX: &str = "rule:";
 /// Follows the flag `--vouch-for` in a message.
 const AS_SETTING: &str = "(for `protect`: envoy.vouch_for)";
-const DETACHED_ONLY: [&str; 2] = ["execute_timeout", "respond_timeout"];
+const DETACHED_ONLY: [&str; 3] = ["execute_timeout", "respond_timeout", "wait_for_service"];
 
 /// Words one warning for the fallbacks that have the same causes. Refuses those under which a retry
 /// would run a request again, unless the user has vouched for the rule.

@@ -53,6 +53,7 @@ pub(super) fn check_detached(
 
     for rule in rules.iter().filter(|rule| is_detached(&rule.shared)) {
         check_detached_rule(&rule.path, &rule.shared, problems);
+        check_wait_for_service(&rule.shared, problems);
         check_detached_bytes(&rule.shared, detached_bytes, problems);
     }
 }
@@ -95,13 +96,38 @@ pub(super) fn check_alternatives(
     }
 }
 
+fn check_wait_for_service(rule: &SharedSettings, problems: &mut Problems) {
+    let Some((wait, wait_at)) = rule.wait_for_service.given() else {
+        return;
+    };
+
+    for (name, timeout) in [
+        ("respond_timeout", &rule.respond_timeout),
+        ("execute_timeout", &rule.execute_timeout),
+    ] {
+        if let Some((limit, limit_at)) = timeout.given()
+            && wait >= limit
+        {
+            let at = most_specific(Some(wait_at), Some(limit_at)).unwrap_or(wait_at);
+            let message = format!(
+                "wait_for_service is not below {name}, expected a shorter wait, or \"0s\" for none"
+            );
+            return problems.refuse(at, message);
+        }
+    }
+}
+
 /// Warns about the timeouts of detached executions in inline rules. One in `defaults` may be meant
 /// for another rule.
 fn warn_about_unused_timeouts(rules: &[RuleSettings], problems: &mut Problems) {
     let any_detached = rules.iter().any(|rule| is_detached(&rule.shared));
 
     for rule in rules.iter().filter(|rule| !is_detached(&rule.shared)) {
-        for timeout in [&rule.shared.execute_timeout, &rule.shared.respond_timeout] {
+        for timeout in [
+            &rule.shared.execute_timeout,
+            &rule.shared.respond_timeout,
+            &rule.shared.wait_for_service,
+        ] {
             if let Some(at) = timeout.given_at()
                 && (in_rule(at) || !any_detached)
             {

@@ -1,5 +1,7 @@
 //! Builds a rule from its merged settings.
 
+use std::time::Duration;
+
 use crate::config::checked::{Execution, Rule};
 use crate::config::event_streams::EventStreams;
 use crate::config::grpc::{GrpcCalls, GrpcPolicy};
@@ -34,6 +36,10 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
             .respond_timeout
             .value()
             .filter(|respond| *respond < timeout),
+    };
+    let wait_for_service = match execution {
+        Execution::Inline => Duration::ZERO,
+        Execution::Detached { .. } => shared.wait_for_service.value()?,
     };
 
     let (max_request_body_bytes, upload_deadline) = match shared.max_request_body_bytes.value()? {
@@ -119,6 +125,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         execution,
         is_direct: matches!(kind, ExecutionKind::DetachedDirect),
         respond_timeout,
+        wait_for_service,
         labels: Labels::of(shared.labels.get()?),
         commit: shared.commit.value()?,
         replay_header: shared.replay_header.value()?,

@@ -115,7 +115,8 @@ settings! {
         /// request that finds no room is refused before any claim: 503 `execution-unavailable`.
         held_bytes: u64 [HELD_BYTES] = 268435456;
         /// How many requests may wait for another one (`in_flight` `"wait"`). A further one gets
-        /// 409 at once. Envoy holds the body of each, up to `max_request_body_bytes`.
+        /// 409 at once. Envoy holds the body of each, up to `max_request_body_bytes`. Requests that
+        /// wait for their service may take half of these slots, and a further one gets 503 at once.
         waiters: u32 [1..=65_536] = 1024;
     }
 }

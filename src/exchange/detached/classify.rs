@@ -7,6 +7,7 @@ use crate::exchange::target::ExecutionReport;
 use crate::exchange::{Effect, StepContext, Warning};
 use crate::record::Reason;
 use crate::response::capture::{Capture, Captured, Purpose, ResponseHead};
+use crate::response::outage::{listener_reports_outage, text_reports_outage};
 use crate::response::outcome::{
     ExecutionFacts, Outcome, ResponseSource, UNKNOWN_ATTEMPTS, VIA_UPSTREAM, execution_source,
     grpc_callout_source, has_service_time,
@@ -86,6 +87,24 @@ pub(super) fn classify(
         capture.outcome_without_body()
     };
     (outcome, capture.finish())
+}
+
+pub(super) fn is_from_service(response: &ExecutionResponse<'_>, rule: &Rule) -> bool {
+    ExecutionReport::of(rule, response.headers)
+        .is_some_and(|report| report.code_details == VIA_UPSTREAM)
+}
+
+/// Whether a request that was never sent has found its service down or paused.
+pub(super) fn is_outage(response: &ExecutionResponse<'_>, rule: &Rule) -> bool {
+    let Some(body) = &response.body else {
+        return false;
+    };
+
+    if rule.is_direct {
+        text_reports_outage(response.headers, body)
+    } else {
+        listener_reports_outage(response.headers, body)
+    }
 }
 
 /// Determines the origin of a response that has no report of how the execution ended.

@@ -15,7 +15,7 @@ mod stale_route;
 use std::time::Duration;
 
 pub use self::answer::{ExecutionAnswer, ExecutionResponse, NotDispatched};
-use self::classify::classify;
+use self::classify::{classify, is_from_service, is_outage};
 pub use self::lines::execution_lines;
 use self::reply::{Classified, Dispatch, reply_for};
 pub use self::stale_route::PINNING_NAMESPACE;
@@ -25,6 +25,7 @@ use super::replying::Rejection;
 use super::request::Request;
 use super::reservation::ExecutionMemory;
 use super::saving::restore_own_head;
+use super::service_wait::{Retry, WaitingForService};
 use super::{Effect, HeldBody, State, StepContext, Warning};
 use crate::clock::Timestamp;
 use crate::config::Execution;
@@ -33,6 +34,7 @@ use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
 use crate::quota::budget::QuotaError;
 use crate::record::Reason;
+use crate::request::fingerprint::RequestDigests;
 use crate::response::outcome::Outcome;
 use crate::response::refusal::{Problem, retry_after_seconds};
 use crate::store::ClaimRef;
@@ -54,6 +56,8 @@ pub(super) struct Executing {
     /// The headers of the 504 after `respond_timeout`, until Envoy builds the response.
     pub own_head: Option<HeaderBlock>,
     memory: ExecutionMemory,
+    /// Set if the request may wait for its service.
+    retry: Option<Box<Retry>>,
 }
 
 impl Request {
@@ -62,6 +66,7 @@ impl Request {
     pub fn execute(
         mut self,
         claim: ClaimRef,
+        digests: RequestDigests,
         protected: bool,
         asked_at: Timestamp,
         cx: &mut StepContext<'_>,
@@ -69,6 +74,12 @@ impl Request {
         let Execution::Detached { timeout } = self.rule.execution else {
             return self.forward(claim, protected, asked_at, cx);
         };
+
+        let has_waited = self.service_wait.is_some();
+        // The release of a takeover leaves an abandoned record, and each try would take it over again.
+        let may_wait = protected && claim.attempt == 1 && !self.rule.wait_for_service.is_zero();
+        let retry = may_wait.then(|| Box::new(Retry::new(&mut self, digests, cx)));
+
         let Some(target) = self.target.take() else {
             cx.count(Counter::DetachedInline);
             return self.forward(claim, protected, asked_at, cx);
@@ -87,9 +98,13 @@ impl Request {
             Err(why) => return self.refuse_without_room(claim, why, cx),
         };
 
-        cx.note_execution_start(&claim);
+        if has_waited {
+            cx.note_claim_held(&claim);
+        } else {
+            cx.note_execution_start(&claim);
+            cx.count(Counter::Detached);
+        }
         cx.log_unfinished(&self.rule, &claim, protected);
-        cx.count(Counter::Detached);
 
         let send_before = if protected {
             lease::valid_until(asked_at, &self.rule)
@@ -121,6 +136,7 @@ impl Request {
             client_waits: true,
             own_head: None,
             memory,
+            retry,
         }))
     }
 
@@ -156,7 +172,13 @@ impl Executing {
 
         let rule = &self.lease.rule;
         let elapsed = cx.now.since(self.started);
-        let is_overdue = rule.respond_timeout.is_some_and(|limit| elapsed >= limit);
+        let first_claim = self
+            .retry
+            .as_ref()
+            .map_or(self.started, |retry| retry.first_claim);
+        let is_overdue = rule
+            .respond_timeout
+            .is_some_and(|limit| cx.now.since(first_claim) >= limit);
         // Only a protected request is told to retry: without a claim, the retry would run again.
         if self.client_waits && self.dispatch.protected && is_overdue {
             let remaining = self.until.since(cx.now);
@@ -202,12 +224,14 @@ impl Executing {
             dispatch,
             client_waits,
             memory,
+            retry,
             ..
         } = self;
         if !client_waits {
             cx.count(Counter::FinishedWithoutClient);
         }
 
+        let mut next_try = None;
         let (outcome, response, reply) = match answer {
             ExecutionAnswer::NotDispatched(why) => {
                 cx.push(Effect::Warn(Warning::of(why, &lease.rule)));
@@ -233,10 +257,23 @@ impl Executing {
                 let (outcome, response) =
                     classify(&mut lease, &answered, request_origin.as_deref(), cx);
                 let overall = lease.overall_outcome(outcome, response.is_some());
+
+                if let Some(retry) = retry {
+                    if is_from_service(&answered, &lease.rule) {
+                        cx.env.outages.mark_up(retry.cluster());
+                    } else if client_waits
+                        && overall == Outcome::NotSent
+                        && is_outage(&answered, &lease.rule)
+                    {
+                        next_try = retry.reserve(cx);
+                    }
+                }
+
                 let classified = Classified {
                     response: answered,
                     outcome,
                     end: lease.terms.claim_end(&lease.rule, overall),
+                    will_wait: next_try.is_some(),
                 };
                 let reply = reply_for(classified, dispatch, &lease, cx);
                 (outcome, response, reply)
@@ -244,7 +281,10 @@ impl Executing {
         };
 
         let write = lease.send_final_write(outcome, response, cx);
-        let saving = write.deliver_detached(client_waits.then_some(reply), memory, cx);
+        let saving = match next_try {
+            Some(retry) => write.then_wait(WaitingForService::new(retry, reply, cx)),
+            None => write.deliver_detached(client_waits.then_some(reply), memory, cx),
+        };
         State::Saving(Box::new(saving))
     }
 }

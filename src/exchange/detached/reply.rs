@@ -33,6 +33,8 @@ pub(super) struct Classified<'a> {
     pub outcome: Outcome,
     /// How the claim ends, given all attempts.
     pub end: ClaimEnd,
+    /// The request waits for its service, and gets the reply only if that wait fails.
+    pub will_wait: bool,
 }
 
 /// Builds the client's reply: the execution's response, or a refusal that explains why the client
@@ -47,6 +49,7 @@ pub(super) fn reply_for(
         response,
         outcome,
         end,
+        will_wait,
     } = classified;
     let key = (&lease.client_key, &lease.claim.key);
     let report = ExecutionReport::of(&lease.rule, response.headers);
@@ -61,7 +64,9 @@ pub(super) fn reply_for(
                 .closing_connection()
         }
         Outcome::NotSent if !is_routes_own_reply(report, &response) => {
-            cx.count(Counter::ExecutionUnavailable);
+            if !will_wait {
+                cx.count(Counter::ExecutionUnavailable);
+            }
             let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));
             close_if(dispatch.has_route_id, refusal)
         }

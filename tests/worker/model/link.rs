@@ -49,6 +49,16 @@ impl World {
                 continue;
             }
 
+            if !self.owners.contains_key(&owner)
+                && let Some((_, &id)) = self
+                    .owners
+                    .iter()
+                    .find(|(known, _)| known.successor() == owner)
+            {
+                self.owners.insert(owner, id);
+                self.try_again(id)?;
+            }
+
             // An operation belongs to the request whose claim has this owner.
             let id = *self
                 .owners

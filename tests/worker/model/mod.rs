@@ -163,11 +163,12 @@ fn from_environment(name: &str, default: u64) -> u64 {
 }
 
 /// The events that a full set of runs must have seen.
-const HAPPENS: [&str; 17] = [
+const HAPPENS: [&str; 18] = [
     "a claim was handed over",
     "a client left",
     "a configuration was pushed",
     "a reply is lost",
+    "a request waited for the service",
     "a response met a full spill",
     "a takeover ran",
     "a thread died",

@@ -233,6 +233,18 @@ impl Oracle {
         Ok(())
     }
 
+    /// Forgets a try that never reached the upstream. A remote store must have released its claim.
+    pub fn tried_again(&mut self, id: u32, is_remote: bool) -> Verdict {
+        let is_released = self.runs.remove(&id).is_some_and(|run| run.is_released);
+        if is_remote && !is_released {
+            return broken(
+                Broken::Wedged,
+                format!("{id} claims again before its release"),
+            );
+        }
+        Ok(())
+    }
+
     /// Records that a request was forwarded.
     pub fn forwarded(&mut self, id: u32, (key, body): (u8, u8), is_protected: bool) -> Verdict {
         if !is_protected {

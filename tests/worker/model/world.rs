@@ -41,6 +41,8 @@ pub struct Settings {
     /// `commit` is `after_response`.
     pub after_response: bool,
     detached: bool,
+    /// A detached rule has `wait_for_service`.
+    waits_for_service: bool,
     /// Whether the store is remote, rather than a single Envoy's shared data.
     pub remote: bool,
     /// The remote store replies immediately unless a step overrides that.
@@ -91,6 +93,7 @@ impl Settings {
             },
             keys: 1 + u8::try_from(rng.below(3)).unwrap(),
             mistake,
+            waits_for_service: mistake.is_none() && !rng.one_in(3),
         }
     }
 
@@ -109,6 +112,7 @@ impl Settings {
         if self.detached {
             rule["execution"] = json!("detached");
             rule["execute_timeout"] = json!("120s");
+            rule["wait_for_service"] = json!(if self.waits_for_service { "30s" } else { "0s" });
         }
 
         let whole = json!({
@@ -146,6 +150,8 @@ pub struct Stream {
     sent: Vec<u8>,
     /// The execution has ended.
     pub has_ended: bool,
+    /// The execution has ended without reaching the upstream.
+    was_never_sent: bool,
     /// Its client may get the end of its response only once the record is written.
     pub waits_for_record: bool,
     /// Its claim waits for a pass that never arrives.
@@ -561,6 +567,18 @@ impl World {
             ..
         } = self.streams[&id];
 
+        // The model doesn't see the embedded store's claim, but only the callout that follows.
+        let Stream {
+            callout, has_ended, ..
+        } = self.streams[&id];
+        let is_sent_again = self.proxy(worker).host().callouts.iter().any(|sent| {
+            Some(sent.id) != callout
+                && sent.lines.first("x-request") == Some(id.to_string().as_bytes())
+        });
+        if has_ended && is_sent_again {
+            self.try_again(id)?;
+        }
+
         // The request may have newly left for the upstream, detached or inline.
         if !self.streams[&id].is_executed {
             let proxy = self.proxy(worker);
@@ -639,6 +657,22 @@ impl World {
         let is_open = proxy.is_open(stream_id);
         self.stream(id).is_open = is_open;
         received.map_or(Ok(()), |response| self.answered(id, &response))
+    }
+
+    /// Begins the next try of a request that has waited for the service.
+    pub fn try_again(&mut self, id: u32) -> Verdict {
+        let may_wait = self.settings.waits_for_service;
+        let stream = self.stream(id);
+        if !(may_wait && stream.was_never_sent && stream.is_open) {
+            return broken(Broken::RanAgain, format!("{id} was tried again"));
+        }
+
+        stream.is_executed = false;
+        stream.has_ended = false;
+        stream.was_never_sent = false;
+        stream.callout = None;
+        self.count("a request waited for the service");
+        self.oracle.tried_again(id, self.settings.remote)
     }
 
     /// Checks a client's complete response.
@@ -786,6 +820,7 @@ impl World {
         let stream = self.streams.get_mut(&id).expect("a known stream");
         if stream.is_executed && !stream.has_ended {
             stream.has_ended = true;
+            stream.was_never_sent = ending == Ending::NotSent;
             self.oracle
                 .ended(id, ending, stream.ran_before, &stream.sent, at);
         }

@@ -296,6 +296,28 @@ fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key()
 }
 
 #[test]
+fn a_detached_rule_waits_for_two_thirds_of_its_shorter_timeout_and_at_most_20_seconds() {
+    for (options, expected) in [
+        ("", Some("20s")),
+        ("--timeout 5m", Some("20s")),
+        ("--timeout 9s", Some("6s")),
+        ("--execute-timeout 1s", Some("666ms")),
+        ("--recipe slack --timeout 3s", Some("2s")),
+        ("--inline", None),
+    ] {
+        let line = format!("init - --upstream 127.0.0.1:1 {options}");
+        let yaml = run(&line.split_whitespace().collect::<Vec<_>>())
+            .expect(0, "")
+            .out;
+
+        let written = yaml
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("wait_for_service: "));
+        assert_eq!(written, expected, "{options}");
+    }
+}
+
+#[test]
 fn time_limits_and_labels_that_contradict_other_options_are_refused() {
     #[rustfmt::skip]
     let rows = [

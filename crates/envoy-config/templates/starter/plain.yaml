@@ -32,6 +32,10 @@ defaults:
   # After this time the client gets 504, which tells it to retry with the same key, and the request goes on.
   respond_timeout: {{ self::shown(limit.clone()) }}
   {%- endif %}
+  {%- if waits_for_service %}
+  # {{ crate::timeouts::WAIT_FOR_SERVICE_COMMENT }}
+  wait_for_service: {{ self::shown(timeouts.wait_for_service()) }}
+  {%- endif %}
   {%- endif %}
   # A retry waits while the first attempt is running.
   in_flight: wait

@@ -10,7 +10,7 @@ use envoy_config::defaults::{FAILED_TTL, RATE, RECORD_TTL, Size};
 use envoy_config::recipe;
 use envoy_config::recipe_rule::RecipeRule;
 use envoy_config::starter::{Caller, Memory, Preamble, Recipes};
-use envoy_config::timeouts::Timeouts;
+use envoy_config::timeouts::{Timeouts, WAIT_FOR_SERVICE_COMMENT};
 use idempotency::config::{LabelWord, shown};
 use idempotency_options::parse_duration;
 
@@ -251,7 +251,7 @@ impl Rules {
 }
 
 impl Rule {
-    /// Writes `execute_timeout` and `respond_timeout` into a detached rule. Without `--timeout`, a
+    /// Writes the timeouts and `wait_for_service` into a detached rule. Without `--timeout`, a
     /// client waits for the recipe's own time. With `allows_late_answers`, the execution may go on
     /// after the client's time is up.
     fn set_timeouts(&mut self, given: Timeouts, allows_late_answers: bool) {
@@ -275,6 +275,12 @@ impl Rule {
 
         let execute_timeout = timeouts.execute_timeout();
         self.0.set("execute_timeout", &shown(execute_timeout));
+        self.0.insert_below(
+            "execute_timeout",
+            "wait_for_service",
+            &shown(timeouts.wait_for_service()),
+            Some(WAIT_FOR_SERVICE_COMMENT),
+        );
         if let Some(limit) = timeouts.respond_timeout(execute_timeout) {
             let comment = "After this time the client gets 504, and the request goes on.";
             self.0.insert_below(

@@ -139,7 +139,7 @@ fn generated_configuration(args: &Args, scope: &Caller) -> Result<ConfigFile, Fa
         name: "--scope".to_owned(),
         bytes: args
             .rules
-            .render_yaml(scope, preamble, RECORD_TTL)
+            .render_for_flags(scope, preamble, RECORD_TTL)
             .into_bytes(),
     };
     Ok(ConfigFile::parse(file, None)?)

@@ -157,7 +157,7 @@ fn request_cases() -> Vec<Case> {
         "release_statuses": [500], "on_abandoned": "retain",
         "in_flight": "wait", "wait_timeout": "1s", "trust_route_retries": true, "commit": "after_response",
         "execution": "detached_direct", "execute_timeout": "5s", "replay_header": "X-Again",
-        "respond_timeout": "1s", "labels": labels(json!([{ "body": "/id" }, { "header": "x-b" }, { "query": "q" }, { "form": "f" }])),
+        "respond_timeout": "1s", "wait_for_service": "500ms", "labels": labels(json!([{ "body": "/id" }, { "header": "x-b" }, { "query": "q" }, { "form": "f" }])),
         "drop_response_headers": ["x-c"], "keep_response_headers": ["set-cookie"],
     }, ""], [{}, {
         "control": { "header": "x-control", "release_success": true, "max_ttl": "7d" },
