@@ -9,6 +9,7 @@ mod environments;
 mod files;
 mod growth;
 mod operators;
+mod pause;
 mod postgres;
 mod report;
 mod running;

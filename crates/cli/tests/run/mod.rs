@@ -16,6 +16,7 @@ mod late;
 mod mistakes;
 mod on_call;
 mod operation;
+mod pause;
 mod postgres;
 mod recipes;
 mod redis;

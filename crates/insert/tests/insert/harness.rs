@@ -106,7 +106,12 @@ pub fn routes(inserted: &Inserted, listener: usize) -> Vec<Value> {
         .collect()
 }
 
-pub fn is_pause(route: &Value) -> bool {
+pub fn remove_pause_routes(bootstrap: &mut Value) {
+    let routes = host(bootstrap, FOR_EXECUTIONS)["routes"].as_array_mut();
+    routes.unwrap().retain(|route| !is_pause(route));
+}
+
+fn is_pause(route: &Value) -> bool {
     route["name"] == "idempotency_pause"
 }
 

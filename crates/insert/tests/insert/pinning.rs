@@ -9,8 +9,8 @@ use idempotency_lint::{Code, Finding, Severity};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    FOR_CLIENTS, FOR_EXECUTIONS, detached, findings_in, first_route, host, http1, is_pause,
-    manager, protect, shop,
+    FOR_CLIENTS, FOR_EXECUTIONS, detached, findings_in, first_route, http1, manager, protect,
+    remove_pause_routes, shop,
 };
 
 /// This and the next three are JSON pointers into a connection manager, which itself is `""`.
@@ -200,8 +200,7 @@ fn a_route_that_is_edited_on_both_sides_needs_a_new_id() {
     for (parent, name, value) in message_edits() {
         let stale = stale_after(|bootstrap| {
             // Without the pause route, one pointer fits both listeners.
-            let copies = host(bootstrap, FOR_EXECUTIONS)["routes"].as_array_mut();
-            copies.unwrap().retain(|route| !is_pause(route));
+            remove_pause_routes(bootstrap);
 
             for listener in [FOR_CLIENTS, FOR_EXECUTIONS] {
                 manager(bootstrap, listener).pointer_mut(parent).unwrap()[name] = value.clone();

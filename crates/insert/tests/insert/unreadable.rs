@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{
     FOR_CLIENTS, FOR_EXECUTIONS, detached, findings_in, first_route, guards, host, http1, manager,
-    protect, protect_file, routes, shop,
+    protect, protect_file, remove_pause_routes, routes, shop,
 };
 
 const VARIABLE: &str = "${VALUE}";
@@ -166,7 +166,9 @@ fn into_refuses_or_warns_of_each_value_that_it_cannot_read() {
 #[test]
 fn validate_reports_each_value_of_a_pinned_route_that_it_cannot_read() {
     let inserted = protect(&routing_shop(), detached()).unwrap();
-    let file: Value = serde_json::from_str(&inserted.text).unwrap();
+    let mut file: Value = serde_json::from_str(&inserted.text).unwrap();
+    // They forward nothing, so none of their values can make a request run twice.
+    remove_pause_routes(&mut file);
     let execution_routes = MANAGER.replace("listeners/0", "listeners/1") + "/route_config";
 
     let missed = unnoticed(&file, &execution_routes, is_noticed_by_validate);
