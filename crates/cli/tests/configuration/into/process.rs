@@ -130,11 +130,13 @@ fn only_a_cluster_without_limits_or_priorities_of_the_user_gets_a_breaker() {
     protected.assert_says("max_connections of limited is 50");
     protected.assert_says("urgent has Envoy's default circuit breakers");
 
-    // The execution listener has one route for each of the weighted clusters, in their order.
+    // Behind their pause routes, the execution listener has one route for each of the weighted
+    // clusters, in their order.
     for (index, name) in names.into_iter().enumerate() {
         let cluster = &protected.bootstrap["static_resources"]["clusters"][index];
         let is_changed = cluster["circuit_breakers"] != clusters[index]["circuit_breakers"];
-        let is_high = routes(&mut protected.bootstrap, 1)[index]["route"]["priority"] == "HIGH";
+        let copy = &routes(&mut protected.bootstrap, 1)[names.len() + index];
+        let is_high = copy["route"]["priority"] == "HIGH";
 
         assert_eq!(is_changed, name == "plain", "{name}");
         assert_eq!(is_high, name == "plain", "{name}");
