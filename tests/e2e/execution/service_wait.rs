@@ -46,10 +46,7 @@ async fn wait_until_service_starts(builder: envoy::Builder) {
     for (request, response) in calls.iter().zip(&call_responses) {
         grpc::assert_replayed(&envoy, &service, request, response).await;
     }
-    assert_eq!(
-        service.executions(|seen| seen.body == b"amount=1"),
-        2
-    );
+    assert_eq!(service.executions(|seen| seen.body == b"amount=1"), 2);
     assert_eq!(envoy.metric("executed").await, 4);
     envoy.assert_sound().await;
 }
