@@ -103,7 +103,9 @@ class Restarts(Namespace):
         self.report(f"the service's sidecar is refused, {how}", f"the retries: {len(ends)} x {wanted}")
 
     def check_killed_pod(self):
-        self.shell.write("settle.yaml", self.guide("settle-values", CHART_PAGE).replace("payments.default", f"payments.{self.namespace}"))
+        values = self.guide("settle-values", CHART_PAGE).replace("payments.default", f"payments.{self.namespace}")
+        labels = self.guide("settle-labels", CHART_PAGE).strip()
+        self.shell.write("settle.yaml", f"{values}\nfilter:\n  defaults:\n    {labels}\n")
         self.run(self.upgrade("-f settle.yaml"))
         self.settle("deployment/idempotency-store")
         # A connection from before the upgrade would write records without the label `caller`.

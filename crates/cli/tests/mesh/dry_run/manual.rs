@@ -7,11 +7,11 @@ use std::process::Command;
 
 use serde_json::json;
 use testkit::cli::Cli;
-use testkit::files::read;
+use testkit::files::{project, read};
 use testkit::merge::value_of;
 use testkit::mesh::Role;
 
-use super::helm::{TARGETS, output, render, resources};
+use super::helm::{CHART, TARGETS, output, render, resources, tool};
 use super::values::validated;
 use crate::targets::assert_valid;
 
@@ -88,10 +88,58 @@ fn validate(chart: &str) -> Result<String, String> {
     )
 }
 
-/// The first block of YAML under this heading.
+/// The two blocks of YAML under this heading. The second belongs below `filter:`, or by its
+/// indentation below `defaults:` of that.
 fn values_in_manual(heading: &str) -> String {
     let page = read("docs/reference/chart.md");
     let (_, section) = page.split_once(&format!("### {heading}\n")).unwrap();
-    let (_, block) = section.split_once("```yaml\n").unwrap();
-    block.split_once("```").unwrap().0.to_owned()
+    let blocks = yaml_blocks(section);
+
+    let parents = if blocks[1].starts_with("    ") {
+        "filter:\n  defaults:\n"
+    } else {
+        "filter:\n"
+    };
+    [blocks[0], parents, blocks[1]].concat()
+}
+
+fn yaml_blocks(text: &str) -> Vec<&str> {
+    let starts = text.split("```yaml\n").skip(1);
+    starts
+        .map(|rest| rest.split_once("```").unwrap().0)
+        .collect()
+}
+
+/// Helm takes the last of two equal keys without a warning.
+#[test]
+fn no_block_that_is_appended_to_the_guides_values_drops_their_key_prefix() {
+    let mut rendered_blocks = 0;
+
+    for (page, target) in [
+        ("docs/reference/chart.md", "sidecar"),
+        ("docs/deploy/istio.md", "gateway"),
+        ("docs/deploy/envoy-gateway.md", "envoy-gateway"),
+    ] {
+        let values = read(format!("{CHART}/examples/payments-{target}.yaml"));
+        let key_prefix = value_of(&values)["filter"]["store"]["redis"]["key_prefix"].take();
+
+        for block in yaml_blocks(&read(page)) {
+            let mut helm = tool("helm");
+            helm.args(["template", "idempotency", "--values", "-"])
+                .arg(project(CHART));
+
+            match output(&mut helm, &format!("{values}{block}")) {
+                Ok(chart) => {
+                    assert!(
+                        chart.contains(key_prefix.as_str().unwrap()),
+                        "{page}:\n{block}"
+                    );
+                    rendered_blocks += 1;
+                }
+                Err(error) => assert!(block.starts_with(' '), "{page}:\n{block}{error}"),
+            }
+        }
+    }
+
+    assert!(rendered_blocks >= 5, "{rendered_blocks}");
 }
