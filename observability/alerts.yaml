@@ -372,6 +372,18 @@ groups:
       description: 'It finds no new open records, so nobody asks about them, and IdempotencyRecordsStayOpen does not count them.'
       runbook_url: docs/runbooks/open-records.md
 
+  - alert: IdempotencySettleAbsent
+    # Without the instance, because a new pod has another address. It fires for a week, the failed_ttl that `init` writes.
+    expr: |
+      count by (job, namespace) (last_over_time(idempotency_settle_store_up[7d]))
+        unless count by (job, namespace) (idempotency_settle_store_up)
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: 'settle no longer runs in the job {{ $labels.job }}'
+      description: 'Blocked payments are not being resolved, and IdempotencyRecordsStayOpen can not fire. Their retries get 424, and run again when the record expires.'
+      runbook_url: docs/runbooks/open-records.md
+
 # Only the proxies of the Helm chart have these metrics.
 - name: idempotency-chart
   rules:

@@ -876,6 +876,23 @@ tests:
   - expr: count(ALERTS{alertname="IdempotencyRecordsStayOpen",alertstate="firing"}) or vector(0)
     eval_time: 22m
     exp_samples: [ { labels: '{}', value: 0 } ]
+- name: IdempotencySettleAbsent fires
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_settle_store_up{job="settle",instance="a"}', values: '1x5 stale' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencySettleAbsent",alertstate="firing"}) or vector(0)
+    eval_time: 3h
+    exp_samples: [ { labels: '{}', value: 1 } ]
+- name: IdempotencySettleAbsent stays quiet
+  interval: 1m
+  input_series:
+  - { series: 'idempotency_settle_store_up{job="settle",instance="a"}', values: '1x5 stale' }
+  - { series: 'idempotency_settle_store_up{job="settle",instance="b"}', values: '_x8 1x30' }
+  promql_expr_test:
+  - expr: count(ALERTS{alertname="IdempotencySettleAbsent",alertstate="firing"}) or vector(0)
+    eval_time: 22m
+    exp_samples: [ { labels: '{}', value: 0 } ]
 - name: IdempotencySettleWithoutStore fires
   interval: 1m
   input_series:

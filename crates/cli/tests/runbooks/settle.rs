@@ -19,9 +19,10 @@ use super::{Played, first_command, hasty_rules};
 /// The alert, its runbook, and the exit code and a part of the output of that runbook's first
 /// command.
 #[rustfmt::skip]
-pub const ALERTS: [Played; 2] = [
+pub const ALERTS: [Played; 3] = [
     ("IdempotencyRecordsStayOpen", "open-records", 0, "caller=secret-caller-1"),
     ("IdempotencySettleWithoutStore", "open-records", 3, "nothing accepts connections there"),
+    ("IdempotencySettleAbsent", "open-records", 0, ""),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,7 +83,7 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
         .expect(code, says);
     };
 
-    let [stay_open, without_store] = ALERTS;
+    let [stay_open, without_store, (absent, ..)] = ALERTS;
 
     // The old record alerts until the service knows its outcome.
     play(stay_open).await;
@@ -93,5 +94,13 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
     redis.kill();
     play(without_store).await;
     redis.restart().await;
+    until_firing(&[]).await;
+
+    // A `settle` that no longer answers alerts until it is back.
+    copy.set(RawReply::whole(503, &[], b""));
+    eventually("the absence alerts", async || {
+        prometheus.firing().await.contains(absent)
+    })
+    .await;
     until_firing(&[]).await;
 }
