@@ -48,8 +48,9 @@ restart_command=()
 paused=()
 paused_at=0
 locks=()
-# For each Envoy: the runtime keys that pause it, one in each line, and its counters from before the pause.
-declare -A pause_keys outcomes_before
+# By the index of each Envoy: the runtime keys that pause it, one in each line, and its counters from before the pause.
+pause_keys=()
+outcomes_before=()
 
 say() { echo "restart-service: $*" >&2; }
 
@@ -120,6 +121,15 @@ set_action() {
     action=$1
 }
 
+# Prints the position of an Envoy in `admins`, because the bash of macOS has no associative arrays.
+admin_index() {
+    local index=0
+    until [[ ${admins[index]} == "$1" ]]; do
+        index=$((index + 1))
+    done
+    echo "$index"
+}
+
 # fetch CURL_ARGUMENT…
 fetch() { curl --disable --silent --show-error --fail --globoff --noproxy '*' --max-time 10 "$@"; }
 
@@ -182,6 +192,9 @@ read_routes() (
 # has_line TEXT LINE
 has_line() { grep -qxF -e "$2" <<<"$1"; }
 
+# cluster_lines LISTING CLUSTER
+cluster_lines() { awk -v prefix="$2::" 'index($0, prefix) == 1' <<<"$1"; }
+
 resume_command() {
     local word words=("$0" --admin "$1")
     for word in ${named_clusters[@]+"${named_clusters[@]}"}; do
@@ -209,7 +222,7 @@ plan_pause() {
         fi
     done
 
-    pause_keys[$admin]=$(
+    pause_keys[$(admin_index "$admin")]=$(
         for cluster in "${clusters[@]}"; do
             if has_line "$known" "$cluster"; then
                 choose_key "$admin" "$routes" "$cluster"
@@ -234,10 +247,23 @@ choose_key() {
     echo "$MAINTENANCE_KEY.$cluster"
 }
 
+# names_routed_aggregate ADMIN ROUTES. Its members may be named beside it. An aggregate cluster has no hosts of its own.
+names_routed_aggregate() {
+    local listing cluster
+    listing=$(ask "$1" /clusters) || return 1
+
+    for cluster in "${clusters[@]}"; do
+        if has_line "$2" "cluster $cluster" && [[ $(cluster_lines "$listing" "$cluster") != *::rq_active::* ]]; then
+            return 0
+        fi
+    done
+    return 1
+}
+
 # check_routed ADMIN ROUTES. A pause acts on the cluster that a route names, and not on the members of an aggregate.
 check_routed() {
     local admin=$1 routes=$2 cluster
-    if [[ -z $routes ]] || has_line "$routes" any_cluster; then
+    if [[ -z $routes ]] || has_line "$routes" any_cluster || names_routed_aggregate "$admin" "$routes"; then
         return 0
     fi
 
@@ -266,7 +292,7 @@ take_locks() {
         # Every user can lock a directory, and nobody can redirect a write through it.
         path=${TMPDIR:-/tmp}/restart-service-$name.lock
         mkdir -m 755 "$path" 2>/dev/null
-        if ! command -v flock >/dev/null || ! exec {lock}<"$path/."; then
+        if ((BASH_VERSINFO[0] < 4)) || ! command -v flock >/dev/null || ! exec {lock}<"$path/."; then
             say "can't lock $path with flock, so make sure that no other restart runs"
             return
         fi
@@ -297,14 +323,14 @@ is_paused() {
 
     while read -r key; do
         has_line "$active" "$key" || return 1
-    done <<<"${pause_keys[$admin]}"
+    done <<<"${pause_keys[$(admin_index "$admin")]}"
 }
 
 pause() {
     local admin=$1
-    outcomes_before[$admin]=$(ask "$admin" "$OUTCOMES" 2>/dev/null)
+    outcomes_before[$(admin_index "$admin")]=$(ask "$admin" "$OUTCOMES" 2>/dev/null)
 
-    if ! set_keys "$admin" "${pause_keys[$admin]}" 100; then
+    if ! set_keys "$admin" "${pause_keys[$(admin_index "$admin")]}" 100; then
         say "$admin has not accepted the pause. After a 503, add this last entry to layered_runtime.layers: { name: admin, admin_layer: {} }. After a 403, add /runtime_modify to allow_paths"
         return 1
     fi
@@ -327,7 +353,7 @@ report_rise() {
 
 # It leaves out released.not_sent, which counts the payments that the pause itself has refused.
 report_outcomes() {
-    local admin=$1 before=${outcomes_before[$1]:-} after
+    local admin=$1 before=${outcomes_before[$(admin_index "$1")]:-} after
     [[ -n $before ]] && after=$(ask "$admin" "$OUTCOMES" 2>/dev/null) || return 0
 
     report_rise "$before" "$after" retained "payments that failed on $admin during the pause" \
@@ -405,7 +431,7 @@ are_zero() {
 # has_no_requests LISTING GAUGES CLUSTER. A gauge that is missing, as behind a stats_matcher, proves nothing.
 has_no_requests() {
     local listing=$1 gauges=$2 cluster=$3 lines name
-    lines=$(awk -v prefix="$cluster::" 'index($0, prefix) == 1' <<<"$listing")
+    lines=$(cluster_lines "$listing" "$cluster")
     [[ -n $lines ]] || return 0
     # An aggregate cluster has no hosts, and its members count its requests.
     [[ $lines == *::rq_active::* ]] || return 1
@@ -422,7 +448,7 @@ has_no_payments() {
     gauges=$(ask "$admin" "$GAUGES") || return 1
 
     # Only a cluster with a route for the pause is known to get its payments through an execution listener.
-    if [[ ${pause_keys[$admin]} != *"$MAINTENANCE_KEY"* ]] &&
+    if [[ ${pause_keys[$(admin_index "$admin")]} != *"$MAINTENANCE_KEY"* ]] &&
         are_zero "$gauges" '^http\.idempotency_execute.*\.downstream_rq_active: '; then
         return 0
     fi

@@ -191,6 +191,12 @@ async fn a_member_of_an_aggregate_cluster_is_refused() {
     )
     .await;
 
+    let both = format!(
+        "restart-service --admin 'http://{}' --cluster shop --cluster primary -- true",
+        site.front.admin()
+    );
+    assert_eq!(Terminal::open(&both).exit_code().await, Some(0));
+
     let _restart = site.begin_restart().await;
     site.assert_payments_are_refused().await;
 }
