@@ -93,7 +93,8 @@ metrics! {
         ReleasedStatus = "released.status",
         /// Released claims: the service says so in the header of `control` or `not_processed`.
         ReleasedHeader = "released.header",
-        /// Released claims: the request did not reach an upstream.
+        /// Released claims: the request did not reach an upstream. One that waits for the service
+        /// counts only if it gets 503 in the end.
         ReleasedNotSent = "released.not_sent",
         /// Released claims: a failure under `on_failure` or `on_unknown: release`.
         ReleasedFailure = "released.failure",

@@ -19,7 +19,7 @@ use crate::quota::budget::Reservation;
 use crate::record::Reason;
 use crate::record::codec::{StoredResponse, is_tombstone};
 use crate::response::capture::Captured;
-use crate::response::outcome::{ClaimEnd, Outcome};
+use crate::response::outcome::{ClaimEnd, Outcome, Released};
 use crate::response::refusal::Problem;
 use crate::response::replay::EXECUTED;
 use crate::response::reply::{LocalReply, restore_headers};
@@ -164,6 +164,30 @@ impl Lease {
         State::Saving(Box::new(saving))
     }
 
+    /// Releases the claim of a request that then waits for its service. `drain` takes each counted
+    /// release for a request without a result, so this one is counted only if the wait fails.
+    pub fn release_to_wait(
+        self,
+        waiting: Box<WaitingForService>,
+        cx: &mut StepContext<'_>,
+    ) -> Saving {
+        let Self { claim, rule, .. } = self;
+        let outcome = outcome_of_end(ClaimEnd::Release(Released::NotSent));
+
+        cx.env.records.remove(&claim, cx.now);
+        cx.log_with_key(&outcome, &rule, claim.attempt, &claim.key);
+        cx.push(Effect::Store(StoreOp::End(claim, Write::Release)));
+
+        Saving {
+            claim,
+            rule,
+            write: Write::Release,
+            delivery: Delivery::Postponed(waiting),
+            _captured: None,
+            memory: None,
+        }
+    }
+
     /// Ends the claim of an inline execution.
     pub fn end(
         self,
@@ -305,11 +329,6 @@ impl FinalWrite {
         let delivery = Delivery::Before(cx.send_keeping_head(refusal));
 
         State::Saving(Box::new(self.into_saving(delivery, None)))
-    }
-
-    /// Lets the request wait for its service, once the store has confirmed this release.
-    pub fn then_wait(self, waiting: Box<WaitingForService>) -> Saving {
-        self.into_saving(Delivery::Postponed(waiting), None)
     }
 
     /// Takes over the memory of a detached execution, and sends its `reply` now or after the write,

@@ -1,7 +1,7 @@
 //! `wait_for_service`: a detached request waits while its service is down, and is tried again.
 //!
 //! The request releases its key, and later claims it under a new owner. So each try is what a
-//! client's retry would be, and a stop of Envoy blocks no waiting request.
+//! client's retry would be, and a stop of Envoy blocks no request between its tries.
 
 use std::rc::Rc;
 
@@ -99,10 +99,13 @@ impl WaitingForService {
     }
 
     pub fn on_ticked(self: Box<Self>, cx: &mut StepContext<'_>) -> State {
+        let cluster = self.retry.cluster();
         if cx.now >= self.retry.deadline() {
-            return self.give_up(cx);
-        }
-        if cx.now < self.not_before || !cx.env.outages.take_turn(self.retry.cluster(), cx.now) {
+            // A slow service may be back although it hasn't answered yet, so it gets a last try.
+            if cx.env.outages.has_just_failed(cluster, cx.now) {
+                return self.give_up(cx);
+            }
+        } else if cx.now < self.not_before || !cx.env.outages.take_turn(cluster, cx.now) {
             return State::WaitingForService(self);
         }
 
@@ -114,6 +117,7 @@ impl WaitingForService {
 
     /// Answers as if the request had never waited.
     pub fn give_up(self, cx: &mut StepContext<'_>) -> State {
+        cx.count(Counter::ReleasedNotSent);
         // Without an execution listener, the 503 is the filter's own refusal.
         if self.retry.request.rule.is_direct {
             cx.count(Counter::ExecutionUnavailable);

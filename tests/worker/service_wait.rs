@@ -73,6 +73,7 @@ fn a_request_waits_without_a_claim_and_runs_once_when_the_service_is_back() {
         assert_eq!(proxy.retry("amount=1"), "replayed 201 paid");
         assert_eq!(proxy.runs(), failed_tries + 1);
         assert_eq!(proxy.count(Counter::Executed), 1);
+        assert_eq!(proxy.count(Counter::ReleasedNotSent), 0);
         assert_eq!(proxy.count(Counter::ExecutionUnavailable), 0);
         assert_eq!(proxy.gauge(Gauge::WaitingForService), 0);
         assert_eq!(proxy.worker.exchanges(), 0);
@@ -97,6 +98,7 @@ fn after_its_time_a_request_gets_the_same_answer_as_without_the_setting() {
 
         assert!(proxy.outcome(id).starts_with("503 "));
         assert_eq!(proxy.outcome(id), impatient.outcome(refused_at_once));
+        assert_eq!(proxy.count(Counter::ReleasedNotSent), 1);
         assert_eq!(
             proxy.count(Counter::ExecutionUnavailable),
             impatient.count(Counter::ExecutionUnavailable)
@@ -168,6 +170,23 @@ fn one_request_for_each_cluster_tries_until_the_service_answers() {
     refuse_connections(&mut proxy);
     proxy.pass(TICK);
     assert_eq!(proxy.host().callouts.len(), 49);
+}
+
+#[test]
+fn at_its_deadline_a_request_tries_a_slow_service_but_not_one_that_is_still_down() {
+    let mut slow = proxy(Kind::Listener);
+    let mut down = proxy(Kind::Listener);
+    for number in 0..100 {
+        slow.post(&format!("k{number}"), "b");
+        down.post(&format!("k{number}"), "b");
+    }
+
+    keep_service_down(&mut slow, 2 * SECOND);
+    slow.pass(3 * SECOND);
+    keep_service_down(&mut down, 5 * SECOND);
+
+    assert_eq!(slow.host().callouts.len(), 100);
+    assert_eq!((down.runs(), down.worker.exchanges()), (100 + 15, 0));
 }
 
 #[test]

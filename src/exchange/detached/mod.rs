@@ -280,10 +280,12 @@ impl Executing {
             }
         };
 
-        let write = lease.send_final_write(outcome, response, cx);
         let saving = match next_try {
-            Some(retry) => write.then_wait(WaitingForService::new(retry, reply, cx)),
-            None => write.deliver_detached(client_waits.then_some(reply), memory, cx),
+            Some(retry) => lease.release_to_wait(WaitingForService::new(retry, reply, cx), cx),
+            None => {
+                let write = lease.send_final_write(outcome, response, cx);
+                write.deliver_detached(client_waits.then_some(reply), memory, cx)
+            }
         };
         State::Saving(Box::new(saving))
     }

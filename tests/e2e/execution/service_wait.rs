@@ -24,7 +24,9 @@ async fn wait_until_service_starts(builder: envoy::Builder) {
 
     let start_service = async {
         envoy.wait_metric("waiting_for_service", 4, PATIENCE).await;
-        envoy.wait_metric("released.not_sent", 6, PATIENCE).await;
+        envoy
+            .wait_stat("cluster.origin.upstream_cx_connect_fail", 6, PATIENCE)
+            .await;
         let service = Origin::serve(port.listen());
         service.respond("/shop.Shop/Pay", Reply::grpc_ok("paid"));
         service

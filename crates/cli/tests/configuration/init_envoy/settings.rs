@@ -53,6 +53,7 @@ fn the_rule_is_the_one_for_payments() {
         execution: detached
         respond_timeout: 30s
         execute_timeout: 2m
+        wait_for_service: 20s
         in_flight: wait
         wait_timeout: 30s
         on_abandoned: retain
