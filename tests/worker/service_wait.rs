@@ -248,6 +248,19 @@ fn half_of_the_waiting_slots_stay_free_for_duplicates() {
 }
 
 #[test]
+fn a_rule_with_a_short_timeout_shortens_the_wait_that_it_inherits() {
+    let defaults = json!({"defaults": {"wait_for_service": "20s"}});
+    let settings = Kind::Listener.configuration(&defaults, &json!({"respond_timeout": "3s"}));
+    let mut proxy = Proxy::new(&Memory::default(), &settings);
+    let id = proxy.post("k", "b");
+
+    keep_service_down(&mut proxy, 2 * SECOND - TICK);
+    assert_eq!(proxy.outcome(id), "held");
+    keep_service_down(&mut proxy, 2 * TICK);
+    assert!(proxy.outcome(id).starts_with("503 "));
+}
+
+#[test]
 fn respond_timeout_counts_from_the_first_claim() {
     let mut proxy = proxy(Kind::Listener);
     let id = proxy.post("k", "b");

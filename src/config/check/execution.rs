@@ -96,6 +96,7 @@ pub(super) fn check_alternatives(
     }
 }
 
+/// Refuses a wait that outlasts a timeout, unless a rule with its own timeout only inherits it.
 fn check_wait_for_service(rule: &SharedSettings, problems: &mut Problems) {
     let Some((wait, wait_at)) = rule.wait_for_service.given() else {
         return;
@@ -107,12 +108,12 @@ fn check_wait_for_service(rule: &SharedSettings, problems: &mut Problems) {
     ] {
         if let Some((limit, limit_at)) = timeout.given()
             && wait >= limit
+            && (in_rule(wait_at) || !in_rule(limit_at))
         {
-            let at = most_specific(Some(wait_at), Some(limit_at)).unwrap_or(wait_at);
             let message = format!(
                 "wait_for_service is not below {name}, expected a shorter wait, or \"0s\" for none"
             );
-            return problems.refuse(at, message);
+            return problems.refuse(wait_at, message);
         }
     }
 }

@@ -39,7 +39,12 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
     };
     let wait_for_service = match execution {
         Execution::Inline => Duration::ZERO,
-        Execution::Detached { .. } => shared.wait_for_service.value()?,
+        Execution::Detached { timeout } => {
+            let wait = shared.wait_for_service.value()?;
+            let limit = respond_timeout.unwrap_or(timeout);
+            // A wait from `defaults` may be too long for this rule.
+            if wait < limit { wait } else { limit * 2 / 3 }
+        }
     };
 
     let (max_request_body_bytes, upload_deadline) = match shared.max_request_body_bytes.value()? {
