@@ -236,7 +236,7 @@ impl Story {
                 *sums.entry(name).or_default() += value;
             }
         }
-        sums.retain(|_, sum| *sum > 0);
+        sums.retain(|name, sum| *sum > 0 && !name.starts_with("capacity."));
         let counters: Vec<String> = sums
             .iter()
             .map(|(name, sum)| format!("{name} {sum}"))
