@@ -114,8 +114,9 @@ RUST
         '&& found != fingerprint && !crate::planted("no_fingerprint_check")'
     edit src/exchange/completed.rs 'reply.content.truncate(body.end);' \
         'reply.content.truncate(body.end.saturating_sub(usize::from(crate::planted("replayed_body_cut"))));'
-    edit src/exchange/saving.rs 'Self::After { .. } | Self::Before(_) | Self::NoClient => Gate::HoldRequest,' \
-        'Self::After { .. } | Self::Before(_) | Self::NoClient => if crate::planted("detached_request_goes_on") { Gate::Pass } else { Gate::HoldRequest },'
+    edit src/exchange/saving.rs 'Gate::HoldRequest' \
+        'if crate::planted("detached_request_goes_on") { Gate::Pass } else { Gate::HoldRequest }'
+    edit src/exchange/detached/mod.rs 'overall == Outcome::NotSent' '(overall == Outcome::NotSent || crate::planted("resent_after_a_run"))'
     edit src/exchange/target.rs 'if rule.is_direct {
             // No listener' 'if rule.is_direct && !crate::planted("service_forges_report") { //'
     edit src/exchange/detached/stale_route.rs '|| pins_routes(config),' '|| pins_routes(config) && !crate::planted("stale_route_is_final"),'
@@ -219,6 +220,7 @@ plant_native no_fencing claims::an_owner_that_lost_its_lease_says_so_and_never_o
 plant_native no_fingerprint_check callers::spellings_of_one_host_are_one_host
 plant_native lease_is_record_ttl claims::a_crash_heals_after_the_lease_and_not_after_the_records_life
 plant_native own_replies_stored detached::what_is_known_of_the_execution_decides_as_inline
+plant_native resent_after_a_run service_wait::only_a_service
 plant_native detached_request_goes_on detached::a_client_that_leaves_or_is_answered_by_envoy_changes_nothing_else
 plant_native service_forges_report detached::a_direct_execution_takes_no_response_of_the_service_for_a_report
 plant_native stale_route_is_final detached::a_route_that_the_execution_listener_lacks

@@ -118,6 +118,7 @@ const BEYOND_A_SCHEMA: &[&str] = &[
     "store_timeout_above_default_lock_ttl",
     "store_timeout_above_default_wait_timeout",
     "uuid7_with_a_short_ttl",
+    "wait_for_service",
     "wait_timeout_above",
     "wait_timeout_below",
     "wait_timeout_below_store_timeout",
@@ -357,7 +358,7 @@ fn assert_integer_bounds(place: &[&str], least: u64, most: u64) {
 
 /// The loader accepts a duration at its bounds, and refuses one that is 1 ms beyond them.
 fn assert_duration_bounds(place: &[&str], least: &str, most: &str) {
-    let millis = |text| parse_duration(text).unwrap().as_millis();
+    let millis = |text| parse_duration(text).unwrap().as_millis().cast_signed();
     let (below, above) = (millis(least) - 1, millis(most) + 1);
     for (value, refused) in [
         (least.to_owned(), false),

@@ -16,8 +16,8 @@ const EXPECTED: &[(&str, &str, &[&str])] = &[
     ("envoy/ecds/idempotency.yaml", "", &["execute-cluster"]),
     // The filter always warns that Webdis must be 0.1.20 or newer.
     ("envoy/envoy-gateway/backends.yaml", "", &["config"]),
-    // Values of the chart, which the suite `mesh` renders and then validates.
-    ("docs/reference/chart.md", "name: stripe", &["no-filter"]),
+    // A part of the chart's values, without a store. The suite `mesh` renders and validates it.
+    ("docs/reference/chart.md", "name: stripe", &["config"]),
 ];
 
 /// The YAML of a page, and the JSON that is a whole plugin configuration.

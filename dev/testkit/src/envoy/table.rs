@@ -10,7 +10,7 @@ use crate::{
 
 /// The table's minutes as seconds: three rules for the paths of the rows that wait for them. They are JSON and YAML.
 pub const SHORT_TIMES: [&str; 3] = [
-    r#"{ "name": "waits", "match": { "path": { "prefix": "/waits" } }, "wait_timeout": "1s" }"#,
+    r#"{ "name": "waits", "match": { "path": { "prefix": "/waits" } }, "wait_timeout": "1s", "wait_for_service": "500ms" }"#,
     r#"{ "name": "hangs", "match": { "path": { "prefix": "/hangs" } }, "execute_timeout": "1s", "respond_timeout": "500ms" }"#,
     r#"{ "name": "crash", "match": { "path": { "prefix": "/crash" } }, "lock_ttl": "4s", "wait_timeout": "1s" }"#,
 ];
@@ -40,7 +40,7 @@ impl Table {
 
     /// Starts the service, after a request that could not reach it.
     pub async fn start_service(&self, service: SocketAddr) -> Origin {
-        let (key, request) = new_payment("/pay");
+        let (key, request) = new_payment("/waits/for-service");
         assert_eq!(self.ask(&request).await.status, 503);
         let origin = Origin::start_at(service).await;
         assert!(self.ask_while(&request, &[409, 503]).await.ran());
