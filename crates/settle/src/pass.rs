@@ -70,8 +70,7 @@ impl Pass {
         let read = scan.step(&mut |key| key.len() == self.key_length)?;
         self.worked += began.elapsed();
 
-        let busy = scan.take_busy_time();
-        pace.charge(scan.server(), busy, clock::now());
+        pace.charge_step(&mut **scan, clock::now());
         Ok(read.found)
     }
 

@@ -101,18 +101,12 @@ impl Shared {
     /// Delays the next step on the scan's server. An urgent scan keeps that step for itself, ahead
     /// of other surveys.
     fn schedule_next_step(&self, scan: &mut dyn Scan, priority: Priority) {
-        self.delay_next_step(scan);
+        self.pace().charge_step(scan, clock::now());
         match priority {
             Priority::Urgent if scan.is_done() => self.pace().release(scan.server()),
             Priority::Urgent => self.pace().reserve(scan.server()),
             Priority::Usual => {}
         }
-    }
-
-    /// Lengthens the rest of the scan's server, by how long its last step kept it busy.
-    fn delay_next_step(&self, scan: &mut dyn Scan) {
-        let busy = scan.take_busy_time();
-        self.pace().charge(scan.server(), busy, clock::now());
     }
 
     fn pace(&self) -> MutexGuard<'_, Pace> {
