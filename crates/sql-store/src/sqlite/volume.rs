@@ -37,6 +37,20 @@ impl Volume {
     fn reserved_bytes(&self) -> u64 {
         RESERVE.min(self.size / 4)
     }
+
+    /// The free space above the reserve. The file's `unused_bytes` count as free, since they are
+    /// reused. The log can't use them, so an eighth of the reserve must be left without them.
+    fn room(&self, log_bytes: u64, unused_bytes: u64) -> u64 {
+        let reserve = self.reserved_bytes();
+        let free_bytes = self.free.saturating_add(log_bytes);
+        if free_bytes < reserve / 8 {
+            return 0;
+        }
+
+        free_bytes
+            .saturating_add(unused_bytes)
+            .saturating_sub(reserve)
+    }
 }
 
 /// Returns the volume's size less one and a half reserves, between 1 MiB and `DEFAULT_SIZE_LIMIT`.
@@ -50,35 +64,22 @@ pub fn default_size_limit(path: &Path) -> u64 {
     usable_bytes.clamp(MIB, DEFAULT_SIZE_LIMIT)
 }
 
-/// Returns how many more bytes of records the disk takes before its free space is down to the
-/// reserve. The file's `unused_bytes` count as free, since they are reused. The log can't use them,
-/// so an eighth of the reserve must be left without them.
+/// Returns how many more bytes of records the disk takes, if that is known.
 pub fn room(path: &Path, unused_bytes: u64) -> Option<u64> {
-    let volume = Volume::of(path)?;
-    let reserve = volume.reserved_bytes();
-    let free_bytes = volume.free.saturating_add(log_bytes(path));
-    if free_bytes < reserve / 8 {
-        return Some(0);
-    }
-
-    Some(
-        free_bytes
-            .saturating_add(unused_bytes)
-            .saturating_sub(reserve),
-    )
+    Some(Volume::of(path)?.room(log_bytes(path), unused_bytes))
 }
 
 /// Says why the disk has no room for new records, if it has none.
 pub fn lack_of_room(path: &Path, unused_bytes: u64) -> Option<String> {
-    if room(path, unused_bytes)? > 0 {
+    let volume = Volume::of(path)?;
+    if volume.room(log_bytes(path), unused_bytes) > 0 {
         return None;
     }
 
-    let reserve = Volume::of(path)?.reserved_bytes();
     Some(format!(
         "the disk of {} has less than {} MiB free",
         path.display(),
-        reserve.div_ceil(MIB)
+        volume.reserved_bytes().div_ceil(MIB)
     ))
 }
 
