@@ -144,12 +144,9 @@ fn execute(subject: &Subject, count: u32) -> Fallible<()> {
         .collect::<Result<(), String>>()?)
 }
 
-fn used_memory(redis: &RedisServer) -> Fallible<u64> {
-    let info = redis.command(&["INFO", "memory"]);
-    let line = info
-        .lines()
-        .find_map(|line| line.strip_prefix("used_memory:"));
-    Ok(line.ok_or("Redis tells no used_memory")?.trim().parse()?)
+pub fn used_memory(redis: &RedisServer) -> Fallible<u64> {
+    let bytes = redis.info_field("memory", "used_memory");
+    Ok(bytes.ok_or("Redis tells no used_memory")?.parse()?)
 }
 
 fn compare(measured: &Measured) -> Value {

@@ -70,10 +70,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         subjects.push(subject);
     }
 
-    let info = redis.command(&["INFO", "server"]);
-    let redis_version = info
-        .lines()
-        .find_map(|line| line.strip_prefix("redis_version:"));
+    let redis_version = redis.info_field("server", "redis_version");
     let server: Value = serde_json::from_str(&crate::wait(envoy.envoy.admin_get("/server_info")))?;
     let envoy_version = server["version"]
         .as_str()

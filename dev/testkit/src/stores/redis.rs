@@ -87,6 +87,14 @@ impl RedisServer {
         command(self.addr(), argv)
     }
 
+    /// Returns a field of this section of `INFO`.
+    pub fn info_field(&self, section: &str, name: &str) -> Option<String> {
+        self.command(&["INFO", section])
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+            .map(|value| value.trim().to_owned())
+    }
+
     /// Runs a command and returns the reply with its bytes unchanged.
     pub(crate) fn value<T: redis::FromRedisValue>(&self, argv: &[&str]) -> RedisResult<T> {
         Ok(redis::from_redis_value(

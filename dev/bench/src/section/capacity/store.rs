@@ -8,6 +8,7 @@ use testkit::{Postgres, RedisServer, START_PATIENCE, unique_key, wait_until};
 
 use super::plan::Plan;
 use crate::Fallible;
+use crate::section::redis::used_memory;
 
 const TABLE: &str = "idempotency_v1.records";
 /// Twice what the manual plans for a record in Redis.
@@ -91,7 +92,9 @@ impl Store {
                 wait_until(START_PATIENCE, "Redis has rewritten its file", || {
                     let is_idle = ["aof_rewrite_scheduled", "aof_rewrite_in_progress"]
                         .iter()
-                        .all(|field| info_field(server, field) == "0");
+                        .all(|field| {
+                            server.info_field("persistence", field).as_deref() == Some("0")
+                        });
                     is_idle.then_some(())
                 })
             }
@@ -102,16 +105,15 @@ impl Store {
         let (records, bytes) = match self {
             Self::Postgres(server) => (
                 server.sql(&format!("SELECT count(*) FROM {TABLE}")),
-                server.sql(&format!("SELECT pg_total_relation_size('{TABLE}')")),
+                server
+                    .sql(&format!("SELECT pg_total_relation_size('{TABLE}')"))
+                    .parse()?,
             ),
-            Self::Redis(server) => (
-                server.command(&["DBSIZE"]),
-                info_field(server, "used_memory"),
-            ),
+            Self::Redis(server) => (server.command(&["DBSIZE"]), used_memory(server)?),
         };
         Ok(Size {
             records: records.parse()?,
-            bytes: bytes.parse()?,
+            bytes,
         })
     }
 }
@@ -156,12 +158,4 @@ fn copy_keys(server: &RedisServer, count: u64, expiry: &str) {
     for first in (0..count).step_by(COPIES_PER_SCRIPT) {
         server.command(&["EVAL", &script, "1", &original, &first.to_string()]);
     }
-}
-
-fn info_field(server: &RedisServer, name: &str) -> String {
-    let info = server.command(&["INFO"]);
-    let value = info
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    value.unwrap_or_default().to_owned()
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use testkit::{Protocol, RedisServer, Response, all_at_once};
 
 use crate::load::{Load, Setting, Subject, connect, send};
+use crate::section::redis::used_memory;
 use crate::{Fallible, upstream, wait};
 
 const DUPLICATES: u32 = 20;
@@ -93,13 +94,6 @@ fn race_once(subject: &Subject, number: u32) -> Fallible<Race> {
 /// Fills a Redis that is as good as empty, and empties it. What that frees is the records, without the buffers of the
 /// connections.
 pub fn bytes_per_record(subject: &Subject, redis: &RedisServer) -> Fallible<u64> {
-    let used = || -> Fallible<u64> {
-        let info = redis.command(&["INFO", "memory"]);
-        let line = info
-            .lines()
-            .find_map(|line| line.strip_prefix("used_memory:"));
-        Ok(line.ok_or("Redis tells no used_memory")?.trim().parse()?)
-    };
     let (before, mut load) = (
         subject.counter.read()?,
         Load::connect(subject, Setting::USUAL),
@@ -107,7 +101,7 @@ pub fn bytes_per_record(subject: &Subject, redis: &RedisServer) -> Fallible<u64>
     while subject.counter.read()? - before < RECORDS {
         load.run(Duration::from_millis(50))?;
     }
-    let full = used()?;
+    let full = used_memory(redis)?;
     redis.command(&["FLUSHALL", "SYNC"]);
-    Ok(full.saturating_sub(used()?) / (subject.counter.read()? - before))
+    Ok(full.saturating_sub(used_memory(redis)?) / (subject.counter.read()? - before))
 }
