@@ -15,10 +15,7 @@ async fn behind_run_other_requests_pass() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_ones_own_envoy_other_requests_pass() {
-    let shop = Shop::new(Server::Gunicorn).await;
-    let front = Front::own_envoy(&pausable_file(shop.addr())).await;
-
-    assert_only_payments_pause(Site { front, shop }, "--cluster shop").await;
+    assert_only_payments_pause(Site::behind_protect(&json!({})).await, "--cluster shop").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,9 +42,7 @@ async fn without_access_to_the_configuration_it_pauses_all_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn in_shadow_mode_it_pauses_all_requests_and_the_verdict_names_the_pause() {
-    let shop = Shop::new(Server::Gunicorn).await;
-    let front = Front::run_with(shop.addr(), &json!({"mode": "shadow"})).await;
-    let site = Site { front, shop };
+    let site = Site::behind_run_with(&json!({"mode": "shadow"})).await;
 
     assert_falls_back(&site, "detached and enforced").await;
 

@@ -370,9 +370,7 @@ async fn a_stream_that_never_ends_does_not_keep_it_waiting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_waits_for_a_payment_in_shadow_mode_which_holds_no_claim() {
-    let shop = Shop::new(Server::Gunicorn).await;
-    let front = Front::run_with(shop.addr(), &json!({"mode": "shadow"})).await;
-    let site = Site { front, shop };
+    let site = Site::behind_run_with(&json!({"mode": "shadow"})).await;
     let _running = begin_held(&site.front, &site.shop, payment).await;
 
     let mut terminal = site.call(&format!("--timeout 1 {RESTART}"));

@@ -1,8 +1,9 @@
 //! A service behind the filter, on which a test calls the restart script.
 
+use serde_json::Value;
 use testkit::{Client, Pending, Protocol, Request, eventually, unique_key};
 
-use crate::restart::front::{Front, payment};
+use crate::restart::front::{Front, pausable_file, payment};
 use crate::restart::page;
 use crate::restart::shop::{Server, Shop};
 use crate::restart::terminal::Terminal;
@@ -17,6 +18,18 @@ impl Site {
     pub async fn behind_run() -> Self {
         let shop = Shop::new(Server::Gunicorn).await;
         let front = Front::run(shop.addr()).await;
+        Self { front, shop }
+    }
+
+    pub async fn behind_run_with(rule_patch: &Value) -> Self {
+        let shop = Shop::new(Server::Gunicorn).await;
+        let front = Front::run_with(shop.addr(), rule_patch).await;
+        Self { front, shop }
+    }
+
+    pub async fn behind_protect(rule_patch: &Value) -> Self {
+        let shop = Shop::new(Server::Gunicorn).await;
+        let front = Front::own_envoy_with(&pausable_file(shop.addr()), rule_patch).await;
         Self { front, shop }
     }
 

@@ -5,30 +5,31 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 
-use crate::restart::front::{Front, pausable_file};
 use crate::restart::load::{Load, Tally};
 use crate::restart::page;
 use crate::restart::remedies::restart_repeatedly;
-use crate::restart::shop::{Server, Shop};
 use crate::restart::site::Site;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_fail_no_order() {
-    restart(behind_protect(&waiting()).await, 2)
+    restart(Site::behind_protect(&waiting()).await, 2)
         .await
         .assert_all_paid_once();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_loop_fails_no_order() {
-    deploy_broken_release(behind_run(&waiting()).await, Duration::from_secs(3))
-        .await
-        .assert_all_paid_once();
+    deploy_broken_release(
+        Site::behind_run_with(&waiting()).await,
+        Duration::from_secs(3),
+    )
+    .await
+    .assert_all_paid_once();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_setting_a_restart_fails_orders() {
-    assert_orders_failed(&restart(behind_run(&json!({})).await, 1).await);
+    assert_orders_failed(&restart(Site::behind_run_with(&json!({})).await, 1).await);
 }
 
 mod longest {
@@ -38,28 +39,28 @@ mod longest {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn ten_restarts_fail_no_order_behind_run() {
-        restart(behind_run(&waiting()).await, 10)
+        restart(Site::behind_run_with(&waiting()).await, 10)
             .await
             .assert_all_paid_once();
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn ten_restarts_fail_no_order_behind_protect() {
-        restart(behind_protect(&waiting()).await, 10)
+        restart(Site::behind_protect(&waiting()).await, 10)
             .await
             .assert_all_paid_once();
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn without_the_setting_ten_restarts_fail_orders() {
-        assert_orders_failed(&restart(behind_run(&json!({})).await, 10).await);
+        assert_orders_failed(&restart(Site::behind_run_with(&json!({})).await, 10).await);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_crash_loop_of_15_seconds_fails_no_order() {
         for site in [
-            behind_run(&waiting()).await,
-            behind_protect(&waiting()).await,
+            Site::behind_run_with(&waiting()).await,
+            Site::behind_protect(&waiting()).await,
         ] {
             deploy_broken_release(site, CRASH_LOOP)
                 .await
@@ -69,7 +70,7 @@ mod longest {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn without_the_setting_a_crash_loop_fails_orders() {
-        let site = behind_run(&json!({})).await;
+        let site = Site::behind_run_with(&json!({})).await;
         assert_orders_failed(&deploy_broken_release(site, CRASH_LOOP).await);
     }
 }
@@ -77,18 +78,6 @@ mod longest {
 /// Returns the page's `wait_for_service`, as a patch for the rule.
 fn waiting() -> Value {
     value_of(&page::block("wait"))
-}
-
-async fn behind_run(rule_patch: &Value) -> Site {
-    let shop = Shop::new(Server::Gunicorn).await;
-    let front = Front::run_with(shop.addr(), rule_patch).await;
-    Site { front, shop }
-}
-
-async fn behind_protect(rule_patch: &Value) -> Site {
-    let shop = Shop::new(Server::Gunicorn).await;
-    let front = Front::own_envoy_with(&pausable_file(shop.addr()), rule_patch).await;
-    Site { front, shop }
 }
 
 /// Each start takes longer than the clients keep retrying.
