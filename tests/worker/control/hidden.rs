@@ -19,12 +19,7 @@ fn assert_hidden(setup: &mut Setup, request: Request, control: &str) {
     let id = setup.send(&request.with(CONTROL, "outcome=release"));
     // A Redis that is down delays the claim and the final write.
     setup.redis.pass(&mut setup.proxy, SECOND * 3);
-    // A detached request reaches the service as a callout.
-    let has_header = match setup.proxy.host().callouts.first() {
-        Some(callout) => callout.lines.first(CONTROL).is_some(),
-        None => setup.proxy.forwarded[&id].line(CONTROL).is_some(),
-    };
-    assert!(!has_header, "{}", setup.name);
+    assert!(!setup.service_got_header(id, CONTROL), "{}", setup.name);
     setup.respond(id, 201, &[(CONTROL, control), (CONTROL, "a=1")], "it");
     setup.redis.pass(&mut setup.proxy, SECOND * 3);
     let response = &setup.proxy.received[&id];

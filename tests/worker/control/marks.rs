@@ -20,11 +20,7 @@ fn rule() -> Value {
 fn a_client_cannot_set_the_mark_through_a_service_that_echoes_headers() {
     for mut setup in Setup::each(&rule()) {
         let id = setup.send(&Request::post("k", "b").with(MARK, "true"));
-        // A detached request reaches the service as a callout.
-        let has_arrived = match setup.proxy.host().callouts.first() {
-            Some(callout) => callout.lines.first(MARK).is_some(),
-            None => setup.proxy.forwarded[&id].line(MARK).is_some(),
-        };
+        let has_arrived = setup.service_got_header(id, MARK);
 
         // The service fails, and echoes the mark if it has got it. That would release the key.
         setup.respond(
@@ -51,10 +47,7 @@ fn a_client_cannot_set_the_mark_or_the_control_header_where_routes_name_rules() 
 
         for mut setup in Setup::each(&rule()) {
             let id = setup.send(&request);
-            let has_arrived = match setup.proxy.host().callouts.first() {
-                Some(callout) => callout.lines.first(name).is_some(),
-                None => setup.proxy.forwarded[&id].line(name).is_some(),
-            };
+            let has_arrived = setup.service_got_header(id, name);
 
             let echoed = if has_arrived { vec![forged] } else { vec![] };
             setup.respond(id, 500, &echoed, "it");

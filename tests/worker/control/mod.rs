@@ -81,6 +81,14 @@ impl Setup {
         self.send(&Request::post("k", "b"))
     }
 
+    fn service_got_header(&mut self, id: StreamId, name: &str) -> bool {
+        // A detached request reaches the service as a callout.
+        match self.proxy.host().callouts.first() {
+            Some(callout) => callout.lines.first(name).is_some(),
+            None => self.proxy.forwarded[&id].line(name).is_some(),
+        }
+    }
+
     /// The service answers the running request, and Redis then stores the outcome.
     fn respond(&mut self, id: StreamId, status: u16, lines: &[(&str, &str)], body: &str) {
         // Envoy's router adds this header to what the service has sent.
