@@ -73,7 +73,7 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
         Kind::Embedded => preamble.memory = Some(memory(demand)?),
         Kind::Redis => preamble.quotas = Some(quotas(demand)?),
         // People monitor their disks, but not a counter inside the filter.
-        Kind::Sql(ServerKind::Postgres) if args.rate.is_none() => {}
+        Kind::Sql(ServerKind::Postgres) if args.has_unlimited_database() => {}
         Kind::Sql(ServerKind::Postgres) => preamble.envoy.push(setting(
             "store_limit",
             json!(format!("{}MiB", quotas(demand)?.database_mebibytes())),
