@@ -28,8 +28,8 @@ async fn outer_envoy(execution: &str, service: SocketAddr, routes: Vec<Value>) -
 
 /// Starts a filter whose Redis refuses connections, so that it answers 503.
 async fn inner_envoy_without_store(redis: &Port) -> (Envoy, Origin) {
-    let builder = Envoy::builder().plugin(on_redis(default_plugin(), Pace::PATIENT));
-    linked(builder, redis.addr(), Pace::PATIENT)
+    let builder = Envoy::builder().plugin(on_redis(default_plugin(), Pace::BRISK));
+    linked(builder, redis.addr(), Pace::BRISK)
         .with_origin()
         .await
 }
@@ -181,8 +181,10 @@ async fn a_payment_that_a_sidecar_has_refused_runs_once_on_a_retry_through_the_g
         let payments = ["/same?a=1", "/path?a=1", "/host", "/both"].map(new_payment);
 
         redis.kill();
-        for (_, payment) in &payments {
-            let refused = ask(&gateway, Protocol::Http1, payment).await;
+        let attempts = payments
+            .iter()
+            .map(|(_, payment)| ask(&gateway, Protocol::Http1, payment));
+        for refused in all_at_once(attempts).await {
             assert_eq!(refused.kind(), refusal(503, "store-unavailable"));
         }
 
