@@ -6,7 +6,7 @@ use idempotency::config::{Config, RecordFormat, RedisConfig};
 use idempotency::quota::demand::COUNTED_LIFE;
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
-const SHARE: &str = "; one of several callers gets three quarters of the quotas";
+const SHARE: &str = "; a single caller gets three quarters of the quotas";
 
 /// What has the records of a configuration with `store.redis`.
 #[derive(Clone, Copy)]

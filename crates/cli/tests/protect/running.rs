@@ -159,7 +159,7 @@ async fn a_store_service_that_still_serves_the_trial_database_keeps_the_rule_fro
     folder.edit(SETTINGS, &trial, &production);
     for _ in 0..2 {
         let ended = folder.run("protect");
-        ended.expect(0, "next: restart idempotency serve-store");
+        ended.expect(0, "\nnext: restart idempotency serve-store\nnext: envoy -c");
     }
 
     folder.edit(SETTINGS, "mode: shadow", "mode: enforce");

@@ -51,7 +51,7 @@ const OUTAGE: [Played; 2] = [
 /// Faults in Envoy's own process.
 #[rustfmt::skip]
 const PROCESS: [Played; 7] = [
-    ("IdempotencyStoreFull", "store-full", 1, "new keys per second"),
+    ("IdempotencyStoreFull", "store-full", 0, "idempotency_store_full{} "),
     ("IdempotencyRecordsEvicted", "records-evicted", 0, "new keys per second"),
     ("IdempotencyExecutionUnavailable", "execution-unavailable", 1, "execute-cluster"),
     ("IdempotencyVmFailed", "vm-failed", 0, "vm_reload_success: 1"),

@@ -415,7 +415,7 @@ impl Backend for Connection {
 
         let name = self.session.name();
         Ok(Some(format!(
-            "{name} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
+            "{name} has reached its limit of {limit} bytes: raise --store-limit, or store_limit in the settings"
         )))
     }
 

@@ -131,7 +131,7 @@ impl Backend for File {
             && size.used_bytes >= limit
         {
             return Ok(Some(format!(
-                "{path} has reached its limit of {limit} bytes: raise --store-limit, or shorten record_ttl"
+                "{path} has reached its limit of {limit} bytes: raise --store-limit, or store_limit in the settings"
             )));
         }
 

@@ -146,8 +146,10 @@ impl Report<'_> {
         let has_active_rule = self.config.active_rules().next().is_some();
         lines.extend(capacity.or(has_active_rule.then(|| NO_LIMIT.to_owned())));
 
+        // Payments get 503 while the store service restarts, so Envoy stops first.
+        lines.extend(self.step_to_drain());
         lines.extend(self.steps_for_store_service());
-        lines.push(self.step_for_envoy());
+        lines.push(self.step_to_start());
         lines.join("\n") + "\n"
     }
 
@@ -174,7 +176,7 @@ impl Report<'_> {
         steps
     }
 
-    fn step_for_envoy(&self) -> String {
+    fn step_to_start(&self) -> String {
         let section = self.section;
         let output = shlex::try_quote(&section.output).unwrap_or_default();
         let place = if section.folder == Path::new("") {
@@ -182,12 +184,13 @@ impl Report<'_> {
         } else {
             format!(", in {}", section.folder.display())
         };
-        let start = format!(
-            "next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate"
-        );
 
+        format!("next{place}: envoy -c {output} --disable-hot-restart --drain-strategy immediate")
+    }
+
+    fn step_to_drain(&self) -> Option<String> {
         if self.files.last.is_none() && self.deployed.protected_envoy().is_none() {
-            return start;
+            return None;
         }
 
         let running = self.deployed.envoy.as_ref().ok();
@@ -201,6 +204,8 @@ impl Report<'_> {
             }
             None => "drain it at its admin interface, and stop it".to_owned(),
         };
-        format!("next, for one running Envoy after the other: {drain}\n{start}")
+        Some(format!(
+            "next, for one running Envoy after the other: {drain}"
+        ))
     }
 }
