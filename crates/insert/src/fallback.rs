@@ -17,6 +17,8 @@ use crate::settings;
 const PRICE: &str = "If its client leaves, the request is cancelled, and a retry gets 424";
 const PRICE_WITH_RELEASE: &str =
     "If its client leaves, the request is cancelled, and a retry runs it again";
+const LOST_WAIT: &str =
+    ". During a restart of the service it gets 503 at once, despite wait_for_service";
 /// With this in front of its name, `--vouch-for` takes a rule whose requests may run again.
 const RULE_PREFIX: &str = "rule:";
 /// Follows the flag `--vouch-for` in a message.
@@ -31,12 +33,15 @@ pub fn report(fallbacks: &[Fallback], inputs: Inputs<'_>) -> Result<Vec<Diagnost
 
     for group in group_by_causes(fallbacks) {
         let mut releasing = releasing_rules(&group, inputs.config);
-        let price = if releasing.is_empty() {
-            PRICE
+        let mut price = if releasing.is_empty() {
+            PRICE.to_owned()
         } else {
-            PRICE_WITH_RELEASE
+            PRICE_WITH_RELEASE.to_owned()
         };
-        let description = describe(&group, price, inputs.is_native);
+        if waits_for_service(&group, inputs.config) {
+            price += LOST_WAIT;
+        }
+        let description = describe(&group, &price, inputs.is_native);
 
         releasing.retain(|rule| !inputs.vouched.contains(&format!("{RULE_PREFIX}{rule}")));
         if releasing.is_empty() {
@@ -171,6 +176,14 @@ fn releasing_rules<'c>(group: &Group<'_>, config: &'c Config) -> Vec<&'c str> {
         .filter(|rule| rule.mode == Mode::Enforce && rule.on_unknown == OnFailure::Release)
         .map(|rule| rule.name.as_str())
         .collect()
+}
+
+fn waits_for_service(group: &Group<'_>, config: &Config) -> bool {
+    config
+        .rules
+        .iter()
+        .filter(|rule| group.rules.contains(rule.name.as_str()))
+        .any(|rule| !rule.wait_for_service.is_zero())
 }
 
 /// Names all causes, each with its places, and all that the user must do about them.

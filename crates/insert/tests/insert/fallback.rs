@@ -46,6 +46,17 @@ fn an_unknown_field_makes_its_route_inline_and_the_warning_has_the_cause_and_the
 }
 
 #[test]
+fn the_warning_says_that_an_inline_route_does_not_wait_for_the_service() {
+    let mut waiting = detached();
+    waiting["wait_for_service"] = json!("1s");
+
+    for (rule, is_mentioned) in [(waiting, true), (detached(), false)] {
+        let inserted = protect(&with_subsets(), rule).unwrap();
+        assert_eq!(has_warning(&inserted, "wait_for_service"), is_mentioned);
+    }
+}
+
+#[test]
 fn a_user_vouches_for_one_unknown_thing_by_its_name() {
     let mut bootstrap = with_subsets();
     let filters = manager(&mut bootstrap, FOR_CLIENTS)["http_filters"]
