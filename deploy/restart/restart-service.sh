@@ -44,6 +44,7 @@ ready_status=none
 timeout=130
 action=
 restart_command=()
+has_run_command=false
 # The Envoys whose pause this run must end.
 paused=()
 paused_at=0
@@ -69,7 +70,7 @@ parse_options() {
     while (($#)); do
         case $1 in
             --admin | --cluster | --ready | --timeout)
-                [[ -n ${2:-} ]] || refuse_usage "$1 needs a value"
+                [[ -n ${2:-} && $2 != --* ]] || refuse_usage "$1 needs a value"
                 set_option "$1" "$2"
                 shift 2
                 ;;
@@ -103,7 +104,18 @@ parse_options() {
     case $action in
         pause) [[ -z $ready_url ]] || refuse_usage '--ready needs a command, or --resume' ;;
         resume) ;;
-        *) ((${#restart_command[@]})) || refuse_usage 'the command is missing' ;;
+        *)
+            ((${#restart_command[@]})) || refuse_usage 'the command is missing'
+            check_ready_url
+            ;;
+    esac
+}
+
+# A URL that can never answer would keep the pause for the whole timeout. Without a scheme, curl takes HTTP.
+check_ready_url() {
+    case $ready_url in
+        [Hh][Tt][Tt][Pp]://* | [Hh][Tt][Tt][Pp][Ss]://*) ;;
+        /* | *://*) refuse_usage '--ready takes a whole URL, such as http://127.0.0.1:3000/healthz' ;;
     esac
 }
 
@@ -277,10 +289,12 @@ check_routed() {
 
 # The names are sorted, so that two runs can't wait for each other.
 lock_names() {
-    local admin cluster
+    local admin address cluster
     for admin in "${admins[@]}"; do
+        address=${admin#*://}
+        address=${address/#localhost:/127.0.0.1:}
         for cluster in "${clusters[@]}"; do
-            echo "${admin%/} $cluster" | cksum | tr ' ' -
+            echo "${address%/} $cluster" | cksum | tr ' ' -
         done
     done | LC_ALL=C sort -u
 }
@@ -289,8 +303,8 @@ lock_names() {
 take_locks() {
     local name path lock
     for name in $(lock_names); do
-        # Every user can lock a directory, and nobody can redirect a write through it.
-        path=${TMPDIR:-/tmp}/restart-service-$name.lock
+        # Every user can lock a directory, and nobody can redirect a write through it. TMPDIR may differ between two runs.
+        path=/tmp/restart-service-$name.lock
         mkdir -m 755 "$path" 2>/dev/null
         if ((BASH_VERSINFO[0] < 4)) || ! command -v flock >/dev/null || ! exec {lock}<"$path/."; then
             say "can't lock $path with flock, so make sure that no other restart runs"
@@ -408,6 +422,10 @@ resume_at_exit() {
         resume "$admin" || status=1
     done
     report_all_outcomes
+
+    if $has_run_command && [[ -n $ready_url && $ready_status != 2?? ]]; then
+        say "the pause has ended before the service was ready. If it crashes now, it blocks payments: find them with \`idempotency list --state failed\`"
+    fi
     exit "$status"
 }
 
@@ -497,6 +515,8 @@ await_service() {
 
     if ! await is_start_over; then
         say "$ready_url has not answered with 2xx within $timeout s. Its last status: $ready_status"
+        # This shows curl's reason.
+        [[ $ready_status != none ]] || fetch --output /dev/null "$ready_url"
         return 1
     elif [[ $ready_status != 2?? ]]; then
         say "the service has exited before $ready_url answered with 2xx"
@@ -548,6 +568,7 @@ restart() {
         is_paused "$admin" || fail "$admin has lost the pause, perhaps because Envoy has restarted, so nothing was restarted. Try again"
     done
 
+    has_run_command=true
     run_command
     status=$?
     if ((status != 0)); then

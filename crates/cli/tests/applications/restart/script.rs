@@ -51,6 +51,7 @@ async fn a_failed_restart_ends_the_pause() {
         ("-- sh -c 'exit 7'", 7, "failed with status 7"),
         ("--timeout 1 -- tail -f /dev/null", 124, "has not ended"),
         (&never_ready, 1, "has not answered"),
+        (&never_ready, 1, "curl: (7)"),
         (&redirected, 1, "redirects with status 302"),
         ("-- no-such-program", 1, "no such command"),
     ] {
@@ -76,13 +77,14 @@ async fn a_signal_ends_the_pause() {
         let mut terminal = site.begin_restart().await;
         terminal.signal_shell(number);
 
-        // This terminal has its own lock, so only the pause can stop it.
-        let mut next = site.call("-- true");
-        assert_eq!(next.exit_code().await, Some(1), "signal {number}");
+        let next = site.call("-- true");
+        next.wait_for_text("waiting for another restart").await;
+        drop(next);
         assert!(site.front.is_paused().await, "signal {number}");
 
         terminal.acknowledge_order();
         assert_eq!(terminal.exit_code().await, Some(128 + number));
+        assert!(terminal.screen().contains("before the service was ready"));
         site.assert_payments_pass().await;
     }
 }
@@ -137,11 +139,8 @@ async fn nothing_is_restarted_if_the_pause_is_lost_during_the_wait() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_restart_waits_for_the_lock_but_the_drop_ins_calls_do_not() {
     let site = Site::behind_run().await;
-    let script = format!(
-        "TMPDIR='{}' restart-service --admin 'http://{}'",
-        site.shop.folder().display(),
-        site.front.admin()
-    );
+    let admin = site.front.admin();
+    let script = format!("restart-service --admin 'http://{admin}'");
 
     // The command leaves a process behind, which must not keep the lock.
     let mut first = Terminal::open(&format!(
@@ -151,7 +150,8 @@ async fn a_second_restart_waits_for_the_lock_but_the_drop_ins_calls_do_not() {
     let mut drop_in = Terminal::open(&format!("{script} --pause; {script} --resume"));
     assert_eq!(drop_in.exit_code().await, Some(0));
 
-    let mut second = Terminal::open(&format!("{script} {RESTART}"));
+    // Each terminal has its own TMPDIR, and this one spells the address differently.
+    let mut second = Terminal::open(&format!("restart-service --admin '{admin}/' {RESTART}"));
     second.wait_for_text("waiting for another restart").await;
     first.acknowledge_order();
     assert_eq!(first.exit_code().await, Some(0));
@@ -418,6 +418,8 @@ async fn a_wrong_command_line_gets_the_usage() {
         (format!("{admin} true"), "unknown option true"),
         (format!("{admin} --timeout 2m -- true"), "whole seconds"),
         (format!("{admin} --pause -- true"), "only one of"),
+        (format!("{admin} --ready -- true"), "--ready needs a value"),
+        (format!("{admin} --ready /healthz -- true"), "a whole URL"),
     ] {
         let mut terminal = Terminal::open(&format!("restart-service {arguments}"));
 
