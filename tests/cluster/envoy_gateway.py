@@ -44,6 +44,8 @@ MARKING_LUA = {"type": "Inline", "inline": 'function envoy_on_response(handle) h
 class EnvoyGateway(Operations, Shadow):
     page = "deploy/envoy-gateway.md"
     metrics_port = 19001
+    idle_policy = "backendtrafficpolicy payments"
+    idle_timeout_path = "/spec/timeout"
 
     def check_only_restarts(self):
         self.create_gateway()

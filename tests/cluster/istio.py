@@ -96,6 +96,8 @@ spec:
 class Istio(Stale):
     page = "deploy/istio.md"
     metrics_port = 15090
+    idle_policy = "destinationrule payments"
+    idle_timeout_path = "/spec/trafficPolicy"
 
     def follow_guide(self, values, pods):
         self.install(values, pods)

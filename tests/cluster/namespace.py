@@ -13,6 +13,7 @@ QUICK = [{"delay": 0.3}]
 # The last kind outlasts the others, so that a stopping pod has an execution and no client.
 MIXED = [*QUICK * 3, {"delay": 8}, {"delay": 20, "leaves": True}]
 PAID = "201, ran 1"
+NEVER_RAN = "424, ran 0"
 MALFORMED_KEY = '"not closed'
 # A callout can't carry a header value that isn't UTF-8, so this request runs inline.
 NOT_PORTABLE = {"x-note": "caf\xe9"}
@@ -44,6 +45,10 @@ class Namespace:
         for sample, own in self.names.items():
             text = re.sub(sample, own, text)
         return text
+
+    def service_step(self, name, page=None):
+        """A block that the guide runs in the service's namespace."""
+        return self.guide(name, page).replace("-n default ", "")
 
     def enforcing_values(self, name, commit=None):
         return self.guide(name, commit=commit).replace("mode: shadow", "mode: enforce")

@@ -3,7 +3,8 @@
 import json
 import uuid
 
-from namespace import PAID, QUICK, Namespace
+from idle_connections import IdleConnections
+from namespace import NEVER_RAN, PAID, QUICK
 from shell import ROOT, expect, until
 
 SERVICE = "deployment/payments"
@@ -14,9 +15,9 @@ ROLLOUTS = 3
 ROLLOUT_RATE = 20
 # These still run when the pod's sleep ends.
 WITH_SLOW = [*QUICK * 9, {"delay": 8}]
-NEVER_RAN = "424, ran 0"
 SETTLED_AS_PAID = "201 by settle, ran 1"
 SETTLED_AS_CANCELLED = "410 by settle, ran 0"
+RESOLVED = '"done":"resolved"'
 REFUSED_PAYMENTS = 10
 TO_CLOSED_PORT = {"x-port": "closed"}
 CLOSED_ROUTE = {
@@ -26,7 +27,7 @@ CLOSED_ROUTE = {
 }
 
 
-class Restarts(Namespace):
+class Restarts(IdleConnections):
     def check_restarts(self, with_sidecar=False):
         """Afterwards the service and the release are as before."""
         revision = self.run(rf"kubectl get {SERVICE} -o 'jsonpath={{.metadata.annotations.deployment\.kubernetes\.io/revision}}'")
@@ -35,13 +36,15 @@ class Restarts(Namespace):
 
         # Whether a payment meets the moment is chance, so this only shows what the guide's step is for.
         self.roll_out_service("without the guide's patch", 1, also=[NEVER_RAN])
-        self.run(self.guide("service", CHART_PAGE).replace("-n default ", ""))
+        self.run(self.service_step("service", CHART_PAGE))
         self.settle(SERVICE)
 
         if with_sidecar:
             self.check_refused_connections()
-        self.roll_out_service("with the guide's patch", ROLLOUTS)
-        self.check_killed_pod()
+        with self.idle_timeout():
+            self.roll_out_service("with the guide's patch", ROLLOUTS)
+            self.rehearse_settle()
+            self.check_killed_pod()
 
         self.run(self.upgrade())
         self.run(f"kubectl rollout undo {SERVICE} --to-revision {revision}")
@@ -102,14 +105,39 @@ class Restarts(Namespace):
         expect(set(ends) == {wanted}, f"refused connections {how}: {ends}")
         self.report(f"the service's sidecar is refused, {how}", f"the retries: {len(ends)} x {wanted}")
 
-    def check_killed_pod(self):
-        values = self.guide("settle-values", CHART_PAGE).replace("payments.default", f"payments.{self.namespace}")
+    def upgrade_with_settle(self, port):
+        values = self.guide("settle-values", CHART_PAGE).replace("payments.default:8080", f"payments.{self.namespace}:{port}")
         labels = self.guide("settle-labels", CHART_PAGE).strip()
         self.shell.write("settle.yaml", f"{values}\nfilter:\n  defaults:\n    {labels}\n")
         self.run(self.upgrade("-f settle.yaml"))
         self.settle("deployment/idempotency-store")
         # A connection from before the upgrade would write records without the label `caller`.
         self.run("helm test idempotency --logs")
+        self.settle(SETTLE)
+
+    def settle_log(self):
+        return self.run(self.guide("settle-log", CHART_PAGE))
+
+    def rehearse_settle(self):
+        """The first URL is wrong, which neither the upgrade nor `helm test` notices."""
+        self.upgrade_with_settle(port=8081)
+        payment = {"path": "/payments?delay=20", "key": uuid.uuid4().hex}
+        started = self.send(timeout=2, **payment)
+        expect((started["status"], started["runs"]) == (0, 1), f"the slow payment is not running: {started}")
+        self.run(self.service_step("settle-kill", CHART_PAGE))
+
+        until("settle warns of the wrong URL", lambda: "has answered 403" in self.settle_log())
+        expect(RESOLVED not in self.settle_log(), "settle has resolved a record with the wrong URL")
+        until("the payment is blocked", lambda: self.send(**payment)["status"] == 424)
+
+        self.upgrade_with_settle(port=8080)
+        until("settle resolves the record", lambda: RESOLVED in self.settle_log())
+        retry = self.send(**payment)
+        expect((retry["status"], retry["runs"]) == (201, 1), f"the retry of the rehearsal: {retry}")
+        self.report("the rehearsal of settle", "a wrong URL gives a warning and 424; with the right one, 201, ran 1")
+
+    def check_killed_pod(self):
+        audited_before = self.settle_log().count(RESOLVED)
 
         # These outlast the 2 seconds that the kubelet grants in any case.
         kinds = [{"delay": 6, "awaitsSettle": True}]
@@ -120,5 +148,5 @@ class Restarts(Namespace):
         expect(SETTLED_AS_PAID in ends, f"the kill has blocked no running payment: {ends}")
 
         settled = sum(ends.values()) - ends[PAID]
-        audited = sum(line.startswith("{") for line in self.run(f"kubectl logs {SETTLE}").splitlines())
+        audited = self.settle_log().count(RESOLVED) - audited_before
         expect(audited == settled, f"settle has {audited} audit lines for {settled} payments")

@@ -1,6 +1,6 @@
 // The service behind the filter. It reports each execution to the ledger before it does anything else.
 //
-// 8080 is HTTP/1.1, with ?delay=SECONDS and ?status=CODE. 8081 denies everything. 8082 is gRPC, with the delay in x-delay.
+// 8080 is HTTP/1.1, with ?delay=SECONDS, ?status=CODE and ?keepAlive=SECONDS. 8081 denies everything. 8082 is gRPC, with the delay in x-delay.
 // 8080 also answers the questions of `settle`. With STOPS_AT_ONCE, it takes no request after SIGTERM.
 const { createHmac, randomUUID } = require("node:crypto");
 const { once } = require("node:events");
@@ -11,6 +11,7 @@ const { setTimeout: sleep } = require("node:timers/promises");
 
 const { IDEMPOTENCY_SETTLE_SECRET, STOPS_AT_ONCE } = process.env;
 const CANCELLED = 410;
+const idleSince = new WeakMap();
 let running = 0;
 let isStopping = false;
 
@@ -61,7 +62,17 @@ async function settle(request, response) {
   response.end(JSON.stringify({ id, settled: true }));
 }
 
+// A real server's close meets a request only by chance. Here it meets each request that comes after ?keepAlive=SECONDS.
+function isPastKeepAlive({ url, socket }) {
+  const seconds = new URL(url, "http://service").searchParams.get("keepAlive");
+  return seconds !== null && idleSince.has(socket) && Date.now() - idleSince.get(socket) > seconds * 1000;
+}
+
 async function serve(request, response) {
+  const { socket } = request;
+  if (isPastKeepAlive(request)) return socket.destroy();
+  response.on("finish", () => idleSince.set(socket, Date.now()));
+
   // As in the listen queue of gunicorn, the request waits until the process has ended.
   if (isStopping && STOPS_AT_ONCE) return;
   await (request.url === "/settle" ? settle : pay)(request, response);
