@@ -125,14 +125,14 @@ impl FingerprintSettings {
             previous,
         } = self;
         Some((
-            FingerprintSpec::of(authority, headers, body)?,
+            FingerprintSpec::from_settings(authority, headers, body)?,
             previous.value()?,
         ))
     }
 }
 
 impl FingerprintSpec {
-    fn of(
+    fn from_settings(
         authority: &Field<AuthorityPart>,
         headers: &Field<Vec<String>>,
         body: &Field<BodyPart>,
@@ -151,7 +151,7 @@ impl Value for FingerprintSpec {
     fn read(json: &Json, (): &(), path: &str, problems: &mut Problems) -> Option<Self> {
         let mut settings = RecipeSettings::read(json, &(), path, problems)?;
         settings.fill_defaults();
-        Self::of(&settings.authority, &settings.headers, &settings.body)
+        Self::from_settings(&settings.authority, &settings.headers, &settings.body)
     }
 
     fn expected((): &()) -> String {

@@ -105,7 +105,7 @@ macro_rules! key_part {
                 settings
                     .form
                     .get()
-                    .map(|name| KeyPart::Body(Pointer::of_field(name)))
+                    .map(|name| KeyPart::Body(Pointer::for_field(name)))
             })
             .or_else(|| settings.property.value().map(KeyPart::Property))
             .or_else(|| settings.protobuf.value().map(KeyPart::Protobuf))

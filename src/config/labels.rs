@@ -72,7 +72,7 @@ settings! {
 
 impl Labels {
     /// Splits the items of the setting into built-in labels and named values.
-    pub(super) fn of(items: &[Label]) -> Self {
+    pub(super) fn from_settings(items: &[Label]) -> Self {
         let mut labels = Self::default();
         for item in items {
             match item {

@@ -10,7 +10,7 @@ pub struct ShortHex([u8; 8]);
 
 impl ShortHex {
     #[must_use]
-    pub fn of(hash: &[u8; 32]) -> ShortHex {
+    pub fn from_hash(hash: &[u8; 32]) -> ShortHex {
         let mut digits = [b'0'; 8];
         encode_into(&hash[..4], &mut digits);
         ShortHex(digits)

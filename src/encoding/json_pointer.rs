@@ -71,14 +71,14 @@ impl Pointer {
     /// Points to the first value of the form field `name`. A form counts as an object with a list
     /// of values for each name.
     #[must_use]
-    pub fn of_field(name: &str) -> Self {
+    pub fn for_field(name: &str) -> Self {
         Self {
             text: format!("{FORM_FIELD_PREFIX}{name}"),
             segments: vec![Segment::new(name), Segment::new("0")],
         }
     }
 
-    /// The name that [`Self::of_field`] was given.
+    /// The name that [`Self::for_field`] was given.
     #[must_use]
     pub fn form_field(&self) -> Option<&str> {
         self.text.strip_prefix(FORM_FIELD_PREFIX)
@@ -175,7 +175,7 @@ mod tests {
             assert!(Pointer::parse(text).is_err(), "{text}");
         }
         assert_eq!(
-            Pointer::of_field("a/~b").segments,
+            Pointer::for_field("a/~b").segments,
             pointer("/a~1~0b/0").segments
         );
     }

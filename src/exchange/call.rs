@@ -82,7 +82,7 @@ pub(super) fn check_ended(body: &[u8], rule: &Rule) -> Result<(), Rejection> {
 /// Parses the length prefix in `start`, and fails if it is invalid or announces too large a body.
 /// Returns `None` if it is incomplete.
 fn checked_prefix(start: &[u8], rule: &Rule) -> Result<Option<Prefix>, Rejection> {
-    let prefix = Prefix::of(start).map_err(not_unary)?;
+    let prefix = Prefix::parse(start).map_err(not_unary)?;
     if prefix.is_some_and(|prefix| prefix.body_bytes > rule.max_request_body_bytes) {
         return Err(too_large(rule));
     }

@@ -3,7 +3,7 @@
 //! The control header is a response header in which the service tells the filter how to end the
 //! claim. No client may send or see it.
 
-use super::{Body, Effect, Event, Head, Needs, StepContext, Warning};
+use super::{Body, Effect, Event, EventInterest, Head, StepContext, Warning};
 use crate::config::Rule;
 use crate::metrics::Counter;
 use crate::response::verdict::{Objection, Verdict};
@@ -26,7 +26,7 @@ impl ControlGuard {
 
     /// Extends `needs` so that the exchange sees the response's head, and then its trailers, while
     /// they may have the control header.
-    pub const fn widen(&self, mut needs: Needs) -> Needs {
+    pub const fn widen(&self, mut needs: EventInterest) -> EventInterest {
         if self.is_waiting() && !self.has_seen_head && matches!(needs.response_head, Head::Unseen) {
             needs.response_head = Head::Arrival;
         }

@@ -168,7 +168,7 @@ pub const ROUTE_MISCONFIGURED: &str =
 
 impl Warning {
     #[must_use]
-    pub const fn of(why: NotDispatched, rule: &Rule) -> Self {
+    pub const fn for_failed_dispatch(why: NotDispatched, rule: &Rule) -> Self {
         match why {
             NotDispatched::Unreadable => Self::RequestUnreadable,
             NotDispatched::UnknownCluster | NotDispatched::Unreachable if rule.is_direct => {

@@ -29,7 +29,7 @@ pub enum Event<'a> {
     Adopted(Box<Handover>),
     /// New request body bytes arrived.
     RequestBody {
-        /// The bytes, if [`super::Needs`] requests them.
+        /// The bytes, if [`super::EventInterest`] requests them.
         chunk: &'a [u8],
         /// How many bytes arrived.
         arrived: usize,

@@ -25,7 +25,7 @@ pub struct PendingReplay {
 }
 
 impl PendingReplay {
-    pub(super) fn of_execution(memory: &Rc<ExecutionMemory>) -> Self {
+    pub(super) fn for_execution(memory: &Rc<ExecutionMemory>) -> Self {
         Self {
             execution: Some(Rc::clone(memory)),
             ..Self::default()

@@ -146,7 +146,7 @@ impl Records {
             return response;
         };
         let mut admits = |kept: &[u8]| {
-            let charge = Charge::of_ended(claim, kept.len() as u64, ttl, now);
+            let charge = Charge::for_ended_claim(claim, kept.len() as u64, ttl, now);
             usage.admit(charge, now).is_ok()
         };
 
@@ -229,7 +229,7 @@ impl Records {
             && let Some(usage) = self.counter_of(rule.mode)
         {
             let open_charge = open.as_ref().map(|open| open.record);
-            usage.replace(open_charge, Charge::of_ended(claim, 1, ttl, now));
+            usage.replace(open_charge, Charge::for_ended_claim(claim, 1, ttl, now));
         }
 
         let Some(usage) = &mut self.labels else {
@@ -241,7 +241,10 @@ impl Records {
         if let Write::Fail { error, .. } = write {
             let error_bytes = error.as_ref().map_or(0, |error| error.len() as u64);
             let bytes = bytes.saturating_add(error_bytes);
-            usage.replace(Some(charge), Charge::of_ended(claim, bytes, ttl, now));
+            usage.replace(
+                Some(charge),
+                Charge::for_ended_claim(claim, bytes, ttl, now),
+            );
         } else {
             usage.give_back(charge, now);
         }

@@ -89,7 +89,7 @@ impl HeadersToStrip {
 
     /// Finds the filter's own headers and, unless the rule trusts the route's retries, those that
     /// make Envoy retry or hedge a request.
-    pub fn of_covered(rule: &Rule, headers: &HeaderBlock) -> Self {
+    pub fn for_covered_request(rule: &Rule, headers: &HeaderBlock) -> Self {
         let mut to_strip = Self::own(headers);
         if !rule.trust_route_retries {
             to_strip.0.extend(headers.found(&COPIES));

@@ -272,7 +272,7 @@ impl Lease {
 /// Stores a redirect in a record of its own for retries, because the redirected request will take
 /// the key.
 fn store_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
-    let claim = claim.of_redirect();
+    let claim = claim.for_redirect();
     if cx.env.records.add(&claim, rule, 0, cx.now).is_err() {
         return;
     }
@@ -499,7 +499,7 @@ fn keep_room_for(
     if let Some(memory) = memory
         && reply.has_grpc_messages()
     {
-        let pending = PendingReplay::of_execution(memory);
+        let pending = PendingReplay::for_execution(memory);
         cx.push(Effect::PendingReplay(Box::new(pending)));
     }
 }

@@ -53,7 +53,7 @@ impl std::fmt::Debug for ScopeWatch {
 impl ScopeWatch {
     /// Notes the scope's cookies in a request, and whether a part of the scope is new in each
     /// request.
-    pub fn of(rule: &Rule, head: &RequestHead<'_>) -> Self {
+    pub fn for_request(rule: &Rule, head: &RequestHead<'_>) -> Self {
         let mut watch = Self::default();
         let Scope::Parts(parts) = &rule.scope else {
             return watch;

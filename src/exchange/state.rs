@@ -87,7 +87,7 @@ pub enum Head {
 
 /// The events an exchange needs and the direction it pauses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Needs {
+pub struct EventInterest {
     pub request: Body,
     pub response_head: Head,
     pub response: Body,
@@ -99,12 +99,12 @@ pub struct Needs {
 impl State {
     /// Returns the events that this state needs to see, and the direction that it pauses.
     #[rustfmt::skip]
-    pub const fn needs(&self) -> Needs {
+    pub const fn needs(&self) -> EventInterest {
         use Body::{Frames, Unseen};
         use Gate::{HoldRequest, HoldResponse, Pass};
         use Head::{Arrival, Lines, Source};
-        const fn row(request: Body, response_head: Head, response: Body, end: bool, gate: Gate) -> Needs {
-            Needs { request, response_head, response, end, gate }
+        const fn row(request: Body, response_head: Head, response: Body, end: bool, gate: Gate) -> EventInterest {
+            EventInterest { request, response_head, response, end, gate }
         }
         match self {
             // The columns: request, head, response, end, holds.

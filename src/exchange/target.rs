@@ -30,7 +30,11 @@ pub enum Target {
 
 impl Target {
     /// Chooses where the request's detached execution goes. Returns `None` if it has to run inline.
-    pub(super) fn of(rule: &Rule, config: &Config, head: &RequestHead<'_>) -> Option<Self> {
+    pub(super) fn for_request(
+        rule: &Rule,
+        config: &Config,
+        head: &RequestHead<'_>,
+    ) -> Option<Self> {
         if rule.execution == Execution::Inline || !fits_a_callout(head.headers) {
             return None;
         }
@@ -128,7 +132,7 @@ pub(super) struct ExecutionReport<'a> {
 impl<'a> ExecutionReport<'a> {
     /// Reads the report from a response's headers, or infers it under a direct rule. Returns `None`
     /// if they have none.
-    pub fn of(rule: &Rule, headers: &'a HeaderBlock) -> Option<Self> {
+    pub fn from_headers(rule: &Rule, headers: &'a HeaderBlock) -> Option<Self> {
         if rule.is_direct {
             // No listener has removed what the service sends under the names of the report, so
             // those headers prove nothing.

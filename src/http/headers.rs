@@ -41,7 +41,7 @@ impl HeaderBlock {
     /// Refuses whatever [`serialize_pairs`] can't have written: a short table, sizes that don't add
     /// up to exactly the rest, a missing NUL.
     pub fn parse(bytes: Vec<u8>) -> Result<HeaderBlock, MalformedHeaders> {
-        let mut pairs = Pairs::of(&bytes).ok_or(MalformedHeaders)?;
+        let mut pairs = Pairs::parse(&bytes).ok_or(MalformedHeaders)?;
         let len = pairs.sizes.len();
 
         let mut names = 0;
@@ -75,12 +75,12 @@ impl HeaderBlock {
 
     /// Iterates over headers in order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        Pairs::of(&self.bytes).unwrap_or_default()
+        Pairs::parse(&self.bytes).unwrap_or_default()
     }
 
     /// Returns all values of a header in order. Names are case-insensitive (RFC 9110 section 5.1).
     pub fn lines(&self, name: &str) -> impl Iterator<Item = &[u8]> {
-        let mut pairs = Pairs::of(&self.bytes).unwrap_or_default();
+        let mut pairs = Pairs::parse(&self.bytes).unwrap_or_default();
         std::iter::from_fn(move || pairs.next_value(name.as_bytes()))
     }
 
@@ -229,7 +229,7 @@ struct Pairs<'a> {
 
 impl<'a> Pairs<'a> {
     /// Splits a serialized map into its size table and its data. No bytes at all are an empty map.
-    fn of(bytes: &'a [u8]) -> Option<Self> {
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
         let Some((count, rest)) = bytes.split_first_chunk() else {
             return bytes.is_empty().then(Self::default);
         };

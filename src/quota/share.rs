@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 pub use crate::request::caller::Caller;
-use crate::request::scope::{Reach, SHARED_CALLER};
+use crate::request::scope::{SHARED_CALLER, ScopeKind};
 
 /// A caller may hold this multiple of the free capacity.
 const TIMES_FREE: u64 = 3;
@@ -50,9 +50,9 @@ impl Caller {
     #[must_use]
     pub fn excess(self, held: u64, free: u64) -> u64 {
         let times = match self.reach() {
-            Reach::Caller if self != Self::UNKNOWN => TIMES_FREE,
-            Reach::Shared => TIMES_FREE_IF_SHARED,
-            Reach::Caller | Reach::Everyone => return 0,
+            ScopeKind::Caller if self != Self::UNKNOWN => TIMES_FREE,
+            ScopeKind::Shared => TIMES_FREE_IF_SHARED,
+            ScopeKind::Caller | ScopeKind::Everyone => return 0,
         };
 
         // Each released unit lowers `held` by one, and raises the allowance by `times`.

@@ -128,7 +128,7 @@ impl Charge {
     /// Creates a charge for the record of an execution that has ended. That record stays for `ttl`,
     /// so it is the witness.
     #[must_use]
-    pub fn of_ended(claim: &ClaimRef, amount: u64, ttl: Duration, now: Timestamp) -> Self {
+    pub fn for_ended_claim(claim: &ClaimRef, amount: u64, ttl: Duration, now: Timestamp) -> Self {
         let witness = Some(Witness {
             key: claim.key,
             owner: claim.owner,
@@ -152,13 +152,13 @@ impl Usage {
         let earlier_name = Some(["idem:usage:", store_name].concat());
         Self {
             earlier_name,
-            ..Self::of("bytes", shared, store_name, limit)
+            ..Self::with_unit("bytes", shared, store_name, limit)
         }
     }
 
     /// Counts up to `limit` of what `unit` names.
     #[must_use]
-    pub fn of(unit: &str, shared: Box<dyn Cas>, store_name: &str, limit: u64) -> Self {
+    pub fn with_unit(unit: &str, shared: Box<dyn Cas>, store_name: &str, limit: u64) -> Self {
         Self {
             shared,
             name: format!("idem:usage of {unit}:{store_name}"),
@@ -420,7 +420,7 @@ impl Usage {
                 let max_total = self.limit / PARTS_PER_LIMIT;
                 match self.parts.iter_mut().rfind(|part| part.is_for(&charge)) {
                     Some(part) if part.has_room(&charge, max_total) => part.add(&charge),
-                    Some(_) | None => self.parts.push(Part::of(&charge)),
+                    Some(_) | None => self.parts.push(Part::from_charge(&charge)),
                 }
             }
             Change::Remove(charge) => self.parts.retain_mut(|part| {
@@ -435,7 +435,7 @@ impl Usage {
 }
 
 impl Part {
-    fn of(charge: &Charge) -> Self {
+    fn from_charge(charge: &Charge) -> Self {
         Self {
             end: charge.end,
             total: charge.amount,

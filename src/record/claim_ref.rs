@@ -21,8 +21,8 @@ impl ClaimRef {
     /// the redirected request takes the original key. Its owner is derived from its key, so all
     /// workers compute the same one.
     #[must_use]
-    pub fn of_redirect(&self) -> Self {
-        let key = self.key.of_redirect(self.fingerprint.bytes());
+    pub fn for_redirect(&self) -> Self {
+        let key = self.key.for_redirect(self.fingerprint.bytes());
         Self {
             key,
             owner: Owner::from_bytes(key.tag()),
@@ -30,7 +30,7 @@ impl ClaimRef {
         }
     }
 
-    /// Whether `of_redirect` made this claim. Any other claim has a random owner.
+    /// Whether `for_redirect` made this claim. Any other claim has a random owner.
     #[must_use]
     pub fn is_of_redirect(&self) -> bool {
         *self.owner.bytes() == self.key.tag()

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 
-use super::scope::{Reach, ScopeValues};
+use super::scope::{ScopeKind, ScopeValues};
 
 /// A caller, identified by its scope's hash. Each caller may use only a share of a quota. Colliding
 /// callers have one share; targeting another caller takes 2^64 tries.
@@ -12,7 +12,7 @@ use super::scope::{Reach, ScopeValues};
 pub struct Caller {
     number: u64,
     /// Ignored in comparisons, because no store keeps it.
-    reach: Reach,
+    reach: ScopeKind,
 }
 
 impl Caller {
@@ -20,7 +20,7 @@ impl Caller {
     pub const UNKNOWN: Self = Self::from_number(0);
 
     #[must_use]
-    pub const fn of(scope: &ScopeValues) -> Self {
+    pub const fn from_scope(scope: &ScopeValues) -> Self {
         Self {
             number: scope.caller(),
             reach: scope.reach(),
@@ -32,7 +32,7 @@ impl Caller {
     pub const fn from_number(number: u64) -> Self {
         Self {
             number,
-            reach: Reach::Caller,
+            reach: ScopeKind::Caller,
         }
     }
 
@@ -41,7 +41,7 @@ impl Caller {
         self.number
     }
 
-    pub(crate) const fn reach(self) -> Reach {
+    pub(crate) const fn reach(self) -> ScopeKind {
         self.reach
     }
 }

@@ -45,12 +45,12 @@ pub fn read_key(
     }
 
     if values.is_call {
-        let message = MessageFormat::of(head.headers).open(body, rule, &mut 0);
+        let message = MessageFormat::from_headers(head.headers).open(body, rule, &mut 0);
         let found = message.and_then(|message| message.strings(&key_fields(rule)));
         return values.key_with(rule, &found);
     }
 
-    let declared = Declared::of(head.headers);
+    let declared = Declared::from_headers(head.headers);
     let parsed = declared
         .kind()
         .read(body, &Selection::Only(Vec::new()), &rule.key_pointers);

@@ -68,9 +68,9 @@ impl LabelReader {
         }
         if labels.reads_body() {
             reader.body = Some(if is_call {
-                BodyFormat::Call(MessageFormat::of(head.headers))
+                BodyFormat::Call(MessageFormat::from_headers(head.headers))
             } else {
-                BodyFormat::Declared(Declared::of(head.headers))
+                BodyFormat::Declared(Declared::from_headers(head.headers))
             });
         }
         reader

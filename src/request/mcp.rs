@@ -17,7 +17,7 @@ pub(crate) struct McpCall {
 }
 
 impl McpCall {
-    pub fn of(headers: &HeaderBlock) -> Self {
+    pub fn from_headers(headers: &HeaderBlock) -> Self {
         Self {
             has_session: headers.first(SESSION_ID).is_some(),
             id: OnceCell::new(),

@@ -38,13 +38,13 @@ pub(crate) const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
 pub struct ScopeValues {
     framed: Vec<u8>,
     caller: u64,
-    reach: Reach,
+    reach: ScopeKind,
 }
 
 /// How many callers a scope stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[cfg_attr(feature = "serialize", derive(serde::Serialize, serde::Deserialize))]
-pub(crate) enum Reach {
+pub(crate) enum ScopeKind {
     /// One caller among others.
     #[default]
     Caller,
@@ -65,13 +65,13 @@ impl ScopeValues {
         self.caller
     }
 
-    pub(crate) const fn reach(&self) -> Reach {
+    pub(crate) const fn reach(&self) -> ScopeKind {
         self.reach
     }
 
     /// Notes that no request has another scope: see [`have_one_caller`].
     pub(crate) const fn mark_as_only_one(&mut self) {
-        self.reach = Reach::Everyone;
+        self.reach = ScopeKind::Everyone;
     }
 
     fn push_piece(&mut self, piece: &[u8]) {
@@ -160,7 +160,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
             return Ok(ScopeValues {
                 framed: vec![0],
                 caller: SHARED_CALLER,
-                reach: Reach::Shared,
+                reach: ScopeKind::Shared,
             });
         }
         Scope::Parts(parts) => parts,
@@ -169,7 +169,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
     let mut values = ScopeValues {
         framed: Vec::with_capacity(INITIAL_CAPACITY_BYTES),
         caller: 0,
-        reach: Reach::Caller,
+        reach: ScopeKind::Caller,
     };
     values.framed.push(1);
     values.framed.extend_from_slice(&frame_length(parts.len()));

@@ -110,9 +110,9 @@ impl<'a> ResponseHead<'a> {
     /// Returns the verdict of the HTTP status, and of the headers if they are the service's.
     fn http_verdict(&self, rule: &Rule, is_from_service: bool) -> Verdict {
         if is_from_service && let Some(headers) = self.headers {
-            Verdict::of_service(rule, self.status, headers)
+            Verdict::from_service_response(rule, self.status, headers)
         } else {
-            Verdict::of_status(rule, self.status)
+            Verdict::from_status(rule, self.status)
         }
     }
 }
@@ -134,7 +134,7 @@ impl Capture {
             ..
         } = head;
         let announced = head.announced_length();
-        let hop = headers.and_then(|headers| HopReply::of_head(headers, status, end, request));
+        let hop = headers.and_then(|headers| HopReply::from_head(headers, status, end, request));
         let is_from_service = is_from_upstream && !hop.is_some_and(HopReply::is_refusal);
 
         let is_grpc = headers.is_some_and(|headers| is_protected_grpc(rule, headers));
@@ -145,7 +145,7 @@ impl Capture {
         };
         let verdict = if grpc_head.is_some() {
             // Any status may follow, so the response is captured.
-            Verdict::of_grpc(StatusMeaning::Replay, Reason::Truncated, true)
+            Verdict::from_grpc_status(StatusMeaning::Replay, Reason::Truncated, true)
         } else {
             head.http_verdict(rule, is_from_service)
         };
@@ -220,7 +220,7 @@ impl Capture {
         }
 
         match self.grpc_status {
-            Some(code) => TemporaryError::of_grpc(code),
+            Some(code) => TemporaryError::from_grpc_code(code),
             None => Some(TemporaryError::Http(self.verdict.status)),
         }
     }

@@ -21,7 +21,7 @@ pub struct GrpcCall {
 impl GrpcCall {
     /// Reads the protocol and the accepted encodings from a request's headers. Returns `None` if
     /// the request is neither gRPC nor gRPC-Web.
-    pub fn of(headers: &HeaderBlock) -> Option<Self> {
+    pub fn from_headers(headers: &HeaderBlock) -> Option<Self> {
         if !is_grpc(headers) {
             return None;
         }

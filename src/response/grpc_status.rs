@@ -138,7 +138,7 @@ impl GrpcHead {
 
         // A status that never came may have been OK.
         let may_be_success = code.is_none_or(|code| code == Code::Ok.number());
-        let mut verdict = Verdict::of_grpc(meaning, failure, may_be_success);
+        let mut verdict = Verdict::from_grpc_status(meaning, failure, may_be_success);
 
         if let Some(of_head) = &self.directives {
             let of_trailers = match ending {

@@ -52,7 +52,7 @@ pub enum HopReply {
 
 impl HopReply {
     /// Classifies a head. `end` says that it is the whole response, as a gRPC refusal always is.
-    pub(super) fn of_head(
+    pub(super) fn from_head(
         headers: &HeaderBlock,
         status: u16,
         end: bool,
@@ -73,11 +73,11 @@ impl HopReply {
             && code_of(headers).is_some_and(|code| code != Code::Ok.number());
         // Only `response-not-kept` can have the status of a success.
         let is_refusal = status >= 400 || is_grpc_error || kind == b"response-not-kept";
-        is_refusal.then(|| Self::of_kind(kind))
+        is_refusal.then(|| Self::from_kind(kind))
     }
 
     /// Classifies a value of [`REFUSAL_HEADER`].
-    pub(super) fn of_kind(kind: &[u8]) -> Self {
+    pub(super) fn from_kind(kind: &[u8]) -> Self {
         match kind {
             b"in-flight"
             | b"store-unavailable"

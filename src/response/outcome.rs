@@ -64,7 +64,7 @@ pub enum Released {
 /// [`Verdict::outcome`].
 #[must_use]
 pub fn upstream_outcome(rule: &Rule, status: u16, refusal: Option<&[u8]>, body: &[u8]) -> Outcome {
-    Verdict::of_status(rule, status).outcome(refusal.map(HopReply::of_kind), body)
+    Verdict::from_status(rule, status).outcome(refusal.map(HopReply::from_kind), body)
 }
 
 /// Classifies a gRPC response that has nothing but this status.

@@ -91,7 +91,7 @@ pub(super) struct RecordNames {
 }
 
 impl RecordNames {
-    pub fn of(key: &StoreKey) -> Self {
+    pub fn from_key(key: &StoreKey) -> Self {
         Self {
             instance: format!("urn:envoy-idempotency:records/{}", key.short_hex().as_str()),
             record: key.hex(),

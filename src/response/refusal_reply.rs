@@ -102,13 +102,13 @@ impl RefusalContext {
 
     /// The context of a request whose head is readable.
     #[must_use]
-    pub fn of_request(rule: &Rc<Rule>, headers: &HeaderBlock) -> Self {
+    pub fn for_request(rule: &Rc<Rule>, headers: &HeaderBlock) -> Self {
         let call = if rule.grpc_calls.is_some() {
-            GrpcCall::of(headers).map(Box::new)
+            GrpcCall::from_headers(headers).map(Box::new)
         } else {
             None
         };
-        let mcp = (rule.mcp && call.is_none()).then(|| Box::new(McpCall::of(headers)));
+        let mcp = (rule.mcp && call.is_none()).then(|| Box::new(McpCall::from_headers(headers)));
 
         Self {
             call,
@@ -135,12 +135,12 @@ impl RefusalContext {
     }
 
     /// Gives refusals the gRPC form if `content_type` is that of gRPC. This is for a request whose
-    /// headers can't be read as a whole, as `of_request` needs them.
+    /// headers can't be read as a whole, as `for_request` needs them.
     #[must_use]
     pub fn with_content_type(self, content_type: &[u8]) -> Self {
         let head = HeaderBlock::from_pairs([("content-type", content_type)]);
         Self {
-            call: GrpcCall::of(&head).map(Box::new),
+            call: GrpcCall::from_headers(&head).map(Box::new),
             ..self
         }
     }
@@ -237,7 +237,7 @@ impl RefusalContext {
         let refusals = rule.map_or(&config.refusals, |rule| &rule.refusals);
         let should_retry = problem.should_retry(rule);
 
-        let names = key.map(|(_, record)| RecordNames::of(record));
+        let names = key.map(|(_, record)| RecordNames::from_key(record));
         let type_uri = format!("{}{}", config.problem_type_base, problem.kind());
 
         let parts = match &self.call {
@@ -250,7 +250,7 @@ impl RefusalContext {
             },
             None => {
                 let id = self.mcp().and_then(McpCall::id);
-                RefusalParts::of_http(
+                RefusalParts::for_http(
                     problem,
                     refusals,
                     should_retry,
@@ -312,7 +312,7 @@ struct RefusalParts<'a> {
 impl<'a> RefusalParts<'a> {
     /// Renders a refusal for plain HTTP: in the API's own format if one is configured, and
     /// otherwise as problem details.
-    fn of_http(
+    fn for_http(
         problem: &Problem,
         refusals: &'a Refusals,
         should_retry: bool,

@@ -49,7 +49,7 @@ pub(super) fn kept_fields<'a>(
     is_of_call: bool,
     rule: &'a Rule,
 ) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-    let hop_by_hop = HopByHop::of(fields);
+    let hop_by_hop = HopByHop::from_headers(fields);
     fields.iter().filter(move |(name, _)| {
         (is_of_call && CALL_KEPT.contains(name)) || is_kept(name, &hop_by_hop, rule)
     })
@@ -167,7 +167,7 @@ pub struct HopByHop<'a>(NameSet<'a>);
 impl<'a> HopByHop<'a> {
     /// Covers the standard names and those listed in `Connection`.
     #[must_use]
-    pub fn of(headers: &'a HeaderBlock) -> Self {
+    pub fn from_headers(headers: &'a HeaderBlock) -> Self {
         let lines = headers.lines("connection");
         let options = lines.flat_map(|line| line.split(|byte| *byte == b','));
         Self(NameSet::new(options.map(<[u8]>::trim_ascii).collect()))

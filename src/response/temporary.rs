@@ -19,7 +19,7 @@ pub(crate) enum TemporaryError {
 
 impl TemporaryError {
     /// Returns `None` for a success, and for a code that gRPC doesn't define.
-    pub(super) fn of_grpc(code: u32) -> Option<Self> {
+    pub(super) fn from_grpc_code(code: u32) -> Option<Self> {
         let code = Code::from_number(code)?;
         (code != Code::Ok).then_some(Self::Grpc(code))
     }

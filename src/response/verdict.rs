@@ -57,7 +57,7 @@ pub enum Objection {
 impl Verdict {
     /// Classifies a response by its status alone.
     #[must_use]
-    pub fn of_status(rule: &Rule, status: u16) -> Self {
+    pub fn from_status(rule: &Rule, status: u16) -> Self {
         let meaning = rule.statuses.meaning(status);
         Self {
             status,
@@ -75,8 +75,8 @@ impl Verdict {
 
     /// Classifies a response that, as far as its head shows, is the service's own.
     #[must_use]
-    pub fn of_service(rule: &Rule, status: u16, headers: &HeaderBlock) -> Self {
-        let mut verdict = Self::of_status(rule, status);
+    pub fn from_service_response(rule: &Rule, status: u16, headers: &HeaderBlock) -> Self {
+        let mut verdict = Self::from_status(rule, status);
         if status < 200 {
             return verdict;
         }
@@ -96,7 +96,11 @@ impl Verdict {
     }
 
     /// The verdict of a gRPC response, whose HTTP status is 200 whatever has happened.
-    pub(super) fn of_grpc(meaning: StatusMeaning, failure: Reason, is_success: bool) -> Self {
+    pub(super) fn from_grpc_status(
+        meaning: StatusMeaning,
+        failure: Reason,
+        is_success: bool,
+    ) -> Self {
         Self {
             status: 200,
             meaning,
@@ -143,7 +147,7 @@ impl Verdict {
                     && calls.meaning(Code::Ok.number()) == StatusMeaning::Replay
             }
             None => {
-                let verdict = Self::of_status(rule, status);
+                let verdict = Self::from_status(rule, status);
                 verdict.is_success && verdict.meaning == StatusMeaning::Replay
             }
         };

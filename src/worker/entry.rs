@@ -23,7 +23,7 @@ use crate::response::outcome::ResponseFacts;
 const MAX_HELD_BYTES: usize = 16 * 1024;
 
 /// An exchange and its stream state.
-pub struct Entry {
+pub struct TrackedExchange {
     id: ExchangeId,
     pub exchange: Exchange,
     /// Absent once the stream has closed.
@@ -50,7 +50,7 @@ pub struct Entry {
     staged: Option<Box<StagedReply>>,
 }
 
-impl Entry {
+impl TrackedExchange {
     pub const fn new(id: ExchangeId, exchange: Exchange, stream: StreamId) -> Self {
         Self {
             id,

@@ -70,7 +70,7 @@ struct WritablePeriod {
 impl Health {
     /// Creates the tracker, with intervals derived from the shortest lease. `store_name` must match
     /// across workers on the same store.
-    pub fn of(config: &Config, store_name: &str) -> Self {
+    pub fn new(config: &Config, store_name: &str) -> Self {
         let timeout = match &config.store {
             StoreConfig::Redis(redis) => redis.timeout,
             StoreConfig::SharedData(_) => Duration::ZERO,

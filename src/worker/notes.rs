@@ -10,7 +10,7 @@ use crate::clock::Timestamp;
 use crate::config::Config;
 use crate::record::in_flight_ttl;
 use crate::request::key::StoreKey;
-use crate::store::redis::ring::{MAX_NOTE_KEYS, Note};
+use crate::store::redis::ring::{MAX_NOTE_KEYS, RingAppend};
 
 const MAX_KEYS: usize = 1024;
 const PAUSE: Duration = Duration::from_millis(100);
@@ -59,7 +59,7 @@ impl Notes {
     }
 
     /// Takes the next note, if one is due. Its result must go to [`Self::on_answer`].
-    pub fn take_due(&mut self, now: Timestamp) -> Option<Note> {
+    pub fn take_due(&mut self, now: Timestamp) -> Option<RingAppend> {
         if self.unsent == 0 || now < self.due_at? {
             return None;
         }
@@ -69,7 +69,7 @@ impl Notes {
         self.unsent -= keys.len();
         self.due_at = None;
 
-        Some(Note {
+        Some(RingAppend {
             keys,
             life: self.life,
         })

@@ -23,7 +23,7 @@ pub fn open_usage_counters<H: Host>(host: &H, redis: &RedisConfig, store_name: &
     let records = |unit| {
         redis
             .max_records
-            .map(|limit| Usage::of(unit, shared(), store_name, limit.into()))
+            .map(|limit| Usage::with_unit(unit, shared(), store_name, limit.into()))
     };
     let bytes = redis
         .max_bytes
@@ -31,7 +31,7 @@ pub fn open_usage_counters<H: Host>(host: &H, redis: &RedisConfig, store_name: &
     let labels = match redis.max_bytes {
         Some(limit) if redis.service.is_some() => {
             let limit = limit / BYTES_PER_LABEL_BYTE;
-            Some(Usage::of("labels", shared(), store_name, limit))
+            Some(Usage::with_unit("labels", shared(), store_name, limit))
         }
         Some(_) | None => None,
     };

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::rc::Rc;
 
-use super::entry::Entry;
+use super::entry::TrackedExchange;
 use super::host::{Action, HeaderMap, Host, StreamId};
 use super::lingering::size_of_upload;
 use super::services::WorkerRefs;
@@ -227,7 +227,7 @@ impl<H: Host> Worker<H> {
     ) -> (Action, Option<ExchangeId>) {
         self.last_id = self.last_id.wrapping_add(1);
         let id = ExchangeId(self.last_id);
-        let mut entry = Entry::new(id, exchange, stream);
+        let mut entry = TrackedExchange::new(id, exchange, stream);
         entry.withheld = keeps_route.then(Vec::new);
 
         let refs = &mut WorkerRefs::new(&mut self.env, &mut self.services);

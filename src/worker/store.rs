@@ -137,7 +137,7 @@ impl Remote {
             StoreConfig::SharedData(_) => HOST_OPERATION_TIMEOUT,
         };
         Self {
-            health: Health::of(config, store_name),
+            health: Health::new(config, store_name),
             lost_witnesses: Vec::new(),
             lost_records: LostRecords::default(),
             notes: Notes::new(config),

@@ -1,6 +1,6 @@
 //! Handles the callbacks of a stream that has an exchange.
 
-use super::entry::Entry;
+use super::entry::TrackedExchange;
 use super::host::{Action, Direction, HeaderMap, Host, HostError, StreamId, number};
 use super::services::WorkerRefs;
 use super::{ExchangeId, Worker};
@@ -33,7 +33,7 @@ impl<H: Host> Worker<H> {
         &mut self,
         id: ExchangeId,
         otherwise: Action,
-        act: impl FnOnce(&mut Entry, &mut WorkerRefs<'_, H>, StreamId) -> Action,
+        act: impl FnOnce(&mut TrackedExchange, &mut WorkerRefs<'_, H>, StreamId) -> Action,
     ) -> Action {
         let Some(entry) = self.exchanges.get_mut(&id) else {
             return otherwise;
@@ -104,7 +104,7 @@ impl<H: Host> Worker<H> {
     }
 }
 
-impl Entry {
+impl TrackedExchange {
     /// Reads as much of the buffered body as the exchange needs, and feeds it to the exchange.
     /// `size` counts all buffered bytes.
     fn on_request_body<H: Host>(

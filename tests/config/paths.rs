@@ -22,7 +22,7 @@ fn rule(name: &str, mode: &str, kind: &str, path: &str) -> Value {
 fn covering<'c>(config: &'c Config, path: &str) -> Option<&'c str> {
     let path = path.as_bytes();
     let route = RouteOverride::None;
-    let rules = RuleIndex::of(&config.rules).candidates(&config.rules, b"POST", path, &route)?;
+    let rules = RuleIndex::new(&config.rules).candidates(&config.rules, b"POST", path, &route)?;
     let authority = Authority::parse(b"a.example", b"http");
 
     match decide_coverage(rules, b"POST", &authority, path, &route) {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use idempotency::store::redis::resp::encode_command;
-use idempotency::store::redis::ring::{CAPACITY, COUNT_FIELD, MAX_NOTE_KEYS, Note};
+use idempotency::store::redis::ring::{CAPACITY, COUNT_FIELD, MAX_NOTE_KEYS, RingAppend};
 use testkit::RedisServer;
 use testkit::redis_store::fixture::{LIFE, PREFIX, claim_ref};
 
@@ -21,7 +21,7 @@ fn note(redis: &RedisServer, numbers: impl IntoIterator<Item = u64>, life: Durat
     redis.command(&user.split(' ').collect::<Vec<_>>());
 
     let keys = numbers.into_iter().map(|number| claim_ref(number, 1).key);
-    let note = Note {
+    let note = RingAppend {
         keys: keys.collect(),
         life,
     };

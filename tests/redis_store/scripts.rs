@@ -1,6 +1,6 @@
 //! The Lua scripts that keep records in Redis, on a real Redis and its real clock.
 //!
-//! `Worker::of` sends the filter's commands, and writes records as hashes. `claim_ref(1, 2)` is the
+//! `Worker::for_server` sends the filter's commands, and writes records as hashes. `claim_ref(1, 2)` is the
 //! claim of owner 2 on key 1, and `name` its record's key in Redis. A claim has a `LEASE` of 60 s
 //! and a `LIFE` of an hour. `redis.in_flight(4)` claims key 4 as owner 1. A write creates a record
 //! that is missing.
@@ -51,7 +51,7 @@ fn each_script_has_the_name_that_redis_gives_it() {
 #[test]
 fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
     worker.claim(claim(&claim_ref(0, 1))).unwrap();
 
     // Redis forgets the scripts, and then twenty claims need the same one.
@@ -80,7 +80,7 @@ fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
 #[test]
 fn a_record_is_a_hash_that_an_operator_can_read() {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
     assert_fields_in_flight(&redis, &mut worker);
     assert_fields_once_completed(&redis, &mut worker);
     assert_fields_once_failed(&redis, &mut worker);
@@ -187,7 +187,7 @@ fn assert_lives(redis: &RedisServer, key: u64, expected: Duration) {
 #[test]
 fn every_write_sets_the_records_end() {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
     let second = Duration::from_secs(1);
 
     // A record lives for its `record_ttl`, or for its lease if that is longer.
@@ -241,7 +241,7 @@ fn every_write_sets_the_records_end() {
 fn a_lease_runs_out_in_redis_own_time() {
     const SHORT: Duration = Duration::from_millis(200);
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
 
     let began = Instant::now();
     assert_eq!(
@@ -276,7 +276,7 @@ fn a_lease_runs_out_in_redis_own_time() {
 #[test]
 fn a_record_ends_in_redis_own_time() {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
     let record_ttl = Duration::from_millis(150);
     let began = Instant::now();
     worker
@@ -326,7 +326,7 @@ fn every_write() -> [Write; 4] {
 #[test]
 fn what_is_unreadable_is_never_absent() {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
     // Whether there is a claim first, and the command that damages its key.
     for (is_claimed, what) in [
         (false, "SET KEY 1"),
@@ -382,7 +382,7 @@ fn dump(redis: &RedisServer, key: &str) -> String {
 #[test]
 fn fingerprints_of_another_version_are_not_compared() {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
     let holder = claim_ref(1, 1);
     worker.claim(claim(&holder)).unwrap();
 
@@ -421,7 +421,7 @@ fn assert_a_completed_record_without_its_response_is_unreadable(
 #[test]
 fn a_time_that_goes_back_makes_no_negative_time() {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
     // The record was created in the far future, as it seems after Redis's clock was set back.
     redis.command(&["HSET", &redis.in_flight(1), "created", "99999999999999"]);
     let reply = worker.claim(claim(&claim_ref(1, 2))).unwrap();
@@ -440,7 +440,7 @@ fn a_time_that_goes_back_makes_no_negative_time() {
 #[test]
 fn an_attempt_does_not_wrap() {
     let redis = RedisServer::start();
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
     // The record is at the last attempt, and its lease has ended.
     redis.command(&[
         "HSET",
@@ -464,7 +464,7 @@ fn the_documented_commands_are_all_an_acl_has_to_allow() {
                 +pexpire";
     redis.command(&user.split_whitespace().collect::<Vec<_>>());
     let holder = claim_ref(1, 1);
-    let mut worker = Worker::of(&redis);
+    let mut worker = Worker::for_server(&redis);
 
     // One operation of each kind.
     #[rustfmt::skip]

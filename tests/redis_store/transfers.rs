@@ -75,7 +75,9 @@ fn end_the_wait(redis: &RedisServer, holder: &ClaimRef) {
 
 /// Claims key 1 as another owner.
 fn retry(redis: &RedisServer) -> ClaimReply {
-    Worker::of(redis).claim(claim(&claim_ref(1, 9))).unwrap()
+    Worker::for_server(redis)
+        .claim(claim(&claim_ref(1, 9)))
+        .unwrap()
 }
 
 /// Returns the response that a retry of key 1 gets.
@@ -279,7 +281,7 @@ fn the_documented_commands_suffice_for_parts() {
     let acl = "ACL SETUSER default reset on nopass ~idem:* +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +ping +echo";
     let redis = RedisServer::start();
     redis.command(&acl.split_whitespace().collect::<Vec<_>>());
-    Worker::of(&redis).run(complete(&claim_ref(1, 1), &response_of(IN_PARTS)));
+    Worker::for_server(&redis).run(complete(&claim_ref(1, 1), &response_of(IN_PARTS)));
     assert!(stored(&redis) == response_of(IN_PARTS));
 }
 
@@ -288,7 +290,7 @@ fn the_documented_commands_suffice_for_parts() {
 #[test]
 fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
     let redis = RedisServer::start();
-    Worker::of(&redis).run(complete(&claim_ref(1, 1), &response_of(3_000_000)));
+    Worker::for_server(&redis).run(complete(&claim_ref(1, 1), &response_of(3_000_000)));
     redis.command(&["CONFIG", "RESETSTAT"]);
     assert!(stored(&redis) == response_of(3_000_000));
     assert!(
@@ -307,10 +309,10 @@ fn redis_reads_a_huge_response_twice_however_many_parts_it_sends() {
 async fn replicas_get_no_copy_of_a_huge_response_and_replay_it_after_a_failover() {
     let redis = Replicated::start(&[]).await;
     let (primary, replica) = (redis.primary.blocking(), redis.replica.blocking());
-    Worker::of(primary).run(complete(&claim_ref(1, 1), &response_of(1_000_000)));
+    Worker::for_server(primary).run(complete(&claim_ref(1, 1), &response_of(1_000_000)));
 
     // The reader goes on until the primary has made its temporary copy, a second key.
-    let mut reader = Worker::of(primary);
+    let mut reader = Worker::for_server(primary);
     let ticket = reader.submit(claim(&claim_ref(1, 9)));
     while primary.command(&["DBSIZE"]) == "1" {
         let replies = reader.send();

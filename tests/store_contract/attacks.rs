@@ -28,7 +28,7 @@ fn tries() -> u64 {
 fn aimed_at(target: &StoreKey, operation: Operation) -> Operation {
     let mut bytes = *operation.key().bytes();
     bytes[16..].copy_from_slice(&target.bytes()[16..]);
-    let key = StoreKey::from_bytes(bytes).of_caller(operation.key().caller());
+    let key = StoreKey::from_bytes(bytes).with_caller(operation.key().caller());
     operation.on(key)
 }
 

@@ -43,7 +43,7 @@ struct Clocked<S> {
 }
 
 impl<S: Store> Clocked<S> {
-    fn of(workers: impl Into<Vec<S>>) -> Self {
+    fn from_workers(workers: impl Into<Vec<S>>) -> Self {
         Self {
             workers: workers.into(),
             now: Timestamp::from_millis(1_000),
@@ -88,7 +88,7 @@ fn worker_on(handle: &FakeCas, config: &SharedDataConfig) -> SharedDataStore<Fak
 
 #[test]
 fn the_reference_store_keeps_the_contract() {
-    let mut subject = Clocked::of([ReferenceStore::default()]);
+    let mut subject = Clocked::from_workers([ReferenceStore::default()]);
     // The later runs meet the records of the earlier ones.
     for _ in 0..3 {
         suite::run_all(&mut subject);
@@ -104,7 +104,7 @@ fn the_shared_data_store_keeps_the_contract() {
                 &FakeCas::default(),
                 &config(max_records, 64 << 20, when_full),
             );
-            let mut subject = Clocked::of([store]);
+            let mut subject = Clocked::from_workers([store]);
             for _ in 0..3 {
                 suite::run_all(&mut subject);
                 // After 12 days, all records have expired, so the small table has room again.
@@ -118,5 +118,8 @@ fn the_shared_data_store_keeps_the_contract() {
 fn two_workers_over_one_map_keep_the_contract() {
     let cas = FakeCas::default();
     let config = config(1_000, 64 << 20, WhenFull::Reject);
-    suite::run_all(&mut Clocked::of([open(&cas, &config), open(&cas, &config)]));
+    suite::run_all(&mut Clocked::from_workers([
+        open(&cas, &config),
+        open(&cas, &config),
+    ]));
 }

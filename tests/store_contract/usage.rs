@@ -91,15 +91,15 @@ fn one_record(number: u64, now: Timestamp) -> Charge {
     let Operation::Write(claim, _) = write(number, number, Write::Release) else {
         unreachable!()
     };
-    Charge::of_ended(&claim, 1, LIFE, now)
+    Charge::for_ended_claim(&claim, 1, LIFE, now)
 }
 
 /// A witness is a counted record that a worker looks up, to learn whether Redis has lost records.
 #[test]
 fn a_loss_that_one_worker_finds_makes_room_for_all() {
     let (shared, now) = (FakeCas::default(), Timestamp::from_millis(1));
-    let [mut one, mut other] =
-        [(); 2].map(|()| Usage::of("records", Box::new(shared.another_worker()), "redis", 4));
+    let [mut one, mut other] = [(); 2]
+        .map(|()| Usage::with_unit("records", Box::new(shared.another_worker()), "redis", 4));
 
     // Four records fill the limit of 4.
     assert!((0..4).all(|number| one.admit(one_record(number, now), now).is_ok()));

@@ -32,7 +32,7 @@ pub fn has_fields(message: &[u8]) -> bool {
 pub fn messages(mut body: &[u8]) -> Option<Vec<Message<'_>>> {
     let mut messages = Vec::new();
     while !body.is_empty() {
-        let length = usize::try_from(Prefix::of(body).ok()??.body_bytes).ok()?;
+        let length = usize::try_from(Prefix::parse(body).ok()??.body_bytes).ok()?;
         let (frame, rest) = body.split_at_checked(length)?;
         messages.push(unary_message(frame).ok()?);
         body = rest;

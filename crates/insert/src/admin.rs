@@ -29,7 +29,7 @@ pub fn add(
         return Ok(());
     }
 
-    let own_address = Address::of_admin(manifest);
+    let own_address = Address::for_admin(manifest);
     let is_local = match (own_address, settings.address) {
         (Some(own), asked) => {
             if asked.is_some() {

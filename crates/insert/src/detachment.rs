@@ -266,7 +266,7 @@ fn covered_routes(hop: &Hop<'_>, config: &Config) -> Vec<CoveredRoute> {
                 position: visited.position,
                 path: format!("{}{}", table.path, visited.path),
                 span: visited.route().span(),
-                id: ids.of_route(&visited.levels),
+                id: ids.route_id(&visited.levels),
                 settings: settings.to_json(),
                 is_forwarding: visited.route().action().is_some(),
                 rules: names,
@@ -291,7 +291,7 @@ fn note_shared_ids(routes: &mut [CoveredRoute]) {
 
     for route in routes {
         if shared_ids.contains(&route.id) {
-            let difference = Difference::of_shared_id((&route.path, route.span));
+            let difference = Difference::for_shared_id((&route.path, route.span));
             route.differences.push(difference);
         }
     }
@@ -300,13 +300,13 @@ fn note_shared_ids(routes: &mut [CoveredRoute]) {
 /// The differences of tables that are not in the manager, and that the execution listener takes as
 /// they are. Such a table can change at any time, so it is unknown even if a file has it.
 fn table_source_differences(hop: &Hop<'_>) -> Vec<Difference> {
-    let Some(source) = Difference::of_route_source(hop.execution) else {
+    let Some(source) = Difference::from_route_source(hop.execution) else {
         return Vec::new();
     };
 
     let mut differences = vec![source];
     for table in hop.execution.possible_tables(hop.manifest) {
-        differences.extend(Difference::of_internal_only_headers(
+        differences.extend(Difference::from_internal_only_headers(
             RouteTable::from(&table.node),
             &table.path,
         ));

@@ -66,7 +66,7 @@ struct Group<'f> {
     /// How many routes or connection managers it has.
     size: usize,
     /// Each cause, with the places that have it.
-    causes: BTreeMap<Cause<'f>, BTreeSet<Place<'f>>>,
+    causes: BTreeMap<Cause<'f>, BTreeSet<CauseLocation<'f>>>,
     rules: BTreeSet<&'f str>,
 }
 
@@ -79,7 +79,7 @@ struct Cause<'f> {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Place<'f> {
+enum CauseLocation<'f> {
     Line(usize),
     /// A path in a file that the bootstrap refers to.
     Elsewhere(&'f str),
@@ -89,7 +89,7 @@ fn group_by_causes(fallbacks: &[Fallback]) -> Vec<Group<'_>> {
     let mut groups = BTreeMap::new();
 
     for fallback in fallbacks {
-        let causes: BTreeSet<_> = fallback.causes.iter().map(Cause::of).collect();
+        let causes: BTreeSet<_> = fallback.causes.iter().map(Cause::from_difference).collect();
         let is_for_listener = fallback.route_line.is_none();
         let group: &mut Group<'_> = groups.entry((is_for_listener, causes)).or_default();
 
@@ -99,8 +99,11 @@ fn group_by_causes(fallbacks: &[Fallback]) -> Vec<Group<'_>> {
             .rules
             .extend(fallback.rules.iter().map(String::as_str));
         for difference in &fallback.causes {
-            let places = group.causes.entry(Cause::of(difference)).or_default();
-            places.insert(Place::of(difference));
+            let places = group
+                .causes
+                .entry(Cause::from_difference(difference))
+                .or_default();
+            places.insert(CauseLocation::from_difference(difference));
         }
     }
 
@@ -108,7 +111,7 @@ fn group_by_causes(fallbacks: &[Fallback]) -> Vec<Group<'_>> {
 }
 
 impl<'f> Cause<'f> {
-    fn of(difference: &'f Difference) -> Self {
+    fn from_difference(difference: &'f Difference) -> Self {
         Self {
             name: &difference.name,
             reason: &difference.reason,
@@ -117,8 +120,8 @@ impl<'f> Cause<'f> {
     }
 }
 
-impl<'f> Place<'f> {
-    fn of(difference: &'f Difference) -> Self {
+impl<'f> CauseLocation<'f> {
+    fn from_difference(difference: &'f Difference) -> Self {
         if is_in_bootstrap(&difference.path) {
             Self::Line(difference.span.line)
         } else {
@@ -134,7 +137,7 @@ impl<'f> Place<'f> {
     }
 }
 
-impl fmt::Display for Place<'_> {
+impl fmt::Display for CauseLocation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Line(line) => write!(f, "line {line}"),
@@ -202,7 +205,12 @@ fn describe(group: &Group<'_>, price: &str, is_native: bool) -> Diagnostic {
     let names: BTreeSet<&str> = group.causes.keys().map(|cause| cause.name).collect();
     let mut sentences = format!("{subject} runs inline because of {}", quoted(&names));
     if group.route_lines.len() > 1 {
-        let others = group.route_lines.iter().skip(1).copied().map(Place::Line);
+        let others = group
+            .route_lines
+            .iter()
+            .skip(1)
+            .copied()
+            .map(CauseLocation::Line);
         sentences += &format!(", as do the routes at {}", join(others, ", "));
     } else if group.route_lines.is_empty() && group.size > 1 && !is_native {
         sentences += ", as do those of each other filter chain with such a cause";
@@ -221,7 +229,11 @@ fn describe(group: &Group<'_>, price: &str, is_native: bool) -> Diagnostic {
     }
     lines.extend(vouching_remedy(&unknown));
 
-    let cause_lines = group.causes.values().flatten().filter_map(Place::line);
+    let cause_lines = group
+        .causes
+        .values()
+        .flatten()
+        .filter_map(CauseLocation::line);
     Diagnostic {
         line: group.route_lines.first().copied().or(cause_lines.min()),
         message: lines.join("\n  -> "),

@@ -66,8 +66,8 @@ fn find_need(inputs: Inputs<'_>, detachment: &Detachment<'_>) -> Option<GuardNee
         return Some(GuardNeed::seen(reason, hop.execution.span()));
     }
 
-    GuardNeed::of_manager(inputs.manifest, hop.execution, inputs.config)
-        .or_else(|| GuardNeed::of_filters(&hop.filters_behind))
+    GuardNeed::for_manager(inputs.manifest, hop.execution, inputs.config)
+        .or_else(|| GuardNeed::for_filters(&hop.filters_behind))
         .or_else(|| need_of_pinned_routes(inputs, detachment))
         .or_else(|| need_of_vouches(detachment))
 }
@@ -84,7 +84,7 @@ fn need_of_pinned_routes(inputs: Inputs<'_>, detachment: &Detachment<'_>) -> Opt
             && is_pinned
             && let Some(action) = visited.route().action()
         {
-            need = GuardNeed::of_clusters(inputs.manifest, action)
+            need = GuardNeed::for_clusters(inputs.manifest, action)
                 .or_else(|| need_of_discovered_cluster(inputs, action));
         }
     });
@@ -99,7 +99,7 @@ fn need_of_discovered_cluster(inputs: Inputs<'_>, action: RouteAction<'_>) -> Op
         .filter_map(|name| Cluster::named(inputs.manifest, name))
         .find(|cluster| !is_in_bootstrap(cluster.path()))?;
 
-    Some(GuardNeed::of_unseen_cluster(cluster.name(), action.span()))
+    Some(GuardNeed::for_unseen_cluster(cluster.name(), action.span()))
 }
 
 /// A setting that keeps its meaning may still ask for retries. A filter in front can't, since the

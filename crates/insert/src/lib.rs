@@ -170,7 +170,11 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     let mut bypass_lines = Vec::new();
     for (finding, warning) in validation::check(&file.name, &printed, insertion.allowed)? {
         bypass_lines.extend(warning.line.filter(|_| finding.code == Code::Bypassed));
-        warnings.add_about(Harm::of(finding.code), warning, finding.cluster.as_deref());
+        warnings.add_about(
+            Harm::from_code(finding.code),
+            warning,
+            finding.cluster.as_deref(),
+        );
     }
 
     let left_out = listeners::left_out_warning(&manifest, &managers, &bypass_lines);

@@ -157,7 +157,7 @@ impl Protector<'_> {
 
         let table_id = detachment
             .is_repeated()
-            .then(|| RouteIds::new(hop.execution, &hop.filters_behind).of_table());
+            .then(|| RouteIds::new(hop.execution, &hop.filters_behind).table_id());
         if let Some(table_id) = &table_id {
             detached
                 .in_front

@@ -195,7 +195,8 @@ impl<'m> Planner<'m> {
     /// rule in this mode, or is not in a list of routes.
     fn plan(&self, visited: &VisitedRoute<'_, '_>, mode: Mode) -> Option<Plan> {
         let action = visited.route().action()?;
-        let retries = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources)?;
+        let retries =
+            RouteRetries::for_route(self.manifest, &visited.levels, &self.header_sources)?;
         let takes = self.takes(visited, mode)?;
         let position = visited.position?;
 

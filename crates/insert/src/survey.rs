@@ -52,14 +52,14 @@ pub struct TokenProvider {
 impl Survey {
     /// Reads a bootstrap. It fails as [`insert`](crate::insert) does for a wrong file or a wrong
     /// choice of `listeners`.
-    pub fn of(file: &File, listeners: &[String]) -> Result<Self, Error> {
+    pub fn from_file(file: &File, listeners: &[String]) -> Result<Self, Error> {
         let source = source::check_and_trim(file)?;
         let manifest = source.manifest()?;
         source::check_kind(&source, &manifest.kind)?;
         obsolete::check(&manifest)?;
         let managers = listeners::select(&manifest, listeners)?;
 
-        let admin = match Address::of_admin(&manifest) {
+        let admin = match Address::for_admin(&manifest) {
             None => Admin::Absent,
             Some(address) if is_on_this_machine(address) => Admin::Local,
             Some(_) => Admin::Exposed,
@@ -76,13 +76,13 @@ impl Survey {
             admin,
             has_admin_layer: layers.any(|layer| layer.get("admin_layer").is_some()),
             ports,
-            chains: managers.into_iter().map(TokenChain::of).collect(),
+            chains: managers.into_iter().map(TokenChain::from_manager).collect(),
         })
     }
 }
 
 impl TokenChain {
-    fn of(manager: ConnectionManager<'_>) -> Self {
+    fn from_manager(manager: ConnectionManager<'_>) -> Self {
         let mut providers = Vec::new();
 
         for filter in manager.http_filters() {

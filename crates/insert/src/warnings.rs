@@ -27,7 +27,7 @@ pub enum Harm {
 
 impl Harm {
     /// The harm of a warning of `validate`.
-    pub fn of(code: Code) -> Self {
+    pub fn from_code(code: Code) -> Self {
         const MINOR: [Code; 3] = [
             Code::HiddenMetrics,
             Code::PathNormalization,

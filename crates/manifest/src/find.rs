@@ -98,14 +98,14 @@ impl Manifest {
             top_level.extend(&documents.top_level);
         }
 
-        manifest.kind = FileKind::of_documents(top_level.into_iter(), &manifest.resources);
+        manifest.kind = FileKind::from_documents(top_level.into_iter(), &manifest.resources);
         manifest.resolve_filters();
         manifest
     }
 
     /// Wraps a standalone plugin configuration.
     pub fn from_plugin(plugin: Plugin) -> Self {
-        let kind = FileKind::of_plugin(&plugin);
+        let kind = FileKind::from_plugin(&plugin);
         let filter = Filter::alone("", String::new(), plugin);
         let mut manifest = Self {
             kind,

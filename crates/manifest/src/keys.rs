@@ -49,12 +49,12 @@ impl Keys {
     pub fn below(self, map: &Node, name: &str, member: &Node) -> Self {
         match self {
             Self::Data => Self::Data,
-            Self::Fields if member.is_map() => Self::of_field(map, name),
+            Self::Fields if member.is_map() => Self::for_field(map, name),
             Self::Fields | Self::Names => Self::Fields,
         }
     }
 
-    fn of_field(message: &Node, name: &str) -> Self {
+    fn for_field(message: &Node, name: &str) -> Self {
         let is_among = |fields: &[&str]| fields.iter().any(|field| spells_field(name, field));
 
         if is_among(DATA) || is_struct(message, name) {

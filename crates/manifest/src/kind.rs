@@ -42,18 +42,18 @@ pub enum FileKind {
 
 impl FileKind {
     /// `resources` are the Kubernetes resources among the documents, and in their lists.
-    pub(crate) fn of_documents<'d>(
+    pub(crate) fn from_documents<'d>(
         documents: impl Iterator<Item = &'d Node>,
         resources: &[Placed],
     ) -> Self {
         documents
-            .map(Self::of_envoy_document)
-            .chain(resources.iter().map(Self::of_resource))
+            .map(Self::from_envoy_document)
+            .chain(resources.iter().map(Self::from_resource))
             .min()
             .unwrap_or_default()
     }
 
-    pub(crate) fn of_plugin(plugin: &Plugin) -> Self {
+    pub(crate) fn from_plugin(plugin: &Plugin) -> Self {
         match serde_json::from_slice::<serde_json::Value>(strip_bom(&plugin.json)) {
             Ok(json) if PLUGIN_FIELDS.iter().any(|name| json.get(name).is_some()) => Self::Rules,
             Ok(_) => Self::Other,
@@ -61,7 +61,7 @@ impl FileKind {
         }
     }
 
-    fn of_envoy_document(document: &Node) -> Self {
+    fn from_envoy_document(document: &Node) -> Self {
         if is_bootstrap(document) {
             return Self::Bootstrap;
         }
@@ -83,7 +83,7 @@ impl FileKind {
         }
     }
 
-    fn of_resource(resource: &Placed) -> Self {
+    fn from_resource(resource: &Placed) -> Self {
         let kind = resource.kind();
         let api = resource.node.text_field("apiVersion").unwrap_or_default();
 
@@ -94,7 +94,7 @@ impl FileKind {
             return Self::Secret;
         }
         if kind == "ConfigMap"
-            && let Some(with_bootstrap) = Self::of_config_map(&resource.node)
+            && let Some(with_bootstrap) = Self::from_config_map(&resource.node)
         {
             return with_bootstrap;
         }
@@ -102,7 +102,7 @@ impl FileKind {
     }
 
     /// Returns `None` if no entry holds a bootstrap.
-    fn of_config_map(config_map: &Node) -> Option<Self> {
+    fn from_config_map(config_map: &Node) -> Option<Self> {
         for (name, entry) in config_map.get("data")?.members() {
             let text = entry.text().unwrap_or_default();
 

@@ -62,7 +62,7 @@ pub struct SetFilter<'s> {
 }
 
 /// A location as a file, a path inside that file, and a line.
-pub struct Origin<'p> {
+pub struct FileLocation<'p> {
     pub file: usize,
     pub path: &'p str,
     pub line: usize,
@@ -353,14 +353,14 @@ impl Group {
     }
 
     /// Translates a path and a span of the manifest into a file, and the path inside that file.
-    pub fn origin<'p>(&self, path: &'p str, span: Span) -> Origin<'p> {
+    pub fn origin<'p>(&self, path: &'p str, span: Span) -> FileLocation<'p> {
         let line = span.line;
 
         for referred in &self.referred {
             if let Some(file) = referred.file
                 && let Some(path) = path.strip_prefix(&referred.prefix)
             {
-                return Origin { file, path, line };
+                return FileLocation { file, path, line };
             }
         }
 
@@ -371,7 +371,7 @@ impl Group {
             Some((path_file, rest)) if path_file == file => rest,
             Some(_) | None => path,
         };
-        Origin { file, path, line }
+        FileLocation { file, path, line }
     }
 
     /// The path that stands for a whole file.

@@ -9,13 +9,13 @@ use crate::gateway::{GrpcRoute, Route, RouteRule, RuleMatch, effective_hostnames
 use crate::istio::{VirtualMatch, VirtualRoute, VirtualService};
 use crate::kubernetes::{ById, Id, Index, Kind, Location, Resource, Service};
 use crate::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
-use crate::reach::{Reach, Usage};
+use crate::reach::{TargetProxies, Usage};
 
 /// The path of a method. Without the package, it would be any path of two segments.
 pub const ANY_METHOD: &str = "/[A-Za-z0-9_]+(\\.[A-Za-z0-9_]+)+/[A-Za-z0-9_]+";
 
 /// An entry of a `VirtualService`'s `http`, or a rule of an `HTTPRoute` or a `GRPCRoute`.
-pub struct Entry<'m> {
+pub struct RouteEntry<'m> {
     /// Where it is written.
     pub resource: Resource<'m>,
     number: usize,
@@ -53,7 +53,7 @@ pub struct MergedCondition<'m> {
     pub inherited: Option<VirtualMatch<'m>>,
 }
 
-impl<'m> Entry<'m> {
+impl<'m> RouteEntry<'m> {
     /// Lists all entries, root by root. Those of a delegate follow each route that delegates to it.
     /// A delegate without such a route is its own root, since the cluster may have one.
     pub fn all(index: &Index<'m>) -> Vec<Self> {
@@ -258,7 +258,7 @@ impl<'m> Entry<'m> {
         overlap(rules, &self.matches(hosts)) != Overlap::No
     }
 
-    pub fn usage(&self, index: &Index<'m>, reach: &Reach<'_, 'm>) -> Usage {
+    pub fn usage(&self, index: &Index<'m>, reach: &TargetProxies<'_, 'm>) -> Usage {
         match self.source {
             Source::Virtual { root, .. } => reach.virtual_service_usage(index, root),
             Source::GatewayApi { route, rule } => reach.rule_usage(index, route, rule),
@@ -266,7 +266,7 @@ impl<'m> Entry<'m> {
     }
 
     /// Whether these proxies may use the entry.
-    pub fn may_be_in(&self, index: &Index<'m>, reach: &Reach<'_, 'm>) -> bool {
+    pub fn may_be_in(&self, index: &Index<'m>, reach: &TargetProxies<'_, 'm>) -> bool {
         self.usage(index, reach) != Usage::No
     }
 

@@ -3,7 +3,7 @@
 
 use idempotency_manifest::{Node, Span};
 
-use crate::entries::{Entry, Source};
+use crate::entries::{RouteEntry, Source};
 use crate::envoy::{GuardGap, RATE_LIMITED, RetryFields, SAFE_RETRIES, names_retry_header};
 use crate::gateway::{BackendTrafficPolicy, Retry, RouteRule};
 use crate::istio::VirtualRoute;
@@ -72,7 +72,7 @@ impl<T> Located<T> {
 }
 
 impl MeshVerdict {
-    pub fn of_entry(entry: &Entry<'_>) -> Self {
+    pub fn for_route(entry: &RouteEntry<'_>) -> Self {
         let path = entry.path();
 
         match entry.source {
@@ -87,7 +87,7 @@ impl MeshVerdict {
         }
     }
 
-    pub fn of_traffic_policy(policy: BackendTrafficPolicy<'_>) -> Self {
+    pub fn for_traffic_policy(policy: BackendTrafficPolicy<'_>) -> Self {
         match policy.retry() {
             Some(retry) => Self::decide(traffic_policy_settings(&retry), Vec::new()),
             None => Self::default(),
@@ -123,7 +123,7 @@ impl MeshVerdict {
 }
 
 /// Reads an entry of a `VirtualService`'s `http`.
-fn virtual_route_settings(entry: &Entry<'_>, route: VirtualRoute<'_>) -> Settings {
+fn virtual_route_settings(entry: &RouteEntry<'_>, route: VirtualRoute<'_>) -> Settings {
     let path = entry.path();
     let mirror = |span| Located::new(MeshRisk::Mirror, &path, span);
 

@@ -24,14 +24,14 @@ impl From<bool> for Usage {
 }
 
 /// The proxies that have a filter.
-pub enum Reach<'a, 'm> {
+pub enum TargetProxies<'a, 'm> {
     Istio(&'a Proxies<'a, 'm>),
     EnvoyGateway(&'a Attachment<'m>),
     /// No resource of a mesh loads the filter, so any route may be its own.
     Unknown,
 }
 
-impl<'m> Reach<'_, 'm> {
+impl<'m> TargetProxies<'_, 'm> {
     /// Whether a request's `Host` header chooses its route. Inside the mesh, the address that the
     /// client connects to does.
     pub fn routes_by_host(&self) -> bool {

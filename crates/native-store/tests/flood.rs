@@ -40,7 +40,7 @@ fn resident_bytes() -> u64 {
 fn by_caller(number: u64, operation: Operation) -> Operation {
     let key = operation
         .key()
-        .of_caller(Caller::from_number(1 + number % 1_000));
+        .with_caller(Caller::from_number(1 + number % 1_000));
     operation.on(key)
 }
 

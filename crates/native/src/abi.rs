@@ -24,7 +24,7 @@ impl Buffer {
     };
 
     /// Lends bytes to Envoy.
-    pub fn of(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Self {
+    pub fn from_bytes(bytes: &(impl AsRef<[u8]> + ?Sized)) -> Self {
         Self {
             pointer: bytes.as_ref().as_ptr(),
             length: bytes.as_ref().len(),
@@ -62,10 +62,10 @@ pub struct Line {
 
 impl Line {
     /// Lends a header to Envoy.
-    pub fn of((name, value): (&[u8], &[u8])) -> Self {
+    pub fn from_pair((name, value): (&[u8], &[u8])) -> Self {
         Self {
-            name: Buffer::of(name),
-            value: Buffer::of(value),
+            name: Buffer::from_bytes(name),
+            value: Buffer::from_bytes(value),
         }
     }
 }
@@ -274,7 +274,7 @@ pub struct Scheduler {
 
 impl Scheduler {
     /// Creates a scheduler for an open stream. Must run on the stream's thread.
-    pub fn of(filter: Filter) -> Self {
+    pub fn for_filter(filter: Filter) -> Self {
         Self {
             // SAFETY: the caller guarantees that the stream is open.
             pointer: unsafe { http_filter_scheduler_new(filter) },
@@ -284,7 +284,7 @@ impl Scheduler {
     }
 
     /// Creates a scheduler for the main thread while the configuration loads.
-    pub fn of_main(config: Config) -> Self {
+    pub fn for_main_thread(config: Config) -> Self {
         Self {
             // SAFETY: the caller guarantees that the configuration is loading.
             pointer: unsafe { http_filter_config_scheduler_new(config) },

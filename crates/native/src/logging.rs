@@ -27,7 +27,7 @@ impl Log for EnvoyLog {
     fn log(&self, record: &Record<'_>) {
         if self.enabled(record.metadata()) {
             let message = record.args().to_string();
-            abi::log(level(record.metadata()), Buffer::of(&message));
+            abi::log(level(record.metadata()), Buffer::from_bytes(&message));
         }
     }
 

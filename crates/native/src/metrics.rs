@@ -51,7 +51,8 @@ impl Metrics {
             };
             let mut id = 0;
             // SAFETY: `id` is writable, and there are no labels.
-            let status = unsafe { define(config, Buffer::of(name), ptr::null(), 0, &mut id) };
+            let status =
+                unsafe { define(config, Buffer::from_bytes(name), ptr::null(), 0, &mut id) };
             (status == 0).then_some(Metric { id, change })
         };
         let panics = define(Kind::Counter, "idempotency.panics");

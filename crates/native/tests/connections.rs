@@ -136,7 +136,10 @@ async fn a_connection_with_a_stray_reply_is_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     let (origin, redis) = (Origin::start().await, Redis::start().await);
-    let (working, hung) = tokio::join!(redis::Sentinel::of(&redis), redis::Sentinel::of(&redis));
+    let (working, hung) = tokio::join!(
+        redis::Sentinel::watching(&redis),
+        redis::Sentinel::watching(&redis)
+    );
     hung.pause();
     let urls = [&hung, &working].map(|sentinel| format!("redis://{}", sentinel.addr()));
     // The module waits a second for a Sentinel, and a request only 800 ms for the store. So a

@@ -617,7 +617,7 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
     let (origin, redis, dead) = (Origin::start().await, Redis::start().await, Port::new());
-    let sentinel = redis::Sentinel::of(&redis).await;
+    let sentinel = redis::Sentinel::watching(&redis).await;
 
     // The Sentinel lets only the user `filter` in, and the URLs name database 1.
     let user = &["ACL", "SETUSER", "filter", "on", ">s3cret", "~*", "+@all"];

@@ -13,7 +13,7 @@ use crate::credentials::check_files;
 use crate::envoy_section::StoreSettings;
 use crate::file::{ConfigFile, RunSection};
 use crate::invalid_option::InvalidOption;
-use crate::options::{Given, Handling, Origin, ProxyOptions, StoreArgs};
+use crate::options::{Given, Handling, OptionSource, ProxyOptions, StoreArgs};
 use crate::proxy::Proxy;
 use crate::store::{Client, Store};
 
@@ -26,7 +26,7 @@ pub struct Settings {
     pub handling: Handling,
     /// The options that have no effect, or a risk. The subcommand must print them.
     pub warnings: Vec<ConfigWarning>,
-    origins: BTreeMap<&'static str, Origin>,
+    origins: BTreeMap<&'static str, OptionSource>,
 }
 
 impl Settings {
@@ -104,10 +104,10 @@ impl Settings {
 
         let mut origins = BTreeMap::new();
         for name in in_file.concat() {
-            origins.insert(name, Origin::File);
+            origins.insert(name, OptionSource::File);
         }
         for name in overrides.concat() {
-            origins.insert(name, given.store.origin(name).unwrap_or(Origin::Flag));
+            origins.insert(name, given.store.origin(name).unwrap_or(OptionSource::Flag));
         }
 
         Self {
@@ -124,7 +124,7 @@ impl Settings {
     }
 
     /// Where the option of this name under `run` was given, if at all.
-    pub fn origin(&self, name: &str) -> Option<Origin> {
+    pub fn origin(&self, name: &str) -> Option<OptionSource> {
         self.origins.get(name).copied()
     }
 
@@ -161,12 +161,12 @@ impl Settings {
             .options
             .given()
             .iter()
-            .any(|name| self.origin(name) == Some(Origin::Flag));
+            .any(|name| self.origin(name) == Some(OptionSource::Flag));
 
         match self.origin(error.setting) {
-            Some(Origin::File) => file.describe_errors(&[error.in_file()]),
+            Some(OptionSource::File) => file.describe_errors(&[error.in_file()]),
             None if file.run.is_some() && !has_flags => file.describe_errors(&[error.in_file()]),
-            Some(Origin::Flag | Origin::Variable) | None => error.on_command_line(),
+            Some(OptionSource::Flag | OptionSource::Variable) | None => error.on_command_line(),
         }
     }
 

@@ -55,7 +55,7 @@ impl Answer {
 
     /// Checks an operator's draft against the rule, leaves out the headers that the rule doesn't
     /// store, and encodes it. Fails if the filter could not replay it.
-    pub fn of(draft: Draft<'_>, rule: &Rc<Rule>) -> Result<Self, Error> {
+    pub fn from_draft(draft: Draft<'_>, rule: &Rc<Rule>) -> Result<Self, Error> {
         Self::check_rule(rule)?;
 
         let labels = draft.labels;

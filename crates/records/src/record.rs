@@ -76,7 +76,7 @@ pub enum State {
 impl State {
     /// Returns `InFlight` or `Abandoned` for a lease that ends at `until`. The times are in
     /// milliseconds on the store's clock.
-    pub(crate) const fn of_lease(until: u64, now: u64) -> Self {
+    pub(crate) const fn from_lease(until: u64, now: u64) -> Self {
         let distance = Duration::from_millis(until.abs_diff(now));
         if now < until {
             Self::InFlight {
@@ -94,7 +94,7 @@ impl State {
     }
 
     /// The state of a record whose fingerprint was computed by another version of the algorithm.
-    pub(crate) fn of_other_fingerprint() -> Self {
+    pub(crate) fn for_other_fingerprint() -> Self {
         Self::unreadable(&format!(
             "its fingerprint's version is not {FINGERPRINT_VERSION}"
         ))
@@ -348,7 +348,7 @@ impl Stored {
             return State::unreadable(&format!("its format is not {FORMAT}"));
         }
         if self.text("fingerprint_version") != FINGERPRINT_VERSION.to_string() {
-            return State::of_other_fingerprint();
+            return State::for_other_fingerprint();
         }
         if !is_hash(&self.text("fingerprint")) {
             return State::unreadable("it has no fingerprint");
@@ -362,7 +362,7 @@ impl Stored {
 
         match self.text("state").as_str() {
             "in_flight" if let Some(until) = self.number("lease_until") => {
-                State::of_lease(until, now)
+                State::from_lease(until, now)
             }
             "completed" if self.has_response => State::Completed,
             "completed" => State::unreadable("its response is missing"),

@@ -38,7 +38,7 @@ impl Role {
     /// The role of `count` addresses: several are nodes of a cluster, unless `sentinel` names their
     /// primary.
     #[must_use]
-    pub fn of(count: usize, sentinel: Option<String>) -> Self {
+    pub fn from_servers(count: usize, sentinel: Option<String>) -> Self {
         match sentinel {
             Some(name) => Self::Sentinels(name),
             None if count > 1 => Self::ClusterNodes,
@@ -54,7 +54,7 @@ impl Access {
     }
 
     /// Reads the native module's settings.
-    pub(crate) fn of(server: &ServerConfig) -> Result<Self, StartError> {
+    pub(crate) fn from_config(server: &ServerConfig) -> Result<Self, StartError> {
         let password = server
             .password_env
             .as_deref()
@@ -67,7 +67,7 @@ impl Access {
 
         Ok(Self {
             servers: servers.collect::<Result<_, _>>()?,
-            role: Role::of(server.urls.len(), server.sentinel.clone()),
+            role: Role::from_servers(server.urls.len(), server.sentinel.clone()),
             certificates: Certificates::default(),
             password_file: None,
             login_advice: "check the user in the URL, and the password that password_env names",

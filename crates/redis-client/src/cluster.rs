@@ -31,7 +31,7 @@ impl Default for Shards {
 }
 
 impl Shards {
-    pub fn of(&self, slot: u16) -> usize {
+    pub fn shard_for(&self, slot: u16) -> usize {
         self.0
             .get(usize::from(slot))
             .map_or(0, |shard| shard.load(Ordering::Relaxed).into())

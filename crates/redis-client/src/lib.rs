@@ -82,7 +82,7 @@ pub struct Redis {
 impl Redis {
     /// Starts the thread for the native module's settings.
     pub fn open(server: &ServerConfig) -> Result<Self, StartError> {
-        Self::start(Access::of(server)?, server.min_replicas)
+        Self::start(Access::from_config(server)?, server.min_replicas)
     }
 
     /// Starts the thread, which connects.
@@ -90,7 +90,7 @@ impl Redis {
     /// A write of the filter's scripts is answered only when `min_replicas` replicas have it. If
     /// they are late, its outcome is the error `NOREPLICAS` or [`Outcome::Missing`].
     pub fn start(access: Access, min_replicas: u32) -> Result<Self, StartError> {
-        let topology = Topology::of(&access).ok_or(StartError::NoAddress)?;
+        let topology = Topology::from_access(&access).ok_or(StartError::NoAddress)?;
         let (requests, inbox) = unbounded_channel();
         let shards = Shards::default();
         let context = Context::new(&access, min_replicas);
@@ -103,7 +103,7 @@ impl Redis {
     /// Returns the index of the shard that has this slot: 0 for a single server, and until the
     /// cluster's slots are known.
     pub fn shard_of(&self, slot: u16) -> usize {
-        self.shards.of(slot)
+        self.shards.shard_for(slot)
     }
 
     /// Sends a filter's command. `on_outcome` is called exactly once, usually on the Redis thread.
@@ -205,7 +205,7 @@ async fn serve(
 
         // Use the first connection until the shard's own has opened once. After that, never fall
         // back to it: the shard may hang, and would block that connection too.
-        let index = shards.of(request.slot) % MAX_CLUSTER_CONNECTIONS;
+        let index = shards.shard_for(request.slot) % MAX_CLUSTER_CONNECTIONS;
         let of_shard = connection_slots
             .get(index)
             .filter(|connection_slot| connection_slot.has_opened());

@@ -137,7 +137,7 @@ fn disconnect_reason(error: &RedisError) -> Option<DisconnectReason> {
 /// a script.
 fn refusal_of(error: &RedisError) -> Option<DisconnectReason> {
     let text = format!("{} {}", error.code()?, error.detail().unwrap_or_default());
-    let Fault::Unavailable(cause) = Fault::of_error(text.as_bytes()) else {
+    let Fault::Unavailable(cause) = Fault::from_error(text.as_bytes()) else {
         return None;
     };
 

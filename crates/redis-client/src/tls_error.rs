@@ -24,7 +24,7 @@ impl HandshakeError {
             causes: causes.join("; "),
             faults: errors
                 .iter()
-                .filter_map(|error| TlsFault::of(error))
+                .filter_map(|error| TlsFault::from_error(error))
                 .collect(),
         }
     }
@@ -38,7 +38,7 @@ pub fn tls_faults(error: &RedisError) -> Vec<TlsFault> {
 
     match cause.downcast_ref::<HandshakeError>() {
         Some(handshake) => handshake.faults.clone(),
-        None => TlsFault::of(cause).into_iter().collect(),
+        None => TlsFault::from_error(cause).into_iter().collect(),
     }
 }
 

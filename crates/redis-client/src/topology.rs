@@ -26,7 +26,7 @@ pub enum Topology {
 
 impl Topology {
     /// Chooses the topology for the configured role. Returns `None` without an address.
-    pub fn of(access: &Access) -> Option<Self> {
+    pub fn from_access(access: &Access) -> Option<Self> {
         let first = access.servers.first()?;
         Some(match &access.role {
             Role::Server => Self::Server(first.clone()),

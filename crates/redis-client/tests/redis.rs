@@ -335,7 +335,7 @@ async fn sentinels_lead_to_the_new_primary() {
     let new = testkit::Redis::start_with(&["--replicaof", &of]).await;
     until_in_sync(&new).await;
 
-    let sentinel = Sentinel::of(&old).await;
+    let sentinel = Sentinel::watching(&old).await;
     let dead_sentinel = testkit::Port::new();
     let urls = [dead_sentinel.addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
     let client = open(&urls, Some(PRIMARY));
@@ -380,7 +380,7 @@ async fn a_failover_is_followed_while_the_old_primary_takes_writes_and_a_sentine
     until_in_sync(&new).await;
 
     // With a quorum of 9, no Sentinel begins a failover by itself.
-    let (stale, leader) = tokio::join!(Sentinel::of(&old), Sentinel::of(&old));
+    let (stale, leader) = tokio::join!(Sentinel::watching(&old), Sentinel::watching(&old));
     for sentinel in [&stale, &leader] {
         let set = sentinel
             .command(&["SENTINEL", "SET", PRIMARY, "quorum", "9"])
@@ -664,7 +664,7 @@ async fn a_failover_is_followed_with_a_long_timeout() {
 async fn slow_name_lookups_only_delay_the_connection() {
     let (server, cluster) =
         tokio::join!(testkit::Redis::start(), testkit::RedisCluster::start(&[]));
-    let sentinel = Sentinel::of(&server).await;
+    let sentinel = Sentinel::watching(&server).await;
     let url = |addr: SocketAddr| format!("redis://slow.test:{}", addr.port());
     let clients = [
         open(&[url(server.addr())], None),

@@ -393,7 +393,7 @@ async fn behind_a_sentinel_a_new_primary_grants_claims_once_it_has_a_replica() {
     new.ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])
         .await;
 
-    let sentinel = Sentinel::of(&old).await;
+    let sentinel = Sentinel::watching(&old).await;
     let client = open(format!("redis://{}", sentinel.addr()), Some(PRIMARY), 1);
     until_claimed(&client, "kept").await;
     eventually("the Sentinel knows the replica", async || {

@@ -13,7 +13,7 @@ const LATE_RESET: &str = "upstream_reset_after_response_started{";
 /// sends detached requests. The latter only tells how the service was reached.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct Entry {
+pub struct AccessLogEntry {
     time: String,
     method: Option<String>,
     path: Option<String>,
@@ -78,7 +78,7 @@ pub enum Contact {
     NoHandshake,
 }
 
-impl Entry {
+impl AccessLogEntry {
     /// Returns the request of this entry, or `None` if the filter has not handled it.
     pub fn request(&self) -> Option<Request<'_>> {
         let summary = self.idempotency.as_deref()?;

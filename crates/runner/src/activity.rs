@@ -31,7 +31,7 @@ struct Stat {
 impl Activity {
     /// Looks at the process group of `leader` and at its descendants, since the leader may be a
     /// script that starts the program.
-    pub fn of_family(leader: u32) -> Self {
+    pub fn for_process_family(leader: u32) -> Self {
         Self::read(Path::new("/proc"), leader)
     }
 

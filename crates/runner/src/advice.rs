@@ -3,7 +3,7 @@
 use envoy_config::run::Trust;
 use idempotency::config::{Config, Rule, Scope, ScopePart};
 
-use crate::access_log::Entry;
+use crate::access_log::AccessLogEntry;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Advice {
@@ -14,7 +14,7 @@ pub enum Advice {
 
 impl Advice {
     /// Returns the advice that an entry of the access log calls for.
-    pub fn for_entry(entry: &Entry, config: &Config, trust: &Trust) -> Vec<Self> {
+    pub fn for_entry(entry: &AccessLogEntry, config: &Config, trust: &Trust) -> Vec<Self> {
         let request = entry.request();
         let is_stored = request
             .as_ref()

@@ -85,7 +85,7 @@ impl Envoy {
     }
 
     pub fn activity(&self) -> Activity {
-        Activity::of_family(self.child.id())
+        Activity::for_process_family(self.child.id())
     }
 
     /// Asks Envoy to write out its access log and end. It doesn't wait for requests.

@@ -172,7 +172,7 @@ fn find_risks(node: &mut Node, memory: &Info) -> Vec<String> {
 
     let bytes = memory.get("maxmemory").unwrap_or_default();
     let policy = memory.get("maxmemory_policy").unwrap_or_default();
-    let eviction = Eviction::of(bytes.as_bytes(), policy.as_bytes());
+    let eviction = Eviction::from_info(bytes.as_bytes(), policy.as_bytes());
     if eviction != Eviction::Keeps {
         risks.push(eviction.to_string());
     }

@@ -36,7 +36,7 @@ pub struct Item {
 }
 
 pub struct Agenda {
-    entries: HashMap<Subject, Entry>,
+    entries: HashMap<Subject, ScheduledItem>,
     queues: HashMap<Caller, Queue>,
     /// When each caller that may get a question is next.
     turns: BTreeSet<(Instant, Caller)>,
@@ -50,7 +50,7 @@ pub struct Agenda {
     last_surplus: usize,
 }
 
-struct Entry {
+struct ScheduledItem {
     item: Item,
     /// `None` while its question waits for the reply.
     due: Option<Instant>,
@@ -92,7 +92,7 @@ impl Agenda {
             return;
         }
 
-        let entry = Entry {
+        let entry = ScheduledItem {
             item,
             due: Some(now),
             wait: FIRST_WAIT,
@@ -223,7 +223,7 @@ impl Agenda {
 
     /// Removes a record, whether it is waiting or being asked about.
     pub fn forget(&mut self, subject: &Subject) {
-        let Some(Entry { item, due, .. }) = self.entries.remove(subject) else {
+        let Some(ScheduledItem { item, due, .. }) = self.entries.remove(subject) else {
             return;
         };
 

@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 const TYPE: &str = "idempotency.record.open";
 
-pub struct Question {
+pub struct StatusQuery {
     /// The value of `webhook-id`.
     pub id: String,
     pub unix_seconds: u64,
@@ -20,7 +20,7 @@ pub struct Question {
 /// the same in every instance, and after a restart.
 pub type Subject = [u8; 16];
 
-impl Question {
+impl StatusQuery {
     /// Builds the question about a record, dated `unix_ms`. Its ID stays the same as long as the
     /// record does.
     pub fn about(found: &Found, unix_ms: u64) -> Self {

@@ -119,7 +119,7 @@ fn build_answer(reply: Reply, found: &Found, rule: Option<&Rc<Rule>>) -> Result<
         body,
         labels: PART_NAMES,
     };
-    Answer::of(draft, rule).map_err(|error| error.message)
+    Answer::from_draft(draft, rule).map_err(|error| error.message)
 }
 
 /// Reads the gRPC status of a reply, or returns `None` for a plain HTTP answer. Under a rule for

@@ -23,7 +23,7 @@ use crate::client::{Client, Reply};
 use crate::ledger::Ledger;
 use crate::metrics::{Metrics, Outcome};
 use crate::pass::{PAUSE, Pass};
-use crate::question::{Question, subject};
+use crate::question::{StatusQuery, subject};
 use crate::rules::Rules;
 use crate::verdict::{Verdict, decide};
 use crate::warnings::Warnings;
@@ -71,7 +71,7 @@ impl Worker {
 
         let now = clock::now();
         Self {
-            ring: Ring::of(&ledger.store, &rules.key_prefix),
+            ring: Ring::for_store(&ledger.store, &rules.key_prefix),
             links,
             rules,
             ledger,
@@ -285,7 +285,7 @@ impl Worker {
             self.warn_about(&found, &text);
         }
 
-        let question = Question::about(&found, clock::unix_ms());
+        let question = StatusQuery::about(&found, clock::unix_ms());
         let max_bytes = self
             .rules
             .enforced_rule(&found)

@@ -49,7 +49,7 @@ impl Location {
         const EXPECTED: &str =
             "expected a file such as records.db, or a URL with postgres://, redis:// or rediss://";
 
-        if let Some(kind) = ServerKind::of_url(text) {
+        if let Some(kind) = ServerKind::from_url(text) {
             return Ok(match kind {
                 ServerKind::Postgres => Self::Postgres(Box::new(Postgres::parse(text, folder)?)),
             });

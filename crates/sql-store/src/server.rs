@@ -11,7 +11,7 @@ impl ServerKind {
     /// No URL names a kind that is missing here.
     pub const ALL: [Self; 1] = [Self::Postgres];
 
-    pub fn of_url(text: &str) -> Option<Self> {
+    pub fn from_url(text: &str) -> Option<Self> {
         let (scheme, _) = text.split_once("://")?;
 
         Self::ALL

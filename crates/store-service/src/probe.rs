@@ -100,7 +100,7 @@ async fn ask(redis: &Redis, words: &[&str]) -> Result<Vec<u8>, Cause> {
         return Ok(reply);
     };
 
-    match Fault::of_error(error) {
+    match Fault::from_error(error) {
         Fault::NoScript => Ok(reply),
         Fault::Unavailable(cause) => Err(cause),
         Fault::Unreadable => Err(Cause::UnexpectedReply),

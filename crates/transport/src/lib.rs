@@ -25,7 +25,7 @@ pub enum Cause {
 
 impl Cause {
     /// Reads the first I/O error in the chain of causes.
-    pub fn of(error: &(dyn Error + 'static)) -> Self {
+    pub fn from_error(error: &(dyn Error + 'static)) -> Self {
         let mut causes = std::iter::successors(Some(error), |cause| (*cause).source());
         let Some(io_error) = causes.find_map(|cause| cause.downcast_ref::<io::Error>()) else {
             return Self::Other;
@@ -59,6 +59,6 @@ pub fn innermost_cause(error: &(dyn Error + 'static)) -> String {
 /// The [`innermost_cause`] of an error of a connection, followed by its [`tls::advice`].
 pub fn cause_with_advice(error: &(dyn Error + 'static)) -> String {
     let cause = innermost_cause(error);
-    let fault = tls::TlsFault::of(error);
+    let fault = tls::TlsFault::from_error(error);
     format!("{cause}{}", tls::advice(fault.as_slice()))
 }

@@ -96,7 +96,7 @@ impl Marker {
 
 /// Where a later result comes from, compared with an earlier one.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum ResultSource {
     SameExecution,
     /// Holds the sign of the other execution, in words.
     OtherExecution(String),
@@ -118,12 +118,17 @@ impl Evidence {
 
     /// Decides whether `later` is a replay of `earlier` or comes from another execution. `counted`
     /// is the number of executions that `--count` saw beyond the earlier one.
-    pub fn origin(&self, earlier: &Response, later: &Response, counted: Option<u64>) -> Origin {
+    pub fn origin(
+        &self,
+        earlier: &Response,
+        later: &Response,
+        counted: Option<u64>,
+    ) -> ResultSource {
         let differs = self
             .distinct
             .as_ref()
             .and_then(|distinct| distinct.differs(earlier, later));
-        let rerun = |sign: &str| Origin::OtherExecution(sign.to_owned());
+        let rerun = |sign: &str| ResultSource::OtherExecution(sign.to_owned());
 
         if let Some(more @ 1..) = counted {
             return rerun(&format!("--count rose by {more}"));
@@ -132,14 +137,14 @@ impl Evidence {
             return rerun("--distinct differs");
         }
         if counted == Some(0) || differs == Some(false) {
-            return Origin::SameExecution;
+            return ResultSource::SameExecution;
         }
 
         match self.is_marked(later) {
-            Some(true) if earlier.body == later.body => Origin::SameExecution,
+            Some(true) if earlier.body == later.body => ResultSource::SameExecution,
             Some(false) => rerun("the response has no replay marker"),
             // There is no marker, or a different body contradicts it.
-            Some(true) | None => Origin::Unknown,
+            Some(true) | None => ResultSource::Unknown,
         }
     }
 }

@@ -204,7 +204,7 @@ impl Places {
             KeyPart::Body(pointer) => {
                 let mut fields = request.syntax().fields(&request.body).into_iter();
                 let field = fields.find(|field| {
-                    field.pointer == pointer.as_str() || Pointer::of_field(&field.name) == *pointer
+                    field.pointer == pointer.as_str() || Pointer::for_field(&field.name) == *pointer
                 })?;
                 let name = field.name.clone();
                 places.in_body.push(field);

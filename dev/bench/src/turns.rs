@@ -122,7 +122,7 @@ pub fn median(mut values: Vec<f64>) -> f64 {
 
 impl Measured {
     /// A subject's medians.
-    pub fn of(&self, name: &str) -> Option<&Sample> {
+    pub fn sample_named(&self, name: &str) -> Option<&Sample> {
         self.rows
             .iter()
             .find(|(subject, _)| subject.name == name)

@@ -72,7 +72,7 @@ fn open_substitute(path: &CStr, mode: &CStr) -> Option<File> {
     }
 
     let path = Path::new(OsStr::from_bytes(path.to_bytes()));
-    let content = substitute::of_file(path, Path::new(&env::var_os(FOLDER)?))?;
+    let content = substitute::substitute_file(path, Path::new(&env::var_os(FOLDER)?))?;
 
     // SAFETY: the name is a C string.
     let descriptor = unsafe { memfd_create(c"substitute".as_ptr(), MFD_CLOEXEC) };

@@ -7,7 +7,7 @@ const RUNTIME: &str = "envoy.wasm.runtime.v8";
 
 /// Returns the substitute of a module that `precompiled_modules` has, or of a configuration that
 /// names V8.
-pub fn of_file(path: &Path, precompiled_modules: &Path) -> Option<Vec<u8>> {
+pub fn substitute_file(path: &Path, precompiled_modules: &Path) -> Option<Vec<u8>> {
     // What is read from a pipe would be lost to Envoy.
     if !path.is_file() {
         return None;

@@ -253,8 +253,12 @@ fn covers(matcher: &serde_json::Value, authority: &[u8], path: &[u8]) -> Option<
         "rules": [{"name": "r", "scope": "shared", "match": matcher}]});
     let config = load(json.to_string().as_bytes()).ok()?;
     let authority = Authority::parse(authority, b"");
-    let rules =
-        RuleIndex::of(&config.rules).candidates(&config.rules, b"POST", path, &RouteOverride::None);
+    let rules = RuleIndex::new(&config.rules).candidates(
+        &config.rules,
+        b"POST",
+        path,
+        &RouteOverride::None,
+    );
     Some(
         match decide_coverage(
             rules.unwrap_or_default(),

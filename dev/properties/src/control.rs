@@ -27,14 +27,14 @@ pub fn control_header(data: &[u8]) {
     let rule = &config.rules[0];
     let headers = HeaderBlock::from_pairs(lines.iter().map(|line| ("c", *line)));
     for status in [103, 200, 307, 409, 500, 503] {
-        let verdict = Verdict::of_service(rule, status, &headers);
+        let verdict = Verdict::from_service_response(rule, status, &headers);
         if parsed.is_none() || status < 200 {
             let objection = (status >= 200).then_some(Objection::Malformed);
             assert_eq!(
                 verdict,
                 Verdict {
                     objection,
-                    ..Verdict::of_status(rule, status)
+                    ..Verdict::from_status(rule, status)
                 }
             );
         }

@@ -114,13 +114,13 @@ struct Tree {
 #[derive(Clone, PartialEq, Message)]
 struct Written {
     #[prost(message, repeated, tag = "1")]
-    entries: Vec<Entry>,
+    entries: Vec<MapEntry>,
     #[prost(string, repeated, tag = "2")]
     list: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Entry {
+struct MapEntry {
     #[prost(string, required, tag = "1")]
     key: String,
     #[prost(message, required, tag = "2")]
@@ -131,7 +131,7 @@ impl Written {
     fn random(random: &mut Rng, levels: usize) -> Self {
         let word = |random: &mut Rng| random.below(20).to_string();
         let entries = (0..random.below(levels + 1))
-            .map(|_| Entry {
+            .map(|_| MapEntry {
                 key: word(random),
                 value: Self::random(random, levels - 1),
             })

@@ -123,7 +123,7 @@ fn released_key(
     query: &[u8],
     body: &[u8],
 ) -> Option<IdempotencyKey> {
-    let read = Kind::of(head.headers).read(body, &Selection::All, &rule.key_pointers);
+    let read = Kind::from_headers(head.headers).read(body, &Selection::All, &rule.key_pointers);
     let mut found = read.map(|read| read.found).unwrap_or_default().into_iter();
     let checked =
         |value: Option<Vec<u8>>| value.map(|value| IdempotencyKey::from_value(&value, &rule.key));

@@ -18,7 +18,7 @@ pub(super) fn check_labels(
         return;
     };
 
-    let labels = Labels::of(items);
+    let labels = Labels::from_settings(items);
     labels.check(at, problems);
 
     if !labels.is_empty() && store.is_some_and(|store| store.redis.is_absent()) {

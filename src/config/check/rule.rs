@@ -131,7 +131,7 @@ pub(super) fn build_rule(RuleSettings { own, shared, .. }: &RuleSettings) -> Opt
         is_direct: matches!(kind, ExecutionKind::DetachedDirect),
         respond_timeout,
         wait_for_service,
-        labels: Labels::of(shared.labels.get()?),
+        labels: Labels::from_settings(shared.labels.get()?),
         commit: shared.commit.value()?,
         replay_header: shared.replay_header.value()?,
         drop_response_headers: shared.drop_response_headers.value()?,

@@ -78,7 +78,7 @@ impl Claiming {
             RedirectLookup::Other(other) => other.fingerprint,
         };
         let claim = ClaimRef {
-            key: self.request.key.of_redirect(fingerprint.bytes()),
+            key: self.request.key.for_redirect(fingerprint.bytes()),
             owner: self.request.owner,
             fingerprint,
             attempt: 1,
@@ -123,7 +123,7 @@ impl Claiming {
     fn fetch_redirect(self, cx: &mut StepContext<'_>) -> State {
         let mut request = self.request;
         let own_key = request.key;
-        request.key = own_key.of_redirect(self.fingerprint.bytes());
+        request.key = own_key.for_redirect(self.fingerprint.bytes());
 
         let mut claiming = request_claim_as(request, self.digests, self.fingerprint, None, cx);
         claiming.redirect_of = Some(own_key);

@@ -27,7 +27,7 @@ pub(super) fn classify(
     let body = response.body.as_deref();
     // The execution listener reports in headers how the execution ended. Without a report, the
     // response was made before that listener.
-    let report = ExecutionReport::of(&lease.rule, headers);
+    let report = ExecutionReport::from_headers(&lease.rule, headers);
     let facts = ExecutionFacts {
         code_details: report.map(|report| report.code_details),
         attempts: report.map(|report| report.attempts.unwrap_or(UNKNOWN_ATTEMPTS)),
@@ -90,7 +90,7 @@ pub(super) fn classify(
 }
 
 pub(super) fn is_from_service(response: &ExecutionResponse<'_>, rule: &Rule) -> bool {
-    ExecutionReport::of(rule, response.headers)
+    ExecutionReport::from_headers(rule, response.headers)
         .is_some_and(|report| report.code_details == VIA_UPSTREAM)
 }
 
@@ -144,7 +144,10 @@ fn setup_warning(
     }
 
     match source {
-        ResponseSource::NotSent => Some(Warning::of(NotDispatched::Unreachable, rule)),
+        ResponseSource::NotSent => Some(Warning::for_failed_dispatch(
+            NotDispatched::Unreachable,
+            rule,
+        )),
         ResponseSource::Failed(Reason::Replaced) if rule.is_direct => {
             Some(Warning::ServiceTimeMissing)
         }

@@ -24,7 +24,7 @@ pub fn execution_lines<'a>(
 ) -> Option<Vec<(&'a str, &'a str)>> {
     headers.first(":path")?;
 
-    let hop_by_hop = HopByHop::of(headers);
+    let hop_by_hop = HopByHop::from_headers(headers);
     let is_grpc = is_grpc(headers);
     let mut lines = Vec::with_capacity(headers.len());
     for (name, value) in headers.iter() {

@@ -234,7 +234,7 @@ impl Executing {
         let mut next_try = None;
         let (outcome, response, reply) = match answer {
             ExecutionAnswer::NotDispatched(why) => {
-                cx.push(Effect::Warn(Warning::of(why, &lease.rule)));
+                cx.push(Effect::Warn(Warning::for_failed_dispatch(why, &lease.rule)));
                 cx.count(Counter::ExecutionUnavailable);
                 let key = (&lease.client_key, &lease.claim.key);
                 let refusal = cx.build_refusal(Problem::ExecutionUnavailable, Some(key));

@@ -52,7 +52,7 @@ pub(super) fn reply_for(
         will_wait,
     } = classified;
     let key = (&lease.client_key, &lease.claim.key);
-    let report = ExecutionReport::of(&lease.rule, response.headers);
+    let report = ExecutionReport::from_headers(&lease.rule, response.headers);
     let has_stale_route = dispatch.has_route_id
         && report.is_some_and(|report| is_stale(report, response.status(), &cx.env.config));
 
@@ -134,7 +134,7 @@ fn as_reply(
     let body = response.body?;
     let trailers = response.trailers?;
 
-    let hop_by_hop = HopByHop::of(headers);
+    let hop_by_hop = HopByHop::from_headers(headers);
     let is_passed = |(name, _): &(&[u8], &[u8])| is_for_the_client(name, &hop_by_hop, rule);
     let mut lines: Vec<_> = headers.iter().filter(is_passed).collect();
     // A replay lacks Envoy's annotations, too.

@@ -167,7 +167,7 @@ impl Shadow {
             self.report_answer(Counter::ShadowNotKeptReplies, "response_not_kept", cx);
         }
 
-        let first = Status::of_record(&stored);
+        let first = Status::from_record(&stored);
         if first == Status::TIMED_OUT {
             cx.count(Counter::ShadowUnchecked);
         }

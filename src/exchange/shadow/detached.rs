@@ -24,11 +24,11 @@ pub(super) struct Detached {
 
 impl Detached {
     /// Returns `None` if the request would have run inline, as far as its head shows.
-    pub fn of(rule: &Rule, config: &Config, head: &RequestHead<'_>) -> Option<Self> {
+    pub fn for_request(rule: &Rule, config: &Config, head: &RequestHead<'_>) -> Option<Self> {
         let Execution::Detached { timeout } = rule.execution else {
             return None;
         };
-        Target::of(rule, config, head)?;
+        Target::for_request(rule, config, head)?;
 
         Some(Self {
             timeout,

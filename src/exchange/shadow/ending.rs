@@ -101,7 +101,7 @@ impl Shadow {
     fn end_with_response(&mut self, capture: &Capture, is_kept: bool, cx: &mut StepContext<'_>) {
         self.note_response(capture, cx);
 
-        let status = Status::of_response(capture);
+        let status = Status::from_response(capture);
         let kept = if is_kept {
             ShadowResponse::Whole(status)
         } else {

@@ -35,7 +35,7 @@ use self::report::UNDECIDED;
 use super::call::OpenCall;
 use super::identify::{Identity, PartialIdentity, count_ignored_key, identify, start_hasher};
 use super::lease::Lease;
-use super::{Body, Event, Gate, Head, LogOutcome, Needs, State, StepContext};
+use super::{Body, Event, EventInterest, Gate, Head, LogOutcome, State, StepContext};
 use crate::config::Rule;
 use crate::http::headers::RequestHead;
 use crate::metrics::Counter;
@@ -129,7 +129,7 @@ impl Shadow {
             key,
             client_key,
             provenance: Rc::new(cx.env.provenance(&rule, head.headers).in_shadow()),
-            detached: Detached::of(&rule, &cx.env.config, head),
+            detached: Detached::for_request(&rule, &cx.env.config, head),
             rule,
             owner,
             partial_identity,
@@ -207,7 +207,7 @@ impl Shadow {
         }
     }
 
-    pub(super) const fn needs(&self) -> Needs {
+    pub(super) const fn needs(&self) -> EventInterest {
         let is_open = matches!(
             self.phase,
             Phase::Asking { .. } | Phase::Holding(_) | Phase::Comparing(_)
@@ -215,7 +215,7 @@ impl Shadow {
         let is_hashing = matches!(self.phase, Phase::Hashing { .. });
         let awaits_head = is_open && self.response.is_none();
 
-        Needs {
+        EventInterest {
             request: if is_hashing {
                 Body::Bytes
             } else {

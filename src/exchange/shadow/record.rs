@@ -34,14 +34,14 @@ impl Status {
     /// The route has timed out. A detached execution has other time limits, so its end is unknown.
     pub const TIMED_OUT: Self = Self::Http(1);
 
-    pub fn of_response(capture: &Capture) -> Self {
+    pub fn from_response(capture: &Capture) -> Self {
         match capture.grpc_status().and_then(Code::from_number) {
             Some(code) => Self::Grpc(code),
             None => Self::Http(capture.verdict().status),
         }
     }
 
-    pub fn of_record(stored: &StoredResponse<'_>) -> Self {
+    pub fn from_record(stored: &StoredResponse<'_>) -> Self {
         let code = stored
             .trailers
             .first()

@@ -26,7 +26,7 @@ impl Fingerprint {
 
 impl fmt::Debug for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Fingerprint({})", ShortHex::of(&self.0))
+        write!(f, "Fingerprint({})", ShortHex::from_hash(&self.0))
     }
 }
 

@@ -109,12 +109,12 @@ impl FingerprintHasher {
             unfit: None,
             found: Ok(Vec::new()),
             search: None,
-            call: is_call.then(|| MessageFormat::of(head.headers)),
+            call: is_call.then(|| MessageFormat::from_headers(head.headers)),
             inflated_bytes: 0,
         };
 
         if !is_call && hasher.takes_whole_body() {
-            let declared = Declared::of(head.headers);
+            let declared = Declared::from_headers(head.headers);
             hasher.kind = declared.kind();
             hasher.search = values.map(|head| KeySearch { head, declared });
         }

@@ -23,11 +23,11 @@ fn take(policy: &FingerprintSpec, request: &Request, chunks: &[&[u8]]) -> Finger
     plain.as_hashed(*plain.bytes())
 }
 
-fn of_target(target: impl AsRef<[u8]>) -> Fingerprint {
+fn fingerprint_with_target(target: impl AsRef<[u8]>) -> Fingerprint {
     take(&DEFAULT, &Request::new().target(target), &[])
 }
 
-fn of_body(chunks: &[&[u8]]) -> Fingerprint {
+fn fingerprint_with_body(chunks: &[&[u8]]) -> Fingerprint {
     take(&DEFAULT, &Request::new(), chunks)
 }
 
@@ -41,7 +41,11 @@ fn listing(headers: &[&str]) -> FingerprintSpec {
 fn assert_all_differ(targets: &[&str]) {
     for (at, one) in targets.iter().enumerate() {
         for other in &targets[at + 1..] {
-            assert_ne!(of_target(one), of_target(other), "{one} and {other}");
+            assert_ne!(
+                fingerprint_with_target(one),
+                fingerprint_with_target(other),
+                "{one} and {other}"
+            );
         }
     }
 }
@@ -79,8 +83,14 @@ fn no_separator_can_move_between_pieces() {
 /// See Universal-Commerce-Protocol/samples#239.
 #[test]
 fn bodyless_requests_to_two_paths_differ() {
-    assert_ne!(of_target("/carts/1/cancel"), of_target("/carts/2/cancel"));
-    assert_ne!(of_target("/carts/1/cancel"), of_target("/carts/1/Cancel"));
+    assert_ne!(
+        fingerprint_with_target("/carts/1/cancel"),
+        fingerprint_with_target("/carts/2/cancel")
+    );
+    assert_ne!(
+        fingerprint_with_target("/carts/1/cancel"),
+        fingerprint_with_target("/carts/1/Cancel")
+    );
 }
 
 #[test]
@@ -107,10 +117,22 @@ fn the_authority_counts_without_case_unless_switched_off() {
 /// See theam/facility#196 and adcontextprotocol/adcp#2327.
 #[test]
 fn only_parameters_of_different_names_may_change_places() {
-    assert_eq!(of_target("/p?a=1&b=2"), of_target("/p?b=2&a=1"));
-    assert_eq!(of_target("/p?c&a=1&b=2&a=2"), of_target("/p?b=2&a=1&a=2&c"));
-    assert_ne!(of_target("/p?a=1&a=2"), of_target("/p?a=2&a=1"));
-    assert_ne!(of_target("/p?a=2&b&a=1"), of_target("/p?a=1&b&a=2"));
+    assert_eq!(
+        fingerprint_with_target("/p?a=1&b=2"),
+        fingerprint_with_target("/p?b=2&a=1")
+    );
+    assert_eq!(
+        fingerprint_with_target("/p?c&a=1&b=2&a=2"),
+        fingerprint_with_target("/p?b=2&a=1&a=2&c")
+    );
+    assert_ne!(
+        fingerprint_with_target("/p?a=1&a=2"),
+        fingerprint_with_target("/p?a=2&a=1")
+    );
+    assert_ne!(
+        fingerprint_with_target("/p?a=2&b&a=1"),
+        fingerprint_with_target("/p?a=1&b&a=2")
+    );
 }
 
 /// Uses more pairs than an unstable sort keeps in order by chance.
@@ -123,8 +145,11 @@ fn repeated_names_keep_their_order_among_many() {
         .zip(&a)
         .flat_map(|(b, a)| [b.clone(), a.clone()])
         .collect();
-    let grouped = of_target(format!("/p?{}&{}", a.join("&"), b.join("&")));
-    assert_eq!(of_target(format!("/p?{}", interleaved.join("&"))), grouped);
+    let grouped = fingerprint_with_target(format!("/p?{}&{}", a.join("&"), b.join("&")));
+    assert_eq!(
+        fingerprint_with_target(format!("/p?{}", interleaved.join("&"))),
+        grouped
+    );
 }
 
 /// No normalization, not even the equivalences that RFC 3986 section 6.2.2 offers.
@@ -156,7 +181,10 @@ fn degenerate_queries_are_all_different() {
         "/p?a=1&b=2",
         "/p?a=1&&b=2",
     ]);
-    assert_eq!(of_target("/p?&a"), of_target("/p?a&"));
+    assert_eq!(
+        fingerprint_with_target("/p?&a"),
+        fingerprint_with_target("/p?a&")
+    );
 }
 
 /// See RFC 3986.
@@ -172,8 +200,14 @@ fn malformed_targets_are_hashed_byte_by_byte() {
         "/p#f?a",
         "/p?a#f",
     ]);
-    assert_ne!(of_target(b"/\xff"), of_target(b"/\xfe"));
-    assert_ne!(of_target(b"/p?\xff"), of_target("/p?\u{fffd}"));
+    assert_ne!(
+        fingerprint_with_target(b"/\xff"),
+        fingerprint_with_target(b"/\xfe")
+    );
+    assert_ne!(
+        fingerprint_with_target(b"/p?\xff"),
+        fingerprint_with_target("/p?\u{fffd}")
+    );
 }
 
 /// One name 5,000 times, 5,000 names in descending order, a long common prefix.
@@ -181,7 +215,7 @@ fn malformed_targets_are_hashed_byte_by_byte() {
 fn large_queries_are_hashed() {
     let descending: Vec<String> = (0..5000).rev().map(|n| format!("a{n:05}={n}")).collect();
     let ascending: Vec<String> = descending.iter().rev().cloned().collect();
-    let of_query = |query: String| of_target(format!("/p?{query}"));
+    let of_query = |query: String| fingerprint_with_target(format!("/p?{query}"));
     assert_eq!(
         of_query(descending.join("&")),
         of_query(ascending.join("&"))
@@ -201,10 +235,13 @@ fn large_queries_are_hashed() {
 #[test]
 fn a_body_spelled_differently_is_another_request() {
     assert_ne!(
-        of_body(&[br#"{"a":1,"b":2}"#]),
-        of_body(&[br#"{"b":2,"a":1}"#])
+        fingerprint_with_body(&[br#"{"a":1,"b":2}"#]),
+        fingerprint_with_body(&[br#"{"b":2,"a":1}"#])
     );
-    assert_ne!(of_body(&[b"{}"]), of_body(&[b"{ }"]));
+    assert_ne!(
+        fingerprint_with_body(&[b"{}"]),
+        fingerprint_with_body(&[b"{ }"])
+    );
 }
 
 #[test]

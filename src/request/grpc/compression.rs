@@ -34,7 +34,7 @@ pub(super) enum Compression {
 
 impl Compression {
     /// Returns `None` unless the call names exactly one algorithm, and that is known.
-    pub fn of(headers: &HeaderBlock) -> Option<Self> {
+    pub fn from_headers(headers: &HeaderBlock) -> Option<Self> {
         let mut lines = headers.lines("grpc-encoding");
         let (_, name) = trim_ows(lines.next()?);
         if lines.next().is_some() {

@@ -54,7 +54,7 @@ impl Prefix {
     ///
     /// # Errors
     /// Fails if the flag is unknown.
-    pub fn of(start: &[u8]) -> Result<Option<Self>, CallError> {
+    pub fn parse(start: &[u8]) -> Result<Option<Self>, CallError> {
         let Some([flag, length @ ..]) = start.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
@@ -97,7 +97,7 @@ pub fn unary_message(body: &[u8]) -> Result<Message<'_>, CallError> {
     if body.is_empty() {
         return Err(CallError::NoMessage);
     }
-    let prefix = Prefix::of(body)?.ok_or(CallError::Cut)?;
+    let prefix = Prefix::parse(body)?.ok_or(CallError::Cut)?;
     if !prefix.is_whole_at(body.len() as u64)? {
         return Err(CallError::Cut);
     }

@@ -23,7 +23,7 @@ pub(super) fn sort_maps(message: &mut [u8]) -> Result<(), Malformed> {
 /// Sorts the maps of `message` and of the messages in it, `levels` deep.
 fn sort_levels(message: &mut [u8], levels: usize) -> Result<(), Malformed> {
     // Nothing is moved unless the whole level is well-formed.
-    for field in Fields::of(message) {
+    for field in Fields::new(message) {
         field?;
     }
 
@@ -71,7 +71,7 @@ fn sort_run(message: &mut [u8], run: Range<usize>, count: usize) {
 /// map.
 fn sorted_entries(run: &[u8]) -> Option<Vec<u8>> {
     let mut entries = Vec::new();
-    for field in Fields::of(run) {
+    for field in Fields::new(run) {
         let Field { value, span, .. } = field.ok()?;
         entries.push((entry_key(run, value)?, run.get(span)?));
     }
@@ -103,7 +103,7 @@ fn entry_key(run: &[u8], entry: Value) -> Option<Key<'_>> {
     };
     let entry = run.get(entry)?;
 
-    let mut fields = Fields::of(entry);
+    let mut fields = Fields::new(entry);
     let key = fields.next()?.ok()?;
     let value = fields.next()?.ok()?;
     if key.number != 1 || value.number != 2 || value.span.end != entry.len() {

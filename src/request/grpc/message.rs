@@ -31,14 +31,14 @@ pub(crate) struct OpenMessage<'a> {
 }
 
 impl MessageFormat {
-    pub fn of(headers: &HeaderBlock) -> Self {
+    pub fn from_headers(headers: &HeaderBlock) -> Self {
         let content_type = headers.first("content-type").unwrap_or_default();
         // Clients rarely send anything that needs to be parsed.
         let is_protobuf =
             is_protobuf_type(content_type) || is_protobuf_type(&split_parameters(content_type).0);
 
         Self {
-            compression: Compression::of(headers),
+            compression: Compression::from_headers(headers),
             is_protobuf,
         }
     }
@@ -74,7 +74,7 @@ impl OpenMessage<'_> {
     /// services ignore that name.
     pub fn strings(&self, numbers: &[u32]) -> Found {
         let mut values: Vec<Option<Value>> = vec![None; numbers.len()];
-        for field in Fields::of(&self.bytes) {
+        for field in Fields::new(&self.bytes) {
             let field = field.map_err(|Malformed| CanonicalizeError::Protobuf)?;
             for (number, slot) in numbers.iter().zip(&mut values) {
                 if *number != field.number {

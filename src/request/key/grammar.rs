@@ -76,7 +76,7 @@ impl IdempotencyKey {
     #[doc(hidden)]
     #[must_use]
     pub fn digits(&self) -> ShortHex {
-        ShortHex::of(&Sha256::digest(&self.0).into())
+        ShortHex::from_hash(&Sha256::digest(&self.0).into())
     }
 }
 

@@ -44,7 +44,7 @@ impl StoreKey {
         update_framed(&mut hasher, key.as_bytes());
         StoreKey {
             hash: hasher.finalize().into(),
-            caller: Caller::of(scope),
+            caller: Caller::from_scope(scope),
         }
     }
 
@@ -61,7 +61,7 @@ impl StoreKey {
     /// request uses the original key.
     #[doc(hidden)]
     #[must_use]
-    pub fn of_redirect(&self, request: &[u8; 32]) -> StoreKey {
+    pub fn for_redirect(&self, request: &[u8; 32]) -> StoreKey {
         let mut hasher = Sha256::new();
         update_framed(&mut hasher, REDIRECT_DOMAIN);
         update_framed(&mut hasher, &self.hash);
@@ -84,7 +84,7 @@ impl StoreKey {
     /// Returns the same key, counted against the quotas of `caller`.
     #[doc(hidden)]
     #[must_use]
-    pub fn of_caller(self, caller: Caller) -> StoreKey {
+    pub fn with_caller(self, caller: Caller) -> StoreKey {
         StoreKey { caller, ..self }
     }
 
@@ -108,7 +108,7 @@ impl StoreKey {
     /// The first 8 digits of [`hex`](Self::hex), which logs show.
     #[must_use]
     pub fn short_hex(&self) -> ShortHex {
-        ShortHex::of(&self.hash)
+        ShortHex::from_hash(&self.hash)
     }
 
     /// Returns the first 16 bytes, which identify a table entry.

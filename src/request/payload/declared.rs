@@ -38,7 +38,7 @@ pub(super) enum Encoding {
 
 impl Declared {
     /// Reads the body's format and encoding from `content-type` and `content-encoding`.
-    pub fn of(headers: &HeaderBlock) -> Self {
+    pub fn from_headers(headers: &HeaderBlock) -> Self {
         let is_encoded = headers
             .first("content-encoding")
             .is_some_and(|encoding| encoding != b"identity");
@@ -64,7 +64,7 @@ impl Declared {
         let encoding = if is_encoded {
             Encoding::Opaque
         } else {
-            parameter(b"charset").map_or(Encoding::Utf8, |name| Encoding::of_charset(name))
+            parameter(b"charset").map_or(Encoding::Utf8, |name| Encoding::from_charset(name))
         };
         let is_sequence = ["ndjson", "jsonl", "jsonlines", "json-seq"]
             .iter()
@@ -88,7 +88,7 @@ impl Declared {
 }
 
 impl Encoding {
-    fn of_charset(name: &[u8]) -> Self {
+    fn from_charset(name: &[u8]) -> Self {
         let name = name.to_ascii_lowercase();
         let families = [
             "us-ascii",

@@ -28,8 +28,8 @@ pub type Unfit = CanonicalizeError;
 impl Kind {
     /// Detects the format from `content-type` and `content-encoding`.
     #[must_use]
-    pub fn of(headers: &HeaderBlock) -> Self {
-        Declared::of(headers).kind()
+    pub fn from_headers(headers: &HeaderBlock) -> Self {
+        Declared::from_headers(headers).kind()
     }
 
     /// Returns a hash tag that keeps different formats distinct.
@@ -66,7 +66,7 @@ impl Kind {
 
         let object = fields.ok_or(CanonicalizeError::Form)?.into_object();
         if *selection == Selection::All && sought.is_empty() {
-            return Ok(Canonical::of(object));
+            return Ok(Canonical::from_text(object));
         }
         json::read(&object, selection, sought)
     }

@@ -130,7 +130,7 @@ mod tests {
     use crate::request::payload::{CanonicalizeError, Kind, Selection};
 
     fn canonical(content_type: &str, body: impl AsRef<[u8]>) -> Result<String, CanonicalizeError> {
-        let kind = Kind::of(&HeaderBlock::from_pairs([("content-type", content_type)]));
+        let kind = Kind::from_headers(&HeaderBlock::from_pairs([("content-type", content_type)]));
         let mut written = Vec::new();
         let read = kind.read(body.as_ref(), &Selection::All, &[])?;
         read.write(&mut |part| written.extend_from_slice(part));
@@ -292,8 +292,9 @@ mod tests {
 
     #[test]
     fn the_headers_say_what_a_body_is() {
-        let kind =
-            |lines: &[(&str, &str)]| Kind::of(&HeaderBlock::from_pairs(lines.iter().copied()));
+        let kind = |lines: &[(&str, &str)]| {
+            Kind::from_headers(&HeaderBlock::from_pairs(lines.iter().copied()))
+        };
         let of = |line: &str| kind(&[("content-type", line)]);
 
         for line in [

@@ -20,7 +20,7 @@ pub struct RuleIndex {
 
 impl RuleIndex {
     #[must_use]
-    pub fn of(rules: &[Rc<Rule>]) -> Self {
+    pub fn new(rules: &[Rc<Rule>]) -> Self {
         let mut index = Self::default();
         for (position, rule) in rules.iter().enumerate().rev() {
             let beginning = rule.matcher.path.beginning().as_bytes();
@@ -36,7 +36,7 @@ impl RuleIndex {
 
     /// Skips the leading `rules` that can't affect [`decide_coverage`](super::decide_coverage).
     /// Returns `None` if its result is certainly [`NotCovered`](super::Bypass::NotCovered). `rules`
-    /// must be those of [`Self::of`], and `method` must not be safe.
+    /// must be those of [`Self::new`], and `method` must not be safe.
     #[must_use]
     pub fn candidates<'c>(
         &self,

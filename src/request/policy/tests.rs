@@ -383,7 +383,7 @@ fn grpc_is_recognised_by_its_media_type() {
 fn the_index_skips_the_rules_of_other_paths() {
     let rules = ["/v1/pay", "/v10/pay", "/v2/pay"]
         .map(|path| on_path(path, PathMatcher::Prefix(path.into())));
-    let index = RuleIndex::of(&rules);
+    let index = RuleIndex::new(&rules);
 
     // The index leaves the rules from the first one that may match to the end of the list.
     for (path, left) in [
@@ -412,7 +412,7 @@ proptest! {
             };
         });
         let rules: Vec<_> = paths.into_iter().enumerate().map(rule).collect();
-        let index = RuleIndex::of(&rules);
+        let index = RuleIndex::new(&rules);
 
         for target in targets.iter().map(String::as_bytes) {
             for (method, route) in [

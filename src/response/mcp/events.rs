@@ -21,7 +21,7 @@ impl Events {
     pub fn next_response(&mut self, stream: &[u8]) -> Option<Vec<u8>> {
         std::iter::from_fn(|| self.next_event(stream))
             .filter_map(message_in)
-            .find(|data| Response::of(data).is_some())
+            .find(|data| Response::parse(data).is_some())
     }
 
     /// Returns the lines of the next complete event, or `None` if the stream has none yet.

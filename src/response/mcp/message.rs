@@ -34,7 +34,7 @@ pub(super) struct Response<'a> {
 impl<'a> Response<'a> {
     /// Parses a JSON-RPC response. Returns `None` for any other text, such as a notification or a
     /// request of the server.
-    pub fn of(text: &'a [u8]) -> Option<Self> {
+    pub fn parse(text: &'a [u8]) -> Option<Self> {
         let [id, result, error] = find_members(text, ["id", "result", "error"])?;
         let result = result.and_then(|span| text.get(span));
         let error = error.and_then(|span| text.get(span));

@@ -51,5 +51,5 @@ impl Progress {
 }
 
 fn ending_of(message: &[u8]) -> Option<CallEnding> {
-    Response::of(message).map(|response| response.ending())
+    Response::parse(message).map(|response| response.ending())
 }

@@ -37,7 +37,7 @@ pub(crate) fn replay_to(call: &McpCall, mut reply: LocalReply) -> Option<LocalRe
     } else {
         reply.body()
     };
-    let rewritten = match Response::of(message) {
+    let rewritten = match Response::parse(message) {
         None if reply.status < 300 => return None,
         Some(response) if !response.has_id(id) => Some(response.with_id(id)),
         Some(_) | None => None,

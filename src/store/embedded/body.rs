@@ -57,7 +57,7 @@ pub(super) struct BodyDraft {
 
 impl BodyDraft {
     /// Copies a response into a new draft. Returns `None` if it is too long to encode.
-    pub(super) fn of(tag: [u8; 16], owner: Owner, response: &[u8]) -> Option<Self> {
+    pub(super) fn new(tag: [u8; 16], owner: Owner, response: &[u8]) -> Option<Self> {
         let length = u32::try_from(response.len()).ok()?;
         let mut value = Vec::with_capacity(response.len().saturating_add(MARK_BYTES));
         value.extend_from_slice(response);
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn value(response: &[u8], generation: u64) -> (Vec<u8>, BodyMark) {
-        let mut draft = BodyDraft::of([1; 16], Owner::from_bytes([2; 16]), response).unwrap();
+        let mut draft = BodyDraft::new([1; 16], Owner::from_bytes([2; 16]), response).unwrap();
         draft.stamp(generation + 1);
         let (value, mark) = draft.stamp(generation);
         (value.to_vec(), mark)

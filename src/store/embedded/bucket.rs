@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 pub(super) use super::entry::ENTRY_BYTES;
-use super::entry::{self, Entry, Fields};
+use super::entry::{self, BucketEntry, Fields};
 use super::ledger::Account;
 use crate::clock::Timestamp;
 use crate::request::caller::Caller;
@@ -79,7 +79,7 @@ impl Bucket {
         // Each entry must have a slot of its own.
         let mut taken_slots: u64 = 0;
         for entry in entries {
-            let slot = Entry::decode(entry)?.slot;
+            let slot = BucketEntry::decode(entry)?.slot;
             let bit = 1u64.checked_shl(u32::from(slot))?;
             if slot >= ways || taken_slots & bit != 0 {
                 return None;
@@ -104,18 +104,18 @@ impl Bucket {
     }
 
     /// Returns the entry at index `at`, if any.
-    pub(super) fn get(&self, at: usize) -> Option<Entry> {
-        self.raw_entries().get(at).and_then(Entry::decode)
+    pub(super) fn get(&self, at: usize) -> Option<BucketEntry> {
+        self.raw_entries().get(at).and_then(BucketEntry::decode)
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = (usize, Entry)> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = (usize, BucketEntry)> {
         self.raw_entries()
             .iter()
             .enumerate()
-            .filter_map(|(at, bytes)| Some((at, Entry::decode(bytes)?)))
+            .filter_map(|(at, bytes)| Some((at, BucketEntry::decode(bytes)?)))
     }
 
-    pub(super) fn find(&self, tag: &[u8; 16]) -> Option<(usize, Entry)> {
+    pub(super) fn find(&self, tag: &[u8; 16]) -> Option<(usize, BucketEntry)> {
         let at = self
             .raw_entries()
             .iter()
@@ -124,7 +124,7 @@ impl Bucket {
     }
 
     /// The first expired entry at or after index `from`.
-    pub(super) fn next_expired(&self, from: usize, now: Timestamp) -> Option<(usize, Entry)> {
+    pub(super) fn next_expired(&self, from: usize, now: Timestamp) -> Option<(usize, BucketEntry)> {
         let rest = self.raw_entries().get(from..)?;
         let offset = rest
             .iter()
@@ -205,7 +205,7 @@ impl Bucket {
     }
 
     /// Replaces the entry at `at`, or appends it.
-    pub(super) fn put(&mut self, at: usize, entry: &Entry) {
+    pub(super) fn put(&mut self, at: usize, entry: &BucketEntry) {
         let offset = HEADER_BYTES + at * ENTRY_BYTES;
         match self.bytes.get_mut(offset..offset + ENTRY_BYTES) {
             Some(stored) => stored.copy_from_slice(&entry.encode()),
@@ -273,7 +273,7 @@ mod tests {
 
     const WAYS: u8 = 64;
 
-    fn any_bucket() -> impl Strategy<Value = (Bucket, Vec<Entry>)> {
+    fn any_bucket() -> impl Strategy<Value = (Bucket, Vec<BucketEntry>)> {
         proptest::collection::vec(any_entry(), 0..=usize::from(WAYS)).prop_map(|mut entries| {
             let mut bucket = Bucket::unwritten(7);
             for (at, entry) in entries.iter_mut().enumerate() {

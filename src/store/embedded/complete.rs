@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use super::body::{BodyDraft, BodyMark};
-use super::entry::{Entry, ResponseRef};
-use super::table::{LoadedBucket, Place, Seat, find, load, swap};
+use super::entry::{BucketEntry, ResponseRef};
+use super::table::{LoadedBucket, RecordLocation, Seat, find, load, swap};
 use super::{MAX_TRIES, SharedDataStore};
 use crate::cas::{Cas, Seen};
 use crate::clock::Timestamp;
@@ -28,7 +28,7 @@ const SEAT_TTL: Duration = Duration::from_secs(10);
 
 /// The arguments of a completion.
 struct Completion<'a> {
-    place: Place,
+    place: RecordLocation,
     claim: &'a ClaimRef,
     decoded: StoredResponse<'a>,
     record_ttl: Duration,
@@ -66,12 +66,12 @@ enum Measure {
 
 /// Returns an entry that reserves space for a lost record. It is tagged with the record's owner, so
 /// claims can't find it.
-fn placeholder_entry(completion: &Completion<'_>, seat: &Seat, reserved_bytes: u32) -> Entry {
+fn placeholder_entry(completion: &Completion<'_>, seat: &Seat, reserved_bytes: u32) -> BucketEntry {
     let Completion {
         place, claim, now, ..
     } = *completion;
 
-    Entry {
+    BucketEntry {
         tag: *claim.owner.bytes(),
         slot: seat.slot,
         fingerprint_version: FINGERPRINT_VERSION,
@@ -107,7 +107,7 @@ impl<C: Cas> SharedDataStore<C> {
         let draft = if has_only_status {
             None
         } else {
-            BodyDraft::of(place.tag, claim.owner, response)
+            BodyDraft::new(place.tag, claim.owner, response)
         };
         if let Some(draft) = &draft {
             // The typical size is a maximum that decays by 1/64 with each response, because
@@ -170,7 +170,7 @@ impl<C: Cas> SharedDataStore<C> {
                 WriteDecision::Apply => {}
                 WriteDecision::AlreadyApplied => {
                     // Don't clear the published body.
-                    let published = found.as_ref().and_then(Entry::body_mark);
+                    let published = found.as_ref().and_then(BucketEntry::body_mark);
                     progress
                         .written
                         .take_if(|body| Some(body.mark) == published);
@@ -272,7 +272,7 @@ impl<C: Cas> SharedDataStore<C> {
             .unwrap_or_else(|| placeholder_entry(completion, seat, reserved_bytes));
         loaded.bucket.put(
             seat.at,
-            &Entry {
+            &BucketEntry {
                 reserved_bytes,
                 ..entry
             },
@@ -323,7 +323,7 @@ impl Progress {
             && let Some(bytes) = ResponseEncoder::tombstone(completion.decoded.status, fields)
             && bytes.len() <= MAX_TOMBSTONE_BYTES
         {
-            let draft = BodyDraft::of(completion.place.tag, completion.claim.owner, &bytes);
+            let draft = BodyDraft::new(completion.place.tag, completion.claim.owner, &bytes);
             self.draft = draft.filter(|draft| (draft.size() as usize) < previous_bytes);
         }
     }

@@ -47,7 +47,7 @@ impl ResponseRef {
 
 /// A record and its place.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(super) struct BucketEntry {
     /// The lookup key within the bucket.
     pub(super) tag: [u8; 16],
     /// The body slot, owned exclusively from the claim on.
@@ -61,7 +61,7 @@ pub(super) struct Entry {
     pub(super) record: Record<ResponseRef>,
 }
 
-impl Entry {
+impl BucketEntry {
     /// Returns the mark that the value in the entry's slot must carry, or `None` if the entry has
     /// no body.
     pub(super) fn body_mark(&self) -> Option<BodyMark> {
@@ -253,7 +253,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub(in super::super) fn any_entry() -> impl Strategy<Value = Entry> {
+    pub(in super::super) fn any_entry() -> impl Strategy<Value = BucketEntry> {
         let state = prop_oneof![
             any::<u64>().prop_map(|at| RecordState::InFlight {
                 lease_until: Timestamp::from_millis(at)
@@ -292,7 +292,7 @@ pub(super) mod tests {
                     ),
                     state,
                 )| {
-                    Entry {
+                    BucketEntry {
                         tag,
                         slot,
                         fingerprint_version,
@@ -325,14 +325,14 @@ pub(super) mod tests {
             prop_assert_eq!(is_expired(&bytes, now), now >= entry.record.expires);
             let held = entry.body_mark().map_or(u64::from(entry.reserved_bytes), |mark| u64::from(mark.length) + MARK_BYTES as u64);
             prop_assert_eq!(held_bytes(&bytes), held);
-            let last = Entry { caller: Caller::from_number(u64::MAX), ..Entry::decode(&bytes).unwrap() }.encode();
+            let last = BucketEntry { caller: Caller::from_number(u64::MAX), ..BucketEntry::decode(&bytes).unwrap() }.encode();
             prop_assert!(last.ends_with(&[0xff; 8]), "the last field ends the entry");
-            prop_assert_eq!(Entry::decode(&bytes), Some(entry));
+            prop_assert_eq!(BucketEntry::decode(&bytes), Some(entry));
         }
 
         #[test]
         fn any_bytes_decode_or_are_refused(bytes in proptest::collection::vec(any::<u8>(), ENTRY_BYTES)) {
-            let _ = Entry::decode(bytes.first_chunk().unwrap());
+            let _ = BucketEntry::decode(bytes.first_chunk().unwrap());
         }
     }
 }

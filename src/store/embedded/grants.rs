@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::bucket::Bucket;
 use super::entry::ResponseRef;
 use super::ledger::{Account, Ledger, Shortfall};
-use super::table::{LoadedBucket, Place, load, swap};
+use super::table::{LoadedBucket, RecordLocation, load, swap};
 use super::{MAX_TRIES, SharedDataStore};
 use crate::cas::{Cas, Seen, Slot};
 use crate::clock::Timestamp;
@@ -36,7 +36,7 @@ impl<C: Cas> SharedDataStore<C> {
     /// `bucket`. A ledger error counts as a lack of space, so the response is kept as a tombstone.
     pub(super) fn request_grant(
         &mut self,
-        place: &Place,
+        place: &RecordLocation,
         bucket: &mut Bucket,
     ) -> Result<(), Shortfall> {
         const DENIED: Shortfall = Shortfall {

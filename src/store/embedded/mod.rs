@@ -52,7 +52,7 @@ mod table;
 pub use self::geometry::Geometry;
 pub use self::namespace::{OpenError, default_namespace, other_rules_warning, replace_rules_hash};
 
-use self::entry::Entry;
+use self::entry::BucketEntry;
 use self::geometry::Seed;
 use self::grants::GroupSweep;
 use self::ledger::first_grant;
@@ -142,7 +142,7 @@ impl<C: Cas> SharedDataStore<C> {
 
         Ok(Self {
             cas,
-            names: Names::of(namespace, &geometry),
+            names: Names::new(namespace, &geometry),
             geometry,
             seed,
             when_full: config.when_full,
@@ -199,20 +199,23 @@ impl<C: Cas> Store for SharedDataStore<C> {
                     }
                 }
                 (ClaimDecision::Own { attempt }, _) => return Ok(ClaimReply::Claimed { attempt }),
-                (ClaimDecision::InFlight { elapsed, remaining }, Some(Entry { record, .. })) => {
+                (
+                    ClaimDecision::InFlight { elapsed, remaining },
+                    Some(BucketEntry { record, .. }),
+                ) => {
                     return Ok(ClaimReply::InFlight {
                         fingerprint: record.fingerprint,
                         elapsed,
                         remaining,
                     });
                 }
-                (ClaimDecision::Abandoned, Some(Entry { record, .. })) => {
+                (ClaimDecision::Abandoned, Some(BucketEntry { record, .. })) => {
                     return Ok(ClaimReply::Abandoned {
                         fingerprint: record.fingerprint,
                         request: String::new(),
                     });
                 }
-                (ClaimDecision::Failed { reason }, Some(Entry { record, .. })) => {
+                (ClaimDecision::Failed { reason }, Some(BucketEntry { record, .. })) => {
                     return Ok(ClaimReply::Failed {
                         fingerprint: record.fingerprint,
                         reason,

@@ -19,7 +19,7 @@ pub(super) struct Names {
 }
 
 impl Names {
-    pub(super) fn of(namespace: &str, geometry: &Geometry) -> Self {
+    pub(super) fn new(namespace: &str, geometry: &Geometry) -> Self {
         let mut buffer = String::with_capacity(128);
         // Writing into a String doesn't fail.
         let _ = write!(
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn parts_of_a_table_have_different_names() {
-        let mut names = Names::of("a", &Geometry::for_records(1_000));
+        let mut names = Names::new("a", &Geometry::for_records(1_000));
         let mut seen = BTreeSet::new();
         for bucket in 0..40 {
             assert!(seen.insert(names.bucket(bucket).to_owned()));

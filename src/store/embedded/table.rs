@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::body::{self, BodyMark};
 use super::bucket::Bucket;
-use super::entry::{Entry, ResponseRef};
+use super::entry::{BucketEntry, ResponseRef};
 use super::geometry::{Geometry, Seed};
 use super::{SharedDataStore, StoreEvents};
 use crate::cas::{Cas, CasError, Seen, Slot};
@@ -25,19 +25,19 @@ use crate::store::StoreError;
 
 /// Where a key's record is: its bucket, and the tag (a part of the key) that finds it there.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct RecordLocation {
     pub(super) bucket: u32,
     pub(super) tag: [u8; 16],
     pub(super) caller: Caller,
 }
 
-impl Place {
+impl RecordLocation {
     /// Computes a key's bucket and tag.
     ///
     /// Store keys are hashes of what clients send, so a client could look for keys that share a
     /// bucket. The table's secret seed prevents that. Seed and key have fixed lengths, which makes
     /// a plain hash of both as good as an HMAC.
-    fn of(key: &StoreKey, geometry: &Geometry, seed: &Seed) -> Self {
+    fn for_key(key: &StoreKey, geometry: &Geometry, seed: &Seed) -> Self {
         let hash = Sha256::new()
             .chain_update(seed)
             .chain_update(key.bytes())
@@ -77,14 +77,14 @@ pub(super) struct Seat {
 }
 
 impl<C: Cas> SharedDataStore<C> {
-    pub(super) fn place_of(&self, key: &StoreKey) -> Place {
-        Place::of(key, &self.geometry, &self.seed)
+    pub(super) fn place_of(&self, key: &StoreKey) -> RecordLocation {
+        RecordLocation::for_key(key, &self.geometry, &self.seed)
     }
 
     /// Inserts or replaces a record; `false` on a swap conflict.
     pub(super) fn put(
         &mut self,
-        place: &Place,
+        place: &RecordLocation,
         mut loaded: LoadedBucket,
         record: Record<ResponseRef>,
         now: Timestamp,
@@ -97,7 +97,7 @@ impl<C: Cas> SharedDataStore<C> {
     /// Removes a record; `false` on a swap conflict.
     pub(super) fn remove(
         &mut self,
-        place: &Place,
+        place: &RecordLocation,
         mut loaded: LoadedBucket,
         now: Timestamp,
     ) -> Result<bool, StoreError> {
@@ -113,7 +113,7 @@ impl<C: Cas> SharedDataStore<C> {
     /// Returns the position of the key's entry, or else picks a free one, which may evict a record.
     pub(super) fn find_or_make_seat(
         &mut self,
-        place: &Place,
+        place: &RecordLocation,
         bucket: &mut Bucket,
         owner: &Owner,
     ) -> Result<Seat, StoreError> {
@@ -150,7 +150,11 @@ impl<C: Cas> SharedDataStore<C> {
 
     /// Evicts a record if the bucket is full or the caller is over its share. Returns the number of
     /// evicted records.
-    fn make_room(&mut self, place: &Place, bucket: &mut Bucket) -> Result<u64, StoreError> {
+    fn make_room(
+        &mut self,
+        place: &RecordLocation,
+        bucket: &mut Bucket,
+    ) -> Result<u64, StoreError> {
         // Seeded hashing makes each bucket a random sample, so it reflects a caller's share of the
         // table.
         let ways = u64::from(self.geometry.ways());
@@ -187,7 +191,7 @@ impl<C: Cas> SharedDataStore<C> {
     /// completion.
     pub(super) fn publish(
         &mut self,
-        place: &Place,
+        place: &RecordLocation,
         mut loaded: LoadedBucket,
         seat: &Seat,
         record: Record<ResponseRef>,
@@ -213,7 +217,7 @@ impl<C: Cas> SharedDataStore<C> {
             };
         }
 
-        let entry = Entry {
+        let entry = BucketEntry {
             tag: place.tag,
             slot: seat.slot,
             fingerprint_version: FINGERPRINT_VERSION,
@@ -259,7 +263,7 @@ impl<C: Cas> SharedDataStore<C> {
     }
 
     /// Clears an entry's body from its slot.
-    pub(super) fn clear_body(&mut self, bucket: u32, entry: &Entry) {
+    pub(super) fn clear_body(&mut self, bucket: u32, entry: &BucketEntry) {
         if let Some(mark) = entry.body_mark() {
             self.clear_slot(bucket, entry.slot, mark);
         }
@@ -304,8 +308,8 @@ impl<C: Cas> SharedDataStore<C> {
     /// Returns `None` if the entry's slot doesn't hold its body.
     pub(super) fn read_response(
         &mut self,
-        place: &Place,
-        entry: &Entry,
+        place: &RecordLocation,
+        entry: &BucketEntry,
     ) -> Result<Option<Vec<u8>>, StoreError> {
         let Some(mark) = entry.body_mark() else {
             return status_tombstone(entry).map(Some);
@@ -358,9 +362,9 @@ impl<C: Cas> SharedDataStore<C> {
 /// is unreadable, because its fingerprint can't be compared.
 pub(super) fn find(
     bucket: &Bucket,
-    place: &Place,
+    place: &RecordLocation,
     now: Timestamp,
-) -> Result<Option<Entry>, StoreError> {
+) -> Result<Option<BucketEntry>, StoreError> {
     let Some((_, entry)) = bucket.find(&place.tag) else {
         return Ok(None);
     };
@@ -373,7 +377,7 @@ pub(super) fn find(
 
 /// Picks the record to evict: the oldest completed one of `only_of`, or without it, of the caller
 /// that holds the most records of the bucket.
-fn oldest_completed(bucket: &Bucket, only_of: Option<Caller>) -> Option<(usize, Entry)> {
+fn oldest_completed(bucket: &Bucket, only_of: Option<Caller>) -> Option<(usize, BucketEntry)> {
     let completed = bucket
         .entries()
         .filter(|(_, entry)| match entry.record.state {
@@ -389,7 +393,7 @@ fn oldest_completed(bucket: &Bucket, only_of: Option<Caller>) -> Option<(usize, 
 }
 
 /// Encodes a tombstone, a response without its body, that has only the status of a completed entry.
-pub(super) fn status_tombstone(entry: &Entry) -> Result<Vec<u8>, StoreError> {
+pub(super) fn status_tombstone(entry: &BucketEntry) -> Result<Vec<u8>, StoreError> {
     let status = match &entry.record.state {
         RecordState::Completed { response } => response.status(),
         RecordState::InFlight { .. } | RecordState::Failed { .. } => {

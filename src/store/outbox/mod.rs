@@ -55,7 +55,7 @@ const FAILURES_PER_ROUND: u8 = 3;
 pub struct EntryId(u64);
 
 #[derive(Debug)]
-struct Entry {
+struct PendingWrite {
     claim: ClaimRef,
     write: Write,
     /// What the entry takes of a budget: the bytes of its response, or one of the `MAX_RELEASES`.
@@ -119,7 +119,7 @@ impl Schedule {
     /// Takes the next entry that is due: a first attempt, or else a retry if the pace allows one.
     fn pop_next_due(
         &mut self,
-        entries: &BTreeMap<EntryId, Entry>,
+        entries: &BTreeMap<EntryId, PendingWrite>,
         now: Timestamp,
     ) -> Option<EntryId> {
         if let Some(id) = pop_due(&mut self.first_attempts, entries, now) {
@@ -136,7 +136,11 @@ impl Schedule {
 }
 
 /// Takes the earliest entry that is due, and discards the outdated times before it.
-fn pop_due(due: &mut Due, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) -> Option<EntryId> {
+fn pop_due(
+    due: &mut Due,
+    entries: &BTreeMap<EntryId, PendingWrite>,
+    now: Timestamp,
+) -> Option<EntryId> {
     loop {
         let Reverse((due_at, id)) = *due.peek()?;
         if due_at > now {
@@ -156,7 +160,7 @@ fn pop_due(due: &mut Due, entries: &BTreeMap<EntryId, Entry>, now: Timestamp) ->
 /// The writes of one worker that are still to be applied.
 #[derive(Debug)]
 pub struct Outbox {
-    entries: BTreeMap<EntryId, Entry>,
+    entries: BTreeMap<EntryId, PendingWrite>,
     outcomes_due: Schedule,
     /// Releases have lower priority than other writes.
     releases_due: Schedule,
@@ -296,7 +300,7 @@ impl Outbox {
         let write = smaller.unwrap_or(write);
 
         count(Counter::OutboxQueued);
-        let entry = Entry {
+        let entry = PendingWrite {
             claim,
             write,
             reservation,
@@ -563,7 +567,7 @@ fn degraded(write: &Write, max_bytes: u64, reduce: Reduce) -> Option<Write> {
     })
 }
 
-impl Entry {
+impl PendingWrite {
     fn is_release(&self) -> bool {
         self.write == Write::Release
     }

@@ -19,7 +19,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Entry, Outbox, Terms};
+use super::{Outbox, PendingWrite, Terms};
 use crate::clock::Timestamp;
 use crate::encoding::framing::Reader;
 use crate::metrics::Counter;
@@ -285,7 +285,7 @@ struct SpilledWrite {
 }
 
 /// Encodes `write`, which is that of `entry` or its degraded form.
-fn encode(entry: &Entry, write: &Write, now: Timestamp) -> Vec<u8> {
+fn encode(entry: &PendingWrite, write: &Write, now: Timestamp) -> Vec<u8> {
     let claim = &entry.claim;
 
     let mut bytes =
@@ -325,7 +325,7 @@ fn encode(entry: &Entry, write: &Write, now: Timestamp) -> Vec<u8> {
 /// Parses what `encode` wrote. Returns `None` for any other entry.
 fn decode(caller: Caller, bytes: &[u8]) -> Option<SpilledWrite> {
     let mut reader = Reader(bytes);
-    let key = StoreKey::from_bytes(*reader.array()?).of_caller(caller);
+    let key = StoreKey::from_bytes(*reader.array()?).with_caller(caller);
     let owner = Owner::from_bytes(*reader.array()?);
     let fingerprint = Fingerprint::from_bytes(*reader.array()?);
     let attempt = u32::from_le_bytes(*reader.array()?);
@@ -405,7 +405,7 @@ mod tests {
     fn claim_of(caller: u8) -> ClaimRef {
         let claim = claim_ref(caller);
         ClaimRef {
-            key: claim.key.of_caller(Caller::from_number(caller.into())),
+            key: claim.key.with_caller(Caller::from_number(caller.into())),
             ..claim
         }
     }

@@ -28,7 +28,7 @@ use super::eviction::{self, ServerInfo};
 use super::fault::{Cause, Fault};
 use super::operation::{Operation, decimal, millis, read_claim, read_write, text};
 use super::resp::{Value, encode_command};
-use super::ring::{self, Note};
+use super::ring::{self, RingAppend};
 use super::script::{Call, Script, Scripts};
 use super::service::NOT_WRITTEN;
 use super::slot::{range_of_slot, slot_of};
@@ -75,7 +75,7 @@ pub enum Command {
     Eviction(usize),
     /// Hints for the ring of open records. They get one attempt, whose failure says nothing about
     /// Redis.
-    Note(Note),
+    Note(RingAppend),
 }
 
 /// A job: a command in progress, through all its steps and attempts.
@@ -456,7 +456,7 @@ impl PendingCommand {
             Value::Error(error) if *error == NOT_WRITTEN.as_bytes() => {
                 return self.fail_unsent(Cause::NoReplicas, context, now);
             }
-            Value::Error(error) => return self.on_fault(Fault::of_error(error), context, now),
+            Value::Error(error) => return self.on_fault(Fault::from_error(error), context, now),
             Value::Simple(_) | Value::Integer(_) | Value::Bulk(_) | Value::Null => {
                 return Settled::Strayed(self);
             }

@@ -59,7 +59,7 @@ pub enum Eviction {
 impl Eviction {
     /// Reads `maxmemory` and `maxmemory_policy` of `INFO`.
     #[must_use]
-    pub fn of(maxmemory: &[u8], policy: &[u8]) -> Self {
+    pub fn from_info(maxmemory: &[u8], policy: &[u8]) -> Self {
         let maxmemory = std::str::from_utf8(maxmemory)
             .ok()
             .and_then(|text| text.parse::<u64>().ok());
@@ -294,7 +294,7 @@ pub fn read(words: &[Value<'_>]) -> Option<ServerInfo> {
             Value::Bulk(maxmemory),
             Value::Bulk(policy),
             server @ ..,
-        ] => (Eviction::of(maxmemory, policy), server),
+        ] => (Eviction::from_info(maxmemory, policy), server),
         [Value::Bulk(b"memory" | b"unknown"), ..] => (Eviction::Unknown, [].as_slice()),
         _ => return None,
     };

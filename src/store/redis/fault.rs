@@ -16,7 +16,7 @@ pub enum Fault {
 impl Fault {
     /// Reads an error reply. The scripts never return one themselves.
     #[must_use]
-    pub fn of_error(error: &[u8]) -> Self {
+    pub fn from_error(error: &[u8]) -> Self {
         // Redis 6 prefixes the error of a command in a script with its own text.
         let contains = |word: &[u8]| error.windows(word.len()).any(|window| window == word);
 
@@ -251,7 +251,7 @@ mod tests {
             ("ERR unknown command", Fault::Unavailable(Cause::OtherError)),
             ("", Fault::Unavailable(Cause::OtherError)),
         ] {
-            assert_eq!(Fault::of_error(error.as_bytes()), fault, "{error}");
+            assert_eq!(Fault::from_error(error.as_bytes()), fault, "{error}");
         }
     }
 
@@ -266,7 +266,7 @@ mod tests {
             "ERR Protocol error: unauthenticated bulk length",
         ] {
             assert_eq!(
-                Fault::of_error(error.as_bytes()),
+                Fault::from_error(error.as_bytes()),
                 Fault::Unavailable(Cause::NotAllowed),
                 "{error}"
             );

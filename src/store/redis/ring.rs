@@ -37,13 +37,13 @@ pub const SCRIPT: &str = concat!(
 
 /// Entries to add to the ring.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
+pub struct RingAppend {
     pub keys: Vec<StoreKey>,
     /// The ring is kept at least this long.
     pub life: Duration,
 }
 
-impl Note {
+impl RingAppend {
     /// Builds the command. Its reply starts with `nonce`.
     #[must_use]
     pub fn argv(&self, key_prefix: &str, nonce: u64) -> Vec<Cow<'static, [u8]>> {

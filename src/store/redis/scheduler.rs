@@ -250,7 +250,7 @@ impl Scheduler {
         // `redis_proxy` makes errors of its own, so most errors don't even prove that Redis is
         // there.
         self.is_failing =
-            matches!(reply, Value::Error(error) if Fault::of_error(error) != Fault::NoScript);
+            matches!(reply, Value::Error(error) if Fault::from_error(error) != Fault::NoScript);
         self.failing_ranges.set(slot, self.is_failing);
         self.is_connected = true;
         if !self.is_failing {

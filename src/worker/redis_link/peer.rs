@@ -34,7 +34,7 @@ pub(super) enum Peer {
 impl Peer {
     /// Returns what the streams lead to, and the target to open them with. Fails with a message for
     /// the operator if the token is missing.
-    pub fn of(
+    pub fn from_settings(
         settings: &RedisConfig,
         attempt_millis: u128,
     ) -> Result<(Self, PipeTarget), SetupError> {

@@ -78,7 +78,7 @@ enum Traffic {
 
 impl Streams {
     pub fn open(settings: &RedisConfig, context: &Context) -> Result<Self, SetupError> {
-        let (peer, target) = Peer::of(settings, context.attempt_timeout().as_millis())?;
+        let (peer, target) = Peer::from_settings(settings, context.attempt_timeout().as_millis())?;
         Ok(Self {
             route: Route {
                 peer,

@@ -69,7 +69,7 @@ async fn survive(store: Store) -> Summary {
 
     let begin = Instant::now();
     let history = Storm::run(plan).await;
-    let (summary, verdict) = (Summary::of(&history), audit(&history));
+    let (summary, verdict) = (Summary::from_history(&history), audit(&history));
 
     let title = format!(
         "Chaos on {store:?}: {} s, {} Envoy(s) of {} workers, {} clients, CHAOS_SEED={}",

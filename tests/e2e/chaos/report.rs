@@ -24,7 +24,7 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub fn of(history: &History) -> Summary {
+    pub fn from_history(history: &History) -> Summary {
         let mut summary = Summary::default();
         for happened in &history.faults {
             let name = match happened.fault {

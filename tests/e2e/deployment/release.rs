@@ -405,7 +405,7 @@ fn crates_in(package: &str, targets: &[&str]) -> BTreeSet<String> {
 
 /// The bill's crates of a scope: `required` ones are linked, and `excluded` ones only run in the
 /// compiler.
-fn of_scope(bom: &Value, scope: &str) -> BTreeSet<String> {
+fn components_in_scope(bom: &Value, scope: &str) -> BTreeSet<String> {
     let all = bom["components"].as_array().unwrap().iter();
     all.filter(|each| each["scope"] == scope)
         .map(|each| {
@@ -462,12 +462,12 @@ fn assert_has_the_modules_hash(bom: &Value) {
 }
 
 fn assert_lists_the_crates_that_cargo_reports(bom: &Value) {
-    let linked = of_scope(bom, "required");
+    let linked = components_in_scope(bom, "required");
     assert!(linked.len() > 10, "{linked:?}");
     assert_eq!(linked, crates_in("envoy-idempotency", &["wasm32-wasip1"]));
     // Build-time crates are listed as excluded.
     assert!(
-        of_scope(bom, "excluded")
+        components_in_scope(bom, "excluded")
             .iter()
             .any(|each| each.starts_with("serde_derive@"))
     );
@@ -515,7 +515,7 @@ fn the_command_has_a_bill_of_its_own() {
     let bom = json_of(&std::fs::read(out.path().join("sbom-command.cdx.json")).unwrap());
     let targets = ["x86_64-unknown-linux-musl", "aarch64-unknown-linux-musl"];
     assert_eq!(
-        of_scope(&bom, "required"),
+        components_in_scope(&bom, "required"),
         crates_in("idempotency-cli", &targets)
     );
     assert_eq!(

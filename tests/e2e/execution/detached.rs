@@ -51,7 +51,7 @@ impl Kind {
     }
 
     /// Gives the request the host that selects this kind.
-    pub fn of(self, request: Request) -> Request {
+    pub fn apply_to(self, request: Request) -> Request {
         if self == Self::Direct {
             request.authority(DIRECT_HOST)
         } else {
@@ -61,7 +61,7 @@ impl Kind {
 
     fn payment(self, path: &str) -> (String, Request) {
         let (key, request) = new_payment(path);
-        (key, self.of(request))
+        (key, self.apply_to(request))
     }
 
     /// Starts a payment, and lets its client leave while the execution waits at the barrier that is
@@ -75,7 +75,7 @@ impl Kind {
         let (key, barrier) = (unique_key(), Barrier::new());
         let path = format!("/held/{key}");
         origin.on(&path, Behaviour::first_waits(&barrier));
-        let request = self.of(Request::post(&path).key(&key).body("amount=1"));
+        let request = self.apply_to(Request::post(&path).key(&key).body("amount=1"));
 
         let pending = begin(envoy, proto, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
@@ -125,7 +125,7 @@ async fn assert_runs_once_and_is_replayed(
     what: &str,
 ) {
     let key = unique_key();
-    let request = kind.of(Request::payment(&key));
+    let request = kind.apply_to(Request::payment(&key));
 
     let first = ask(envoy, proto, &request).await;
     assert_eq!(
@@ -295,7 +295,7 @@ async fn leave_after_the_head(
 ) {
     let key = unique_key();
     origin.respond("/after", Reply::status(200).chunk(vec![b'x'; 200_000]));
-    let request = kind.of(Request::post("/after").key(&key).body("amount=1"));
+    let request = kind.apply_to(Request::post("/after").key(&key).body("amount=1"));
     let mut pending = begin(envoy, proto, &request).await;
     assert_eq!(pending.head().await.unwrap().status, 200, "{what}");
     pending.abort();
@@ -722,7 +722,7 @@ async fn assert_unknown(
 ) {
     let what = format!("{kind:?} {:?}, client stays: {client_stays}", fault.reply);
     let key = unique_key();
-    let request = kind.of(Request::payment(&key));
+    let request = kind.apply_to(Request::payment(&key));
     let pending = begin(envoy, Protocol::Http1, &request).await;
     eventually("the execution", async || origin.executions_of(&key) == 1).await;
 
@@ -819,7 +819,7 @@ async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry()
             let (key, barrier) = (unique_key(), Barrier::new());
             let path = format!("/slow/{key}");
             origin.on(&path, Behaviour::first_waits(&barrier));
-            let request = kind.of(Request::post(&path).key(&key).body("amount=1"));
+            let request = kind.apply_to(Request::post(&path).key(&key).body("amount=1"));
 
             // The first client is sent away after 300 ms, and its retry is refused while the
             // execution goes on.

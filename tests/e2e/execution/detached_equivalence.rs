@@ -301,7 +301,7 @@ async fn send_twice(
     what: &str,
 ) -> Side {
     let key = unique_key();
-    let request = kind.of(case.request.clone().key(&key));
+    let request = kind.apply_to(case.request.clone().key(&key));
     let first = send_once(envoy.addr_of(listener), proto, &request)
         .await
         .unwrap();

@@ -19,8 +19,8 @@ async fn wait_until_service_starts(builder: envoy::Builder) {
         .plugin(plugin())
         .origin_addr(port.addr());
     let envoy = with_execution(builder, &default_routes()).start().await;
-    let payments = Kind::BOTH.map(|kind| kind.of(new_payment("/pay").1));
-    let calls = Kind::BOTH.map(|kind| kind.of(new_call("/shop.Shop/Pay").1));
+    let payments = Kind::BOTH.map(|kind| kind.apply_to(new_payment("/pay").1));
+    let calls = Kind::BOTH.map(|kind| kind.apply_to(new_call("/shop.Shop/Pay").1));
 
     let start_service = async {
         envoy.wait_metric("waiting_for_service", 4, PATIENCE).await;
@@ -71,7 +71,12 @@ mod also_native {
             .await;
 
         for kind in Kind::BOTH {
-            let response = ask(&envoy, Protocol::Http1, &kind.of(new_payment("/pay").1)).await;
+            let response = ask(
+                &envoy,
+                Protocol::Http1,
+                &kind.apply_to(new_payment("/pay").1),
+            )
+            .await;
             assert_eq!(response.status, 503, "{kind:?}");
         }
         assert_eq!(envoy.metric("released.not_sent").await, 2);

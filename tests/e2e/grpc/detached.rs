@@ -1,6 +1,6 @@
 //! Detached gRPC calls and responses with trailers, through the execution listener and directly.
 //!
-//! `kind.of(request)` picks one of these two ways by the request's host. `origin` is the service.
+//! `kind.apply_to(request)` picks one of these two ways by the request's host. `origin` is the service.
 
 use serde_json::{Value, json};
 
@@ -33,7 +33,7 @@ fn plugin() -> Value {
 
 fn new_call_of(kind: Kind, path: &str) -> (String, Request) {
     let (key, request) = new_call(path);
-    (key, kind.of(request))
+    (key, kind.apply_to(request))
 }
 
 /// The scenarios share one Envoy. Each has paths and keys of its own.
@@ -129,7 +129,7 @@ async fn plain_http_keeps_its_trailers(envoy: &Envoy, origin: &Origin, kind: Kin
             .chunk("made")
             .trailer("x-sum", "1"),
     );
-    let request = kind.of(new_payment("/plain").1);
+    let request = kind.apply_to(new_payment("/plain").1);
     let first = call(envoy, &request).await;
     assert_eq!(
         (first.status, first.body.as_slice(), first.trailer("x-sum")),

@@ -98,7 +98,7 @@ async fn check(envoy: &Envoy, origin: &Origin, kind: Option<Kind>, case: Case) {
     let path = case.path;
     let (key, request) = new_call(path);
     let request = match kind {
-        Some(detached) => detached.of(request),
+        Some(detached) => detached.apply_to(request),
         None => request.authority("inline.example.com"),
     };
 

@@ -167,7 +167,7 @@ mod wasm_only {
         let (one, two) = tokio::join!(replica(), replica());
         old.wait_reply("INFO replication", "min_slaves_good_slaves:2")
             .await;
-        let _sentinel = redis::Sentinel::of(&old).await;
+        let _sentinel = redis::Sentinel::watching(&old).await;
 
         let origin = Origin::start().await;
         let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);

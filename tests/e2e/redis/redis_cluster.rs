@@ -280,7 +280,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
 
     // Keys apart from the dead shard are all served, much faster than its own are refused.
     let of_live: Vec<&Shot> = within(known)
-        .filter(|shot| slots.of(&shot.key) >= apart)
+        .filter(|shot| slots.shard_for(&shot.key) >= apart)
         .collect();
     assert!(
         of_live.iter().all(|shot| shot.status == 200),
@@ -567,7 +567,7 @@ mod storms {
             })
             .await;
             let elected = fault.elapsed();
-            let is_hit = |shot: &Shot| range.contains(&slots.of(&shot.key));
+            let is_hit = |shot: &Shot| range.contains(&slots.shard_for(&shot.key));
 
             // A primary that wakes acknowledges writes until it learns of its successor, and then
             // loses them. So it stays away until the Envoys have left it, and their last calls to
@@ -634,7 +634,7 @@ mod storms {
                     shot.at < gone && shot.at + shot.took + Duration::from_secs(1) > fault
                 });
                 assert!(
-                    at_the_fault && range.contains(&slots.of(key)) && runs[*key] == 2,
+                    at_the_fault && range.contains(&slots.shard_for(key)) && runs[*key] == 2,
                     "{key} ran {} times after a fault at {fault:?}: {of_key:#?}",
                     runs[*key]
                 );

@@ -22,7 +22,7 @@ struct Refusal {
 
 impl Refusal {
     /// The inner filter refuses `request` with 503, because its store is down.
-    fn of_unavailable_store(request: &Request) -> Self {
+    fn for_unavailable_store(request: &Request) -> Self {
         let settings = configuration(&json!({"store": redis()}), &json!({}));
         let mut inner = Proxy::new(&Memory::default(), &settings);
         let mut store = Redis::default();
@@ -92,7 +92,7 @@ fn own_call() -> Request {
 #[test]
 fn a_refusal_of_another_request_with_the_same_key_is_a_failure_whatever_its_status() {
     for status in [401, 408, 409, 422, 429, 500, 503, 504] {
-        Refusal::of_unavailable_store(&own_call())
+        Refusal::for_unavailable_store(&own_call())
             .with_status(status)
             .assert_retry(&json!({}), FAILED, &status.to_string());
     }
@@ -111,7 +111,7 @@ fn one_difference_makes_it_another_request() {
         ("the key", Request::post("another", "b")),
         ("the body, behind a rewrite", forwarded_original_path),
     ] {
-        Refusal::of_unavailable_store(&request).assert_retry(&json!({}), FAILED, difference);
+        Refusal::for_unavailable_store(&request).assert_retry(&json!({}), FAILED, difference);
     }
 }
 
@@ -134,7 +134,7 @@ fn a_refusal_of_this_very_request_releases_the_key() {
         ("the host", with_new_host(payment())),
         ("both", with_new_host(with_new_path(payment()))),
     ] {
-        Refusal::of_unavailable_store(&request).assert_retry(&json!({}), "runs", rewritten);
+        Refusal::for_unavailable_store(&request).assert_retry(&json!({}), "runs", rewritten);
     }
 }
 
@@ -150,7 +150,7 @@ fn an_earlier_path_proves_nothing_without_a_body_or_if_the_client_has_sent_it() 
     ] {
         let inner = outer.clone().without("x-envoy-original-path");
         let inner = with_earlier_path(inner.with(":path", "/charges"));
-        let refusal = Refusal::of_unavailable_store(&inner);
+        let refusal = Refusal::for_unavailable_store(&inner);
 
         for mut setup in Setup::each(&json!({})) {
             let id = setup.send(&outer);
@@ -167,7 +167,7 @@ fn an_earlier_path_proves_nothing_without_a_body_or_if_the_client_has_sent_it() 
 #[test]
 fn a_refusal_that_identifies_no_request_is_a_failure() {
     let by_key =
-        Refusal::of_unavailable_store(&payment()).without_header("x-idempotency-refused-request");
+        Refusal::for_unavailable_store(&payment()).without_header("x-idempotency-refused-request");
     by_key.assert_retry(&json!({}), FAILED, "only the key");
 
     let anonymous = by_key.without_header("x-idempotency-refused-key");
@@ -176,11 +176,11 @@ fn a_refusal_that_identifies_no_request_is_a_failure() {
 
 #[test]
 fn the_control_header_and_on_failure_decide_as_for_any_failure() {
-    Refusal::of_unavailable_store(&own_call())
+    Refusal::for_unavailable_store(&own_call())
         .with_header(CONTROL, "outcome=release")
         .assert_retry(&json!({}), "runs", "the control header");
 
-    Refusal::of_unavailable_store(&own_call()).assert_retry(
+    Refusal::for_unavailable_store(&own_call()).assert_retry(
         &json!({"on_failure": "release"}),
         "runs",
         "on_failure",

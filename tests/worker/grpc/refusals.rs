@@ -132,7 +132,7 @@ fn assert_grpc_refusal(problem: &Problem, code: i32, pushback: Option<u64>) {
     let config = configuration(&json!({}), &json!({"grpc": "protect"}));
     let config = load(config.to_string().as_bytes()).unwrap();
     let request = HeaderBlock::from_pairs([("content-type", "application/grpc+proto")]);
-    let context = RefusalContext::of_request(&config.rules[0], &request);
+    let context = RefusalContext::for_request(&config.rules[0], &request);
 
     let reply = context.reply(problem, &config, None);
     assert_eq!(

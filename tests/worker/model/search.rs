@@ -215,7 +215,7 @@ impl Search {
 
     /// Rebuilds a worker from its event log.
     fn replay(&self, client: u8, log: Vec<(u64, Told)>) -> Known {
-        let memory = Memory::of_process(client.into());
+        let memory = Memory::for_process(client.into());
         memory.pass(Duration::from_millis(log[0].0 - memory.now().as_millis()));
         memory.know_store();
         let mut proxy = Proxy::open(&memory, &self.config(), true);

@@ -143,7 +143,7 @@ impl World {
     pub fn crash(&mut self, envoy: usize) {
         self.count("an Envoy crashed");
         // A new process number gives it random bytes of its own.
-        let memory = Memory::of_process(self.last_seat as u64 + 1_000);
+        let memory = Memory::for_process(self.last_seat as u64 + 1_000);
         memory.pass(Duration::from_millis(self.now() - memory.now().as_millis()));
         for thread in self.threads_of(envoy) {
             self.lose(thread);

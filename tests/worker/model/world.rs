@@ -213,7 +213,7 @@ impl World {
 
         let config = settings.config();
         for envoy in 0..settings.envoys {
-            world.envoys.push(Memory::of_process(envoy as u64));
+            world.envoys.push(Memory::for_process(envoy as u64));
             for thread in 0..settings.threads_per_envoy {
                 let mut proxy = Proxy::open(&world.envoys[envoy], &config, settings.remote);
                 if settings.mistake == Some(Mistake::NoVersions) {

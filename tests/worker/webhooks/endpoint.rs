@@ -56,7 +56,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    pub fn of(sender: Sender, store: Store) -> Self {
+    pub fn for_sender(sender: Sender, store: Store) -> Self {
         Self::with(sender, store, &json!({}))
     }
 

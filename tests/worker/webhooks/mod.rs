@@ -72,7 +72,7 @@ fn each_event_runs_once_for_each_endpoint_and_subscriber() {
                 .map(|change| sender.changed("e1", 0, *change)),
         );
 
-        let mut endpoint = Endpoint::of(sender, store);
+        let mut endpoint = Endpoint::for_sender(sender, store);
         for (before, request) in distinct.iter().enumerate() {
             assert_eq!(
                 (endpoint.send(request), endpoint.runs),
@@ -95,7 +95,7 @@ fn each_event_runs_once_for_each_endpoint_and_subscriber() {
 #[test]
 fn a_duplicate_is_acknowledged_until_the_last_retry_whatever_changed() {
     for (sender, store) in each_sender_and_store() {
-        let mut endpoint = Endpoint::of(sender, store);
+        let mut endpoint = Endpoint::for_sender(sender, store);
         assert!(endpoint.deliver("e1", &[]));
         endpoint.idle(Duration::from_secs(*sender.retries.last().unwrap()));
 
@@ -124,7 +124,7 @@ fn a_duplicate_is_acknowledged_until_the_last_retry_whatever_changed() {
 
 #[test]
 fn a_cloudevent_is_the_same_in_both_modes() {
-    let mut endpoint = Endpoint::of(named("cloudevents"), Store::SharedData);
+    let mut endpoint = Endpoint::for_sender(named("cloudevents"), Store::SharedData);
     let modes = SENDERS
         .iter()
         .filter(|sender| sender.recipe == "cloudevents");
@@ -137,7 +137,7 @@ fn a_cloudevent_is_the_same_in_both_modes() {
 #[test]
 fn a_duplicate_is_acknowledged_if_the_response_was_not_kept() {
     for (sender, store) in each_sender_and_store() {
-        let mut endpoint = Endpoint::of(sender, store);
+        let mut endpoint = Endpoint::for_sender(sender, store);
         let first = endpoint.begin(&sender.delivery("e1", 0));
         // The response is above the 256 KiB that are kept.
         endpoint.respond(first, 200, vec![b'x'; 300_000]);
@@ -154,7 +154,7 @@ fn a_duplicate_is_acknowledged_if_the_response_was_not_kept() {
 fn a_duplicate_of_a_running_event_is_retried() {
     for (sender, store) in each_sender_and_store() {
         for (status, runs) in [(200, 1), (500, 2)] {
-            let mut endpoint = Endpoint::of(sender, store);
+            let mut endpoint = Endpoint::for_sender(sender, store);
             let first = endpoint.begin(&sender.delivery("e1", 0));
             assert_eq!(
                 (endpoint.send(&sender.delivery("e1", 1)), endpoint.runs),
@@ -172,7 +172,7 @@ fn a_duplicate_of_a_running_event_is_retried() {
 #[test]
 fn an_event_that_meets_a_failed_store_or_stalls_is_retried() {
     for (sender, store) in each_sender_and_store() {
-        let mut endpoint = Endpoint::of(sender, store);
+        let mut endpoint = Endpoint::for_sender(sender, store);
         stall_a_delivery(&mut endpoint);
         assert_delivery_is_refused_while_the_store_is_down(&mut endpoint);
         assert_eq!((endpoint.deliver("e1", &[]), endpoint.runs), (true, 1));
@@ -214,7 +214,7 @@ fn an_event_runs_again_after_a_failure_or_an_unknown_outcome() {
             &[EnvoyCrashes],
             &[OutlastsTheRoute, DropsTheConnection, Answers(502)],
         ] {
-            let mut endpoint = Endpoint::of(sender, store);
+            let mut endpoint = Endpoint::for_sender(sender, store);
             // The handler runs once for each trouble and once to succeed. A second delivery adds no
             // run.
             for delivery in [troubles, &[]] {
@@ -240,7 +240,7 @@ fn a_handler_that_is_slower_than_its_sender_runs_once_if_the_rule_holds_the_body
             (true, 1)
         };
 
-        let mut endpoint = Endpoint::of(sender, store);
+        let mut endpoint = Endpoint::for_sender(sender, store);
         assert_eq!(
             (endpoint.deliver("e1", &ALWAYS_LATE), endpoint.runs),
             expected
@@ -274,7 +274,7 @@ fn both_spellings_of_a_header_name_the_same_event() {
         ("standard-webhooks", "webhook-id", "svix-id"),
         ("shopify", "x-shopify-webhook-id", "shopify-webhook-id"),
     ] {
-        let mut endpoint = Endpoint::of(named(recipe), Store::SharedData);
+        let mut endpoint = Endpoint::for_sender(named(recipe), Store::SharedData);
         let nameless = endpoint.sender.delivery("", 0).without(usual);
         // The first request runs, and the other two are its duplicates.
         for names in [&[other][..], &[usual], &[usual, other]] {
@@ -307,7 +307,7 @@ fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
     let refusals = [302, 400, 401, 403, 404, 500].map(Handling::Answers);
     for (sender, store) in each_sender_and_store() {
         for handling in refusals.into_iter().chain([Handling::OutlastsTheSender]) {
-            let mut endpoint = Endpoint::of(sender, store);
+            let mut endpoint = Endpoint::for_sender(sender, store);
             // The forged call even has the genuine secret, so it has the same key as the real event.
             let made_up_attempt = 9;
             endpoint.attempt(&sender.delivery("e1", made_up_attempt), handling);
@@ -334,7 +334,7 @@ fn a_forged_call_that_is_refused_or_disconnects_leaves_the_event_its_place() {
 #[test]
 fn githubs_only_delivery_waits_for_the_end_of_a_forged_call() {
     let sender = named("github");
-    let mut endpoint = Endpoint::of(sender, Store::SharedData);
+    let mut endpoint = Endpoint::for_sender(sender, Store::SharedData);
     let forged = endpoint.begin(&sender.forgery("e1"));
     let real = endpoint.begin(&sender.delivery("e1", 0));
     endpoint.pass(SECOND);
@@ -350,7 +350,7 @@ fn a_handler_for_slack_or_paypal_may_answer_before_it_verifies() {
         .into_iter()
         .filter(|sender| ["slack", "paypal-ipn"].contains(&sender.recipe))
     {
-        let mut endpoint = Endpoint::of(sender, Store::SharedData);
+        let mut endpoint = Endpoint::for_sender(sender, Store::SharedData);
         assert_eq!(endpoint.send(&sender.forgery("e1")), OK);
 
         let without_a_secret = sender
@@ -394,7 +394,7 @@ fn handshakes_and_formats_without_an_id_reach_the_handler_each_time() {
         ("adyen", "POST", "text/xml", "<Envelope/>"),
         ("adyen", "POST", "application/json", r#"{"type": "balancePlatform.transfer.created", "data": {}}"#),
     ] {
-        let mut endpoint = Endpoint::of(named(recipe), Store::SharedData);
+        let mut endpoint = Endpoint::for_sender(named(recipe), Store::SharedData);
         let request = post(endpoint.sender.path, body)
             .with(":method", method)
             .with("content-type", media_type);
@@ -413,7 +413,7 @@ fn handshakes_and_formats_without_an_id_reach_the_handler_each_time() {
 #[test]
 fn the_confirmation_of_an_sns_subscription_runs_once() {
     let sender = named("sns");
-    let mut endpoint = Endpoint::of(sender, Store::SharedData);
+    let mut endpoint = Endpoint::for_sender(sender, Store::SharedData);
     let confirmation = sender.changed("e1", 0, ("Notification", "SubscriptionConfirmation"));
     let confirmation = confirmation.without("x-amz-sns-subscription-arn");
     assert_eq!(

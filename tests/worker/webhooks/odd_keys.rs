@@ -14,7 +14,7 @@ use super::senders::{SENDERS, named};
 #[test]
 fn a_resent_paypal_message_with_a_new_signature_runs_again() {
     let sender = named("paypal-ipn");
-    let mut endpoint = Endpoint::of(sender, Store::SharedData);
+    let mut endpoint = Endpoint::for_sender(sender, Store::SharedData);
     // The signature, `SECRET` in the sender's template, is a part of the key.
     let resent = sender.changed("e1", 1, ("SECRET", "another&resend=true"));
     assert_eq!(
@@ -30,7 +30,7 @@ fn a_resent_paypal_message_with_a_new_signature_runs_again() {
 /// Asserts that each request is an event of its own, and runs once.
 fn assert_each_runs_once(recipe: &str, requests: &[Request]) {
     for store in STORES {
-        let mut endpoint = Endpoint::of(named(recipe), store);
+        let mut endpoint = Endpoint::for_sender(named(recipe), store);
         for (earlier_events, request) in requests.iter().enumerate() {
             assert_eq!(endpoint.send(request), OK, "{request:?}");
             assert_eq!(endpoint.send(request), OK, "the duplicate of {request:?}");
@@ -114,7 +114,7 @@ fn escapes_in_the_id_of_a_structured_cloudevent_are_not_decoded() {
 fn an_event_whose_id_is_empty_passes() {
     let sender = named("adyen");
     let (mut endpoint, request) = (
-        Endpoint::of(sender, Store::SharedData),
+        Endpoint::for_sender(sender, Store::SharedData),
         sender.delivery("", 0),
     );
     // Without a key, both deliveries run.

@@ -144,7 +144,7 @@ fn choose_files_of_folder(options: &mut Options, output: &Output) -> Result<(), 
     let settings = File::read(&path)?;
     options.files.push(path);
 
-    let last = match LastOutput::of(&settings) {
+    let last = match LastOutput::read_for(&settings) {
         Ok(Some(last)) => last,
         Ok(None) => return Ok(()),
         Err(failure) => {

@@ -68,7 +68,7 @@ impl Comparison {
             name: name.clone(),
             ..Self::default()
         };
-        let old_file = OldFile::of(replaced, baseline.against);
+        let old_file = OldFile::new(replaced, baseline.against);
 
         let mut against = baseline.against.to_vec();
         if let OldFile::NamedButEmpty(old) = old_file {
@@ -207,7 +207,7 @@ impl Comparison {
 }
 
 impl<'a> OldFile<'a> {
-    fn of(replaced: Option<&'a Path>, against: &[PathBuf]) -> Self {
+    fn new(replaced: Option<&'a Path>, against: &[PathBuf]) -> Self {
         let Some(old) = replaced else {
             return Self::Absent;
         };

@@ -39,7 +39,7 @@ impl LastOutput {
     pub fn in_this_folder(missing: &str, output: &Output) -> Result<Self, Failure> {
         let settings = File::read(&config_file::find(missing, output)?)?;
 
-        let Some(last) = Self::of(&settings)? else {
+        let Some(last) = Self::read_for(&settings)? else {
             // A file that can't be parsed has its own error.
             settings.plugin(None)?;
             return Err(Failure::usage(format!(
@@ -53,7 +53,7 @@ impl LastOutput {
 
     /// Reads the output of `settings`. `None` if they are not for `protect`. Errors in them don't
     /// matter: they are edits that nobody has applied.
-    pub fn of(settings: &File) -> Result<Option<Self>, Failure> {
+    pub fn read_for(settings: &File) -> Result<Option<Self>, Failure> {
         let plugin = settings.plugin(None).ok();
         let paths = plugin
             .as_ref()

@@ -89,7 +89,7 @@ impl Args {
                 },
             },
         };
-        Ok(Answer::of(draft, rule)?)
+        Ok(Answer::from_draft(draft, rule)?)
     }
 
     fn read_body(&self) -> Result<Option<Vec<u8>>, Failure> {

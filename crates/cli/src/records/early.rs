@@ -19,7 +19,7 @@ const MAX_SHOWN: usize = 20;
 /// Prints the newest records of the selection that are a match. A ring that can't be read is
 /// ignored: if the store is at fault, the scan reports that.
 pub fn show(source: &Source, selection: Selection<'_>, is_match: impl Fn(&Found) -> bool) {
-    let Some(mut ring) = Ring::of(&source.store, selection.prefix) else {
+    let Some(mut ring) = Ring::for_store(&source.store, selection.prefix) else {
         return;
     };
     if ring.estimate_keys().unwrap_or_default() < MIN_KEYS {

@@ -129,7 +129,12 @@ impl Args {
         follows_envoy: bool,
     ) -> Result<Source, Failure> {
         let file = path.map(File::read).transpose()?;
-        if let Some(last) = file.as_ref().map(LastOutput::of).transpose()?.flatten() {
+        if let Some(last) = file
+            .as_ref()
+            .map(LastOutput::read_for)
+            .transpose()?
+            .flatten()
+        {
             return self.source_of_output(&last);
         }
 

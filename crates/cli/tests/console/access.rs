@@ -127,7 +127,10 @@ async fn assert_refused_without_the_secret(
 async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
     // Like a token from `openssl rand -base64`, this has `+`, `/` and `=`, which a URL must encode.
     const TOKEN: &str = "+Zq8/kL3+vN1xY7bT0cD5w==";
-    let (redis, files) = (RedisServer::start(), Config::of(serde_json::json!([])));
+    let (redis, files) = (
+        RedisServer::start(),
+        Config::from_rules(serde_json::json!([])),
+    );
     let file = files.put("token", format!("{TOKEN}\r\n").as_bytes());
     let console = Console::start(console(&redis.url(), &["--token-file", &file]));
     assert_eq!(console.url(), format!("http://{}/", console.addr()));

@@ -36,7 +36,7 @@ pub async fn preview_all(operator: &OnCall, page: &Page) -> Form {
 
 #[tokio::test]
 async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let operator = OnCall::start(&redis.url(), &[]).await;
 
         // Nothing changes these two before the confirmation, so they will be released.
@@ -160,7 +160,7 @@ async fn assert_a_denial_releases_none(redis: &RedisServer) {
     redis.command(&rights.split(' ').collect::<Vec<_>>());
     let mut command = console(&redis.url(), &["--redis-user", "reader"]);
     command.env("REDIS_PASSWORD", "s3cret");
-    let reader = OnCall::of(command).await;
+    let reader = OnCall::from_command(command).await;
 
     let result = reader
         .submit(&preview_all(&reader, &reader.overview().await).await)

@@ -21,7 +21,7 @@ fn two_rules() -> Config {
         testkit::rule_for("payments", small),
         testkit::rule_for("calls", json!({"grpc": "protect"})),
     ];
-    Config::of(json!(rules))
+    Config::from_rules(json!(rules))
 }
 
 fn failed_under(redis: &RedisServer, number: u64, rule: &str) -> String {
@@ -45,7 +45,7 @@ fn inspect(redis: &RedisServer, key: &str) -> Value {
 
 #[tokio::test]
 async fn each_change_follows_its_preview_and_leaves_one_audit_line() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = two_rules();
         let log = config.put("audit", b"earlier\n");
         let operator = OnCall::start(
@@ -158,7 +158,7 @@ fn assert_three_audit_lines(
 
 #[tokio::test]
 async fn a_resolution_is_corrected_once_by_a_form_that_has_seen_it() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = two_rules();
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
         let key = failed_under(&redis, 1, "payments");
@@ -282,7 +282,7 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
 
 #[tokio::test]
 async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = two_rules();
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
 
@@ -385,7 +385,7 @@ fn delete(redis: &RedisServer, _number: u64, key: &str) {
 /// The checks share one Redis and one console for each format of records.
 #[tokio::test]
 async fn a_record_that_has_changed_or_runs_is_not_overwritten() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
 

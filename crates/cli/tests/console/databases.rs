@@ -30,7 +30,7 @@ mod postgres {
 async fn search_and_release(address: &str) {
     // PostgreSQL's driver starts its own async runtime, which it can't do on this thread.
     let keys = std::thread::scope(|scope| scope.spawn(|| fill(address)).join().unwrap());
-    let operator = OnCall::of(command(&["console", "--store", address])).await;
+    let operator = OnCall::from_command(command(&["console", "--store", address])).await;
 
     assert_a_label_finds_its_record(&operator, &keys[1]).await;
     assert_a_miss_says_what_was_not_searched(&operator).await;

@@ -49,7 +49,7 @@ fn sorted(mut keys: Vec<String>) -> Vec<String> {
 /// The steps share one Redis and one console, and each sees what the earlier ones have left.
 #[tokio::test]
 async fn one_search_finds_a_record_by_any_label_and_the_pages_show_them_as_text() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
 
@@ -183,7 +183,7 @@ fn assert_no_label_is_logged(operator: &OnCall) {
 
 #[tokio::test]
 async fn a_search_says_where_it_could_not_look() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         // This configuration encrypts with the key 2026-12, which is in the variable `KEY_a`.
         let config = seal::protected();
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
@@ -204,7 +204,7 @@ async fn a_search_says_where_it_could_not_look() {
             command
                 .env_clear()
                 .envs(names.iter().map(|name| (name, seal::key(name).unwrap())));
-            OnCall::of(command).await
+            OnCall::from_command(command).await
         };
 
         let keyless = with_keys(&[]).await;

@@ -26,7 +26,7 @@ fn make_older(redis: &RedisServer, key: &str, minutes: u64) {
 /// The steps share one Redis, and each sees what the earlier ones have left.
 #[tokio::test]
 async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let operator = OnCall::start(&redis.url(), &[]).await;
         assert!(
             operator
@@ -157,7 +157,7 @@ async fn assert_another_prefix_counts_only_its_keys(redis: &RedisServer, digits:
 /// The steps share one Redis and one console.
 #[tokio::test]
 async fn each_kind_of_search_lists_all_its_matches() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let operator = OnCall::start(&redis.url(), &[]).await;
 
         let keys = [

@@ -39,7 +39,7 @@ fn complete(redis: &RedisServer, number: u64, response: Vec<u8>) -> String {
 /// The steps share one Redis and one console, and each sees what the earlier ones have left.
 #[tokio::test]
 async fn each_state_has_its_time_line_and_only_the_changes_that_it_allows() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let (config, url) = (Config::payments(json!({"in_flight": "wait"})), redis.url());
         let arguments = [
             "--config",
@@ -172,7 +172,7 @@ async fn assert_a_broken_configuration_allows_only_release(
 
 #[tokio::test]
 async fn markup_in_a_record_or_a_form_is_shown_as_text() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = Config::payments(json!({}));
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;
 
@@ -221,7 +221,7 @@ async fn markup_in_a_record_or_a_form_is_shown_as_text() {
 #[tokio::test]
 async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
     const CARD: &str = "card 4111";
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         // This configuration encrypts with the key 2026-12, which is in the variable `KEY_a`.
         let config = seal::protected();
         let loaded = config::load(&std::fs::read(config.file()).unwrap()).unwrap();
@@ -240,7 +240,7 @@ async fn a_sealed_response_is_shown_and_written_only_with_its_key() {
                 keys.iter()
                     .map(|(name, like)| (name, seal::key(like).unwrap())),
             );
-            OnCall::of(command).await
+            OnCall::from_command(command).await
         };
         let (keyless, with_wrong_key) = (
             with_keys(&[]).await,

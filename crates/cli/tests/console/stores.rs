@@ -123,7 +123,7 @@ async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
 /// The steps share one Redis, whose user gets more rights in each.
 #[tokio::test]
 async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = Config::payments(json!({}));
 
         let (failed, completed) = (redis.failed(1), redis.completed(2, b"paid"));
@@ -134,7 +134,7 @@ async fn a_read_only_user_sees_everything_and_a_denied_change_is_not_audited() {
         );
         command.env("REDIS_PASSWORD", "s3cret");
 
-        let operator = OnCall::of(command).await;
+        let operator = OnCall::from_command(command).await;
 
         assert_an_unknown_user_is_refused(&operator).await;
         assert_rights_to_read_show_all_pages(&redis, &operator, &completed).await;

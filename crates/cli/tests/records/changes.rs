@@ -1,7 +1,7 @@
 //! `forget` and `resolve`: what they change, what they refuse, and what the filter then finds.
 //!
 //! `redis.failed(n)` and its siblings store record number `n` for the owner 1, and return its key.
-//! `redis.record(key)` is the record's content, and empty if there is none. `of_each_format` gives
+//! `redis.record(key)` is the record's content, and empty if there is none. `in_each_format` gives
 //! one Redis for each of the two record formats. `Config::payments` has one rule, `payments`, with
 //! the given settings. `expect` checks the exit code and a part of what was printed.
 
@@ -31,7 +31,7 @@ fn forget(redis: &RedisServer, key: &str, more: &[&str]) -> Ended {
 
 #[test]
 fn a_removed_record_is_as_if_it_had_never_been() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         for (number, key) in [redis.failed(0), redis.abandoned(1), redis.completed(2, b"")]
             .iter()
             .enumerate()
@@ -108,7 +108,7 @@ fn without_terminal(command: &mut std::process::Command) {
 
 #[test]
 fn several_records_are_changed_after_one_question() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let url = redis.url();
         let made = [redis.failed(1), redis.failed(2), redis.in_flight(3)];
         let listed = run(&["list", "--json", "--redis", &url]).expect(0, "").out;
@@ -166,7 +166,7 @@ fn several_records_are_changed_after_one_question() {
 
 #[test]
 fn a_lease_that_holds_is_let_be() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let key = redis.in_flight(1);
         let before = redis.record(&key);
         let config = Config::payments(json!({}));
@@ -242,7 +242,7 @@ fn resolve(redis: &RedisServer, key: &str, patch: Value, more: &[&str]) -> Ended
 
 #[test]
 fn a_resolved_record_is_one_that_the_filter_replays() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let (failed, abandoned) = (redis.failed(0), redis.abandoned(1));
         for (number, key, former_state) in
             [(0, &failed, "failed status"), (1, &abandoned, "abandoned")]
@@ -325,7 +325,7 @@ fn assert_inspect_shows_operator_note_and_former_state(
 /// A suspended Envoy resumes after an operator has resolved its record.
 #[test]
 fn what_the_old_owner_still_writes_is_stale() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let key = redis.abandoned(1);
         resolve(&redis, &key, json!({}), &["--status", "201"]).expect(0, "Resolved");
         let before = redis.record(&key);
@@ -343,7 +343,7 @@ fn what_the_old_owner_still_writes_is_stale() {
 
 #[test]
 fn a_released_record_lets_the_retry_run() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let url = redis.url();
         for (number, key) in [redis.failed(0), redis.abandoned(1)].iter().enumerate() {
             let done = run(&[
@@ -498,7 +498,7 @@ fn lines_that_the_filter_does_not_keep_are_left_out_and_named() {
 
 #[test]
 fn a_body_comes_from_standard_input_too() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let key = redis.failed(1);
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
@@ -590,7 +590,7 @@ fn failed_under(redis: &RedisServer, number: u64, rule: &str) -> (String, String
 
 #[test]
 fn the_instance_of_a_refusal_selects_its_record() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let url = redis.url();
         let (key, instance) = failed_under(&redis, 1, "payments");
         // This is how it looks when it is copied out of the refusal's JSON.
@@ -641,7 +641,7 @@ fn a_number_in_a_table_on_standard_input_selects_no_record() {
 
 #[test]
 fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"]
             .map(|digits| failed_at(&redis, digits));
         let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
@@ -675,7 +675,7 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
     let (key, _) = failed_under(&redis, 1, "payments");
     let before = redis.record(&key);
     let rules = ["payments", "orders"].map(|name| json!({"name": name, "scope": "shared"}));
-    let config = Config::of(json!(rules));
+    let config = Config::from_rules(json!(rules));
 
     let resolve = [
         "resolve",
@@ -700,9 +700,9 @@ fn standard_input_cannot_have_both_the_records_and_the_body() {
 
 #[test]
 fn a_record_is_resolved_by_the_rule_that_it_names() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let rule = |name: &str, record_ttl: &str| json!({"name": name, "scope": "shared", "record_ttl": record_ttl});
-        let config = Config::of(json!([rule("orders", "1h"), rule("payments", "2d")]));
+        let config = Config::from_rules(json!([rule("orders", "1h"), rule("payments", "2d")]));
         let (url, file) = (redis.url(), config.file());
 
         let resolve = |record: &str, more: &[&str], input: &str| {

@@ -42,7 +42,7 @@ struct Operator {
 }
 
 impl Operator {
-    fn of(redis: &Redis, plugin: &Value) -> Self {
+    fn for_plugin(redis: &Redis, plugin: &Value) -> Self {
         Self {
             config: Config::whole(plugin.clone()),
             url: format!("redis://{}", redis.addr()),
@@ -121,7 +121,7 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let plugin = plugin(json!({}));
     let (one, two) = envoys(&redis, &origin, &plugin).await;
-    let operator = Operator::of(&redis, &plugin);
+    let operator = Operator::for_plugin(&redis, &plugin);
 
     // For each key, the service fails the first time, and succeeds afterwards.
     origin.on(
@@ -220,7 +220,7 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     let (redis, origin) = (Redis::start().await, Origin::start().await);
     let plugin = plugin(json!({"lock_ttl": "4800ms", "on_abandoned": "retain"}));
     let (mut doomed, other) = envoys(&redis, &origin, &plugin).await;
-    let operator = Operator::of(&redis, &plugin);
+    let operator = Operator::for_plugin(&redis, &plugin);
 
     let (key, barrier) = (unique_key(), Barrier::new());
     origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));

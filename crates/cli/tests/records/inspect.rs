@@ -31,7 +31,7 @@ fn inspect(redis: &RedisServer, key: &str) -> Value {
 
 #[test]
 fn each_state_is_shown_as_it_is() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         assert_in_flight_is_shown(&redis);
         assert_abandoned_is_shown(&redis);
         assert_failed_is_shown(&redis);
@@ -116,7 +116,7 @@ fn assert_absent_is_shown(redis: &RedisServer) {
 
 #[test]
 fn a_body_is_shown_only_where_it_is_asked_for() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let text = redis.completed(1, b"card 4111");
         let bytes = redis.completed(2, b"\xff\x00");
 
@@ -379,7 +379,7 @@ fn assert_an_unknown_field_is_named(redis: &RedisServer) {
 
 #[test]
 fn a_record_that_never_expires_says_so() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let key = redis.completed(1, b"");
         redis.command(&["PERSIST", &key]);
 

@@ -89,7 +89,7 @@ async fn resolve_in_the_console_and_assert_the_hour_is_kept(
     short: &Config,
 ) -> OnCall {
     let (address, file) = (stock.address(), short.file());
-    let operator = OnCall::of(command(&[
+    let operator = OnCall::from_command(command(&[
         "console", "--store", &address, "--config", &file,
     ]))
     .await;
@@ -143,7 +143,7 @@ fn assert_resolve_keeps_the_later_expiry(stock: &Stock) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_tool_keeps_the_later_expiry_in_redis() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         each_tool_keeps_the_later_expiry(Stock::Redis(redis)).await;
     }
 }
@@ -163,7 +163,7 @@ async fn each_tool_keeps_the_later_expiry_in_postgres() {
 
 #[test]
 fn an_expiry_that_changes_during_the_question_is_kept_and_so_is_none() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let (config, address) = (config(SHORT), redis.url());
         let file = config.file();
         let resolve = [

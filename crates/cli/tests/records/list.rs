@@ -28,7 +28,7 @@ fn keys(ended: &Ended) -> Vec<String> {
 
 #[test]
 fn each_state_is_found_and_nothing_else() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let by_state = [
             ("in-flight", redis.in_flight(1)),
             ("abandoned", redis.abandoned(2)),
@@ -184,7 +184,7 @@ const FAILED_OF_MANY: usize = MANY / 1000 + 1;
 /// The digits come from the access log, a refusal or a Redis key.
 #[test]
 fn the_first_digits_of_a_key_find_its_record() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         // The factor moves the number into the first eight digits: 00000001, 00000002 and 00000003.
         let keys_made: Vec<String> = (1..=3)
             .map(|number| redis.failed(number * 0x1_0000_0000))

@@ -30,7 +30,7 @@ fn changed_meanwhile(
     says: &str,
     meanwhile: impl Fn(&RedisServer, u64, &str),
 ) {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
 
@@ -140,7 +140,7 @@ fn a_newer_version_wrote_it() {
 /// A script has no prompt. With `--owner`, it changes only the record that it has inspected.
 #[test]
 fn a_script_is_held_to_the_owner_it_was_shown() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let key = redis.failed(1);
         let (before, url) = (redis.record(&key), redis.url());
 
@@ -169,7 +169,7 @@ fn a_script_is_held_to_the_owner_it_was_shown() {
 /// Unlike in the tests above, nothing writes during the prompt, so the change is applied.
 #[test]
 fn nothing_happened() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());
         for (number, change) in CHANGES.into_iter().enumerate() {

@@ -46,7 +46,7 @@ fn complete_with_sealed_card(redis: &RedisServer, config: &Config) -> String {
 
 #[test]
 fn a_sealed_response_is_shown_only_with_its_key() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = protected();
         let name = complete_with_sealed_card(&redis, &config);
 
@@ -79,7 +79,7 @@ fn a_sealed_response_is_shown_only_with_its_key() {
 
 #[test]
 fn a_response_given_by_an_operator_is_sealed_as_the_filters_own() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let config = protected();
         let (name, long) = (redis.failed(1), CARD.repeat(300));
         let (url, file, body) = (

@@ -368,7 +368,7 @@ fn assert_an_order_in_place_of_a_name_suggests_find(store: &Store<'_>) {
 /// With the configuration, the command computes the store key from the key and the caller.
 fn a_key_with_its_caller_needs_no_labels(store: &Store<'_>) {
     let rule = |name: &str, scope: Value| json!({ "name": name, "match": { "methods": ["POST"], "path": { "prefix": format!("/{name}") } }, "scope": scope });
-    let config = Config::of(json!([
+    let config = Config::from_rules(json!([
         rule(
             "payments",
             json!([{ "header": "x-account-id" }, { "constant": "eu" }])
@@ -533,14 +533,14 @@ fn labels_stay_text(store: &Store<'_>) {
 
 #[test]
 fn records_are_found_by_what_people_know() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         check_all(&Store::Redis(&redis));
     }
 }
 
 #[test]
 fn a_key_with_its_caller_needs_no_scan_and_what_redis_hides_is_named() {
-    for redis in RedisServer::of_each_format() {
+    for redis in RedisServer::in_each_format() {
         let (store, config) = (Store::Redis(&redis), Config::payments(json!({})));
         let key = store.key_of(&config, &["--key", "k-1", "--scope", "x-account-id=alice"]);
         let name = store.put(key, "", r#"{"order":"ORD-1"}"#, End::Failed(""));

@@ -167,7 +167,7 @@ fn tls_trusts_the_given_authority_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn sentinels_lead_to_the_primary_while_one_of_them_is_down() {
     let redis = testkit::Redis::start().await;
-    let (sentinel, nobody) = (Sentinel::of(&redis).await, Port::new());
+    let (sentinel, nobody) = (Sentinel::watching(&redis).await, Port::new());
     let key = redis.blocking().failed(1);
     let [down, up] = [nobody.addr(), sentinel.addr()].map(|addr| format!("redis://{addr}"));
 

@@ -10,7 +10,7 @@ use idempotency::http::header_names::{TABLE, Trait};
 use idempotency_manifest::{File, Loaded, plain_json};
 use serde_json::Value;
 
-use crate::page::{self, Entry, code_list, item, nested_item, paragraph};
+use crate::page::{self, ReferenceEntry, code_list, item, nested_item, paragraph};
 
 /// Settings whose fields are those of another one, which has their headings.
 const REPEATS: [(&str, &str); 4] = [
@@ -30,7 +30,7 @@ struct Documented<'a> {
 
 #[test]
 fn the_page_is_current() {
-    let mut entries: Vec<Entry> = documented(&settings()).iter().map(section).collect();
+    let mut entries: Vec<ReferenceEntry> = documented(&settings()).iter().map(section).collect();
     entries.push(("headers".to_owned(), headers()));
     page::check("docs/reference/settings.md", entries);
 }
@@ -184,7 +184,7 @@ fn sets(value: &Value, path: &str) -> bool {
 }
 
 /// A setting's heading, description, allowed values, default and example.
-fn section(Documented { path, setting, .. }: &Documented<'_>) -> Entry {
+fn section(Documented { path, setting, .. }: &Documented<'_>) -> ReferenceEntry {
     let level = if path.contains('.') { "####" } else { "###" };
     // The description may refer to its own section.
     let own_link = format!(

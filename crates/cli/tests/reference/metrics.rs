@@ -13,21 +13,21 @@ use testkit::StoreService;
 use testkit::cli::Cli;
 use testkit::files::read;
 
-use crate::page::{self, Entry, code_list, item, paragraph};
+use crate::page::{self, ReferenceEntry, code_list, item, paragraph};
 
 #[tokio::test]
 async fn the_page_is_current() {
     let entries = [
-        of_the_filter(),
+        filter_metrics(),
         vec![by_rule()],
-        of_the_store_service().await,
-        of_settle(),
+        store_service_metrics().await,
+        settle_metrics(),
     ];
     page::check("docs/reference/metrics.md", entries.concat());
 }
 
 /// Each metric of the filter, with its doc comment in the source as its meaning.
-fn of_the_filter() -> Vec<Entry> {
+fn filter_metrics() -> Vec<ReferenceEntry> {
     let source = read("src/metrics.rs");
     let counters = Counter::ALL.iter().map(|each| (each.name(), "counter"));
     let gauges = Gauge::ALL.iter().map(|each| (each.name(), "gauge"));
@@ -60,7 +60,7 @@ fn doc_comment(source: &str, end: &str) -> String {
 }
 
 /// The outcomes that `metrics.per_rule` counts. Each is the second part of a metric's name.
-fn by_rule() -> Entry {
+fn by_rule() -> ReferenceEntry {
     let config = br#"{
         "store": {"shared_data": {}},
         "metrics": {"per_rule": true},
@@ -74,7 +74,7 @@ fn by_rule() -> Entry {
     )
 }
 
-async fn of_the_store_service() -> Vec<Entry> {
+async fn store_service_metrics() -> Vec<ReferenceEntry> {
     // The service has all its metrics before its store has answered.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let service = StoreService::spawn(StoreService::command(
@@ -85,7 +85,7 @@ async fn of_the_store_service() -> Vec<Entry> {
     exposed(&service.admin_get("/metrics").await.text())
 }
 
-fn of_settle() -> Vec<Entry> {
+fn settle_metrics() -> Vec<ReferenceEntry> {
     let metrics = idempotency_settle::Metrics::default();
     // The gauges are exposed only after a pass over a store.
     metrics.end_pass(Some(idempotency_settle::Census::default()));
@@ -93,7 +93,7 @@ fn of_settle() -> Vec<Entry> {
 }
 
 /// Reads the text format of Prometheus, or of OpenMetrics.
-fn exposed(text: &str) -> Vec<Entry> {
+fn exposed(text: &str) -> Vec<ReferenceEntry> {
     let family = |family: &str| {
         // A family has the line "NAME HELP", the line "# TYPE NAME KIND", and its samples.
         let mut lines = family.lines();
@@ -118,7 +118,7 @@ fn exposed(text: &str) -> Vec<Entry> {
     text.split("# HELP ").skip(1).map(family).collect()
 }
 
-fn entry(name: String, kind: &str, meaning: &str) -> Entry {
+fn entry(name: String, kind: &str, meaning: &str) -> ReferenceEntry {
     let text = item(&format!("**`{name}`** ({kind}). {meaning}"));
     (name, text)
 }

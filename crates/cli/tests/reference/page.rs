@@ -7,12 +7,12 @@ const END: &str = "<!-- end -->\n";
 const WIDTH: usize = 120;
 
 /// A name, and its Markdown.
-pub type Entry = (String, String);
+pub type ReferenceEntry = (String, String);
 
 /// Fails unless the page has each entry once, as it is now.
 ///
 /// A block's mark names its entries, as in `<!-- generated: key key.* -->`. A final `*` matches any suffix.
-pub fn check(path: &str, entries: Vec<Entry>) {
+pub fn check(path: &str, entries: Vec<ReferenceEntry>) {
     let after = fill(&read(path), entries).unwrap_or_else(|error| panic!("{path}: {error}"));
     check_file(path, &after);
 }
@@ -35,7 +35,7 @@ pub fn check_file(path: &str, after: &str) {
 }
 
 /// The page with each block filled anew. Each entry must go into exactly one block.
-fn fill(page: &str, mut entries: Vec<Entry>) -> Result<String, String> {
+fn fill(page: &str, mut entries: Vec<ReferenceEntry>) -> Result<String, String> {
     let mut parts = page.split(BEGIN);
     let mut filled = parts.next().unwrap().to_owned();
 
@@ -47,7 +47,7 @@ fn fill(page: &str, mut entries: Vec<Entry>) -> Result<String, String> {
 
         let mut block = String::new();
         for pattern in patterns.split_whitespace() {
-            let matches = |(name, _): &mut Entry| {
+            let matches = |(name, _): &mut ReferenceEntry| {
                 pattern
                     .strip_suffix('*')
                     .map_or(name == pattern, |prefix| name.starts_with(prefix))

@@ -17,11 +17,11 @@ use idempotency::response::reply::LocalReply;
 use serde_json::Value;
 use testkit::files::read;
 
-use crate::page::{self, Entry, item, paragraph};
+use crate::page::{self, ReferenceEntry, item, paragraph};
 
 #[test]
 fn the_page_is_current() {
-    let mut entries: Vec<Entry> = problems().iter().map(section).collect();
+    let mut entries: Vec<ReferenceEntry> = problems().iter().map(section).collect();
     entries.extend([
         ("index".to_owned(), index()),
         ("reasons".to_owned(), reasons()),
@@ -117,7 +117,7 @@ fn index() -> String {
 }
 
 /// A refusal's title, and its status and advice to wait, over HTTP and over gRPC.
-fn section(problem: &Problem) -> Entry {
+fn section(problem: &Problem) -> ReferenceEntry {
     let http = reply(problem, &RefusalContext::default());
     let grpc = reply(
         problem,

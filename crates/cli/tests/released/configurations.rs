@@ -54,7 +54,7 @@ fn collect(version: &'static str) -> String {
         .unwrap();
     }
 
-    for case in config_cases::of_source_tree(&source)
+    for case in config_cases::from_source_tree(&source)
         .iter()
         .filter(|case| case.is_accepted)
     {

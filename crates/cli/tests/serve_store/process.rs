@@ -213,7 +213,7 @@ async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
 async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
     let tls = Tls::new("IP:127.0.0.1");
     let redis = Redis::start_with(&tls.arguments()).await;
-    let sentinel = Sentinel::of(&redis).await;
+    let sentinel = Sentinel::watching(&redis).await;
     let (plain, secure) = (
         format!("redis://{}", sentinel.addr()),
         format!("rediss://{}", tls.addr()),

@@ -41,7 +41,7 @@ fn rules() -> Config {
             .unwrap_or(json!(["key", "caller"]));
         rule_for(name, settings)
     };
-    Config::of(json!([
+    Config::from_rules(json!([
         rule(
             "payments",
             json!({"on_abandoned": "retain", "max_response_body_bytes": 1024})

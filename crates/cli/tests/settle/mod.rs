@@ -14,7 +14,7 @@ mod redis {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn only_a_whole_answer_completes_a_record() {
-        for redis in RedisServer::of_each_format() {
+        for redis in RedisServer::in_each_format() {
             answers::only_a_whole_answer_completes_a_record(Stock::Redis(redis)).await;
         }
     }

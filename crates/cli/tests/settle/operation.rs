@@ -98,7 +98,7 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
-    stock.add((1..=100).map(|number| Record::of(FLOOD, number)));
+    stock.add((1..=100).map(|number| Record::for_caller(FLOOD, number)));
     let service = Service::start(|question, _| {
         if question.number == 0 {
             paid()

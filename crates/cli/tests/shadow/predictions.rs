@@ -167,8 +167,10 @@ async fn assert_harmless_traffic_passes(shadow: &Site, enforce: &Site) {
 /// saved run. Returns the verdict, and the responses of the last client under `enforce`.
 async fn compare(shadow: &Site, enforce: &Site, traffic: &[Traffic]) -> (Value, Vec<Response>) {
     let case = format!("{:?}", traffic.last().unwrap());
-    let (observed, mut enforced) =
-        tokio::join!(Run::of(shadow, traffic), Run::of(enforce, traffic));
+    let (observed, mut enforced) = tokio::join!(
+        Run::send_traffic(shadow, traffic),
+        Run::send_traffic(enforce, traffic)
+    );
     let report = verdict(shadow, &[]);
 
     let predicted: BTreeMap<&str, u64> = counters_of(&report)
@@ -216,7 +218,7 @@ struct Run {
 
 impl Run {
     /// Plays the clients one after another, with counters that begin at 0.
-    async fn of(site: &Site, traffic: &[Traffic]) -> Self {
+    async fn send_traffic(site: &Site, traffic: &[Traffic]) -> Self {
         site.envoy.admin_post("/reset_counters").await;
         let earlier_runs = site.runs();
 

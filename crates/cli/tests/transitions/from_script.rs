@@ -38,7 +38,7 @@ struct User {
 }
 
 impl User {
-    async fn of_release(recording: &Recording) -> Self {
+    async fn from_recording(recording: &Recording) -> Self {
         let workplace = Workplace::start(recording).await;
         let set_password = format!("CONFIG SET requirepass {PASSWORD}");
         workplace.redis().command(&set_password).await;
@@ -118,7 +118,7 @@ fn assert_quiet_comparison(messages: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
     let recording = Recording::start();
-    let user = User::of_release(&recording).await;
+    let user = User::from_recording(&recording).await;
     let (folder, released) = (user.workplace.path(), user.file("protected.yaml"));
     let mut proxies: [Proxy; 2] = tokio::join!(
         Proxy::start_by_manual(folder, &released),
@@ -165,7 +165,7 @@ async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
 
 #[tokio::test]
 async fn the_script_and_protect_accept_each_others_output() {
-    let user = User::of_release(&Recording::start()).await;
+    let user = User::from_recording(&Recording::start()).await;
     user.run_script();
 
     user.add_section();

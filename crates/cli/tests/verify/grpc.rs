@@ -24,7 +24,7 @@ const UNTIMED: &str = "--skip=hang-up,race";
 struct Call(Config);
 
 impl Call {
-    fn of(body: &[u8]) -> Self {
+    fn decode(body: &[u8]) -> Self {
         let folder = Config::whole(json!({}));
         folder.put("call.bin", body);
         Self(folder)
@@ -65,7 +65,7 @@ async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
     service
         .origin
         .respond("/good/Fail", Reply::trailers_only(13, "broken"));
-    let call = Call::of(&frame(field(1, "amount=1")));
+    let call = Call::decode(&frame(field(1, "amount=1")));
 
     assert_protected_call_passes(&service, &call, envoy.addr());
     assert_unprotected_calls_do_not_pass(&service, &call, envoy.addr());
@@ -145,7 +145,7 @@ async fn lossy_server() -> Origin {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
     let (service, server) = tokio::join!(Service::start(command), lossy_server());
-    let call = Call::of(&frame(field(1, "card 4111")));
+    let call = Call::decode(&frame(field(1, "card 4111")));
     let also = format!("--also=http://{}", service.origin.addr());
     let verify = |path| service.verify(&call.curl(server.addr(), path), &[UNTIMED, &also]);
 
@@ -169,7 +169,7 @@ async fn what_is_no_unary_call_is_not_sent() {
     let server = Origin::start().await;
     // One message behind its prefix, one without the prefix, and two messages.
     let calls =
-        [frame("a"), field(1, "no prefix"), frame("a").repeat(2)].map(|body| Call::of(&body));
+        [frame("a"), field(1, "no prefix"), frame("a").repeat(2)].map(|body| Call::decode(&body));
     let [good, bare, stream] = calls
         .each_ref()
         .map(|call| call.curl(server.addr(), "/shop.Payments/Create"));

@@ -61,7 +61,7 @@ pub fn change_and_audit(
         is_confirmed: applied.is_ok(),
         by: signature.by.to_owned(),
         note: signature.note.to_owned(),
-        was: Row::of(found),
+        was: Row::from_record(found),
     };
     let confirmed = applied.as_ref().ok().copied();
     let line = audit::line(&console.store, change, found, signature, confirmed);
@@ -77,7 +77,7 @@ pub fn change_and_audit(
                 Some(audit_failure) => format!("{error}. {audit_failure}"),
                 None => error.to_string(),
             };
-            return Outcome::Unconfirmed(Notice::of(Error { message, ..error }, console));
+            return Outcome::Unconfirmed(Notice::from_error(Error { message, ..error }, console));
         }
     };
 

@@ -37,7 +37,7 @@ enum EntryState {
     Untried,
 }
 
-struct Entry<'a> {
+struct BatchEntry<'a> {
     digits: &'a str,
     state: EntryState,
     /// The record as it was last read.
@@ -48,8 +48,8 @@ struct Entry<'a> {
 #[template(path = "batch_preview.html")]
 struct Preview<'a> {
     notice: Option<Notice>,
-    ready: Vec<Entry<'a>>,
-    others: Vec<Entry<'a>>,
+    ready: Vec<BatchEntry<'a>>,
+    others: Vec<BatchEntry<'a>>,
     has_earlier_attempts: bool,
     has_forgotten_keys: bool,
     store: &'a Store,
@@ -61,8 +61,8 @@ struct Preview<'a> {
 #[template(path = "batch_result.html")]
 struct Results<'a> {
     notice: Notice,
-    released: Vec<Entry<'a>>,
-    others: Vec<Entry<'a>>,
+    released: Vec<BatchEntry<'a>>,
+    others: Vec<BatchEntry<'a>>,
 }
 
 /// A connection, and the keys for labels.
@@ -80,7 +80,9 @@ pub fn preview(console: &Console, batch: &Batch) -> Page {
 pub fn apply(console: &Console, batch: &Batch) -> Page {
     let signature = match batch.fields.signature() {
         Ok(signature) => signature,
-        Err(error) => return render_preview(console, batch, Some(Notice::of(error, console))),
+        Err(error) => {
+            return render_preview(console, batch, Some(Notice::from_error(error, console)));
+        }
     };
     let mut reader = Reader::open(console)?;
 
@@ -89,7 +91,7 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
     let mut failure = None;
     let mut entries = Vec::new();
     for (digits, seen) in &batch.chosen {
-        let mut entry = Entry {
+        let mut entry = BatchEntry {
             digits,
             state: EntryState::Untried,
             row: None,
@@ -136,11 +138,11 @@ fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> P
     for (digits, seen) in &batch.chosen {
         let found = reader
             .read(digits)
-            .map_err(|error| Notice::of(error, console))?;
-        entries.push(Entry {
+            .map_err(|error| Notice::from_error(error, console))?;
+        entries.push(BatchEntry {
             digits,
-            state: EntryState::of(found.as_ref(), seen),
-            row: found.as_ref().map(Row::of),
+            state: EntryState::from_record(found.as_ref(), seen),
+            row: found.as_ref().map(Row::from_record),
         });
     }
 
@@ -170,7 +172,7 @@ fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> P
     Ok(render(status, &page))
 }
 
-fn has_forgotten_keys(entries: &[Entry<'_>]) -> bool {
+fn has_forgotten_keys(entries: &[BatchEntry<'_>]) -> bool {
     entries
         .iter()
         .flat_map(|entry| &entry.row)
@@ -218,7 +220,7 @@ impl Batch {
 impl EntryState {
     /// Says whether a record can still be released. `seen` is its state tag from when the operator
     /// chose it.
-    fn of(found: Option<&Found>, seen: &str) -> Self {
+    fn from_record(found: Option<&Found>, seen: &str) -> Self {
         match found {
             None => Self::Gone,
             Some(found)
@@ -247,7 +249,7 @@ impl<'a> Reader<'a> {
         let records = console
             .store
             .open()
-            .map_err(|error| Notice::of(error, console))?;
+            .map_err(|error| Notice::from_error(error, console))?;
         let protect = console.load_config().ok().and_then(|config| config.protect);
         Ok(Self {
             console,
@@ -270,7 +272,7 @@ impl<'a> Reader<'a> {
     /// the surveys. An error ends the batch.
     fn release(
         &mut self,
-        entry: &mut Entry<'_>,
+        entry: &mut BatchEntry<'_>,
         seen: &str,
         signature: Signature<'_>,
     ) -> Result<(), Notice> {
@@ -278,10 +280,10 @@ impl<'a> Reader<'a> {
         let digits = entry.digits;
         let found = self
             .read(digits)
-            .map_err(|error| Notice::of(error, console))?;
+            .map_err(|error| Notice::from_error(error, console))?;
 
-        entry.state = EntryState::of(found.as_ref(), seen);
-        entry.row = found.as_ref().map(Row::of);
+        entry.state = EntryState::from_record(found.as_ref(), seen);
+        entry.row = found.as_ref().map(Row::from_record);
         let found = match &found {
             Some(found) if entry.state == EntryState::Ready => found,
             _ => {

@@ -60,9 +60,11 @@ struct Preview<'a> {
 /// Renders the change for confirmation, or the form again with what is wrong.
 pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
-    let plan = match Plan::of(&subject, fields) {
+    let plan = match Plan::from_form(&subject, fields) {
         Ok(plan) => plan,
-        Err(error) => return Ok(subject.render_page(Some(Notice::of(error, console)), fields)),
+        Err(error) => {
+            return Ok(subject.render_page(Some(Notice::from_error(error, console)), fields));
+        }
     };
 
     let (verb, answer) = match plan.change() {
@@ -70,7 +72,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
             answer, replaces, ..
         } => (
             if replaces { "Replace" } else { "Resolve" },
-            Some((answer, Stored::of(&answer.encoded))),
+            Some((answer, Stored::decode(&answer.encoded))),
         ),
         Change::Release => ("Release", None),
         Change::Forget { .. } => ("Forget", None),
@@ -83,7 +85,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
     let page = Preview {
         digits,
         plan: &plan,
-        row: Row::of(&plan.found),
+        row: Row::from_record(&plan.found),
         verb,
         store: &console.store,
         answer,
@@ -99,15 +101,15 @@ pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
     let subject = Subject::read(console, digits)?;
     let notice = check_unchanged(&subject, fields)
         .err()
-        .map(|error| Notice::of(error, console));
+        .map(|error| Notice::from_error(error, console));
     Ok(subject.render_page(notice, fields))
 }
 
 /// Makes the change, updates the surveys, and renders the record as it is now.
 pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
     let mut subject = Subject::read(console, digits)?;
-    let applied = Plan::of(&subject, fields)
-        .map_err(|error| Notice::of(error, console))
+    let applied = Plan::from_form(&subject, fields)
+        .map_err(|error| Notice::from_error(error, console))
         .and_then(|plan| plan.apply(&mut subject));
     let is_applied = applied.is_ok();
     let (Ok(notice) | Err(notice)) = applied;
@@ -137,7 +139,7 @@ fn check_unchanged<'a>(subject: &'a Subject<'_>, fields: &Fields) -> Result<&'a 
 
 impl Resolution {
     /// Builds the response that the form describes, under the record's rule or else the chosen one.
-    fn of(subject: &Subject<'_>, fields: &Fields) -> Result<Self, Error> {
+    fn from_form(subject: &Subject<'_>, fields: &Fields) -> Result<Self, Error> {
         let config = subject.config.as_ref().map_err(Error::refused)?;
         let chosen_rule = || subject.rules().iter().find(|rule| rule.name == fields.rule);
         let Some(rule) = subject.own_rule().or_else(chosen_rule) else {
@@ -165,10 +167,12 @@ impl Resolution {
 
 impl<'a> Plan<'a> {
     /// Reads the change from the form, and checks that the record is unchanged and allows it.
-    fn of(subject: &Subject<'_>, fields: &'a Fields) -> Result<Self, Error> {
+    fn from_form(subject: &Subject<'_>, fields: &'a Fields) -> Result<Self, Error> {
         let found = check_unchanged(subject, fields)?.clone();
         let action = match fields.action.as_str() {
-            "resolve" | "replace" => Action::Resolve(Box::new(Resolution::of(subject, fields)?)),
+            "resolve" | "replace" => {
+                Action::Resolve(Box::new(Resolution::from_form(subject, fields)?))
+            }
             "release" => Action::Release,
             "forget" => Action::Forget,
             _ => {
@@ -212,7 +216,7 @@ impl<'a> Plan<'a> {
         );
         match outcome {
             Outcome::Done(notice) | Outcome::Unaudited(notice) => Ok(notice),
-            Outcome::Refused(error) => Err(Notice::of(error, subject.console)),
+            Outcome::Refused(error) => Err(Notice::from_error(error, subject.console)),
             Outcome::Denied(notice) | Outcome::Unconfirmed(notice) => Err(notice),
         }
     }

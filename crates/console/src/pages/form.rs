@@ -125,7 +125,7 @@ impl Fields {
             body: has_body.then_some(body),
             labels: LABELS,
         };
-        Answer::of(draft, rule)
+        Answer::from_draft(draft, rule)
     }
 
     /// Parses the chosen gRPC status. Returns `None` for plain HTTP.

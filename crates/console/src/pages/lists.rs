@@ -94,7 +94,7 @@ impl Choices<'_> {
 }
 
 impl Status {
-    pub fn of(findings: &Findings, console: &Console) -> Self {
+    pub fn from_findings(findings: &Findings, console: &Console) -> Self {
         match &findings.progress {
             Progress::Running { percent } => Self {
                 percent: Some(*percent),
@@ -111,7 +111,7 @@ impl Status {
             },
             Progress::Failed { why } => Self {
                 percent: None,
-                failure: Some(Notice::of(Error::store(why), console)),
+                failure: Some(Notice::from_error(Error::store(why), console)),
             },
         }
     }
@@ -152,7 +152,7 @@ pub fn overview(console: &Console, params: &Params) -> Page {
         .traffic
         .as_ref()
         .map(|traffic| traffic.chart(clock::now()));
-    let survey = Status::of(&findings, console);
+    let survey = Status::from_findings(&findings, console);
 
     let rules = findings
         .tally

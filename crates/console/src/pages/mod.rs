@@ -156,7 +156,7 @@ impl Notice {
         )
     }
 
-    fn of(error: Error, console: &Console) -> Self {
+    fn from_error(error: Error, console: &Console) -> Self {
         let message = error.to_string();
         match error.kind {
             ErrorKind::Invalid => {

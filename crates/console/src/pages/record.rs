@@ -74,7 +74,7 @@ impl<'a> Subject<'a> {
             return Err(Notice::no_page());
         }
 
-        let failed = |error| Notice::of(error, console);
+        let failed = |error| Notice::from_error(error, console);
         let mut records = console.store.open().map_err(failed)?;
         let mut found = records
             .read(&[&console.key_prefix, digits].concat())
@@ -165,7 +165,7 @@ impl<'a> Subject<'a> {
         if let Ok(keys) = seal::keys(encryption_settings(&self.config)) {
             let _ = seal::reveal(&mut opened, &keys);
         }
-        opened.response.as_deref().map(Stored::of)
+        opened.response.as_deref().map(Stored::decode)
     }
 }
 

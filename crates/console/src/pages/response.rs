@@ -28,7 +28,7 @@ pub struct Open {
 
 impl Stored {
     /// Decodes a stored response for display, and cuts a long body.
-    pub fn of(encoded: &[u8]) -> Self {
+    pub fn decode(encoded: &[u8]) -> Self {
         let inflated = inflated(encoded);
         let response = match show_response::decode(&inflated) {
             Ok(response) => response,

@@ -12,7 +12,7 @@ use super::lists::{Choices, Params, Status};
 use super::{Notice, Page, render, words};
 use crate::console::Console;
 use crate::survey::filter::Filter;
-use crate::survey::{Findings, Query, Reach, Visit};
+use crate::survey::{Findings, Query, SearchArea, Visit};
 
 #[derive(Template)]
 #[template(path = "search.html")]
@@ -56,12 +56,12 @@ pub fn show(console: &Console, params: &Params) -> Page {
         .surveys
         .start_or_poll(Some(query.clone()), params.visit(), || config);
 
-    let survey = Status::of(&findings, console);
+    let survey = Status::from_findings(&findings, console);
     let page = Search {
         text: query.text(),
         kind: console.store.kind(),
         gaps: gaps(&query, &findings),
-        thorough: (findings.reach != Reach::All).then(|| thorough_url(params)),
+        thorough: (findings.reach != SearchArea::All).then(|| thorough_url(params)),
         is_only_digits: query.is_only_digits(),
         choices: Choices {
             text: &params.q,
@@ -116,7 +116,7 @@ fn thorough_url(params: &Params) -> String {
 
 /// Lists what the search could not look at, in words for the operator.
 fn gaps(query: &Query, findings: &Findings) -> Vec<String> {
-    let is_only_open = findings.reach == Reach::Open;
+    let is_only_open = findings.reach == SearchArea::Open;
     if query.clues.is_empty() {
         return if is_only_open {
             vec!["completed records".to_owned()]
@@ -131,7 +131,7 @@ fn gaps(query: &Query, findings: &Findings) -> Vec<String> {
         .blind_spots(findings.moved, is_only_open);
     let mut gaps = Vec::new();
     for mut spot in spots {
-        if spot == BlindSpot::OtherRules && findings.reach != Reach::Computed {
+        if spot == BlindSpot::OtherRules && findings.reach != SearchArea::Computed {
             spot = BlindSpot::Completed { were_read: true };
         }
         if matches!(spot, BlindSpot::Completed { .. }) && query.filter.admits_only_open() {

@@ -19,7 +19,7 @@ use idempotency_records::store::{Kind, Store};
 pub use self::query::Query;
 pub use self::row::Row;
 pub use self::tally::MAX_MATCHES;
-pub use self::walk::{Findings, Progress, Reach};
+pub use self::walk::{Findings, Progress, SearchArea};
 use self::walk::{Shared, Survey};
 
 /// The most surveys that are kept. A further one replaces the search that was asked for longest

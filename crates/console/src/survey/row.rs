@@ -37,7 +37,7 @@ pub struct Row {
 }
 
 impl Row {
-    pub fn of(found: &Found) -> Self {
+    pub fn from_record(found: &Found) -> Self {
         let labels = found.labels.shown().into_iter().take(MAX_LABELS);
         Self {
             digits: found.digits().to_owned(),

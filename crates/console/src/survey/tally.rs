@@ -65,7 +65,8 @@ impl Shortlist {
         }
 
         self.remove(digits);
-        self.rows.insert((rank, digits.to_owned()), Row::of(found));
+        self.rows
+            .insert((rank, digits.to_owned()), Row::from_record(found));
         if self.rows.len() > limit {
             self.rows.pop_last();
             self.left_out += 1;

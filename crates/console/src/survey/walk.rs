@@ -50,7 +50,7 @@ pub struct Survey {
 pub struct Findings {
     pub tally: Tally,
     pub progress: Progress,
-    pub reach: Reach,
+    pub reach: SearchArea,
     /// Records that moved to another server while they were read.
     pub moved: usize,
     pub began_ms: u64,
@@ -64,7 +64,7 @@ pub struct Findings {
 
 /// Where a survey looks.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
+pub enum SearchArea {
     /// Wherever a match can be.
     All,
     /// In the index of open records.
@@ -135,7 +135,7 @@ impl Survey {
         let findings = Findings {
             tally,
             progress: Progress::Running { percent: 0 },
-            reach: Reach::All,
+            reach: SearchArea::All,
             moved: 0,
             began_ms: clock::unix_ms(),
             previous: None,
@@ -204,7 +204,7 @@ impl Survey {
         let search = self.findings().tally.search.clone();
         self.read_and_list(shared, &search.store_keys())?;
         if !query.is_thorough && !search.needs_scan() {
-            self.findings().reach = Reach::Computed;
+            self.findings().reach = SearchArea::Computed;
             return Ok(());
         }
 
@@ -287,7 +287,7 @@ impl Survey {
         match &self.query {
             Some(query) if query.filter.admits_only_open() => Ok(()),
             Some(query) if !query.is_thorough && !query.filter.admits_no_open() => {
-                self.findings().reach = Reach::Open;
+                self.findings().reach = SearchArea::Open;
                 Ok(())
             }
             Some(_) | None => {
@@ -321,7 +321,7 @@ impl Survey {
                 .pace()
                 .wait_for(scan.server(), priority, clock::now())
         };
-        let mut head_start = HeadStart::new(Ring::of(&shared.store, &shared.key_prefix));
+        let mut head_start = HeadStart::new(Ring::for_store(&shared.store, &shared.key_prefix));
         let began = clock::now();
         self.read_ring(shared, &mut head_start, take);
         // Redis may have closed the idle connections meanwhile.

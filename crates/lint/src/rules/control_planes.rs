@@ -9,7 +9,7 @@ use idempotency_manifest::{Filter, Host, Manifest};
 use idempotency_model::gateway::Attachment;
 use idempotency_model::istio::{Extension, Proxies};
 use idempotency_model::kubernetes::Index;
-use idempotency_model::reach::Reach;
+use idempotency_model::reach::TargetProxies;
 
 use super::mesh::bypass::{self, Protection};
 use super::mesh::{rewrites, route_tables};
@@ -35,18 +35,18 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
             envoy_gateway::check_filter(&index, policy.into(), filter, config, report);
             on_envoy_gateway.push((filter, config, Attachment::new(&index, policy.into())));
         } else {
-            mesh::routes::check(&index, &Reach::Unknown, config, report);
+            mesh::routes::check(&index, &TargetProxies::Unknown, config, report);
         }
     }
 
     // One filter may protect a route that leads around another, so these checks need them all.
     let mut protections = Vec::new();
     for (filter, config, proxies) in &on_istio {
-        let reach = Reach::Istio(proxies);
+        let reach = TargetProxies::Istio(proxies);
         protections.push(Protection::new(&index, filter, config, reach));
     }
     for (filter, config, attachment) in &on_envoy_gateway {
-        let reach = Reach::EnvoyGateway(attachment);
+        let reach = TargetProxies::EnvoyGateway(attachment);
         protections.push(Protection::new(&index, filter, config, reach));
     }
 

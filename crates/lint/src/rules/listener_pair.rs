@@ -56,7 +56,7 @@ impl<'m> ListenerPair<'m> {
             rules: RuleSet::filtered(config, |rule| {
                 rule.execute_timeout().is_some() && !rule.is_direct
             }),
-            main: Site::of(manifest, filter, config),
+            main: Site::for_filter(manifest, filter, config),
             execution,
             conditions,
             tables: execution.possible_tables(manifest),

@@ -15,7 +15,7 @@ const END: usize = usize::MAX;
 #[derive(Debug, Clone)]
 pub struct Part {
     pub(super) content: Content,
-    pub(super) origin: Origin,
+    pub(super) origin: TextSource,
     /// As [`Node::line`](crate::Node::line); `None` for a new part.
     pub(super) line: Option<usize>,
 }
@@ -49,8 +49,8 @@ pub(super) struct Name {
 
 /// How a part gets into the text.
 #[derive(Debug, Clone)]
-pub(super) enum Origin {
-    Source(Place),
+pub(super) enum TextSource {
+    Source(SourceOffsets),
     /// The part is rendered, below these lines of comment.
     New(String),
     /// The part has a text of its own, for a place where YAML allows comments.
@@ -59,7 +59,7 @@ pub(super) enum Origin {
 
 /// Byte offsets in the source.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct SourceOffsets {
     /// Where its name or its dash is, or else the value.
     pub entry: usize,
     /// The value, with its anchor.
@@ -95,7 +95,7 @@ impl Spelling {
     }
 }
 
-impl Origin {
+impl TextSource {
     pub(super) const NEW: Self = Self::New(String::new());
 }
 
@@ -137,7 +137,7 @@ impl Part {
     const fn new(content: Content) -> Self {
         Self {
             content,
-            origin: Origin::NEW,
+            origin: TextSource::NEW,
             line: None,
         }
     }
@@ -158,10 +158,10 @@ impl Part {
             }
         };
 
-        let origin = if let Origin::New(_) = self.origin {
+        let origin = if let TextSource::New(_) = self.origin {
             self.origin.clone()
         } else {
-            Origin::NEW
+            TextSource::NEW
         };
 
         Self {
@@ -175,7 +175,7 @@ impl Part {
     #[must_use]
     pub fn with_comment(self, comment: &str) -> Self {
         Self {
-            origin: Origin::New(comment.lines().map(|line| format!("# {line}\n")).collect()),
+            origin: TextSource::New(comment.lines().map(|line| format!("# {line}\n")).collect()),
             ..self
         }
     }
@@ -183,7 +183,7 @@ impl Part {
     /// Returns a copy that is printed as `text` wherever YAML's block style is allowed.
     pub(super) fn with_text(self, text: &str) -> Self {
         Self {
-            origin: Origin::Text(text.to_owned()),
+            origin: TextSource::Text(text.to_owned()),
             ..self.copy()
         }
     }
@@ -191,7 +191,7 @@ impl Part {
     /// Clears the line numbers of the parts that this document's own text provides. Inserted and
     /// replaced parts keep theirs.
     pub(super) fn forget_source_lines(&mut self) {
-        if let Origin::Source(place) = &self.origin
+        if let TextSource::Source(place) = &self.origin
             && !place.is_replaced
         {
             self.line = None;
@@ -346,11 +346,11 @@ impl Part {
     /// Replaces this part's value. A part of the source keeps its place and its anchor.
     pub fn replace(&mut self, value: Self) {
         let origin = match &self.origin {
-            Origin::Source(place) => Origin::Source(Place {
+            TextSource::Source(place) => TextSource::Source(SourceOffsets {
                 is_replaced: true,
                 ..place.clone()
             }),
-            Origin::New(_) | Origin::Text(_) => value.origin,
+            TextSource::New(_) | TextSource::Text(_) => value.origin,
         };
         *self = Self {
             content: value.content,
@@ -440,8 +440,8 @@ impl Part {
     }
 
     /// Returns where this part is in the source text; `None` for a new part.
-    pub(super) const fn source_place(&self) -> Option<&Place> {
-        if let Origin::Source(place) = &self.origin {
+    pub(super) const fn source_place(&self) -> Option<&SourceOffsets> {
+        if let TextSource::Source(place) = &self.origin {
             Some(place)
         } else {
             None

@@ -7,7 +7,7 @@ use std::ops::Range;
 use saphyr_parser::{Event, Parser, ScalarStyle, Tag};
 
 use super::EditError;
-use super::part::{Content, Form, Name, Origin, Part, Place, Spelling};
+use super::part::{Content, Form, Name, Part, SourceOffsets, Spelling, TextSource};
 use crate::node::Node;
 use crate::syntax::{self, Error};
 use crate::written::{self, Scalar};
@@ -76,7 +76,7 @@ struct Reader<'t> {
 /// A list or a map that has not ended yet.
 struct Open {
     content: Content,
-    place: Place,
+    place: SourceOffsets,
     line: usize,
     name: Option<PendingName>,
 }
@@ -172,7 +172,7 @@ impl Reader<'_> {
 
     /// Finds where a value and its entry begin, given the parser's offset `start`. Moves the cursor
     /// past the dash of a list item. `add` sets the end later.
-    fn begin_value(&mut self, start: usize, form: Form, anchor: usize) -> Place {
+    fn begin_value(&mut self, start: usize, form: Form, anchor: usize) -> SourceOffsets {
         let mut entry = start;
         // Whether a colon or a dash stands before the value.
         let mut follows_indicator = false;
@@ -204,7 +204,7 @@ impl Reader<'_> {
         } else {
             start
         };
-        Place {
+        SourceOffsets {
             entry,
             value: start..start,
             form,
@@ -219,7 +219,7 @@ impl Reader<'_> {
         text: &str,
         style: ScalarStyle,
         tag: Option<Tag>,
-        mut place: Place,
+        mut place: SourceOffsets,
         line: usize,
         span: Range<usize>,
     ) {
@@ -303,12 +303,12 @@ impl Reader<'_> {
     }
 
     /// Ends a value at the cursor, and adds it to the open list or map, or else as a document.
-    fn add(&mut self, content: Content, mut place: Place, line: usize) {
+    fn add(&mut self, content: Content, mut place: SourceOffsets, line: usize) {
         place.value.end = self.cursor.max(place.value.start);
         let anchor = place.anchor;
         let mut part = Part {
             content,
-            origin: Origin::Source(place),
+            origin: TextSource::Source(place),
             line: Some(line),
         };
         if anchor > 0 {

@@ -1,6 +1,6 @@
 //! Writes new parts as text. Each text begins in column 0, and has no final line break.
 
-use super::part::{Content, Name, Origin, Part};
+use super::part::{Content, Name, Part, TextSource};
 
 /// A list or a map that fits into so many characters takes one line.
 const MAX_ONE_LINE_CHARS: usize = 72;
@@ -43,9 +43,9 @@ impl Style {
     /// with one entry per line.
     pub fn value(self, part: &Part) -> String {
         let comment = match &part.origin {
-            Origin::Text(text) if self == Self::Block => return text.clone(),
-            Origin::New(comment) if self == Self::Block => comment,
-            Origin::Source(_) | Origin::New(_) | Origin::Text(_) => "",
+            TextSource::Text(text) if self == Self::Block => return text.clone(),
+            TextSource::New(comment) if self == Self::Block => comment,
+            TextSource::Source(_) | TextSource::New(_) | TextSource::Text(_) => "",
         };
 
         // Inside brackets, `${NAME}` would need quotes.
@@ -140,7 +140,7 @@ pub fn indent(text: &str, columns: usize) -> String {
 }
 
 fn has_comment(part: &Part) -> bool {
-    matches!(&part.origin, Origin::New(comment) if !comment.is_empty())
+    matches!(&part.origin, TextSource::New(comment) if !comment.is_empty())
 }
 
 fn has_variable(part: &Part) -> bool {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::part::{Form, Name, Part, Place};
+use super::part::{Form, Name, Part, SourceOffsets};
 use super::render::{Style, indent, is_inline};
 
 pub struct Splicer<'d> {
@@ -53,7 +53,7 @@ impl<'d> Splicer<'d> {
     }
 
     /// Collects the splices for a part of the source, and for everything below it.
-    fn visit(&mut self, part: &'d Part, place: &Place, is_in_brackets: bool) {
+    fn visit(&mut self, part: &'d Part, place: &SourceOffsets, is_in_brackets: bool) {
         self.anchors.insert(place.anchor, part);
         match place.form {
             _ if place.is_replaced => self.replace(part, place, is_in_brackets),
@@ -70,7 +70,7 @@ impl<'d> Splicer<'d> {
     }
 
     /// Inserts the new entries of a list or a map in block style, and visits its other entries.
-    fn visit_block(&mut self, part: &'d Part, place: &Place) {
+    fn visit_block(&mut self, part: &'d Part, place: &SourceOffsets) {
         let children = part.children();
         let Some(first) = children.iter().find_map(|(_, child)| child.source_place()) else {
             return;
@@ -138,7 +138,7 @@ impl<'d> Splicer<'d> {
     /// its neighbour. It gets its own line if the neighbour has one.
     fn render_beside(
         &self,
-        neighbour: Option<&Place>,
+        neighbour: Option<&SourceOffsets>,
         name: Option<&Name>,
         part: &Part,
     ) -> (String, String) {
@@ -154,7 +154,7 @@ impl<'d> Splicer<'d> {
     }
 
     /// Replaces the source text at `place` with a rendering of `part`, and keeps its anchor.
-    fn replace(&mut self, part: &Part, place: &Place, is_in_brackets: bool) {
+    fn replace(&mut self, part: &Part, place: &SourceOffsets, is_in_brackets: bool) {
         let column = self.column(place.entry) + 2;
         let anchor = self.anchor_at(place);
 
@@ -182,7 +182,7 @@ impl<'d> Splicer<'d> {
     }
 
     /// Returns the anchor of the value at `place`, with its `&`.
-    fn anchor_at(&self, place: &Place) -> Option<&str> {
+    fn anchor_at(&self, place: &SourceOffsets) -> Option<&str> {
         if place.anchor == 0 {
             return None;
         }
@@ -193,7 +193,7 @@ impl<'d> Splicer<'d> {
 
     /// Returns the offset behind the colon or the dash before a value, unless a comment is in
     /// between.
-    fn end_of_indicator(&self, place: &Place) -> Option<usize> {
+    fn end_of_indicator(&self, place: &SourceOffsets) -> Option<usize> {
         let start = place.value.start;
         let before = self.text.get(..start).unwrap_or_default().trim_end();
         let follows_indicator = place.entry < start

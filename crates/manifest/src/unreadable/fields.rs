@@ -57,7 +57,7 @@ pub enum Shape {
 
 impl Shape {
     /// The shape of a field's value, or of each of its items.
-    const fn of(field_type: FieldType) -> Option<Self> {
+    const fn from_field_type(field_type: FieldType) -> Option<Self> {
         match field_type {
             FieldType::Boolean => Some(Self::Boolean),
             FieldType::Map | FieldType::MapOrList | FieldType::ListOfMaps => Some(Self::Map),
@@ -115,9 +115,9 @@ impl Field<'_> {
             return Some(Shape::TextOrNumber);
         }
 
-        self.table()
-            .iter()
-            .find_map(|row| Shape::of(row.field_type).filter(|_| self.is_among(row.names)))
+        self.table().iter().find_map(|row| {
+            Shape::from_field_type(row.field_type).filter(|_| self.is_among(row.names))
+        })
     }
 
     /// Whether its [shape](Self::shape) is that of its items.

@@ -12,7 +12,7 @@ view! {
 }
 
 impl<'m> Address<'m> {
-    pub fn of_admin(manifest: &'m Manifest) -> Option<Self> {
+    pub fn for_admin(manifest: &'m Manifest) -> Option<Self> {
         manifest.admin_address.as_ref().map(Self)
     }
 

@@ -37,7 +37,7 @@ pub struct GuardNeed {
 impl GuardNeed {
     /// Looks at the bootstrap, the rules and all of a manager's routes: a path such as
     /// `/static/../payments` takes a claim to any of them.
-    pub fn of_manager(
+    pub fn for_manager(
         manifest: &Manifest,
         manager: ConnectionManager<'_>,
         config: &Config,
@@ -53,16 +53,16 @@ impl GuardNeed {
         }
 
         let of_routes = match manager.static_routes() {
-            Some(table) => Self::of_headers(table.node()),
+            Some(table) => Self::for_headers(table.node()),
             None => {
                 let reason = "routes come from elsewhere, and may have any setting";
                 Some(Self::seen(reason, manager.route_source_span()))
             }
         };
-        of_routes.or_else(|| Self::of_unreadable_value(manifest, config))
+        of_routes.or_else(|| Self::for_unreadable_value(manifest, config))
     }
 
-    fn of_unreadable_value(manifest: &Manifest, config: &Config) -> Option<Self> {
+    fn for_unreadable_value(manifest: &Manifest, config: &Config) -> Option<Self> {
         let value = unreadable_values(manifest, config).next()?;
 
         Some(Self {
@@ -73,20 +73,20 @@ impl GuardNeed {
     }
 
     /// Looks at all that an execution listener does to a request before its router.
-    pub fn of_execution(manager: ConnectionManager<'_>) -> Option<Self> {
+    pub fn for_execution(manager: ConnectionManager<'_>) -> Option<Self> {
         let early_mutations = manager.node().get(ConnectionManager::EARLY_MUTATIONS);
 
-        Self::of_filters(&manager.http_filters()).or_else(|| Self::of_headers(early_mutations?))
+        Self::for_filters(&manager.http_filters()).or_else(|| Self::for_headers(early_mutations?))
     }
 
     /// Looks at the filters that a detached request passes after its claim.
-    pub fn of_filters(filters: &[HttpFilter<'_>]) -> Option<Self> {
+    pub fn for_filters(filters: &[HttpFilter<'_>]) -> Option<Self> {
         let mut of_user = filters.iter().filter(|filter| !filter.is_generated());
 
         of_user.find_map(|filter| {
             let package = filter.without_matcher().package().unwrap_or_default();
             if PREDICTABLE.contains(&package) && !filter.is_discovered() {
-                return Self::of_headers(filter.node());
+                return Self::for_headers(filter.node());
             }
 
             let name = filter.name().unwrap_or(filter.kind());
@@ -99,14 +99,14 @@ impl GuardNeed {
 
     /// Looks at the clusters of a detached route, whose policy would replace that of its pinned
     /// copy.
-    pub fn of_clusters(manifest: &Manifest, action: RouteAction<'_>) -> Option<Self> {
+    pub fn for_clusters(manifest: &Manifest, action: RouteAction<'_>) -> Option<Self> {
         if !action.names_all_clusters() {
             return Some(Self::seen("a route may choose any cluster", action.span()));
         }
 
         action.clusters().find_map(|name| {
             let Some(cluster) = Cluster::named(manifest, name) else {
-                return Some(Self::of_unseen_cluster(name, action.span()));
+                return Some(Self::for_unseen_cluster(name, action.span()));
             };
 
             if !cluster.counts_sent_bytes() {
@@ -119,7 +119,7 @@ impl GuardNeed {
         })
     }
 
-    pub fn of_unseen_cluster(name: &str, span: Span) -> Self {
+    pub fn for_unseen_cluster(name: &str, span: Span) -> Self {
         Self {
             reason: format!("the cluster {name} is not in the file, and may have a retry_policy"),
             span,
@@ -135,7 +135,7 @@ impl GuardNeed {
         }
     }
 
-    fn of_headers(settings: &Node) -> Option<Self> {
+    fn for_headers(settings: &Node) -> Option<Self> {
         let needs = find_all([settings], |node| {
             let header = node.text().filter(|text| is_retry_header(text))?;
             Some(Self::seen(&format!("{header} steers retries"), node.span()))

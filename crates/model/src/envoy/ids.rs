@@ -70,7 +70,7 @@ pub enum IdFault {
 
 /// What tells a manager from the others of its file.
 #[derive(Default)]
-struct Place<'m> {
+struct ManagerIdentity<'m> {
     /// The listener's name, or else its address.
     listener: Option<&'m Node>,
     is_default_chain: bool,
@@ -96,7 +96,7 @@ impl<'m> RouteIds<'m> {
     }
 
     /// The ID of a route, with all that it inherits.
-    pub fn of_route(&self, levels: &Levels<'_>) -> String {
+    pub fn route_id(&self, levels: &Levels<'_>) -> String {
         let place = self.manager.place().to_json();
         let hash = hash(json!([self.common_hash, place, levels.map(own_settings)]));
 
@@ -107,7 +107,7 @@ impl<'m> RouteIds<'m> {
     }
 
     /// The ID of all the manager's routes, or of the source from which it gets them.
-    pub fn of_table(&self) -> String {
+    pub fn table_id(&self) -> String {
         let source = self.manager.route_source().map(Node::to_json_for_ids);
 
         format!("{TABLE_PREFIX}{}", hash(json!([self.common_hash, source])))
@@ -170,9 +170,9 @@ impl<'m> ConnectionManager<'m> {
         Some(hash(values))
     }
 
-    fn place(self) -> Place<'m> {
+    fn place(self) -> ManagerIdentity<'m> {
         let Some(listener) = self.listener() else {
-            return Place::default();
+            return ManagerIdentity::default();
         };
         let node = &listener.placed().node;
 
@@ -183,7 +183,7 @@ impl<'m> ConnectionManager<'m> {
         let chain_path = below_listener.split('.').nth(1).unwrap_or_default();
         let chain = node.find(chain_path).unwrap_or(&Node::NULL);
 
-        Place {
+        ManagerIdentity {
             listener: match listener.name() {
                 "" => node.get("address"),
                 _ => node.get("name"),
@@ -195,7 +195,7 @@ impl<'m> ConnectionManager<'m> {
     }
 }
 
-impl Place<'_> {
+impl ManagerIdentity<'_> {
     /// Its hash is in the names of execution listeners and of their statistics, so it must stay.
     fn to_json(&self) -> Value {
         let spell =

@@ -16,12 +16,12 @@ pub enum PathRewrite<'m> {
 }
 
 impl<'m> PathRewrite<'m> {
-    pub(super) fn of_action(action: &'m Node) -> Option<Self> {
+    pub(super) fn from_action(action: &'m Node) -> Option<Self> {
         if let Some(prefix) = action.text_field("prefix_rewrite") {
             return Some(Self::Prefix(prefix));
         }
         if let Some(rewrite) = action.get("regex_rewrite") {
-            return Some(Self::of_regex(rewrite));
+            return Some(Self::from_regex(rewrite));
         }
 
         let template = match action.get("path_rewrite_policy") {
@@ -32,7 +32,7 @@ impl<'m> PathRewrite<'m> {
         template.split(['{', '%']).next().map(Self::Opaque)
     }
 
-    fn of_regex(rewrite: &Node) -> Self {
+    fn from_regex(rewrite: &Node) -> Self {
         let pattern = rewrite.at(&["pattern", "regex"]).and_then(Node::text);
         let Some(Ok(pattern)) = pattern.map(Regex::new) else {
             return Self::Opaque("");

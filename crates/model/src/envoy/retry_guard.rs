@@ -41,12 +41,12 @@ impl<'m> RetryControl<'m> {
         }
     }
 
-    pub fn of_execution(manager: ConnectionManager<'m>) -> Self {
+    pub fn for_execution(manager: ConnectionManager<'m>) -> Self {
         let mut chain = manager.http_filters().into_iter();
 
         match chain.find(|filter| filter.guard_part() == Some(GuardFilter::SafeRetries)) {
             Some(filter) => Self::SafeRetries(filter),
-            None => Guard::of_execution(manager).map_or(Self::None, Self::Guard),
+            None => Guard::for_execution(manager).map_or(Self::None, Self::Guard),
         }
     }
 
@@ -64,7 +64,7 @@ pub struct Guard<'m> {
 
 impl<'m> Guard<'m> {
     /// The guard of an execution listener.
-    pub fn of_execution(manager: ConnectionManager<'m>) -> Option<Self> {
+    pub fn for_execution(manager: ConnectionManager<'m>) -> Option<Self> {
         let chain = manager.http_filters();
         let claimed = chain.iter().find(|filter| filter.marks_as_claimed())?;
 

@@ -95,7 +95,7 @@ impl<'m> RouteRetries<'m> {
         let is_stopped = mechanism != Mechanism::None && gap.is_none();
 
         // No mechanism stops a copy.
-        let mut risks = Risk::of_copies(self.settings);
+        let mut risks = Risk::from_copies(self.settings);
         if !is_stopped {
             risks.extend(self.risks_of_retries(config));
         }
@@ -115,12 +115,12 @@ impl<'m> RouteRetries<'m> {
 
         let mut risks = Vec::new();
         if let Some(policy) = self.active_policy() {
-            risks.extend(Risk::of_conditions(policy, config));
+            risks.extend(Risk::from_conditions(policy, config));
         }
         // The policy's limits also apply if the conditions come from a header.
-        risks.extend(self.policy().into_iter().flat_map(Risk::of_try_limits));
+        risks.extend(self.policy().into_iter().flat_map(Risk::from_try_limits));
         for header in &self.headers {
-            risks.extend(Risk::of_header(*header, config));
+            risks.extend(Risk::from_header(*header, config));
         }
 
         risks
@@ -130,16 +130,16 @@ impl<'m> RouteRetries<'m> {
 impl<'m> Risk<'m> {
     /// Lists the risks of the settings that a patch merges into routes. The first of the `levels`
     /// that has a setting decides.
-    pub fn of_patch(levels: &[RouteLevel<'m>], config: &Config) -> Vec<Self> {
-        let settings = RetrySettings::of(levels);
+    pub fn from_patch(levels: &[RouteLevel<'m>], config: &Config) -> Vec<Self> {
+        let settings = RetrySettings::from_levels(levels);
 
-        let mut risks = Self::of_policy(settings.policy, config);
-        risks.extend(Self::of_copies(settings));
+        let mut risks = Self::from_policy(settings.policy, config);
+        risks.extend(Self::from_copies(settings));
         risks
     }
 
     /// Lists the risks of a policy that nothing stops, such as that of a cluster.
-    pub fn of_policy(policy: Option<RetryPolicy<'m>>, config: &Config) -> Vec<Self> {
+    pub fn from_policy(policy: Option<RetryPolicy<'m>>, config: &Config) -> Vec<Self> {
         let Some(policy) = policy else {
             return Vec::new();
         };
@@ -147,33 +147,33 @@ impl<'m> Risk<'m> {
             return Vec::new();
         }
 
-        let mut risks = Vec::from_iter(Self::of_conditions(policy, config));
-        risks.extend(Self::of_try_limits(policy));
+        let mut risks = Vec::from_iter(Self::from_conditions(policy, config));
+        risks.extend(Self::from_try_limits(policy));
         risks
     }
 
-    fn of_conditions(policy: RetryPolicy<'m>, config: &Config) -> Option<Self> {
+    fn from_conditions(policy: RetryPolicy<'m>, config: &Config) -> Option<Self> {
         if policy.retry_on().value.is_empty() {
             None
         } else if policy.unsafe_conditions().is_empty() {
-            Self::of_safe_retries(config)
+            Self::from_safe_retries(config)
         } else {
             Some(Self::UnsafePolicy(policy))
         }
     }
 
-    fn of_try_limits(policy: RetryPolicy<'m>) -> impl Iterator<Item = Self> {
+    fn from_try_limits(policy: RetryPolicy<'m>) -> impl Iterator<Item = Self> {
         policy
             .try_limits()
             .map(|(setting, span)| Self::TryTimeout { setting, span })
     }
 
-    fn of_header(header: RetryHeader<'m>, config: &Config) -> Option<Self> {
+    fn from_header(header: RetryHeader<'m>, config: &Config) -> Option<Self> {
         let conditions = header.conditions();
         let is_safe = conditions.iter().all(|name| SAFE_RETRIES.contains(name));
 
         match header.kind {
-            RetryHeaderKind::Conditions if is_safe => Self::of_safe_retries(config),
+            RetryHeaderKind::Conditions if is_safe => Self::from_safe_retries(config),
             RetryHeaderKind::Conditions => Some(Self::UnsafeHeader(header)),
             RetryHeaderKind::PerTryTimeout => Some(Self::TryTimeout {
                 setting: header.name,
@@ -184,7 +184,7 @@ impl<'m> Risk<'m> {
         }
     }
 
-    fn of_safe_retries(config: &Config) -> Option<Self> {
+    fn from_safe_retries(config: &Config) -> Option<Self> {
         let mut rules = config.rules.iter();
 
         Some(Self::Distrusted {
@@ -195,7 +195,7 @@ impl<'m> Risk<'m> {
         })
     }
 
-    fn of_copies(settings: RetrySettings<'m>) -> Vec<Self> {
+    fn from_copies(settings: RetrySettings<'m>) -> Vec<Self> {
         let RetryFields {
             policy: _,
             hedging,

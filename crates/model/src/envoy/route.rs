@@ -403,7 +403,7 @@ impl<'m> RouteAction<'m> {
     }
 
     pub fn path_rewrite(self) -> Option<PathRewrite<'m>> {
-        PathRewrite::of_action(self.0)
+        PathRewrite::from_action(self.0)
     }
 
     /// The route's timeout, or Envoy's default. Zero turns it off.

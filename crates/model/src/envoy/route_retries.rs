@@ -88,7 +88,7 @@ impl<'m> RouteRetries<'m> {
     /// Collects all that affects the retries of a route from its levels, its clusters and
     /// `filters`, which are the filters whose headers reach the router. Returns `None` for a route
     /// that forwards nothing.
-    pub fn of(
+    pub fn for_route(
         manifest: &'m Manifest,
         levels: &Levels<'m>,
         filters: &[HttpFilter<'m>],
@@ -116,7 +116,7 @@ impl<'m> RouteRetries<'m> {
         });
 
         Some(Self {
-            settings: RetrySettings::of(&policy_levels),
+            settings: RetrySettings::from_levels(&policy_levels),
             headers: retry_headers(manifest, &header_levels, filters),
             has_header_prefix: manifest.header_prefix.is_some(),
             clusters,
@@ -298,7 +298,7 @@ impl<'m> RouteRetries<'m> {
 
 impl<'m> RetrySettings<'m> {
     /// The first of the `levels` that has a setting decides.
-    pub(super) fn of(levels: &[RouteLevel<'m>]) -> Self {
+    pub(super) fn from_levels(levels: &[RouteLevel<'m>]) -> Self {
         let hedging = match levels.iter().find_map(|level| level.hedge_policy()) {
             Some(policy) if policy.sends_copies() => Some(policy.span()),
             Some(_) | None => None,

@@ -21,7 +21,7 @@ pub struct Site<'m> {
 
 impl<'m> Site<'m> {
     /// `None` if the files don't show the filter's chain.
-    pub fn of(manifest: &'m Manifest, filter: &Filter, config: &'m Config) -> Option<Self> {
+    pub fn for_filter(manifest: &'m Manifest, filter: &Filter, config: &'m Config) -> Option<Self> {
         Self::at(manifest, filter.chain?, config)
     }
 

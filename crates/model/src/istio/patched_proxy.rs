@@ -57,7 +57,7 @@ impl PatchedProxies {
     }
 
     /// A route table that is no patch may be of the filter's own proxy.
-    pub fn of(&self, table_or_patch: &Placed) -> PatchedProxy {
+    pub fn proxy_for(&self, table_or_patch: &Placed) -> PatchedProxy {
         let known = self.0.get(&table_or_patch.path);
 
         known.copied().unwrap_or(PatchedProxy::Own)

@@ -5,7 +5,7 @@ use idempotency_manifest::Node;
 
 use super::Hop;
 use super::reader::{Reader, Side};
-use super::table::Place;
+use super::table::ApiMessage;
 
 /// The loggers whose lines consist of a format string.
 const FORMATTING_LOGGERS: [&str; 3] = ["FileAccessLog", "StdoutAccessLog", "StderrAccessLog"];
@@ -65,16 +65,15 @@ impl Hop<'_> {
                     self.has_text_in_settings(*filter, &["envoy_on_response"])
                         && self.has_text_in_settings(*filter, &[":status"])
                 }
-                package => {
-                    package.is_none_or(|package| Place::FilterInFront.look_up(package).is_none())
-                }
+                package => package
+                    .is_none_or(|package| ApiMessage::FilterInFront.look_up(package).is_none()),
             })
     }
 }
 
 fn read_log_filter(filter: &Node, reader: &mut Reader<'_>) {
     let Some(group) = filter.get("and_filter").or(filter.get("or_filter")) else {
-        return reader.fields(Place::LogFilter, filter);
+        return reader.fields(ApiMessage::LogFilter, filter);
     };
 
     for inner in group.list("filters") {

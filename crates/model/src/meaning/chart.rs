@@ -9,7 +9,7 @@ use super::mesh_table::{
     ALSO_LOST_IN_WAYPOINT, CLAIMS, KNOWN_FIELDS, LAST_FILTERS, LOST_IN_SIDECAR, LOST_SETTINGS,
     LOST_TYPES,
 };
-use super::table::Place;
+use super::table::ApiMessage;
 use crate::envoy::{RATE_LIMITED, RETRY_HEADER_WORDS, SAFE_RETRIES, UNCOUNTED};
 use crate::kubernetes::ServicePort;
 
@@ -43,7 +43,7 @@ pub fn chart_lists() -> Value {
 /// The names of the lost or the kept commands. The chart reads no arguments, so a command that
 /// depends on them is in both lists, and counts as lost.
 fn commands(are_lost: bool) -> Vec<&'static str> {
-    let mut names: Vec<_> = Place::Command
+    let mut names: Vec<_> = ApiMessage::Command
         .entries()
         .filter(|entry| is_lost(entry.class) == are_lost)
         .filter_map(|entry| entry.name.split('(').next())

@@ -27,7 +27,7 @@ impl Hop<'_> {
 
         let manager = self.main.unwrap_or(self.execution);
         is_suspect
-            || Effects::of_filters(self.manifest, manager, &self.filters_in_front)
+            || Effects::for_filters(self.manifest, manager, &self.filters_in_front)
                 .iter()
                 .any(Effects::may_keep_route_of_changed_target)
     }
@@ -89,7 +89,7 @@ fn is_processor_that_may_keep_route(filter: HttpFilter<'_>) -> bool {
 impl Difference {
     /// Reports that the manager's routes are not written in it. The user vouches for a table from
     /// RDS by its name.
-    pub fn of_route_source(manager: ConnectionManager<'_>) -> Option<Self> {
+    pub fn from_route_source(manager: ConnectionManager<'_>) -> Option<Self> {
         if manager.inline_routes().is_some() || manager.is_bare_list() {
             return None;
         }
@@ -111,7 +111,7 @@ impl Difference {
 
     /// Reports the `internal_only_headers` of a table by which an execution listener chooses again.
     /// That listener takes every request for external.
-    pub fn of_internal_only_headers(table: RouteTable<'_>, path: &str) -> Option<Self> {
+    pub fn from_internal_only_headers(table: RouteTable<'_>, path: &str) -> Option<Self> {
         let reason = "the execution listener removes the internal_only_headers again, after authentication has set them";
 
         Some(Self::lost(

@@ -138,7 +138,7 @@ fn treatment(site: Site<'_>, visited: &VisitedRoute<'_, '_>) -> String {
     let mut settings = decisive_settings(route.node());
 
     if let Some(action) = route.node().get("route") {
-        let retries = RouteRetries::of(site.manifest, &visited.levels, &[]);
+        let retries = RouteRetries::for_route(site.manifest, &visited.levels, &[]);
         let mut action = decisive_settings(action);
         if retries.is_some_and(|retries| !retries.has_cluster_policy()) {
             action.remove("cluster");

@@ -51,7 +51,7 @@ impl Difference {
     }
 
     /// A route that has the ID of another one, but not its settings.
-    pub fn of_shared_id(at: (&str, Span)) -> Self {
+    pub fn for_shared_id(at: (&str, Span)) -> Self {
         let reason = "another route has the same match and clusters, so the execution listener can't tell them apart";
         Self::lost("match", at, reason.to_owned(), remedy::UNLIKE_ROUTES)
     }

@@ -75,7 +75,7 @@ pub struct Effects<'m> {
 impl<'m> Effects<'m> {
     /// Lists the effects of these filters of a manager, without the project's own filters and those
     /// that never run.
-    pub fn of_filters(
+    pub fn for_filters(
         manifest: &Manifest,
         manager: ConnectionManager<'_>,
         filters: &[HttpFilter<'m>],
@@ -96,7 +96,7 @@ impl<'m> Effects<'m> {
 
     /// Lists the effects of the filters in front of the idempotency filter.
     pub fn in_front(site: Site<'m>) -> Vec<Self> {
-        Self::of_filters(site.manifest, site.manager, &site.in_front())
+        Self::for_filters(site.manifest, site.manager, &site.in_front())
     }
 
     /// Whether the filter's matcher may not learn of an internal redirect, because its header has
@@ -108,7 +108,7 @@ impl<'m> Effects<'m> {
         };
         Self::in_front(site)
             .iter()
-            .map(|effects| effects.of_header(Uncovered::REDIRECT_HEADER))
+            .map(|effects| effects.on_header(Uncovered::REDIRECT_HEADER))
             .fold(by_prefix, Change::max)
     }
 
@@ -226,8 +226,8 @@ impl<'m> Effects<'m> {
         }
     }
 
-    /// Whether the filter changes this area. For a single header, ask [`Self::of_header`].
-    pub fn of(&self, area: Area) -> Change {
+    /// Whether the filter changes this area. For a single header, ask [`Self::on_header`].
+    pub fn on_area(&self, area: Area) -> Change {
         let names: &[&str] = match area {
             Area::Method => &[":method"],
             Area::Host => &[":authority", "host"],
@@ -244,35 +244,35 @@ impl<'m> Effects<'m> {
 
         names
             .iter()
-            .map(|name| self.of_scripts(name))
+            .map(|name| self.by_scripts(name))
             .fold(by_settings, Change::max)
     }
 
     /// Whether the filter changes the method, the host or the path.
-    pub fn of_target(&self) -> Change {
+    pub fn on_target(&self) -> Change {
         TARGET
             .into_iter()
-            .map(|area| self.of(area))
+            .map(|area| self.on_area(area))
             .fold(Change::No, Change::max)
     }
 
     /// Whether the filter sets or removes the ordinary header with this name in lower case.
-    pub fn of_header(&self, name: &str) -> Change {
+    pub fn on_header(&self, name: &str) -> Change {
         if self.declared.has_header(name) {
             return Change::Written;
         }
 
-        self.of_scripts(name).max(self.of(Area::Headers))
+        self.by_scripts(name).max(self.on_area(Area::Headers))
     }
 
-    /// Like [`Self::of_header`], but a change counts only if it also applies to the client's own
+    /// Like [`Self::on_header`], but a change counts only if it also applies to the client's own
     /// value.
-    pub fn of_clients_header(&self, name: &str) -> Change {
+    pub fn on_clients_header(&self, name: &str) -> Change {
         if self.defaulted_headers.iter().any(|header| header == name) {
             return Change::No;
         }
 
-        let change = self.of_header(name);
+        let change = self.on_header(name);
         if self
             .scripts
             .open_headers
@@ -285,7 +285,7 @@ impl<'m> Effects<'m> {
         }
     }
 
-    fn of_scripts(&self, name: &str) -> Change {
+    fn by_scripts(&self, name: &str) -> Change {
         let mut prefixes = self.scripts.header_prefixes.iter();
 
         if self.scripts.headers.iter().any(|header| header == name) {
@@ -307,7 +307,7 @@ impl<'m> Effects<'m> {
             Some(_) | None => false,
         };
 
-        self.of_target() != Change::No && !chooses_again
+        self.on_target() != Change::No && !chooses_again
     }
 
     /// The filter's name, for a message.

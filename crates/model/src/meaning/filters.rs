@@ -7,7 +7,7 @@ use idempotency_manifest::Node;
 use super::Hop;
 use super::difference::Difference;
 use super::reader::{Reader, Side};
-use super::table::Place;
+use super::table::ApiMessage;
 use crate::envoy::{HttpFilter, RouteTable};
 
 impl Hop<'_> {
@@ -47,7 +47,7 @@ impl Hop<'_> {
         let mut reader = Reader::new(self, side, path);
         if filter.is_router() {
             reader.fields(
-                Place::RouterSettings,
+                ApiMessage::RouterSettings,
                 filter.config().unwrap_or(&Node::NULL),
             );
             for upstream_filter in filter.upstream_filters() {
@@ -59,8 +59,8 @@ impl Hop<'_> {
         }
 
         let place = match side {
-            Side::InFront => Place::FilterInFront,
-            Side::Behind => Place::FilterBehind,
+            Side::InFront => ApiMessage::FilterInFront,
+            Side::Behind => ApiMessage::FilterBehind,
         };
         let is_readable = !filter.is_discovered() && !may_steer_by_state(filter);
         match filter.package() {
@@ -195,7 +195,7 @@ fn writes_state(filter: HttpFilter<'_>, key: &str) -> bool {
     let package = filter.package().unwrap_or_default();
     let is_own_namespace = key.strip_prefix("envoy.filters.http.") == Some(package)
         || (key == retry_guard::NAMESPACE && filter.is_of_retry_guard());
-    let is_named_in_settings = Place::StateWriter.look_up(package).is_some()
+    let is_named_in_settings = ApiMessage::StateWriter.look_up(package).is_some()
         && filter.node().any(&|node| node.text() == Some(key));
     let is_set_by_script =
         filter.mentions(&format!(":set(\"{key}\"")) || filter.mentions(&format!(":set('{key}'"));

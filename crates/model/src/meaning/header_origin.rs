@@ -83,7 +83,7 @@ impl<'m> WayToFilter<'m> {
     pub fn has_claim(&self, header: &str, claim: &str, is_reader: impl Fn(&Rule) -> bool) -> bool {
         let mut claims = Vec::new();
         for effects in &self.in_front {
-            if effects.of_clients_header(header) != Change::Written {
+            if effects.on_clients_header(header) != Change::Written {
                 continue;
             }
 
@@ -129,7 +129,7 @@ impl<'m> WayToFilter<'m> {
         let mut writers = Vec::new();
         let mut unseen = Vec::new();
         for effects in self.in_front.iter().take(passed) {
-            match effects.of_clients_header(header) {
+            match effects.on_clients_header(header) {
                 Change::Written => writers.push(effects),
                 Change::Unseen => unseen.push(effects.name()),
                 Change::No => {}
@@ -271,7 +271,7 @@ impl<'m> WayToFilter<'m> {
     fn is_retargeted(&self) -> bool {
         self.in_front
             .iter()
-            .any(|effects| effects.of_target() == Change::Written)
+            .any(|effects| effects.on_target() == Change::Written)
     }
 }
 

@@ -15,11 +15,11 @@ pub(super) struct JwtRules<'m> {
     settings: &'m Node,
     header: &'m str,
     config: &'m Config,
-    entries: Vec<Entry<'m>>,
+    entries: Vec<JwtRule<'m>>,
     are_rules_guarded: bool,
 }
 
-struct Entry<'m> {
+struct JwtRule<'m> {
     requests: Requests<'m>,
     /// Whether it has no further condition, which a client could avoid.
     takes_all: bool,
@@ -49,7 +49,7 @@ impl<'m> JwtRules<'m> {
                 Some(name) => all.is_setting_requirement(name),
                 None => entry.get("requires").is_some_and(|own| all.is_setting(own)),
             };
-            all.entries.push(Entry {
+            all.entries.push(JwtRule {
                 requests,
                 takes_all,
                 sets_header,

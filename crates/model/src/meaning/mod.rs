@@ -46,7 +46,7 @@ pub use self::mesh::unknown_commands;
 pub use self::rate_limit::is_movable_limit;
 use self::reader::{Reader, Side};
 pub use self::routes::RouteChecker;
-use self::table::{Place, Source};
+use self::table::{ApiMessage, Source};
 use crate::envoy::{ConnectionManager, HttpFilter, Listener};
 
 /// How the execution listener finds a request's route.
@@ -88,9 +88,9 @@ impl Hop<'_> {
         if let Some(main) = self.main.filter(|main| !main.is_bare_list()) {
             let mut reader = Reader::new(self, Side::InFront, main.path());
             read_connection_filters(main, &mut reader);
-            reader.fields(Place::Manager, main.node());
+            reader.fields(ApiMessage::Manager, main.node());
             if let Some(provider) = main.node().at(&["tracing", "provider"]) {
-                reader.extension(Place::Tracer, provider);
+                reader.extension(ApiMessage::Tracer, provider);
             }
             found.extend(reader.found);
         }
@@ -130,9 +130,9 @@ fn read_connection_filters(main: ConnectionManager<'_>, reader: &mut Reader<'_>)
     };
 
     for filter in listener.listener_filters() {
-        reader.extension(Place::ListenerFilter, filter);
+        reader.extension(ApiMessage::ListenerFilter, filter);
     }
     for filter in listener.network_filters_before(main.node()) {
-        reader.extension(Place::NetworkFilter, filter);
+        reader.extension(ApiMessage::NetworkFilter, filter);
     }
 }

@@ -5,7 +5,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Manifest;
 
 use super::difference::Difference;
-use super::table::Place;
+use super::table::ApiMessage;
 use super::{Hop, Routing};
 use crate::envoy::{ConnectionManager, HttpFilter};
 use crate::paths::overlap::{Overlap, RuleSet};
@@ -16,7 +16,7 @@ use crate::paths::route_table;
 pub fn is_movable_limit(filter: HttpFilter<'_>, config: &Config) -> bool {
     let is_known = filter
         .package()
-        .is_some_and(|package| Place::FilterInFront.look_up(package).is_some());
+        .is_some_and(|package| ApiMessage::FilterInFront.look_up(package).is_some());
 
     filter.is_rate_limit() && is_known && !has_direct_rule(config)
 }

@@ -4,7 +4,7 @@ use idempotency_manifest::{Keys, Node, Span};
 
 use super::Hop;
 use super::difference::Difference;
-use super::table::{Class, Place, Source};
+use super::table::{ApiMessage, Class, Source};
 use super::texts::{self, Use};
 use crate::envoy::{find_all, is_on};
 
@@ -36,13 +36,13 @@ impl<'h> Reader<'h> {
     }
 
     /// Looks up each field of a message. One that is null or an empty list is absent for Envoy.
-    pub fn fields(&mut self, place: Place, message: &Node) {
+    pub fn fields(&mut self, place: ApiMessage, message: &Node) {
         for (name, value) in message.members() {
             if name == "@type" || value.is_null() || value.is_empty_list() {
                 continue;
             }
 
-            if Place::AnyField.look_up(name).is_some() {
+            if ApiMessage::AnyField.look_up(name).is_some() {
                 self.any_field(message, name, value);
             } else {
                 self.named(place, name, value);
@@ -51,7 +51,7 @@ impl<'h> Reader<'h> {
     }
 
     /// Looks up a name, and checks its value as the table says.
-    pub fn named(&mut self, place: Place, name: &str, value: &Node) {
+    pub fn named(&mut self, place: ApiMessage, name: &str, value: &Node) {
         let Some(entry) = place.look_up(name) else {
             return self.unlisted(name, value);
         };
@@ -90,7 +90,7 @@ impl<'h> Reader<'h> {
     }
 
     /// Looks up the type of an extension, such as `UpstreamTlsContext`.
-    pub fn extension(&mut self, place: Place, extension: &Node) {
+    pub fn extension(&mut self, place: ApiMessage, extension: &Node) {
         let kind = extension.get("typed_config").and_then(Node::typed);
         match kind {
             Some((kind, _)) if place.look_up(kind).is_some() => self.named(place, kind, extension),
@@ -153,7 +153,8 @@ impl<'h> Reader<'h> {
     }
 
     fn any_field(&mut self, parent: &Node, name: &str, value: &Node) {
-        let Some(Class::Needs(source)) = Place::AnyField.look_up(name).map(|entry| entry.class)
+        let Some(Class::Needs(source)) =
+            ApiMessage::AnyField.look_up(name).map(|entry| entry.class)
         else {
             return;
         };
@@ -171,7 +172,9 @@ impl<'h> Reader<'h> {
             return;
         };
 
-        if let Some(Class::Needs(source)) = Place::AnyType.look_up(url).map(|entry| entry.class) {
+        if let Some(Class::Needs(source)) =
+            ApiMessage::AnyType.look_up(url).map(|entry| entry.class)
+        {
             let kind = url.rsplit('.').next().unwrap_or(url);
             self.require_with_keys(source, kind, node.span(), &texts_in(node));
         }
@@ -191,7 +194,7 @@ impl<'h> Reader<'h> {
     }
 
     fn text(&mut self, text: &str, span: Span) {
-        if let Some(entry) = Place::AnyText.look_up(text)
+        if let Some(entry) = ApiMessage::AnyText.look_up(text)
             && let Class::Needs(source) = entry.class
             && !self.hop.has(self.side, source)
         {

@@ -6,7 +6,7 @@ use idempotency_manifest::{Placed, Span};
 use super::choice::Choices;
 use super::difference::Difference;
 use super::reader::{Reader, Side};
-use super::table::Place;
+use super::table::ApiMessage;
 use super::{Hop, Routing};
 use crate::envoy::{Cluster, RouteAction, RouteLevel};
 use crate::paths::route_table::VisitedRoute;
@@ -46,9 +46,9 @@ impl<'m> RouteChecker<'m> {
         let [route, host, table] = visited.levels;
 
         let mut reader = Reader::new(hop, Side::Behind, &path);
-        reader.fields(Place::Route, route);
-        reader.fields(Place::VirtualHost, host);
-        reader.fields(Place::RouteTable, table);
+        reader.fields(ApiMessage::Route, route);
+        reader.fields(ApiMessage::VirtualHost, host);
+        reader.fields(ApiMessage::RouteTable, table);
         if let Some(condition) = route
             .get("match")
             .filter(|_| hop.routing == Routing::Repeated)
@@ -115,9 +115,9 @@ impl Hop<'_> {
         };
 
         let mut reader = Reader::new(self, Side::Behind, cluster.path());
-        reader.fields(Place::Cluster, cluster.node());
+        reader.fields(ApiMessage::Cluster, cluster.node());
         if let Some(options) = cluster.http_options() {
-            reader.fields(Place::ProtocolOptions, options);
+            reader.fields(ApiMessage::ProtocolOptions, options);
         }
 
         let mut found = reader.found;

@@ -36,18 +36,18 @@ pub enum Class {
     /// It keeps its meaning only if the execution listener has this source.
     NeedsBehind(Source),
     /// The fields of its value, or of each of its items, are looked up at this place.
-    Inside(Place),
+    Inside(ApiMessage),
     /// Its value is looked up at this place.
-    ValueIn(Place),
+    ValueIn(ApiMessage),
     /// The type of the extension in its value, or in each of its items, is looked up at this place.
-    TypeIn(Place),
+    TypeIn(ApiMessage),
     /// It is an extension, and the fields of its `typed_config` are looked up at this place.
-    ConfigIn(Place),
+    ConfigIn(ApiMessage),
 }
 
 /// Where a name stands. Most places are messages of Envoy's API, whose names are fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum ApiMessage {
     ListenerFilter,
     NetworkFilter,
     Manager,
@@ -110,12 +110,12 @@ pub enum Place {
 /// Names at one place that are treated alike. A `*` at either end of a name stands for any text.
 #[derive(Debug)]
 pub struct Row {
-    pub place: Place,
+    pub place: ApiMessage,
     pub class: Class,
     pub names: &'static [&'static str],
 }
 
-const fn row(place: Place, class: Class, names: &'static [&'static str]) -> Row {
+const fn row(place: ApiMessage, class: Class, names: &'static [&'static str]) -> Row {
     Row {
         place,
         class,
@@ -127,11 +127,11 @@ const fn row(place: Place, class: Class, names: &'static [&'static str]) -> Row 
 #[rustfmt::skip]
 pub const TABLE: &[Row] = &[
     // The listener for clients
-    row(Place::ListenerFilter, Apart, &["TlsInspector", "ProxyProtocol"]),
-    row(Place::ListenerFilter, Needs(Router), &["OriginalSrc"]),
-    row(Place::NetworkFilter, Apart, &["HttpConnectionManager", "ConnectionLimit", "RBAC"]),
+    row(ApiMessage::ListenerFilter, Apart, &["TlsInspector", "ProxyProtocol"]),
+    row(ApiMessage::ListenerFilter, Needs(Router), &["OriginalSrc"]),
+    row(ApiMessage::NetworkFilter, Apart, &["HttpConnectionManager", "ConnectionLimit", "RBAC"]),
 
-    row(Place::Manager, Apart, &[
+    row(ApiMessage::Manager, Apart, &[
         "stat_prefix", "codec_type", "http2_protocol_options", "common_http_protocol_options",
         "max_request_headers_kb", "stream_error_on_invalid_http_message",
         "use_remote_address", "xff_num_trusted_hops", "skip_xff_append", "internal_address_config",
@@ -147,109 +147,109 @@ pub const TABLE: &[Row] = &[
         "access_log", "access_log_options", "tracing", "local_reply_config", "http_filters",
         "route_config", "rds", "scoped_routes",
     ]),
-    row(Place::Manager, Inside(Place::Http1Options), &["http_protocol_options"]),
-    row(Place::Manager, Inside(Place::Upgrade), &["upgrade_configs"]),
-    row(Place::Manager, TypeIn(Place::EarlyMutation), &["early_header_mutation_extensions"]),
-    row(Place::EarlyMutation, Kept, &["HeaderMutation"]),
-    row(Place::Http1Options, Kept, &[
+    row(ApiMessage::Manager, Inside(ApiMessage::Http1Options), &["http_protocol_options"]),
+    row(ApiMessage::Manager, Inside(ApiMessage::Upgrade), &["upgrade_configs"]),
+    row(ApiMessage::Manager, TypeIn(ApiMessage::EarlyMutation), &["early_header_mutation_extensions"]),
+    row(ApiMessage::EarlyMutation, Kept, &["HeaderMutation"]),
+    row(ApiMessage::Http1Options, Kept, &[
         "accept_http_10", "default_host_for_http_10", "allow_absolute_url", "enable_trailers",
         "allow_custom_methods",
     ]),
-    row(Place::Http1Options, Inside(Place::HeaderKeyFormat), &["header_key_format"]),
-    row(Place::HeaderKeyFormat, Kept, &["proper_case_words"]),
-    row(Place::HeaderKeyFormat, NeedsBehind(Connection), &["stateful_formatter"]),
-    row(Place::Upgrade, Kept, &["upgrade_type", "enabled"]),
-    row(Place::Tracer, Apart, &["OpenTelemetryConfig", "ZipkinConfig"]),
+    row(ApiMessage::Http1Options, Inside(ApiMessage::HeaderKeyFormat), &["header_key_format"]),
+    row(ApiMessage::HeaderKeyFormat, Kept, &["proper_case_words"]),
+    row(ApiMessage::HeaderKeyFormat, NeedsBehind(Connection), &["stateful_formatter"]),
+    row(ApiMessage::Upgrade, Kept, &["upgrade_type", "enabled"]),
+    row(ApiMessage::Tracer, Apart, &["OpenTelemetryConfig", "ZipkinConfig"]),
 
     // HTTP filters
-    row(Place::FilterInFront, Kept, &[
+    row(ApiMessage::FilterInFront, Kept, &[
         "basic_auth", "buffer", "compressor", "cors", "csrf", "ext_authz", "ext_proc", "fault",
         "grpc_web", "header_mutation", "header_to_metadata", "health_check", "jwt_authn",
         "local_ratelimit", "lua", "ratelimit", "rbac", "set_filter_state",
     ]),
     // The execution listener removes the tags of a request that it takes for external.
-    row(Place::FilterInFront, NeedsBehind(ClientAddress), &["ip_tagging"]),
-    row(Place::FilterInFront, Needs(Router), &["original_src", "stateful_session"]),
-    row(Place::FilterInFront, ConfigIn(Place::GrpcStats), &["grpc_stats"]),
+    row(ApiMessage::FilterInFront, NeedsBehind(ClientAddress), &["ip_tagging"]),
+    row(ApiMessage::FilterInFront, Needs(Router), &["original_src", "stateful_session"]),
+    row(ApiMessage::FilterInFront, ConfigIn(ApiMessage::GrpcStats), &["grpc_stats"]),
     // Not `enable_upstream_stats`, whose histogram takes its times from the router.
-    row(Place::GrpcStats, Apart, &[
+    row(ApiMessage::GrpcStats, Apart, &[
         "emit_filter_state", "individual_method_stats_allowlist", "stats_for_all_methods",
         "replace_dots_in_grpc_service_name",
     ]),
-    row(Place::FilterBehind, Kept, &[
+    row(ApiMessage::FilterBehind, Kept, &[
         "grpc_json_transcoder", "header_mutation", "router", "upstream_codec",
     ]),
-    row(Place::RouterSettings, Apart, &[
+    row(ApiMessage::RouterSettings, Apart, &[
         "dynamic_stats", "suppress_envoy_headers", "upstream_http_filters", "upstream_log",
         "suppress_grpc_request_failure_code_stats",
     ]),
 
     // Routes. The filters' settings in them are checked together with each filter.
-    row(Place::RouteTable, Apart, &[
+    row(ApiMessage::RouteTable, Apart, &[
         "name", "virtual_hosts", "metadata", "typed_per_filter_config", "validate_clusters",
         "internal_only_headers", "ignore_port_in_host_matching",
         "most_specific_header_mutations_wins", "request_mirror_policies",
         "max_direct_response_body_size_bytes",
     ]),
-    row(Place::VirtualHost, Apart, &[
+    row(ApiMessage::VirtualHost, Apart, &[
         "name", "domains", "routes", "metadata", "typed_per_filter_config", "require_tls", "cors",
         "rate_limits", "virtual_clusters", "include_request_attempt_count", "hedge_policy",
         "request_mirror_policies", "request_body_buffer_limit",
     ]),
-    row(Place::VirtualHost, Inside(Place::RetryPolicy), &["retry_policy"]),
-    row(Place::Route, Apart, &[
+    row(ApiMessage::VirtualHost, Inside(ApiMessage::RetryPolicy), &["retry_policy"]),
+    row(ApiMessage::Route, Apart, &[
         "name", "match", "metadata", "typed_per_filter_config", "stat_prefix", "decorator",
         "tracing", "per_request_buffer_limit_bytes", "request_body_buffer_limit",
     ]),
-    row(Place::Route, Kept, &["redirect"]),
-    row(Place::Route, Inside(Place::DirectResponse), &["direct_response"]),
-    row(Place::Route, Inside(Place::Action), &["route"]),
-    row(Place::DirectResponse, Apart, &["status", "body"]),
-    row(Place::RouteTable, Kept, HEADER_CHANGES),
-    row(Place::VirtualHost, Kept, HEADER_CHANGES),
-    row(Place::Route, Kept, HEADER_CHANGES),
-    row(Place::WeightedCluster, Kept, HEADER_CHANGES),
+    row(ApiMessage::Route, Kept, &["redirect"]),
+    row(ApiMessage::Route, Inside(ApiMessage::DirectResponse), &["direct_response"]),
+    row(ApiMessage::Route, Inside(ApiMessage::Action), &["route"]),
+    row(ApiMessage::DirectResponse, Apart, &["status", "body"]),
+    row(ApiMessage::RouteTable, Kept, HEADER_CHANGES),
+    row(ApiMessage::VirtualHost, Kept, HEADER_CHANGES),
+    row(ApiMessage::Route, Kept, HEADER_CHANGES),
+    row(ApiMessage::WeightedCluster, Kept, HEADER_CHANGES),
 
-    row(Place::Action, Apart, &[
+    row(ApiMessage::Action, Apart, &[
         "cluster", "priority", "timeout", "idle_timeout", "max_stream_duration", "cors",
         "rate_limits", "upgrade_configs", "hedge_policy", "request_mirror_policies",
         "prefix_rewrite", "regex_rewrite", "path_rewrite_policy", "host_rewrite_literal",
         "host_rewrite_header", "host_rewrite_path_regex", "auto_host_rewrite",
         "append_x_forwarded_host",
     ]),
-    row(Place::Action, Inside(Place::RetryPolicy), &["retry_policy"]),
-    row(Place::Action, Inside(Place::WeightedClusters), &["weighted_clusters"]),
-    row(Place::Action, Inside(Place::HashPolicy), &["hash_policy"]),
-    row(Place::WeightedClusters, Apart, &["runtime_key_prefix", "header_name", "total_weight"]),
-    row(Place::WeightedClusters, Inside(Place::WeightedCluster), &["clusters"]),
-    row(Place::WeightedCluster, Apart, &[
+    row(ApiMessage::Action, Inside(ApiMessage::RetryPolicy), &["retry_policy"]),
+    row(ApiMessage::Action, Inside(ApiMessage::WeightedClusters), &["weighted_clusters"]),
+    row(ApiMessage::Action, Inside(ApiMessage::HashPolicy), &["hash_policy"]),
+    row(ApiMessage::WeightedClusters, Apart, &["runtime_key_prefix", "header_name", "total_weight"]),
+    row(ApiMessage::WeightedClusters, Inside(ApiMessage::WeightedCluster), &["clusters"]),
+    row(ApiMessage::WeightedCluster, Apart, &[
         "name", "weight", "host_rewrite_literal", "typed_per_filter_config",
     ]),
     // Not `refresh_cluster_on_retry`: a pinned route has only the cluster that was drawn first.
-    row(Place::RetryPolicy, Apart, &[
+    row(ApiMessage::RetryPolicy, Apart, &[
         "retry_on", "num_retries", "per_try_timeout", "per_try_idle_timeout", "retry_back_off",
         "rate_limited_retry_back_off", "retriable_status_codes", "retriable_headers",
         "retriable_request_headers", "host_selection_retry_max_attempts",
     ]),
-    row(Place::RetryPolicy, TypeIn(Place::RetryChoice), &["retry_priority", "retry_host_predicate"]),
-    row(Place::RetryChoice, ConfigIn(Place::RetryChoiceSettings), &[
+    row(ApiMessage::RetryPolicy, TypeIn(ApiMessage::RetryChoice), &["retry_priority", "retry_host_predicate"]),
+    row(ApiMessage::RetryChoice, ConfigIn(ApiMessage::RetryChoiceSettings), &[
         "PreviousPrioritiesConfig", "PreviousHostsPredicate", "OmitCanaryHostsPredicate",
         "OmitHostMetadataConfig",
     ]),
-    row(Place::RetryChoiceSettings, Apart, &["update_frequency", "metadata_match"]),
-    row(Place::HashPolicy, Kept, &["terminal"]),
-    row(Place::HashPolicy, Inside(Place::HashInput), &["header", "query_parameter"]),
-    row(Place::HashInput, Kept, &["header_name", "regex_rewrite", "name"]),
-    row(Place::HashPolicy, Inside(Place::HashCookie), &["cookie"]),
-    row(Place::HashCookie, Kept, &["name", "path"]),
+    row(ApiMessage::RetryChoiceSettings, Apart, &["update_frequency", "metadata_match"]),
+    row(ApiMessage::HashPolicy, Kept, &["terminal"]),
+    row(ApiMessage::HashPolicy, Inside(ApiMessage::HashInput), &["header", "query_parameter"]),
+    row(ApiMessage::HashInput, Kept, &["header_name", "regex_rewrite", "name"]),
+    row(ApiMessage::HashPolicy, Inside(ApiMessage::HashCookie), &["cookie"]),
+    row(ApiMessage::HashCookie, Kept, &["name", "path"]),
     // Envoy makes the cookie from the addresses of the client's connection.
-    row(Place::HashCookie, Needs(Connection), &["ttl"]),
+    row(ApiMessage::HashCookie, Needs(Connection), &["ttl"]),
 
     // Clusters. Of the fields of Envoy 1.40, these are left unknown:
     // - `lb_subset_config`, `original_dst_lb_config` and `transport_socket_matcher` can choose by
     //   the metadata or the state of the client's stream;
     // - `filters`, `upstream_config` and `queuing_policies` take extensions that may read anything.
-    row(Place::Cluster, Apart, &[
+    row(ApiMessage::Cluster, Apart, &[
         "name", "metadata", "load_assignment", "eds_cluster_config", "wait_for_warm_on_init",
         "cleanup_interval",
         // Statistics
@@ -269,33 +269,33 @@ pub const TABLE: &[Row] = &[
         "upstream_http_protocol_options", "http2_protocol_options",
         "typed_extension_protocol_options",
     ]),
-    row(Place::Cluster, Inside(Place::Balancer), &[
+    row(ApiMessage::Cluster, Inside(ApiMessage::Balancer), &[
         "load_balancing_policy", "common_lb_config", "round_robin_lb_config",
         "least_request_lb_config", "ring_hash_lb_config", "maglev_lb_config",
     ]),
-    row(Place::Cluster, Inside(Place::SocketMatch), &["transport_socket_matches"]),
-    row(Place::Cluster, TypeIn(Place::ClusterType), &["cluster_type"]),
-    row(Place::Cluster, Inside(Place::Http1Options), &["http_protocol_options"]),
-    row(Place::Cluster, ValueIn(Place::ClusterType), &["type", "protocol_selection"]),
-    row(Place::Cluster, ValueIn(Place::LbPolicy), &["lb_policy"]),
-    row(Place::Cluster, TypeIn(Place::TransportSocket), &["transport_socket"]),
-    row(Place::ClusterType, Kept, &[
+    row(ApiMessage::Cluster, Inside(ApiMessage::SocketMatch), &["transport_socket_matches"]),
+    row(ApiMessage::Cluster, TypeIn(ApiMessage::ClusterType), &["cluster_type"]),
+    row(ApiMessage::Cluster, Inside(ApiMessage::Http1Options), &["http_protocol_options"]),
+    row(ApiMessage::Cluster, ValueIn(ApiMessage::ClusterType), &["type", "protocol_selection"]),
+    row(ApiMessage::Cluster, ValueIn(ApiMessage::LbPolicy), &["lb_policy"]),
+    row(ApiMessage::Cluster, TypeIn(ApiMessage::TransportSocket), &["transport_socket"]),
+    row(ApiMessage::ClusterType, Kept, &[
         "STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "USE_CONFIGURED_PROTOCOL",
     ]),
-    row(Place::ClusterType, Apart, &["DnsCluster"]),
-    row(Place::ClusterType, Needs(Connection), &["ORIGINAL_DST", "USE_DOWNSTREAM_PROTOCOL"]),
-    row(Place::LbPolicy, Kept, &["ROUND_ROBIN", "LEAST_REQUEST", "RANDOM", "RING_HASH", "MAGLEV"]),
-    row(Place::BalancerType, ConfigIn(Place::Balancer), &[
+    row(ApiMessage::ClusterType, Apart, &["DnsCluster"]),
+    row(ApiMessage::ClusterType, Needs(Connection), &["ORIGINAL_DST", "USE_DOWNSTREAM_PROTOCOL"]),
+    row(ApiMessage::LbPolicy, Kept, &["ROUND_ROBIN", "LEAST_REQUEST", "RANDOM", "RING_HASH", "MAGLEV"]),
+    row(ApiMessage::BalancerType, ConfigIn(ApiMessage::Balancer), &[
         "RoundRobin", "LeastRequest", "Random", "RingHash", "Maglev",
         "ClientSideWeightedRoundRobin",
     ]),
-    row(Place::Balancer, TypeIn(Place::BalancerType), &["typed_extension_config"]),
-    row(Place::Balancer, Inside(Place::HashPolicy), &["hash_policy"]),
-    row(Place::Balancer, Inside(Place::Balancer), &[
+    row(ApiMessage::Balancer, TypeIn(ApiMessage::BalancerType), &["typed_extension_config"]),
+    row(ApiMessage::Balancer, Inside(ApiMessage::HashPolicy), &["hash_policy"]),
+    row(ApiMessage::Balancer, Inside(ApiMessage::Balancer), &[
         "policies", "slow_start_config", "consistent_hashing_lb_config", "locality_lb_config",
         "zone_aware_lb_config", "locality_weighted_lb_config",
     ]),
-    row(Place::Balancer, Apart, &[
+    row(ApiMessage::Balancer, Apart, &[
         "healthy_panic_threshold", "update_merge_window", "ignore_new_hosts_until_first_hc",
         "close_connections_on_host_set_change", "override_host_status",
         // Slow start, and least request
@@ -311,92 +311,92 @@ pub const TABLE: &[Row] = &[
         "blackout_period", "weight_expiration_period", "weight_update_period",
         "error_utilization_penalty", "metric_names_for_computing_utilization",
     ]),
-    row(Place::SocketMatch, Apart, &["name", "match"]),
-    row(Place::SocketMatch, TypeIn(Place::TransportSocket), &["transport_socket"]),
-    row(Place::TransportSocket, Apart, &["UpstreamTlsContext", "RawBuffer"]),
-    row(Place::ProtocolOptions, Apart, &[
+    row(ApiMessage::SocketMatch, Apart, &["name", "match"]),
+    row(ApiMessage::SocketMatch, TypeIn(ApiMessage::TransportSocket), &["transport_socket"]),
+    row(ApiMessage::TransportSocket, Apart, &["UpstreamTlsContext", "RawBuffer"]),
+    row(ApiMessage::ProtocolOptions, Apart, &[
         "common_http_protocol_options", "upstream_http_protocol_options", "http_filters",
         "outlier_detection",
     ]),
-    row(Place::ProtocolOptions, Inside(Place::Protocols), &["explicit_http_config", "auto_config"]),
-    row(Place::Protocols, Apart, &["http2_protocol_options"]),
-    row(Place::Protocols, Inside(Place::Http1Options), &["http_protocol_options"]),
+    row(ApiMessage::ProtocolOptions, Inside(ApiMessage::Protocols), &["explicit_http_config", "auto_config"]),
+    row(ApiMessage::Protocols, Apart, &["http2_protocol_options"]),
+    row(ApiMessage::Protocols, Inside(ApiMessage::Http1Options), &["http_protocol_options"]),
 
     // Access logs
-    row(Place::LogFilter, Kept, &[
+    row(ApiMessage::LogFilter, Kept, &[
         "header_filter", "not_health_check_filter", "response_flag_filter", "status_code_filter",
     ]),
 
     // Format strings
-    row(Place::Command, Kept, &[
+    row(ApiMessage::Command, Kept, &[
         "REQ", "RESP", "PATH", "START_TIME", "DURATION", "BYTES_RECEIVED", "BYTES_SENT",
         "RESPONSE_CODE", "GRPC_STATUS", "LOCAL_REPLY_BODY", "ROUTE_NAME", "UPSTREAM_CLUSTER",
         "HOSTNAME", "ENVIRONMENT", "METADATA(ROUTE)",
     ]),
-    row(Place::Command, Needs(ClientAddress), &["DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT"]),
-    row(Place::Command, Needs(Router), &[
+    row(ApiMessage::Command, Needs(ClientAddress), &["DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT"]),
+    row(ApiMessage::Command, Needs(Router), &[
         "RESPONSE_CODE_DETAILS", "RESPONSE_FLAGS", "UPSTREAM_HOST", "UPSTREAM_REMOTE_ADDRESS",
         "UPSTREAM_REQUEST_ATTEMPT_COUNT", "UPSTREAM_TRANSPORT_FAILURE_REASON",
     ]),
-    row(Place::Command, Needs(Connection), &[
+    row(ApiMessage::Command, Needs(Connection), &[
         "DOWNSTREAM_*", "CONNECTION_*", "TLS_JA*", "REQUESTED_SERVER_NAME*", "FILTER_CHAIN_NAME",
         "LISTENER_*", "METADATA(LISTENER*", "PROTOCOL", "TRACE_ID",
     ]),
-    row(Place::Command, Needs(EarlierState), &[
+    row(ApiMessage::Command, Needs(EarlierState), &[
         "DYNAMIC_METADATA", "METADATA(DYNAMIC)", "FILTER_STATE", "PER_REQUEST_STATE",
     ]),
 
     // Lua: Envoy's API, and then the methods of strings
-    row(Place::LuaMethod, Kept, &[
+    row(ApiMessage::LuaMethod, Kept, &[
         "headers", "body", "bodyChunks", "trailers", "metadata", "streamInfo", "respond",
         "httpCall", "clearRouteCache", "get", "getAtIndex", "getNumValues", "add", "replace",
         "remove", "set", "length", "getBytes", "setBytes", "routeName", "timestamp",
         "timestampString", "base64Escape", "log*",
         "byte", "find", "format", "gmatch", "gsub", "len", "lower", "match", "rep", "sub", "upper",
     ]),
-    row(Place::LuaMethod, Needs(Connection), &[
+    row(ApiMessage::LuaMethod, Needs(Connection), &[
         "connection", "connectionStreamInfo", "downstream*", "protocol", "requestedServerName", "ssl",
     ]),
-    row(Place::LuaMethod, Needs(EarlierState), &[
+    row(ApiMessage::LuaMethod, Needs(EarlierState), &[
         "dynamicMetadata", "dynamicTypedMetadata", "filterState",
     ]),
 
     // CEL
-    row(Place::Attribute, Needs(Connection), &[
+    row(ApiMessage::Attribute, Needs(Connection), &[
         "connection*", "source*", "destination*", "request.protocol*", "xds.listener*",
         "xds.filter_chain_name*",
     ]),
-    row(Place::Attribute, Needs(EarlierState), &["metadata*", "filter_state*"]),
-    row(Place::Attribute, Needs(Router), &["response.code_details*", "response.flags*", "upstream*"]),
-    row(Place::Attribute, Kept, &["request*", "response*", "has", "in", "true", "false"]),
+    row(ApiMessage::Attribute, Needs(EarlierState), &["metadata*", "filter_state*"]),
+    row(ApiMessage::Attribute, Needs(Router), &["response.code_details*", "response.flags*", "upstream*"]),
+    row(ApiMessage::Attribute, Kept, &["request*", "response*", "has", "in", "true", "false"]),
 
     // What counts wherever it stands
-    row(Place::AnyField, Needs(ClientAddress), &[
+    row(ApiMessage::AnyField, Needs(ClientAddress), &[
         "connection_properties", "masked_remote_address", "remote_address", "remote_ip",
     ]),
-    row(Place::AnyField, Needs(Connection), &[
+    row(ApiMessage::AnyField, Needs(Connection), &[
         "authenticated", "connection_pool_per_downstream_connection", "destination_ip",
         "destination_port", "destination_port_range", "direct_remote_ip",
         "include_peer_certificate", "local_rate_limit_per_downstream_connection",
         "requested_server_name", "tls_context", "use_downstream_protocol_config",
     ]),
-    row(Place::AnyField, Needs(EarlierState), &[
+    row(ApiMessage::AnyField, Needs(EarlierState), &[
         "dynamic_metadata", "filter_state", "forwarding_namespaces", "metadata_context_namespaces",
         "metadata_filter", "metadata_key", "metadata_namespaces", "sourced_metadata",
         "typed_metadata_context_namespaces",
     ]),
-    row(Place::AnyType, Needs(EarlierState), &["*.DynamicMetadataInput", "*.FilterStateInput"]),
-    row(Place::AnyType, Needs(Connection), &[
+    row(ApiMessage::AnyType, Needs(EarlierState), &["*.DynamicMetadataInput", "*.FilterStateInput"]),
+    row(ApiMessage::AnyType, Needs(Connection), &[
         "*.common_inputs.network.*", "*.common_inputs.ssl.*", "*.Geoip", "*.OriginalSrc",
         "*.ProxyProtocolUpstreamTransport",
     ]),
-    row(Place::AnyType, Needs(ClientAddress), &["*.IPTagging"]),
-    row(Place::AnyType, Needs(Router), &["*.StatefulSession"]),
-    row(Place::AnyText, Needs(Router), &[
+    row(ApiMessage::AnyType, Needs(ClientAddress), &["*.IPTagging"]),
+    row(ApiMessage::AnyType, Needs(Router), &["*.StatefulSession"]),
+    row(ApiMessage::AnyText, Needs(Router), &[
         "*envoy.lb*", "*envoy.network.*", "*envoy.router.*", "*envoy.upstream.*",
         "*setUpstreamOverrideHost*",
     ]),
-    row(Place::StateWriter, Kept, &[
+    row(ApiMessage::StateWriter, Kept, &[
         "header_to_metadata", "json_to_metadata", "set_filter_state", "set_metadata",
     ]),
 ];
@@ -419,17 +419,17 @@ const HEADER_CHANGES: &[&str] = &[
 
 /// One name of the table, with its class.
 #[derive(Debug, Clone, Copy)]
-pub struct Entry {
+pub struct ClassifiedName {
     pub name: &'static str,
     pub class: Class,
 }
 
-impl Place {
-    pub fn entries(self) -> impl Iterator<Item = Entry> {
+impl ApiMessage {
+    pub fn entries(self) -> impl Iterator<Item = ClassifiedName> {
         let rows = TABLE.iter().filter(move |row| row.place == self);
 
         rows.flat_map(|row| {
-            row.names.iter().map(|name| Entry {
+            row.names.iter().map(|name| ClassifiedName {
                 name,
                 class: row.class,
             })
@@ -437,12 +437,12 @@ impl Place {
     }
 
     /// Finds the entry for a name as the user has written it; `None` if the name is unknown.
-    pub fn look_up(self, written: &str) -> Option<Entry> {
+    pub fn look_up(self, written: &str) -> Option<ClassifiedName> {
         self.entries().find(|entry| entry.matches(written))
     }
 }
 
-impl Entry {
+impl ClassifiedName {
     pub(super) fn is_vouched_as_a_whole(self) -> bool {
         VOUCHED_AS_A_WHOLE.contains(&self.name)
     }

@@ -1,6 +1,6 @@
 //! Finds what a format string, a CEL expression or a Lua script uses.
 
-use super::table::{Class, Place};
+use super::table::{ApiMessage, Class};
 
 /// Lua's ways to run code that the script doesn't show.
 const LUA_LOADERS: [&str; 6] = ["require", "dofile", "loadfile", "loadstring", "load", "_G"];
@@ -100,7 +100,7 @@ impl<'t> Command<'t> {
 
         vec![Use {
             name: format!("%{}%", self.name),
-            class: Place::Command.look_up(&entry).map(|entry| entry.class),
+            class: ApiMessage::Command.look_up(&entry).map(|entry| entry.class),
             keys: arguments.take(1).map(str::to_owned).collect(),
         }]
     }
@@ -125,7 +125,7 @@ pub(crate) fn uses_of_expression(expression: &str) -> Vec<Use> {
         .filter(|path| path.starts_with(|c: char| c.is_ascii_alphabetic()))
         .map(|path| Use {
             name: path.to_owned(),
-            class: Place::Attribute.look_up(path).map(|entry| entry.class),
+            class: ApiMessage::Attribute.look_up(path).map(|entry| entry.class),
             keys: source.strings.clone(),
         })
         .collect()
@@ -143,7 +143,9 @@ fn uses_of_script(script: &str) -> Vec<Use> {
         let method = words.next().unwrap_or_default();
         uses.push(Use {
             name: format!("the script's {method}"),
-            class: Place::LuaMethod.look_up(method).map(|entry| entry.class),
+            class: ApiMessage::LuaMethod
+                .look_up(method)
+                .map(|entry| entry.class),
             keys: source.strings.clone(),
         });
     }

@@ -29,7 +29,7 @@ pub(crate) struct TakenMethods<'a>(HashMap<OtherConditions, Vec<&'a str>>);
 struct OtherConditions(serde_json::Value);
 
 impl OtherConditions {
-    fn of(condition: RouteCondition<'_>) -> Self {
+    fn from_condition(condition: RouteCondition<'_>) -> Self {
         Self(condition.without_methods())
     }
 }
@@ -97,7 +97,7 @@ impl<'a> MatchReader<'a> {
         taken: &TakenMethods<'a>,
     ) {
         if !taken.0.is_empty()
-            && let Some(taken_methods) = taken.0.get(&OtherConditions::of(condition))
+            && let Some(taken_methods) = taken.0.get(&OtherConditions::from_condition(condition))
         {
             let remaining = self
                 .methods
@@ -122,7 +122,10 @@ impl<'a> MatchReader<'a> {
         if on_method.peek().is_some()
             && on_method.all(|header| self.accepted_methods(header).is_some())
         {
-            let taken_methods = taken.0.entry(OtherConditions::of(condition)).or_default();
+            let taken_methods = taken
+                .0
+                .entry(OtherConditions::from_condition(condition))
+                .or_default();
             taken_methods.extend(requests.methods.iter().flatten());
         }
     }

@@ -28,7 +28,7 @@ const BUCKETS_PER_SAMPLE: usize = 64;
 /// A record whose response is encoded by [`idempotency::record::codec`].
 pub type StoredRecord = Record<Arc<[u8]>>;
 
-struct Entry {
+struct ShardEntry {
     /// `key` and `caller` are the parts of a `StoreKey` that must be kept. A whole one would make
     /// each allocation 16 bytes larger.
     key: [u8; 32],
@@ -36,7 +36,7 @@ struct Entry {
     record: StoredRecord,
 }
 
-impl Entry {
+impl ShardEntry {
     const fn caller(&self) -> Caller {
         Caller::from_number(self.caller)
     }
@@ -52,7 +52,7 @@ struct Candidate {
 }
 
 pub struct Shard {
-    entries: HashTable<Box<Entry>>,
+    entries: HashTable<Box<ShardEntry>>,
     /// The position at which the next search for removable records begins.
     next: usize,
     /// The second before which no record expires.
@@ -194,7 +194,7 @@ impl Table {
         match found {
             Some(entry) => entry.record = record,
             None => {
-                let entry = Box::new(Entry {
+                let entry = Box::new(ShardEntry {
                     key: *key.bytes(),
                     caller: caller.number(),
                     record,

@@ -68,7 +68,7 @@ fn string_attribute(filter: Filter, attribute: u32) -> Option<Vec<u8>> {
 }
 
 fn filter_state(filter: Filter, key: &str) -> Option<Vec<u8>> {
-    let key = Buffer::of(key);
+    let key = Buffer::from_bytes(key);
     // SAFETY: the stream is open, and `value` is writable.
     copy_from_getter(|value| unsafe { abi::http_get_filter_state_bytes(filter, key, value) })
 }
@@ -79,8 +79,8 @@ fn cluster_name(filter: Filter) -> Option<Vec<u8>> {
 }
 
 fn metadata_string(filter: Filter, source: u32, namespace: &str, key: &str) -> Option<Vec<u8>> {
-    let namespace = Buffer::of(namespace);
-    let key = Buffer::of(key);
+    let namespace = Buffer::from_bytes(namespace);
+    let key = Buffer::from_bytes(key);
     // SAFETY: the stream is open, and `value` is writable.
     copy_from_getter(|value| unsafe {
         abi::http_get_metadata_string(filter, source, namespace, key, value)
@@ -88,8 +88,8 @@ fn metadata_string(filter: Filter, source: u32, namespace: &str, key: &str) -> O
 }
 
 fn route_metadata_bool(filter: Filter, key: &str) -> Option<Vec<u8>> {
-    let namespace = Buffer::of(ROUTE_NAMESPACE);
-    let key = Buffer::of(key);
+    let namespace = Buffer::from_bytes(ROUTE_NAMESPACE);
+    let key = Buffer::from_bytes(key);
     let mut value = false;
     // SAFETY: the stream is open, and `value` is writable.
     let is_there = unsafe {
@@ -106,7 +106,7 @@ fn has_route_metadata(filter: Filter) -> bool {
     // SAFETY: the stream is open, and `cluster` is writable.
     unsafe { abi::http_get_cluster_name(filter, &mut cluster) };
 
-    let namespace = Buffer::of(ROUTE_NAMESPACE);
+    let namespace = Buffer::from_bytes(ROUTE_NAMESPACE);
     // SAFETY: the stream is open.
     let keys = unsafe { abi::http_get_metadata_keys_count(filter, abi::ROUTE_METADATA, namespace) };
     keys > 0

@@ -21,16 +21,16 @@ pub struct Callout {
 impl Callout {
     /// Sends the callout and returns its Envoy id. Must run on the main thread.
     pub fn send(&self, config: Config) -> Result<u64, CalloutError> {
-        let mut lines: Vec<_> = self.lines.iter().map(Line::of).collect();
+        let mut lines: Vec<_> = self.lines.iter().map(Line::from_pair).collect();
         // Envoy announces no length for a stream.
         let length = self.body.len().to_string();
         if !self.body.is_empty() && self.lines.first("content-length").is_none() {
-            lines.push(Line::of((b"content-length", length.as_bytes())));
+            lines.push(Line::from_pair((b"content-length", length.as_bytes())));
         }
 
         let millis = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
-        let cluster = Buffer::of(&self.cluster);
-        let body = Buffer::of(&self.body);
+        let cluster = Buffer::from_bytes(&self.cluster);
+        let body = Buffer::from_bytes(&self.body);
         let mut id = 0;
         // SAFETY: `id` is writable, and the buffers outlive the call.
         let status = unsafe {

@@ -84,7 +84,7 @@ impl Envoy {
             last_callout: 0,
             callouts: VecDeque::new(),
             is_main_scheduled: false,
-            main_thread: Scheduler::of_main(config),
+            main_thread: Scheduler::for_main_thread(config),
             number,
             answer: RefCell::default(),
             handover_state: format!("idempotency_handover_{config:?}"),
@@ -134,7 +134,7 @@ impl Envoy {
         // resort.
         let newest = self.streams.get(&self.last_stream);
         if let Some(stream) = newest.or_else(|| self.streams.values().next()) {
-            self.scheduler = Some((stream.id.get(), Scheduler::of(stream.filter)));
+            self.scheduler = Some((stream.id.get(), Scheduler::for_filter(stream.filter)));
             self.is_scheduled = false;
         }
     }
@@ -368,8 +368,8 @@ impl Host for Envoy {
         value: &[u8],
     ) -> Result<(), HostError> {
         let filter = self.stream(id)?.filter;
-        let name = Buffer::of(name);
-        let value = Buffer::of(value);
+        let name = Buffer::from_bytes(name);
+        let value = Buffer::from_bytes(value);
 
         // SAFETY: the stream is open, and Envoy copies the header.
         check_call(unsafe { abi::http_set_header(filter, header_type_of(map), name, value) })
@@ -381,7 +381,12 @@ impl Host for Envoy {
         // Envoy fails if it has no header of that name, which is no error here.
         // SAFETY: the stream is open, and a null value means removal.
         unsafe {
-            abi::http_set_header(filter, header_type_of(map), Buffer::of(name), Buffer::NONE)
+            abi::http_set_header(
+                filter,
+                header_type_of(map),
+                Buffer::from_bytes(name),
+                Buffer::NONE,
+            )
         };
         Ok(())
     }
@@ -395,10 +400,10 @@ impl Host for Envoy {
 
         for (name, _) in old_lines.iter() {
             // SAFETY: the stream is open, and the name is a copy of Envoy's.
-            unsafe { abi::http_set_header(filter, kind, Buffer::of(name), Buffer::NONE) };
+            unsafe { abi::http_set_header(filter, kind, Buffer::from_bytes(name), Buffer::NONE) };
         }
 
-        for line in new_lines.iter().map(Line::of) {
+        for line in new_lines.iter().map(Line::from_pair) {
             // SAFETY: the stream is open, and Envoy copies the header.
             check_call(unsafe { abi::http_add_header(filter, kind, line.name, line.value) })?;
         }
@@ -411,8 +416,8 @@ impl Host for Envoy {
         let filter = self.stream(id)?.filter;
         // Envoy adds the same prefix to the Wasm module's filter state.
         let name = ["wasm.", name].concat();
-        let key = Buffer::of(&name);
-        let value = Buffer::of(value);
+        let key = Buffer::from_bytes(&name);
+        let value = Buffer::from_bytes(value);
 
         // SAFETY: the stream is open, and Envoy copies both.
         check_call(unsafe { abi::http_set_filter_state_bytes(filter, key, value) })
@@ -426,8 +431,8 @@ impl Host for Envoy {
         };
 
         let filter = self.stream(id)?.filter;
-        let key = Buffer::of(&self.handover_state);
-        let value = Buffer::of(owner.bytes());
+        let key = Buffer::from_bytes(&self.handover_state);
+        let value = Buffer::from_bytes(owner.bytes());
 
         // SAFETY: the stream is open, and Envoy copies both.
         unsafe { set_state(filter, key, value, abi::WHOLE_REQUEST, abi::NOT_SHARED) };

@@ -71,7 +71,7 @@ impl Stream {
     /// stops the filter chain.
     pub fn refuse(&self) -> u32 {
         if !self.is_destroyed.get() {
-            self.send_local_reply(503, Vec::new(), Buffer::of(""), "idempotency_panic");
+            self.send_local_reply(503, Vec::new(), Buffer::from_bytes(""), "idempotency_panic");
         }
         abi::STOP
     }
@@ -88,11 +88,11 @@ impl Stream {
             && let Some(content_type) = self.header(abi::REQUEST_HEADERS, "content-type")
             && is_grpc(&content_type)
         {
-            headers.push(Line::of((STATUS.as_bytes(), grpc_status(status))));
+            headers.push(Line::from_pair((STATUS.as_bytes(), grpc_status(status))));
         }
 
         let status = u32::from(status);
-        let details = Buffer::of(details);
+        let details = Buffer::from_bytes(details);
         // SAFETY: the stream is open, and the buffers outlive the call.
         unsafe {
             abi::http_send_response(
@@ -108,7 +108,7 @@ impl Stream {
 
     /// Returns the first value of a header. The stream must be open.
     pub fn header(&self, kind: u32, name: &str) -> Option<Vec<u8>> {
-        let name = Buffer::of(name);
+        let name = Buffer::from_bytes(name);
         // SAFETY: the stream is open, and the count pointer may be null.
         copy_from_getter(|value| unsafe {
             abi::http_get_header(self.filter, kind, name, value, 0, ptr::null_mut())
@@ -191,7 +191,7 @@ impl Stream {
         if is_grpc_status || is_from_upstream {
             self.send_response(reply, lines);
         } else {
-            let body = Buffer::of(reply.body());
+            let body = Buffer::from_bytes(reply.body());
             self.send_local_reply(reply.status, lines, body, reply.code_details);
         }
     }
@@ -205,10 +205,10 @@ impl Stream {
 
         let status = reply.status.to_string();
         let length = reply.body().len().to_string();
-        lines.insert(0, Line::of((b":status", status.as_bytes())));
+        lines.insert(0, Line::from_pair((b":status", status.as_bytes())));
         // HTTP/1.1 has trailers only in a chunked response.
         if has_body && !has_trailers {
-            lines.push(Line::of((b"content-length", length.as_bytes())));
+            lines.push(Line::from_pair((b"content-length", length.as_bytes())));
         }
 
         let is_end = !has_body && !has_trailers;
@@ -216,7 +216,7 @@ impl Stream {
         unsafe { abi::http_send_response_headers(filter, lines.as_ptr(), lines.len(), is_end) };
 
         if has_body && !self.is_destroyed.get() {
-            let body = Buffer::of(reply.body());
+            let body = Buffer::from_bytes(reply.body());
             // SAFETY: the filter is still alive, and the body outlives the call.
             unsafe { abi::http_send_response_data(filter, body, !has_trailers) };
         }
@@ -235,7 +235,7 @@ fn lines_of(block: Option<&HeaderBlock>) -> Vec<Line> {
     block
         .into_iter()
         .flat_map(HeaderBlock::iter)
-        .map(Line::of)
+        .map(Line::from_pair)
         .collect()
 }
 

@@ -79,7 +79,7 @@ callbacks! {
 
     fn http_get_header(http: &Http, kind: u32, name: Buffer, value: &mut Buffer, _: usize, _: *mut usize) -> bool {
         let (lines, name) = (http.lines[kind as usize].borrow(), text_of(name));
-        *value = lines.iter().find(|line| line[0] == name).map_or(Buffer::NONE, |line| Buffer::of(line[1].as_bytes()));
+        *value = lines.iter().find(|line| line[0] == name).map_or(Buffer::NONE, |line| Buffer::from_bytes(line[1].as_bytes()));
         value.is_some()
     }
     fn http_get_headers_size(http: &Http, kind: u32) -> usize { http.lines[kind as usize].borrow().len() }
@@ -109,7 +109,7 @@ callbacks! {
     fn http_get_body_size(http: &Http, kind: u32) -> usize { http.bodies[kind as usize].borrow().concat().len() }
     fn http_get_body_chunks_size(http: &Http, kind: u32) -> usize { http.bodies[kind as usize].borrow().len() }
     fn http_get_body_chunks(http: &Http, kind: u32, to: *mut Buffer) -> bool {
-        let chunks: Vec<_> = http.bodies[kind as usize].borrow().iter().map(|piece| Buffer::of(piece.as_bytes())).collect();
+        let chunks: Vec<_> = http.bodies[kind as usize].borrow().iter().map(|piece| Buffer::from_bytes(piece.as_bytes())).collect();
         unsafe { to.copy_from(chunks.as_ptr(), chunks.len()) };
         true
     }
@@ -143,11 +143,11 @@ callbacks! {
     fn http_filter_config_scheduler_delete | http_filter_scheduler_delete(_: Box<Scheduler>) -> () {}
     fn http_filter_get_attribute_string(http: &Http, attribute: u32, value: &mut Buffer) -> bool {
         let is_answered = !http.lines[abi::RESPONSE_HEADERS as usize].borrow().is_empty();
-        *value = Buffer::of(if is_answered { "via_upstream" } else { "downstream_remote_disconnect" });
+        *value = Buffer::from_bytes(if is_answered { "via_upstream" } else { "downstream_remote_disconnect" });
         attribute == abi::RESPONSE_CODE_DETAILS
     }
     fn http_get_cluster_name(_: &Http, name: &mut Buffer) -> bool {
-        *name = Buffer::of("service");
+        *name = Buffer::from_bytes("service");
         true
     }
     fn http_filter_get_attribute_int(_: &Http, attribute: u32, value: &mut u64) -> bool {
@@ -188,7 +188,7 @@ fn text_of(buffer: Buffer) -> String {
 
 /// The lines in the ABI's form, which points into the texts.
 fn lend(lines: &[[&'static str; 2]]) -> Vec<Line> {
-    let lend = |line: &[&str; 2]| line.map(|text| Buffer::of(text.as_bytes()));
+    let lend = |line: &[&str; 2]| line.map(|text| Buffer::from_bytes(text.as_bytes()));
     lines
         .iter()
         .map(lend)
@@ -311,7 +311,10 @@ impl Envoy {
         }));
 
         let config = unsafe { transmute::<&Self, abi::Config>(envoy) };
-        let (name, json) = (Buffer::of(b"filter"), Buffer::of(json.as_bytes()));
+        let (name, json) = (
+            Buffer::from_bytes(b"filter"),
+            Buffer::from_bytes(json.as_bytes()),
+        );
         let plugin = unsafe { envoy_dynamic_module_on_http_filter_config_new(config, name, json) };
         envoy.plugin.set(plugin.cast_mut().cast());
         envoy
@@ -390,7 +393,10 @@ impl Envoy {
                 hook(config, plugin, id, head.as_ptr(), head.len(), false);
             },
             Part::Body(chunks) => unsafe {
-                let chunks: Vec<_> = chunks.iter().map(|chunk| Buffer::of(*chunk)).collect();
+                let chunks: Vec<_> = chunks
+                    .iter()
+                    .map(|chunk| Buffer::from_bytes(*chunk))
+                    .collect();
                 let first = if chunks.is_empty() {
                     std::ptr::null()
                 } else {

@@ -162,7 +162,7 @@ impl StoreSettings {
         } else if self.is_redis() {
             ("Redis, which has maxmemory", &["store_limit"])
         } else {
-            let server = self.urls.iter().find_map(|url| ServerKind::of_url(url));
+            let server = self.urls.iter().find_map(|url| ServerKind::from_url(url));
             (
                 server.map_or("this store", ServerKind::name),
                 &["cluster", "sentinel", "redis_user", "redis_ca"],
@@ -244,7 +244,7 @@ fn parse_store(text: &str, folder: &Path) -> Result<String, String> {
     } else if is_redis(text) {
         let url = RedisUrl::parse(text).map_err(|why| format!("{EXPECTED}: {why}"))?;
         url.password().is_some()
-    } else if ServerKind::of_url(text).is_some() {
+    } else if ServerKind::from_url(text).is_some() {
         match Location::parse(text, folder).map_err(|error| error.message)? {
             Location::Postgres(server) => server.has_password(),
             Location::File(_) => return Err(EXPECTED.to_owned()),

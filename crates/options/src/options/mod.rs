@@ -13,7 +13,7 @@ pub use self::store::{StoreArgs, StoreOptions, for_envoy, for_reading, parse_lim
 
 /// Where an option was given.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
+pub enum OptionSource {
     Flag,
     Variable,
     File,

@@ -10,7 +10,7 @@ use idempotency_records::session::URL as REDIS_URL;
 use idempotency_sql_store::URL as STORE_URL;
 use serde_json::json;
 
-use super::Origin;
+use super::OptionSource;
 use super::codec::{Codec, only_a_flag, path, switch, text, value};
 use super::declare::options;
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};
@@ -170,24 +170,24 @@ impl StoreArgs {
     }
 
     /// `None` if the option is not given.
-    pub fn origin(&self, name: &str) -> Option<Origin> {
+    pub fn origin(&self, name: &str) -> Option<OptionSource> {
         if !self.options.given().contains(&name) {
             None
         } else if self.variables.contains(&name) {
-            Some(Origin::Variable)
+            Some(OptionSource::Variable)
         } else {
-            Some(Origin::Flag)
+            Some(OptionSource::Flag)
         }
     }
 
     /// Returns the flag, variable or setting that has given `store` or `redis`, for messages.
     pub(crate) fn named_by(&self, name: &str) -> &'static str {
         match (self.origin(name), name) {
-            (Some(Origin::Variable), _) => variable_name(name),
-            (Some(Origin::Flag), "store") => "--store",
-            (Some(Origin::Flag), _) => "--redis",
-            (Some(Origin::File) | None, "store") => "run.store",
-            (Some(Origin::File) | None, _) => "run.redis",
+            (Some(OptionSource::Variable), _) => variable_name(name),
+            (Some(OptionSource::Flag), "store") => "--store",
+            (Some(OptionSource::Flag), _) => "--redis",
+            (Some(OptionSource::File) | None, "store") => "run.store",
+            (Some(OptionSource::File) | None, _) => "run.redis",
         }
     }
 }

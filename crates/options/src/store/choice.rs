@@ -10,7 +10,7 @@ use idempotency_sql_store::{Location, PASSWORD, URL as STORE_URL};
 use super::{Database, RedisStore, Store};
 use crate::address::is_redis;
 use crate::invalid_option::{flag_name, usage};
-use crate::options::{Origin, StoreArgs, StoreOptions};
+use crate::options::{OptionSource, StoreArgs, StoreOptions};
 use crate::reader::Section;
 
 const ADDRESSES: [&str; 2] = ["store", "redis"];
@@ -116,11 +116,11 @@ impl Choice<'_> {
         let differs_from_file = in_file.is_some_and(|url| self.given.options.redis != [url]);
 
         match (self.given.origin("store"), self.given.origin("redis")) {
-            (Some(Origin::Flag), Some(Origin::Flag)) => Err(usage(
+            (Some(OptionSource::Flag), Some(OptionSource::Flag)) => Err(usage(
                 "--store and --redis name a store each: leave out one",
             )),
-            (_, Some(Origin::Flag)) => Ok(Some("redis")),
-            (Some(Origin::Flag), _) | (Some(_), None) => Ok(Some("store")),
+            (_, Some(OptionSource::Flag)) => Ok(Some("redis")),
+            (Some(OptionSource::Flag), _) | (Some(_), None) => Ok(Some("store")),
             (Some(_), Some(_)) => Err(ambiguous_store()),
             // A variable that is left from a Redis must not replace the file's `store`.
             (None, Some(_)) if differs_from_file => Err(ambiguous_store()),
@@ -152,7 +152,7 @@ impl Choice<'_> {
     /// Builds the Redis store at `urls`, and refuses or warns of options that don't fit it.
     /// `address` is the option that has the URLs: `store` or `redis`.
     fn build_redis(&mut self, address: &'static str, urls: &[String]) -> Result<Store, InputError> {
-        let is_in_arguments = self.given.origin(address) == Some(Origin::Flag);
+        let is_in_arguments = self.given.origin(address) == Some(OptionSource::Flag);
         let redis = RedisStore::new(
             urls,
             &self.options,
@@ -200,7 +200,8 @@ impl Choice<'_> {
 
         match &mut location {
             Location::Postgres(server)
-                if server.has_password() && self.given.origin("store") == Some(Origin::Flag) =>
+                if server.has_password()
+                    && self.given.origin("store") == Some(OptionSource::Flag) =>
             {
                 return Err(exposed_password(PASSWORD));
             }

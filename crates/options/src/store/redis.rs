@@ -119,7 +119,7 @@ impl RedisStore {
         let role = if self.is_cluster {
             Role::ClusterNodes
         } else {
-            Role::of(servers.len(), self.sentinel.clone())
+            Role::from_servers(servers.len(), self.sentinel.clone())
         };
 
         let has_other_database = servers

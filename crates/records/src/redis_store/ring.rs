@@ -59,7 +59,7 @@ struct Position {
 
 impl Ring {
     /// Returns `None` for a database, which has an index of its open records.
-    pub fn of(store: &Store, prefix: &str) -> Option<Self> {
+    pub fn for_store(store: &Store, prefix: &str) -> Option<Self> {
         let Store::Redis(store) = store else {
             return None;
         };

@@ -98,12 +98,12 @@ pub fn interpret(
 /// if `response` was read and has the wrong length.
 fn state(head: &Head, response: Option<&[u8]>, now: Timestamp) -> State {
     if head.fingerprint_version != FINGERPRINT_VERSION {
-        return State::of_other_fingerprint();
+        return State::for_other_fingerprint();
     }
 
     match head.record.state {
         RecordState::InFlight { lease_until } => {
-            State::of_lease(lease_until.as_millis(), now.as_millis())
+            State::from_lease(lease_until.as_millis(), now.as_millis())
         }
         RecordState::Failed { reason } => State::Failed { reason },
         RecordState::Completed { response: length }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use idempotency_sql_store::{Backend, ErrorKind, Key, Location, NoteRow, Page};
 
-use super::{Place, TIMEOUT};
+use super::{HistoryStore, TIMEOUT};
 use crate::error::Error;
 
 pub struct Row {
@@ -23,7 +23,7 @@ impl Row {
     }
 }
 
-impl Place for Row {
+impl HistoryStore for Row {
     fn read(&mut self) -> Result<(Vec<u8>, u64), Error> {
         let row = self.latest.insert(NoteRow::read(&mut *self.backend)?);
         Ok((std::mem::take(&mut row.content), row.now.as_millis()))

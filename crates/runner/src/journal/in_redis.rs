@@ -9,7 +9,7 @@ use idempotency::config::DEFAULT_KEY_PREFIX;
 use idempotency_records::session::{Node, Session, Store};
 use idempotency_records::time::millis;
 
-use super::{Place, TIMEOUT};
+use super::{HistoryStore, TIMEOUT};
 use crate::error::Error;
 use crate::redis::Redis;
 
@@ -79,7 +79,7 @@ impl Hash {
     }
 }
 
-impl Place for Hash {
+impl HistoryStore for Hash {
     fn read(&mut self) -> Result<(Vec<u8>, u64), Error> {
         let key = self.key.clone();
         self.latest = self.content(&key)?;

@@ -31,7 +31,7 @@ use idempotency_records::time::millis;
 use idempotency_sql_store::Location;
 use serde_json::Value;
 
-use self::note::{Instance, LEASE, Note};
+use self::note::{ConfigHistory, Instance, LEASE};
 pub use self::service::Earlier;
 use self::service::{Service, digest};
 use crate::Setup;
@@ -61,7 +61,7 @@ pub struct Followed {
 }
 
 /// A connection to the place of the note.
-trait Place {
+trait HistoryStore {
     /// Returns the note's content, which is empty if there is none, and the store's time in
     /// milliseconds.
     fn read(&mut self) -> Result<(Vec<u8>, u64), Error>;
@@ -149,7 +149,7 @@ impl<'a> Journal<'a> {
     fn change_note(
         &self,
         config: &Config,
-        mut change: impl FnMut(&mut Note, &mut dyn Place, u64),
+        mut change: impl FnMut(&mut ConfigHistory, &mut dyn HistoryStore, u64),
     ) -> Result<(), Error> {
         let Some(mut place) = self.connect(config)? else {
             return Ok(());
@@ -157,7 +157,7 @@ impl<'a> Journal<'a> {
 
         for _ in 0..ATTEMPTS {
             let (content, now) = place.read()?;
-            let mut note = Note::parse(&content, now).ok_or_else(|| {
+            let mut note = ConfigHistory::parse(&content, now).ok_or_else(|| {
                 Error::store("this version can't read the note that the store has")
             })?;
 
@@ -169,7 +169,7 @@ impl<'a> Journal<'a> {
         Err(Error::store("other instances keep changing the note"))
     }
 
-    fn connect(&self, config: &Config) -> Result<Option<Box<dyn Place>>, Error> {
+    fn connect(&self, config: &Config) -> Result<Option<Box<dyn HistoryStore>>, Error> {
         let Some(store) = config.redis() else {
             return Ok(None);
         };

@@ -14,14 +14,14 @@ pub const MAX_ENTRIES: usize = 64;
 const MAX_FILES: usize = 16;
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Note {
+pub struct ConfigHistory {
     /// The one that was entered last is the last.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<HistoryEntry>,
 }
 
 /// One configuration in front of one upstream, for all instances that run it.
 #[derive(Serialize, Deserialize)]
-pub struct Entry {
+pub struct HistoryEntry {
     pub upstream: String,
     /// The files from which it was last read.
     pub files: Vec<String>,
@@ -50,7 +50,7 @@ pub struct Instance {
     pub service: Service,
 }
 
-impl Note {
+impl ConfigHistory {
     /// Reads a note, and drops what has expired. No content is an empty note.
     pub fn parse(content: &[u8], now: u64) -> Option<Self> {
         if content.is_empty() {
@@ -71,7 +71,12 @@ impl Note {
 
     /// How long the store must keep the note.
     pub fn life(&self, now: u64) -> Duration {
-        let end = self.entries.iter().map(Entry::end).max().unwrap_or(now);
+        let end = self
+            .entries
+            .iter()
+            .map(HistoryEntry::end)
+            .max()
+            .unwrap_or(now);
         Duration::from_millis(end.saturating_sub(now))
     }
 
@@ -103,7 +108,7 @@ impl Note {
             .position(|entry| entry.upstream == service.upstream && entry.settings == *settings);
         let mut entry = match position {
             Some(position) => self.entries.remove(position),
-            None => Entry::new(service, settings, now),
+            None => HistoryEntry::new(service, settings, now),
         };
         self.leave(instance, true, now);
 
@@ -137,7 +142,7 @@ impl Note {
     }
 
     fn drop_oldest_beyond_limit(&mut self, service: &Service) {
-        let is_counted = |entry: &Entry| entry.upstream == service.upstream;
+        let is_counted = |entry: &HistoryEntry| entry.upstream == service.upstream;
         let count = self
             .entries
             .iter()
@@ -152,7 +157,7 @@ impl Note {
     }
 }
 
-impl Entry {
+impl HistoryEntry {
     fn new(service: &Service, settings: &Value, now: u64) -> Self {
         Self {
             upstream: service.upstream.clone(),

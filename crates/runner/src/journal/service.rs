@@ -16,7 +16,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 pub use super::note::Service;
-use super::note::{Entry, Note};
+use super::note::{ConfigHistory, HistoryEntry};
 use crate::change;
 use crate::options::Options;
 
@@ -33,7 +33,7 @@ pub struct Earlier {
 
 /// An entry, with the settings by which services keep their records apart.
 struct Candidate<'a> {
-    entry: &'a Entry,
+    entry: &'a HistoryEntry,
     config: Config,
     key_prefix: Option<String>,
     namespaces: BTreeSet<String>,
@@ -57,7 +57,7 @@ impl Service {
     }
 
     /// Returns this service's other configurations in a note in which `settings` were just entered.
-    pub fn earlier(&self, note: &Note, settings: &Value) -> Vec<Earlier> {
+    pub fn earlier(&self, note: &ConfigHistory, settings: &Value) -> Vec<Earlier> {
         let mut earlier = Vec::new();
         let mut candidates = Vec::new();
         for entry in note.entries.iter().filter(|entry| entry.may_be_of(self)) {
@@ -86,7 +86,7 @@ impl Service {
 }
 
 impl<'a> Candidate<'a> {
-    fn new(entry: &'a Entry) -> Option<Self> {
+    fn new(entry: &'a HistoryEntry) -> Option<Self> {
         let config = load(&entry.settings)?;
         let namespaces = config.rules.iter().map(|rule| rule.namespace.clone());
 
@@ -175,7 +175,7 @@ mod tests {
     impl Store {
         /// Returns the namespaces of the configurations that the instance is compared with.
         fn follow(&mut self, instance: &Instance, settings: &Value) -> Vec<String> {
-            let mut note = Note::parse(&self.content, self.now).unwrap();
+            let mut note = ConfigHistory::parse(&self.content, self.now).unwrap();
             note.enter(instance, settings, DAY, false, self.now);
             self.content = note.to_bytes();
 
@@ -186,7 +186,7 @@ mod tests {
         }
 
         fn leave(&mut self, instance: &Instance, has_written: bool) {
-            let mut note = Note::parse(&self.content, self.now).unwrap();
+            let mut note = ConfigHistory::parse(&self.content, self.now).unwrap();
             note.leave(instance, has_written, self.now);
             self.content = note.to_bytes();
         }

@@ -8,7 +8,7 @@ use idempotency::config::StoreConfig;
 use idempotency::store::embedded::{default_namespace, other_rules_warning};
 
 use super::{Interruption, Supervisor};
-use crate::access_log::{Contact, Entry};
+use crate::access_log::{AccessLogEntry, Contact};
 use crate::advice::Advice;
 use crate::envoy::Line;
 use crate::event::Event;
@@ -33,7 +33,7 @@ impl Supervisor<'_> {
     /// Reports the events and the advice that one line of the access log calls for, and tracks the
     /// open streams.
     fn report_access(&mut self, line: &str) {
-        let Ok(entry) = serde_json::from_str::<Entry>(line) else {
+        let Ok(entry) = serde_json::from_str::<AccessLogEntry>(line) else {
             return;
         };
 

@@ -271,7 +271,7 @@ fn block_with_timeout<T>(
     match runtime.block_on(async { tokio::time::timeout(timeout, work).await }) {
         Ok(done) => done.map_err(|error| Failure {
             state: error.code().cloned(),
-            cause: Cause::of(&error),
+            cause: Cause::from_error(&error),
             error: convert_error(name, &error),
         }),
         Err(_) => Err(Failure {
@@ -321,7 +321,7 @@ fn convert_error(name: &str, error: &tokio_postgres::Error) -> Error {
 /// `said` tells these.
 fn advice(error: &tokio_postgres::Error, said: &str) -> String {
     let state = error.code();
-    let fault = TlsFault::of(error);
+    let fault = TlsFault::from_error(error);
 
     if state == Some(&SqlState::INVALID_PASSWORD) || said.contains("password missing") {
         login_advice()

@@ -19,7 +19,7 @@ struct Volume {
 }
 
 impl Volume {
-    fn of(path: &Path) -> Option<Self> {
+    fn containing(path: &Path) -> Option<Self> {
         let disk = rustix::fs::statvfs(path)
             .ok()
             .filter(|disk| disk.f_blocks > 0)?;
@@ -57,7 +57,7 @@ impl Volume {
 /// The quotas of callers follow from the limit, so it must be reached before the volume is full. It
 /// ignores the free space, which would differ at each start.
 pub fn default_size_limit(path: &Path) -> u64 {
-    let volume = Volume::of(path).or_else(|| Volume::of(path.parent()?));
+    let volume = Volume::containing(path).or_else(|| Volume::containing(path.parent()?));
     let usable_bytes = volume.map_or(u64::MAX, |volume| {
         volume.size.saturating_sub(volume.reserved_bytes() * 3 / 2) / MIB * MIB
     });
@@ -66,12 +66,12 @@ pub fn default_size_limit(path: &Path) -> u64 {
 
 /// Returns how many more bytes of records the disk takes, if that is known.
 pub fn room(path: &Path, unused_bytes: u64) -> Option<u64> {
-    Some(Volume::of(path)?.room(log_bytes(path), unused_bytes))
+    Some(Volume::containing(path)?.room(log_bytes(path), unused_bytes))
 }
 
 /// Says why the disk has no room for new records, if it has none.
 pub fn lack_of_room(path: &Path, unused_bytes: u64) -> Option<String> {
-    let volume = Volume::of(path)?;
+    let volume = Volume::containing(path)?;
     if volume.room(log_bytes(path), unused_bytes) > 0 {
         return None;
     }

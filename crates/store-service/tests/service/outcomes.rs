@@ -21,7 +21,7 @@ async fn fault(stream: &mut ServiceStream) -> Fault {
     if reply == FAREWELL {
         reply = stream.reply().await.unwrap();
     }
-    Fault::of_error(reply.strip_prefix('-').expect(&reply).as_bytes())
+    Fault::from_error(reply.strip_prefix('-').expect(&reply).as_bytes())
 }
 
 #[tokio::test]

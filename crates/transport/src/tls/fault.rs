@@ -26,12 +26,12 @@ pub enum TlsFault {
 
 impl TlsFault {
     /// Classifies the error of rustls among the causes of `error`.
-    pub fn of(error: &(dyn Error + 'static)) -> Option<Self> {
+    pub fn from_error(error: &(dyn Error + 'static)) -> Option<Self> {
         let mut causes = std::iter::successors(Some(error), |cause| next_cause(*cause));
         let of_tls = causes.find_map(|cause| cause.downcast_ref::<rustls::Error>());
 
         match of_tls {
-            Some(rustls::Error::InvalidCertificate(error)) => Self::of_certificate(error),
+            Some(rustls::Error::InvalidCertificate(error)) => Self::from_certificate_error(error),
             Some(rustls::Error::AlertReceived(AlertDescription::HandshakeFailure)) => {
                 Some(Self::HandshakeFailure)
             }
@@ -39,7 +39,7 @@ impl TlsFault {
                 Some(Self::CertificateRequired)
             }
             Some(_) => None,
-            None => Self::of_late_alert(error),
+            None => Self::from_late_alert(error),
         }
     }
 
@@ -47,7 +47,7 @@ impl TlsFault {
         clippy::wildcard_enum_match_arm,
         reason = "rustls may add kinds of errors"
     )]
-    fn of_certificate(error: &CertificateError) -> Option<Self> {
+    fn from_certificate_error(error: &CertificateError) -> Option<Self> {
         match error {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 Some(Self::Untrusted)
@@ -72,7 +72,7 @@ impl TlsFault {
 
     /// Recognizes an alert by its text. In TLS 1.3 one can follow the client's handshake, and the
     /// `h2` crate keeps only the text of a failed read.
-    fn of_late_alert(error: &(dyn Error + 'static)) -> Option<Self> {
+    fn from_late_alert(error: &(dyn Error + 'static)) -> Option<Self> {
         let said = crate::innermost_cause(error);
         let names = |alert| said.contains(&rustls::Error::AlertReceived(alert).to_string());
 
@@ -100,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    fn of_webpki(error: webpki::Error) -> CertificateError {
+    fn convert_webpki_error(error: webpki::Error) -> CertificateError {
         CertificateError::Other(OtherError(Arc::new(error)))
     }
 
@@ -117,17 +117,17 @@ mod tests {
             (CertificateError::NotValidForName, TlsFault::WrongName),
             (unsupported, TlsFault::UnsupportedSignature),
             (
-                of_webpki(webpki::Error::CaUsedAsEndEntity),
+                convert_webpki_error(webpki::Error::CaUsedAsEndEntity),
                 TlsFault::CaAsServer,
             ),
             (
-                of_webpki(webpki::Error::UnsupportedCertVersion),
+                convert_webpki_error(webpki::Error::UnsupportedCertVersion),
                 TlsFault::UnsupportedVersion,
             ),
         ] {
             let error = io::Error::other(io::Error::other(rustls::Error::from(cause)));
 
-            assert_eq!(TlsFault::of(&error), Some(fault));
+            assert_eq!(TlsFault::from_error(&error), Some(fault));
         }
     }
 
@@ -146,8 +146,8 @@ mod tests {
             let error = rustls::Error::AlertReceived(alert);
             let as_text = io::Error::other(error.to_string());
 
-            assert_eq!(TlsFault::of(&error), Some(fault));
-            assert_eq!(TlsFault::of(&as_text), Some(fault));
+            assert_eq!(TlsFault::from_error(&error), Some(fault));
+            assert_eq!(TlsFault::from_error(&as_text), Some(fault));
         }
     }
 
@@ -155,6 +155,6 @@ mod tests {
     fn a_name_that_an_error_quotes_is_no_fault() {
         let error = io::Error::other("UnknownIssuer/HandshakeFailure.pem: not found");
 
-        assert_eq!(TlsFault::of(&error), None);
+        assert_eq!(TlsFault::from_error(&error), None);
     }
 }

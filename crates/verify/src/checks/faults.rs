@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::causes;
 use super::session::{Baseline, Session};
-use crate::evidence::{Evidence, Origin};
+use crate::evidence::{Evidence, ResultSource};
 use crate::exchange::{self, Exchange, NoResponse, Response, Step, Timing};
 use crate::outcome::Outcome;
 
@@ -244,7 +244,7 @@ impl Race<'_> {
     }
 
     /// Where a duplicate's result comes from. `None` if it or the winner has no result.
-    fn origin(&self, duplicate: &Exchange, extra_runs: Option<u64>) -> Option<Origin> {
+    fn origin(&self, duplicate: &Exchange, extra_runs: Option<u64>) -> Option<ResultSource> {
         let earlier = self.winner.result()?;
         let later = duplicate.result()?;
         Some(self.evidence.origin(earlier, later, extra_runs))
@@ -257,7 +257,7 @@ impl Race<'_> {
         let rerun = self.duplicates.iter().find(|duplicate| {
             matches!(
                 self.origin(duplicate, runs_of_each),
-                Some(Origin::OtherExecution(_))
+                Some(ResultSource::OtherExecution(_))
             )
         });
         let has_count_risen = self.extra_runs() > Some(0);
@@ -282,7 +282,7 @@ impl Race<'_> {
     /// the count says otherwise.
     fn is_settled(&self, duplicate: &Exchange) -> bool {
         duplicate.response_is(Response::is_in_flight)
-            || self.origin(duplicate, self.extra_runs()) == Some(Origin::SameExecution)
+            || self.origin(duplicate, self.extra_runs()) == Some(ResultSource::SameExecution)
             || (self.counted.is_some() && duplicate.response.is_ok())
     }
 

@@ -3,7 +3,7 @@
 use super::causes;
 use super::replay::{compare_replay, seeming_rerun};
 use super::session::{Baseline, Session};
-use crate::evidence::Origin;
+use crate::evidence::ResultSource;
 use crate::exchange::{Exchange, Response, Step};
 use crate::outcome::{Outcome, Verdict};
 
@@ -23,17 +23,19 @@ pub async fn mismatch(
 
     if let Some(result) = exchange.result() {
         return match session.evidence.origin(&baseline.result, result, counted) {
-            Origin::SameExecution => Outcome::fail(
+            ResultSource::SameExecution => Outcome::fail(
                 format!("the {label} got the first one's response"),
                 cause,
                 &proof,
             ),
-            Origin::OtherExecution(sign) => Outcome::double_execution(
+            ResultSource::OtherExecution(sign) => Outcome::double_execution(
                 format!("the {label} ran under the same key: {sign}"),
                 causes::CHANGE_RUNS,
                 &proof,
             ),
-            Origin::Unknown => Outcome::fail(format!("the {label} was not refused"), cause, &proof),
+            ResultSource::Unknown => {
+                Outcome::fail(format!("the {label} was not refused"), cause, &proof)
+            }
         };
     }
 
@@ -138,14 +140,14 @@ pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &St
         };
     };
     match session.evidence.origin(result, replay, counted) {
-        Origin::SameExecution => match compare_replay(result, replay, &proof, &[]) {
+        ResultSource::SameExecution => match compare_replay(result, replay, &proof, &[]) {
             altered if altered.verdict == Verdict::Fail => altered,
             _ => Outcome::pass("an overlong key is accepted, and its retry does not run"),
         },
-        Origin::OtherExecution(sign) => ran(&sign),
-        Origin::Unknown if replay.body != result.body => {
+        ResultSource::OtherExecution(sign) => ran(&sign),
+        ResultSource::Unknown if replay.body != result.body => {
             seeming_rerun(causes::BAD_KEY_IGNORED, &proof)
         }
-        Origin::Unknown => Outcome::without_evidence(&retry),
+        ResultSource::Unknown => Outcome::without_evidence(&retry),
     }
 }

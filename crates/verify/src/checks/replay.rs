@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::causes;
 use super::session::{Baseline, Session};
-use crate::evidence::{Distinct, Marker, Origin};
+use crate::evidence::{Distinct, Marker, ResultSource};
 use crate::exchange::{Exchange, Response, Step};
 use crate::outcome::Outcome;
 use crate::plan::Plan;
@@ -90,7 +90,7 @@ pub async fn run_first_checks(
     let (with_new_key, new_key_counted) = session.send_with_new_key(&plan.new_key).await;
     let new_key = check_new_key(session, &first, &result, &with_new_key, new_key_counted);
     // Judge the retry again, since `check_new_key` may have dropped evidence.
-    if session.evidence.origin(&result, replay, counted_runs) != Origin::SameExecution {
+    if session.evidence.origin(&result, replay, counted_runs) != ResultSource::SameExecution {
         return FirstChecks {
             new_key: Some(new_key),
             ..Outcome::without_evidence(&retry).showing(&proof).into()
@@ -123,7 +123,7 @@ fn reason_to_stop(
     let [_, retry] = proof;
 
     let origin = session.evidence.origin(result, replay, counted_runs);
-    if let Origin::OtherExecution(sign) = &origin {
+    if let ResultSource::OtherExecution(sign) = &origin {
         return Some(Outcome::double_execution(
             format!("the retry ran again: {sign}"),
             cause_of_rerun(session, replay),
@@ -137,7 +137,7 @@ fn reason_to_stop(
         return Some(seeming_rerun(cause_of_rerun(session, replay), &proof));
     }
 
-    if origin == Origin::Unknown {
+    if origin == ResultSource::Unknown {
         return Some(Outcome::without_evidence(retry).showing(&proof));
     }
     None
@@ -220,11 +220,11 @@ pub async fn ignored_change(session: &mut Session, baseline: &Baseline, step: &S
         .result()
         .map(|result| session.evidence.origin(&baseline.result, result, counted));
     match origin {
-        Some(Origin::SameExecution) => Outcome::pass(format!(
+        Some(ResultSource::SameExecution) => Outcome::pass(format!(
             "the {label} got the first one's response, as the rule's fingerprint says"
         )),
-        Some(Origin::OtherExecution(sign)) => ran(&sign),
-        Some(Origin::Unknown) => Outcome::without_evidence(&exchange),
+        Some(ResultSource::OtherExecution(sign)) => ran(&sign),
+        Some(ResultSource::Unknown) => Outcome::without_evidence(&exchange),
         None if counted > Some(0) => ran("--count rose"),
         None if exchange.response_is(|response| response.filter_refusal() == Some("mismatch")) => {
             Outcome::fail(
@@ -322,7 +322,7 @@ fn check_new_key(
     };
 
     match session.evidence.origin(result, new, counted) {
-        Origin::OtherExecution(sign) => {
+        ResultSource::OtherExecution(sign) => {
             if session
                 .evidence
                 .marker
@@ -333,7 +333,7 @@ fn check_new_key(
             }
             Outcome::pass(format!("a new key runs: {sign}"))
         }
-        Origin::SameExecution => {
+        ResultSource::SameExecution => {
             session.evidence.marker = None;
             Outcome::fail(
                 "a new key got a replay",
@@ -341,7 +341,7 @@ fn check_new_key(
                 &[first, with_new_key],
             )
         }
-        Origin::Unknown => Outcome::without_evidence(with_new_key),
+        ResultSource::Unknown => Outcome::without_evidence(with_new_key),
     }
 }
 

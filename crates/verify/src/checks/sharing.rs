@@ -3,7 +3,7 @@
 use super::causes;
 use super::replay::{compare_replay, seeming_rerun};
 use super::session::{Baseline, Session};
-use crate::evidence::Origin;
+use crate::evidence::ResultSource;
 use crate::exchange::{Response, Step};
 use crate::outcome::{Outcome, Verdict};
 
@@ -28,15 +28,15 @@ pub async fn other_caller(session: &mut Session, baseline: &Baseline, step: &Ste
     };
 
     match session.evidence.origin(&baseline.result, result, counted) {
-        Origin::OtherExecution(sign) => Outcome::pass(format!(
+        ResultSource::OtherExecution(sign) => Outcome::pass(format!(
             "the same key runs apart for the other caller: {sign}"
         )),
-        Origin::SameExecution => Outcome::fail(
+        ResultSource::SameExecution => Outcome::fail(
             "the other caller got the first one's response",
             causes::SHARED_SCOPE,
             &proof,
         ),
-        Origin::Unknown => Outcome::without_evidence(&exchange),
+        ResultSource::Unknown => Outcome::without_evidence(&exchange),
     }
 }
 
@@ -70,12 +70,12 @@ async fn check_proxy(session: &mut Session, baseline: &Baseline, step: &Step) ->
 
     match exchange.result() {
         Some(replay) => match session.evidence.origin(&baseline.result, replay, counted) {
-            Origin::SameExecution => compare_replay(&baseline.result, replay, &proof, &[]),
-            Origin::OtherExecution(sign) => ran(&sign),
-            Origin::Unknown if replay.body != baseline.result.body => {
+            ResultSource::SameExecution => compare_replay(&baseline.result, replay, &proof, &[]),
+            ResultSource::OtherExecution(sign) => ran(&sign),
+            ResultSource::Unknown if replay.body != baseline.result.body => {
                 seeming_rerun(causes::OWN_STORES, &proof)
             }
-            Origin::Unknown => Outcome::without_evidence(&exchange),
+            ResultSource::Unknown => Outcome::without_evidence(&exchange),
         },
         None if counted > Some(0) => ran("--count rose"),
         None if exchange.response_is(is_mismatch) => Outcome::fail(

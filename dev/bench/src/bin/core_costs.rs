@@ -200,7 +200,7 @@ fn main() {
                 rules.join(",")
             );
             let rules = config::load(text.as_bytes()).unwrap().rules;
-            let index = RuleIndex::of(&rules);
+            let index = RuleIndex::new(&rules);
 
             let authority = Authority::parse(b"api.example.com", b"https");
             for _ in 0..times {

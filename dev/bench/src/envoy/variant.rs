@@ -96,7 +96,7 @@ impl Variant {
     }
 
     /// Sets the request body.
-    pub fn of(mut self, content: Content) -> Self {
+    pub fn with_content(mut self, content: Content) -> Self {
         self.content = content;
         self
     }

@@ -92,10 +92,10 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             [
                 Variant::first(bytes, rule("bytes"))
                     .against(bytes)
-                    .of(content),
+                    .with_content(content),
                 Variant::first(value, rule("value"))
                     .against(bytes)
-                    .of(content),
+                    .with_content(content),
             ]
         })
         .collect();

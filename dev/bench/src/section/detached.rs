@@ -51,7 +51,11 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
 /// The multiple that a direct execution would have in Wasm if it added only what a callout and a local reply cost any filter.
 fn floor(measured: &Measured) -> Value {
     let callout = measured.added_cpu("filter_that_calls");
-    let times = 1.0 + callout / measured.of("inline").map_or(f64::NAN, |sample| sample.cpu);
+    let times = 1.0
+        + callout
+            / measured
+                .sample_named("inline")
+                .map_or(f64::NAN, |sample| sample.cpu);
     println!("  the floor of detached_direct is {times:.2}: a callout adds {callout:.1} µs");
     json!({"callout_cpu_us": round(callout, 1), "times": round(times, 2)})
 }
@@ -59,8 +63,12 @@ fn floor(measured: &Measured) -> Value {
 /// The multiples that `detached` would have if it added only what the execution listener costs Envoy without any filter.
 fn floor_of_detached(measured: &Measured) -> Value {
     let pass = measured.added_cpu("two_passes");
-    let [wasm, native] = ["inline", "native_inline"]
-        .map(|inline| 1.0 + pass / measured.of(inline).map_or(f64::NAN, |sample| sample.cpu));
+    let [wasm, native] = ["inline", "native_inline"].map(|inline| {
+        1.0 + pass
+            / measured
+                .sample_named(inline)
+                .map_or(f64::NAN, |sample| sample.cpu)
+    });
     println!(
         "  the floor of detached is {wasm:.2}, or {native:.2} natively: a second pass adds {pass:.1} µs"
     );

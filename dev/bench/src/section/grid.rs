@@ -84,9 +84,10 @@ fn what_redis_adds(measured: &Measured, variants: &[Variant]) -> Value {
         .iter()
         .filter(|variant| variant.name != variant.against)
     {
-        if let (Some(with), Some(without)) =
-            (measured.of(variant.name), measured.of(variant.against))
-        {
+        if let (Some(with), Some(without)) = (
+            measured.sample_named(variant.name),
+            measured.sample_named(variant.against),
+        ) {
             let (p50, cpu) = (with.p50 - without.p50, with.cpu - without.cpu);
             println!(
                 "  {:<20} adds {p50:>6.0} µs, {cpu:>5.0} µs of processor time",
@@ -106,7 +107,7 @@ fn draw(settings: &[Measured], variants: &[Variant]) -> Fallible<()> {
             .filter_map(|measured| {
                 Some((
                     measured.setting.connections.into(),
-                    measured.of(variant.name)?.cpu,
+                    measured.sample_named(variant.name)?.cpu,
                 ))
             })
             .collect(),

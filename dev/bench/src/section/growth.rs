@@ -88,9 +88,12 @@ fn point(
         ..bench.effort
     };
     let measured = take_turns(subjects, setting, effort)?;
-    let samples = subjects
-        .iter()
-        .filter_map(|subject| Some((subject.name.clone(), measured.of(&subject.name)?.clone())));
+    let samples = subjects.iter().filter_map(|subject| {
+        Some((
+            subject.name.clone(),
+            measured.sample_named(&subject.name)?.clone(),
+        ))
+    });
     Ok(Point {
         size,
         samples: samples.collect(),
@@ -123,7 +126,7 @@ fn with_rules(bench: &Bench, around: Around) -> Fallible<Value> {
     let point = |(name, size)| {
         Some(Point {
             size,
-            samples: vec![("first".to_owned(), measured.of(name)?.clone())],
+            samples: vec![("first".to_owned(), measured.sample_named(name)?.clone())],
         })
     };
     let points: Vec<Point> = SIZES.into_iter().filter_map(point).collect();

@@ -33,11 +33,14 @@ pub fn variants() -> [Variant; 10] {
         "grpc_first_without_lua",
         json!({"record_ttl": "20s", "grpc": "protect"}),
     );
-    let call = call.of(Content::Grpc).against("plain_grpc");
+    let call = call.with_content(Content::Grpc).against("plain_grpc");
 
     let plain_call = Variant {
         name: "plain_grpc",
-        ..plain.clone().of(Content::Grpc).against("plain_grpc")
+        ..plain
+            .clone()
+            .with_content(Content::Grpc)
+            .against("plain_grpc")
     };
     let reads = Variant {
         action: Action::ForwardHttp2,
@@ -49,7 +52,10 @@ pub fn variants() -> [Variant; 10] {
         http.native("native_first"),
         Variant {
             name: "grpc_filter_that_reads",
-            ..reads.clone().of(Content::Grpc).against("plain_grpc")
+            ..reads
+                .clone()
+                .with_content(Content::Grpc)
+                .against("plain_grpc")
         },
         reads,
         http,

@@ -156,7 +156,7 @@ fn compare(measured: &Measured) -> Value {
     );
     let cpu = |name| {
         measured
-            .of(name)
+            .sample_named(name)
             .and_then(|sample| sample.servers.first())
             .map_or(f64::NAN, |(_, cpu)| *cpu)
     };

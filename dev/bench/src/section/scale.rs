@@ -90,9 +90,13 @@ fn compare(usual: &Measured, tenfold: &Measured) -> Value {
 
 /// The processor time of Envoy, of Redis and of both, as multiples of that of Envoy without the filter.
 fn multiples(measured: &Measured, build: &str) -> [(&'static str, f64); 3] {
-    let cpu = |name| measured.of(name).map_or(f64::NAN, |sample| sample.cpu);
+    let cpu = |name| {
+        measured
+            .sample_named(name)
+            .map_or(f64::NAN, |sample| sample.cpu)
+    };
     let redis = measured
-        .of(build)
+        .sample_named(build)
         .and_then(|sample| sample.servers.first())
         .map_or(f64::NAN, |(_, cpu)| *cpu);
     [

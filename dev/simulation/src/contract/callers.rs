@@ -14,7 +14,7 @@ pub const VICTIMS_KEYS: u64 = 1 << 32;
 
 /// Assigns the operation to `caller`.
 pub fn by(caller: u64, operation: Operation) -> Operation {
-    let key = operation.key().of_caller(Caller::from_number(caller));
+    let key = operation.key().with_caller(Caller::from_number(caller));
     operation.on(key)
 }
 

@@ -29,7 +29,7 @@ impl Default for Memory {
 
 impl Memory {
     /// Creates the memory of process `number`, with distinct random bytes.
-    pub fn of_process(number: u64) -> Self {
+    pub fn for_process(number: u64) -> Self {
         let memory = Self::default();
         memory.last_random.set(u128::from(number) << 64);
         memory

@@ -77,7 +77,7 @@ impl Proxy {
     }
 
     pub fn open(memory: &Memory, config: &Config, is_store_elsewhere: bool) -> Self {
-        let host = FakeHost::new(memory, Chain::of(config));
+        let host = FakeHost::new(memory, Chain::from_config(config));
         Self {
             worker: if is_store_elsewhere {
                 Worker::with_remote_store(host, config.clone(), "elsewhere").unwrap()

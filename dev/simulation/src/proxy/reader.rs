@@ -33,7 +33,7 @@ pub struct Chain {
 }
 
 impl Chain {
-    pub(super) fn of(config: &Config) -> Self {
+    pub(super) fn from_config(config: &Config) -> Self {
         let has_reader = config.body_from == BodyFrom::Reader;
         Self {
             has_reader,

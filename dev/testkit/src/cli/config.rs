@@ -10,7 +10,7 @@ pub struct Config {
 }
 
 impl Config {
-    pub fn of(rules: Value) -> Self {
+    pub fn from_rules(rules: Value) -> Self {
         Self::whole(json!({ "store": { "redis": { "cluster": "redis-link" } }, "rules": rules }))
     }
 
@@ -30,7 +30,7 @@ impl Config {
         for (name, value) in patch.as_object().unwrap() {
             rule[name] = value.clone();
         }
-        Self::of(json!([rule]))
+        Self::from_rules(json!([rule]))
     }
 
     pub fn file(&self) -> String {

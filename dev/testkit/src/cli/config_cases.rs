@@ -30,7 +30,7 @@ pub struct Case {
     pub messages: Vec<String>,
 }
 
-static CASES: LazyLock<Vec<Case>> = LazyLock::new(|| of_source_tree(&project("")));
+static CASES: LazyLock<Vec<Case>> = LazyLock::new(|| from_source_tree(&project("")));
 
 /// The cases that the loader accepts, by name.
 pub fn accepted() -> impl Iterator<Item = &'static Case> {
@@ -50,7 +50,7 @@ pub fn named(name: &str) -> &'static Case {
 }
 
 /// All cases of a checkout of this project, by name.
-pub fn of_source_tree(root: &Path) -> Vec<Case> {
+pub fn from_source_tree(root: &Path) -> Vec<Case> {
     let mut cases = Vec::new();
     for file in files(root.join("tests/config"), "txt") {
         cases.extend(

@@ -28,10 +28,10 @@ pub fn console(redis: &str, arguments: &[&str]) -> Command {
 
 impl OnCall {
     pub async fn start(redis: &str, arguments: &[&str]) -> Self {
-        Self::of(console(redis, arguments)).await
+        Self::from_command(console(redis, arguments)).await
     }
 
-    pub async fn of(command: Command) -> Self {
+    pub async fn from_command(command: Command) -> Self {
         let console = Console::start(command);
         Self {
             operator: Operator::sign_in(console.url()).await,

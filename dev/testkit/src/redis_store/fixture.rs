@@ -28,7 +28,7 @@ pub struct Worker<'a> {
 }
 
 impl<'a> Worker<'a> {
-    pub fn of(redis: &'a RedisServer) -> Self {
+    pub fn for_server(redis: &'a RedisServer) -> Self {
         Self::through(redis, RedisServer::call)
     }
 

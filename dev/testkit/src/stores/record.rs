@@ -124,7 +124,7 @@ impl RedisServer {
     }
 
     /// Starts one server for each format, one after the other.
-    pub fn of_each_format() -> impl Iterator<Item = Self> {
+    pub fn in_each_format() -> impl Iterator<Item = Self> {
         FORMATS.into_iter().map(|format| {
             println!("format: {format:?}");
             Self::start().writing(format)

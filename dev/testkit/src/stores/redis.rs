@@ -237,7 +237,7 @@ pub struct Sentinel {
 
 impl Sentinel {
     /// Watches this primary and its replicas.
-    pub async fn of(primary: &Redis) -> Sentinel {
+    pub async fn watching(primary: &Redis) -> Sentinel {
         let (port, directory) = (
             Port::new(),
             tempfile::tempdir().expect("a temporary directory"),

@@ -226,7 +226,7 @@ impl Slots {
         }
     }
 
-    pub fn of(&self, key: &str) -> usize {
+    pub fn shard_for(&self, key: &str) -> usize {
         let key = parse_key([key.as_bytes()], &self.policy).unwrap().unwrap();
         let store_key = StoreKey::derive("", &self.scope, &key);
         slot_of(format!("idem:{}", store_key.hex()).as_bytes())
@@ -234,7 +234,7 @@ impl Slots {
 
     /// Returns the key's shard before any migration.
     pub fn shard_of(&self, key: &str) -> usize {
-        let slot = self.of(key);
+        let slot = self.shard_for(key);
         (0..SHARDS)
             .find(|shard| slot < (shard + 1) * SLOTS / SHARDS)
             .unwrap()
@@ -243,7 +243,7 @@ impl Slots {
     /// A new key in one of these slots.
     pub fn key_in(&self, slots: &Range<usize>) -> String {
         std::iter::repeat_with(unique_key)
-            .find(|key| slots.contains(&self.of(key)))
+            .find(|key| slots.contains(&self.shard_for(key)))
             .unwrap()
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Object {
 
 impl Canonical {
     /// Wraps text that is already canonical.
-    pub(in crate::request::payload) const fn of(text: Vec<u8>) -> Self {
+    pub(in crate::request::payload) const fn from_text(text: Vec<u8>) -> Self {
         Self {
             text,
             objects: Vec::new(),

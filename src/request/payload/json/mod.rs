@@ -64,7 +64,7 @@ pub fn read(
         sought,
         found: vec![None; sought.len()],
         keeps_pointed_values: !is_wanted,
-        value: Place {
+        value: ValuePosition {
             paths,
             is_wanted,
             start: 0,
@@ -105,13 +105,13 @@ struct Reader<'a> {
     /// Whether a value that a `selected` pointer names is kept (`Only`), or left out (`AllBut`).
     keeps_pointed_values: bool,
     /// The current value, if pointers lead into its container.
-    value: Place,
+    value: ValuePosition,
     /// The innermost container.
     container: Container,
     /// The enclosing containers.
     outer: Vec<Container>,
     /// The places of open containers whose parent has `tracks_pointers` set.
-    places: Vec<Place>,
+    places: Vec<ValuePosition>,
     objects: Vec<Object>,
     /// Members of open objects.
     pending: Vec<Member>,
@@ -125,7 +125,7 @@ struct Reader<'a> {
 
 /// A value's offset in the canonical text and its selection state.
 #[derive(Clone, Copy)]
-struct Place {
+struct ValuePosition {
     /// A bit mask of matching pointers: `selected` from bit 0, `sought` from bit 32.
     paths: u64,
     is_wanted: bool,
@@ -133,7 +133,7 @@ struct Place {
 }
 
 /// A value that is kept or left out together with its container.
-const WHOLE: Place = Place {
+const WHOLE: ValuePosition = ValuePosition {
     paths: 0,
     is_wanted: true,
     start: 0,
@@ -341,8 +341,8 @@ impl<'a> Reader<'a> {
     /// input must have been copied.
     ///
     /// `leads` tests whether a pointer's segment at a given depth names this value.
-    fn next_place(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> Place {
-        let mut place = Place {
+    fn next_place(&self, leads: &dyn Fn(&Pointer, usize) -> bool) -> ValuePosition {
+        let mut place = ValuePosition {
             start: self.out.len(),
             ..*self.places.last().unwrap_or(&WHOLE)
         };
@@ -375,7 +375,7 @@ impl<'a> Reader<'a> {
     /// it, and removes it from the output unless it is selected.
     fn end_value(&mut self) {
         self.copy(self.at);
-        let Place {
+        let ValuePosition {
             start,
             is_wanted,
             paths,

@@ -162,7 +162,7 @@ struct Content {
 }
 
 impl Content {
-    fn of(response: &Response) -> Self {
+    fn from_response(response: &Response) -> Self {
         const GZIP_HEADER_BYTES: usize = 10;
         // A compressed body is compared unpacked.
         let body = match response.header("content-encoding") {
@@ -253,7 +253,7 @@ async fn compare(
 
     let expected = send(without, proto, &request)
         .await
-        .map(|response| Content::of(&response));
+        .map(|response| Content::from_response(&response));
 
     let key = unique_key();
     let request = request.key(&key);
@@ -278,10 +278,10 @@ async fn compare(
         first.map_err(|error| format!("first: {error}"))?,
         retry.map_err(|error| format!("retry: {error}"))?,
     );
-    if Content::of(&first) != expected {
+    if Content::from_response(&first) != expected {
         return Err(format!(
             "the first client got {:?}, not {expected:?}",
-            Content::of(&first)
+            Content::from_response(&first)
         ));
     }
 
@@ -289,12 +289,14 @@ async fn compare(
     let is_never_kept = path.ends_with("only-trailers")
         || (path.ends_with("events") && !path.starts_with("/inline"));
     let is_refused = retry.header(REFUSAL) == Some("response-not-kept");
-    if (retry.is_replay() && Content::of(&retry) == expected) || (is_refused && is_never_kept) {
+    if (retry.is_replay() && Content::from_response(&retry) == expected)
+        || (is_refused && is_never_kept)
+    {
         return Ok(Verdict::SameWithTheModule);
     }
     Err(format!(
         "the retry got {:?}, not {expected:?}",
-        Content::of(&retry)
+        Content::from_response(&retry)
     ))
 }
 

@@ -15,7 +15,7 @@ pub const DUPLEX: &str = "duplex";
 
 /// `envoy.service.ext_proc.v3.ProcessingRequest`
 #[derive(Message)]
-struct Question {
+struct ProcessingRequest {
     #[prost(bytes, optional, tag = "2")]
     request_headers: Option<Vec<u8>>,
     #[prost(bytes, optional, tag = "3")]
@@ -73,7 +73,8 @@ async fn serve(
             .map(|mut length| length.get_u32() as usize)
             && unread.len() >= PREFIX + length
         {
-            let question = Question::decode(&unread.split_to(PREFIX + length)[PREFIX..]).unwrap();
+            let question =
+                ProcessingRequest::decode(&unread.split_to(PREFIX + length)[PREFIX..]).unwrap();
             answers
                 .send_data(frame(answer(question, is_duplex)).into(), false)
                 .ok()?;
@@ -91,7 +92,7 @@ async fn serve(
 
 /// Returns a `ProcessingResponse`, whose fields 1 to 6 answer the six kinds of question. An empty
 /// answer changes nothing.
-fn answer(question: Question, is_duplex: bool) -> Vec<u8> {
+fn answer(question: ProcessingRequest, is_duplex: bool) -> Vec<u8> {
     let of_body = |part: Part| {
         if is_duplex {
             // The part goes back as `response.body_mutation.streamed_response`.

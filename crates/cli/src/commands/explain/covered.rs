@@ -299,7 +299,7 @@ fn compared_body(rule: &Rule, request: &Request) -> Vec<Part> {
 
 fn canonical_form(request: &Request, selection: &Selection) -> Result<String, CanonicalizeError> {
     let mut form = Vec::new();
-    Kind::of(&request.headers)
+    Kind::from_headers(&request.headers)
         .read(&request.body, selection, &[])?
         .write(&mut |piece| form.extend_from_slice(piece));
     Ok(text(&form))

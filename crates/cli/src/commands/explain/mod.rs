@@ -94,7 +94,7 @@ fn read_file(args: &Args, output: &Output) -> Result<ConfigFile, Failure> {
     }
 
     let settings = File::read(&config_file::find("FILE", output)?)?;
-    if let Ok(Some(last)) = LastOutput::of(&settings) {
+    if let Ok(Some(last)) = LastOutput::read_for(&settings) {
         output.warn_of(last.warning());
         return Ok(last.file);
     }

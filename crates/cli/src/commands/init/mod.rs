@@ -249,7 +249,7 @@ impl Args {
     /// Whether a user's own Envoy gets an SQL server without a limit.
     fn has_unlimited_database(&self) -> bool {
         let options = &self.store.options;
-        let server = options.store.as_deref().and_then(ServerKind::of_url);
+        let server = options.store.as_deref().and_then(ServerKind::from_url);
         let has_limit = self.rate.is_some() || options.store_limit.is_some();
 
         self.envoy.is_some() && server.is_some() && !has_limit

@@ -95,7 +95,7 @@ impl Target {
 /// Reads the file of `--config`: the settings with the section `envoy`, or the output itself.
 fn read_named(path: &Path, output: &Output) -> Result<LastOutput, Failure> {
     let file = File::read(path)?;
-    if let Some(last) = LastOutput::of(&file)? {
+    if let Some(last) = LastOutput::read_for(&file)? {
         output.warn_of(last.warning());
         return Ok(last);
     }

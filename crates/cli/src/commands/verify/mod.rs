@@ -71,7 +71,7 @@ fn find_config(args: &Args, output: &Output) -> Result<Option<ConfigFile>, Failu
     };
 
     let file = File::read(path)?;
-    if let Some(last) = LastOutput::of(&file)? {
+    if let Some(last) = LastOutput::read_for(&file)? {
         output.warn_of(last.warning());
         return Ok(Some(last.file));
     }

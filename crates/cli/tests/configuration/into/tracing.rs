@@ -34,7 +34,7 @@ struct Context {
 }
 
 impl Context {
-    fn of_client(is_sampled: bool) -> Self {
+    fn for_client(is_sampled: bool) -> Self {
         Self {
             trace_id: unique_key().replace('-', ""),
             span_id: CLIENT_SPAN.to_owned(),
@@ -211,9 +211,9 @@ async fn assert_payments_are_traced(shop: &TracedShop) {
     let mut unsampled_traces = Vec::new();
     for (path, client, is_sampled) in [
         ("/payments/unsampled", None, UNSAMPLED),
-        ("/payments", Some(Context::of_client(UNSAMPLED)), UNSAMPLED),
+        ("/payments", Some(Context::for_client(UNSAMPLED)), UNSAMPLED),
         ("/payments", None, SAMPLED),
-        ("/payments", Some(Context::of_client(SAMPLED)), SAMPLED),
+        ("/payments", Some(Context::for_client(SAMPLED)), SAMPLED),
         ("/payments/inline", None, SAMPLED),
     ] {
         let (key, payment) = shop.payment(path, client.as_ref());
@@ -237,7 +237,7 @@ async fn assert_payments_are_traced(shop: &TracedShop) {
 }
 
 async fn assert_trace_outlives_client(shop: &TracedShop) {
-    for client in [None, Some(Context::of_client(SAMPLED))] {
+    for client in [None, Some(Context::for_client(SAMPLED))] {
         let (key, payment) = shop.payment("/payments", client.as_ref());
         send_and_leave(&shop.envoy, &shop.service, &payment).await;
 
@@ -273,13 +273,13 @@ async fn a_fingerprint_has_the_clients_traceparent_and_not_envoys() {
     let rules = format!("{DETACHED_RULE}  fingerprint: {{ headers: [traceparent] }}\n");
     let shop = TracedShop::start(tracer, tracer.protect(&rules)).await;
 
-    for client in [None, Some(Context::of_client(SAMPLED))] {
+    for client in [None, Some(Context::for_client(SAMPLED))] {
         let (key, payment) = shop.payment("/payments", client.as_ref());
         let first = send(&shop.envoy, &payment).await;
         shop.assert_ran_in_trace(&key, client.as_ref()).await;
         assert!(send(&shop.envoy, &payment).await.replays(&first));
 
-        let other_trace = Context::of_client(SAMPLED);
+        let other_trace = Context::for_client(SAMPLED);
         let other = tracer.add_headers(payment.without("traceparent"), &other_trace);
         assert_eq!(send(&shop.envoy, &other).await.status, 422);
         assert_eq!(shop.service.executions_of(&key), 1);
@@ -310,7 +310,7 @@ async fn a_failing_echo_does_not_fail_the_payment() {
 
 /// Without the echo, the service gets the client's `traceparent` as it was sent.
 async fn assert_runs_with_clients_header(shop: &TracedShop, case: &str) {
-    let (key, payment) = shop.payment("/payments", Some(&Context::of_client(SAMPLED)));
+    let (key, payment) = shop.payment("/payments", Some(&Context::for_client(SAMPLED)));
     assert!(send(&shop.envoy, &payment).await.ran(), "{case}");
 
     let runs = shop.service.runs_of(&key);

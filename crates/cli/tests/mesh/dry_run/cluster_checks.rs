@@ -277,7 +277,7 @@ fn the_users_policies_for_the_gateway_must_fit(server: &ApiServer) {
         policy(
             "EnvoyExtensionPolicy",
             "waf",
-            json!({"targetRefs": of_gateway(), "wasm": waf()}),
+            json!({"targetRefs": gateway_resource(), "wasm": waf()}),
         ),
         buffers("64Ki"),
     ]);
@@ -460,12 +460,12 @@ fn buffers(window: &str) -> Value {
     policy(
         "ClientTrafficPolicy",
         "own",
-        json!({"targetRefs": of_gateway(), "connection": connection, "http2": http2}),
+        json!({"targetRefs": gateway_resource(), "connection": connection, "http2": http2}),
     )
 }
 
 /// The `targetRefs` of a policy for the whole Gateway.
-fn of_gateway() -> Value {
+fn gateway_resource() -> Value {
     json!([{"group": GATEWAY_API, "kind": "Gateway", "name": "eg"}])
 }
 

@@ -11,7 +11,7 @@ use super::helm::resources;
 use super::routes::server_with_release;
 
 /// The resource of this kind and name that a release `other` with these values has.
-fn of_other_release(kind: &str, name: &str, values: &Value) -> Value {
+fn other_release_resource(kind: &str, name: &str, values: &Value) -> Value {
     let rendered = resources("istio-sidecar", &values.to_string());
     let resource = rendered
         .iter()
@@ -24,7 +24,8 @@ fn of_other_release(kind: &str, name: &str, values: &Value) -> Value {
 /// A pod of the other release's store service.
 fn store_pod(name: &str, values: &Value) -> Value {
     let mut pod =
-        of_other_release("Deployment", "idempotency-store", values)["spec"]["template"].take();
+        other_release_resource("Deployment", "idempotency-store", values)["spec"]["template"]
+            .take();
     pod["apiVersion"] = json!("v1");
     pod["kind"] = json!("Pod");
     pod["metadata"]["name"] = json!(name);
@@ -58,7 +59,7 @@ fn the_notes_name_another_release_with_the_same_records() {
     assert!(!apart.contains("same-prefix"), "{apart}");
 
     // A third has the defaults. Each prefix now collides with exactly one other release.
-    let mut plugin = of_other_release("WasmPlugin", "idempotency", &json!({}));
+    let mut plugin = other_release_resource("WasmPlugin", "idempotency", &json!({}));
     plugin["metadata"] = json!({"name": "outer", "namespace": "istio-system"});
     server.apply(&[plugin]);
 

@@ -52,7 +52,7 @@ pub fn records_look_as_in_redis(address: &str) {
     // The same four records are in both stores, and `inspect` shows them alike but for the times.
     let (database, redis) = (
         Database::create(address),
-        RedisServer::of_each_format().next().unwrap(),
+        RedisServer::in_each_format().next().unwrap(),
     );
     let names = [
         database.in_flight(1 << 60),
@@ -327,7 +327,7 @@ fn an_operators_response_is_encrypted(database: &Database) {
 /// It has more records than a page, so the open ones come from their index.
 pub async fn the_console_serves_many_records(address: &str, kind: &str) {
     let config = Config::payments(json!({}));
-    let operator = OnCall::of(command(&[
+    let operator = OnCall::from_command(command(&[
         "console",
         "--store",
         address,

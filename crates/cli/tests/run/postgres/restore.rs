@@ -17,7 +17,7 @@ use super::shop::Shop;
 use crate::run::key_age::{Payment, start};
 
 /// The command `name` as docs/deploy/sql.md shows it, with this server and this backup file.
-fn of_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Command {
+fn command_from_manual(name: &str, postgres: &Postgres, dump: &str) -> std::process::Command {
     let manual = read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/deploy/sql.md"))
         .replace("\\\n", "");
     let line = manual
@@ -51,7 +51,7 @@ async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     let (postgres, scratch) = (Postgres::start(), Scratch::new());
     let dump = dump_in(&scratch);
     let mut shop = Shop::open(&postgres.url()).await;
-    process::run(&mut of_manual("pg_dump", &postgres, &dump));
+    process::run(&mut command_from_manual("pg_dump", &postgres, &dump));
 
     assert_each_section_of_a_restore_is_safe(&mut shop, &postgres, &dump).await;
     assert_the_restore_of_the_manual_is_safe(&shop, &postgres, &dump).await;
@@ -97,7 +97,9 @@ async fn assert_each_section_of_a_restore_is_safe(
 /// The first payment is retried again and again while the restore runs, and never runs again.
 async fn assert_the_restore_of_the_manual_is_safe(shop: &Shop, postgres: &Postgres, dump: &str) {
     let (request, first) = shop.first_payment().clone();
-    let mut whole = of_manual("pg_restore", postgres, dump).spawn().unwrap();
+    let mut whole = command_from_manual("pg_restore", postgres, dump)
+        .spawn()
+        .unwrap();
     eventually("the restore ends", async || {
         assert!(!shop.running.ask(&request).await.ran());
         whole
@@ -157,14 +159,14 @@ async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
     .await;
     let first = saved.send(&running).await;
     assert!(saved.send(&running).await.replays(&first));
-    process::run(&mut of_manual("pg_dump", &postgres, &dump));
+    process::run(&mut command_from_manual("pg_dump", &postgres, &dump));
     for payment in [lost, unguarded] {
         let first = payment.send(&running).await;
         assert!(payment.send(&running).await.replays(&first));
     }
 
     // Without `not_before`, a key that the backup lacks runs again.
-    process::run(&mut of_manual("pg_restore", &postgres, &dump));
+    process::run(&mut command_from_manual("pg_restore", &postgres, &dump));
     assert!(unguarded.send(&running).await.ran());
     drop(running);
 

@@ -30,7 +30,7 @@ type Successions = BTreeMap<(usize, Option<usize>), Option<String>>;
 
 /// A rule of either configuration.
 #[derive(Clone, Copy)]
-struct Entry<'a> {
+struct ComparedRule<'a> {
     is_new: bool,
     index: usize,
     rule: &'a Rc<Rule>,
@@ -39,7 +39,7 @@ struct Entry<'a> {
 /// A rule, and the port that one of its hosts asks for.
 #[derive(Clone, Copy)]
 struct HostEntry<'a> {
-    entry: Entry<'a>,
+    entry: ComparedRule<'a>,
     port: Option<&'a [u8]>,
 }
 
@@ -206,7 +206,7 @@ fn search_successions(
     successions: &mut Successions,
 ) -> Result<(), TooComplex> {
     let automaton_bytes_left = Cell::new(combinations::MAX_TOTAL_AUTOMATON_BYTES);
-    let mut groups: BTreeMap<_, (Pattern<'_>, Vec<Entry<'_>>)> = BTreeMap::new();
+    let mut groups: BTreeMap<_, (Pattern<'_>, Vec<ComparedRule<'_>>)> = BTreeMap::new();
     for (is_new, rules) in [(false, before), (true, after)] {
         for (index, rule) in rules.iter().enumerate() {
             let is_wide = rule.mode != Mode::Off;
@@ -220,7 +220,7 @@ fn search_successions(
                 });
             // A path is worth trying only if it matches a rule that has changed.
             pattern.is_wanted |= !kept.contains(&(is_new, index));
-            entries.push(Entry {
+            entries.push(ComparedRule {
                 is_new,
                 index,
                 rule,
@@ -263,7 +263,7 @@ fn search_successions(
 
 /// Records the successions on `path` for each host and port that the rules tell apart.
 fn record_for_each_host<'a>(
-    entries: impl Iterator<Item = Entry<'a>>,
+    entries: impl Iterator<Item = ComparedRule<'a>>,
     path: &[u8],
     budget: &mut Budget,
     successions: &mut Successions,
@@ -273,7 +273,8 @@ fn record_for_each_host<'a>(
     for name in by_host.keys() {
         let host = sample_host(name, &by_host);
         let candidates = entries_for_host(&host, &by_host);
-        let entries: Vec<Entry<'_>> = candidates.iter().map(|candidate| candidate.entry).collect();
+        let entries: Vec<ComparedRule<'_>> =
+            candidates.iter().map(|candidate| candidate.entry).collect();
 
         let named_ports: BTreeSet<&[u8]> = candidates
             .iter()
@@ -308,7 +309,7 @@ fn record_for_each_host<'a>(
 }
 
 /// Indexes rules by each host that they name. A rule without hosts counts as one for every host.
-fn group_by_host<'a>(entries: impl Iterator<Item = Entry<'a>>) -> EntriesByHost<'a> {
+fn group_by_host<'a>(entries: impl Iterator<Item = ComparedRule<'a>>) -> EntriesByHost<'a> {
     let mut by_host = EntriesByHost::new();
 
     for entry in entries {
@@ -374,7 +375,7 @@ fn is_wildcard(name: &[u8]) -> bool {
 /// Records, for each method, which enforced old rule and which new rule take a request for `host`
 /// and `path`. The example shows the host only if `is_host_named`.
 fn record_for_each_method(
-    entries: &[Entry<'_>],
+    entries: &[ComparedRule<'_>],
     host: &[u8],
     is_host_named: bool,
     path: &[u8],
@@ -413,7 +414,7 @@ fn record_for_each_method(
 }
 
 impl Candidates {
-    fn new<'a>(entries: impl Iterator<Item = &'a Entry<'a>>) -> Self {
+    fn new<'a>(entries: impl Iterator<Item = &'a ComparedRule<'a>>) -> Self {
         let ordered: BTreeMap<usize, Rc<Rule>> = entries
             .map(|entry| (entry.index, Rc::clone(entry.rule)))
             .collect();

@@ -37,7 +37,7 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
     if headers.is_empty() {
         return;
     }
-    let Some(site) = Site::of(manifest, filter, config) else {
+    let Some(site) = Site::for_filter(manifest, filter, config) else {
         return;
     };
 

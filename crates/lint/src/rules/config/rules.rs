@@ -26,7 +26,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .map(|rule| PathSet::from_rule(&rule.matcher.path))
         .collect();
 
-    let table = Site::of(manifest, filter, config)
+    let table = Site::for_filter(manifest, filter, config)
         .filter(|site| !may_route_other_target(*site))
         .and_then(|site| site.manager.routes(manifest));
     let destinations = table
@@ -90,9 +90,9 @@ fn may_route_other_target(site: Site<'_>) -> bool {
     let is_routed_earlier = Effects::in_front(site)
         .iter()
         .any(Effects::may_keep_route_of_changed_target);
-    let is_routed_later = Effects::of_filters(site.manifest, site.manager, &site.behind())
+    let is_routed_later = Effects::for_filters(site.manifest, site.manager, &site.behind())
         .iter()
-        .any(|effects| effects.of_target() != Change::No && !effects.filter.keeps_incoming_route());
+        .any(|effects| effects.on_target() != Change::No && !effects.filter.keeps_incoming_route());
 
     is_routed_earlier || is_routed_later
 }

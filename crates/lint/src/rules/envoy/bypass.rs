@@ -36,7 +36,7 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
                 continue;
             };
 
-            let protected = Backends::of(manifest, manager, config);
+            let protected = Backends::from_manager(manifest, manager, config);
             rewrites::check(manifest, manager, config, &protected.clusters, report);
 
             // What is reported leaves its list, so that a second filter doesn't report it again.
@@ -112,7 +112,7 @@ fn report_manager(
         return false;
     };
 
-    let mut backends = Backends::of(manifest, manager, config);
+    let mut backends = Backends::from_manager(manifest, manager, config);
     backends.add_rewriting_routes(manifest, manager, config);
     let shared = backends
         .clusters
@@ -158,11 +158,11 @@ fn report_tcp_proxy(listener: Listener<'_>, protected: &Backends, report: &mut R
 }
 
 impl Backends {
-    fn of(manifest: &Manifest, manager: ConnectionManager<'_>, config: &Config) -> Self {
+    fn from_manager(manifest: &Manifest, manager: ConnectionManager<'_>, config: &Config) -> Self {
         let rules = RuleSet::new(config);
-        let takes_any_route = Effects::of_filters(manifest, manager, &manager.http_filters())
+        let takes_any_route = Effects::for_filters(manifest, manager, &manager.http_filters())
             .iter()
-            .any(|effects| effects.of_target() != Change::No);
+            .any(|effects| effects.on_target() != Change::No);
 
         let tables = manager.possible_tables(manifest);
         let mut backends = Self {

@@ -38,7 +38,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         // The transcoder has findings of its own.
         in_front.retain(|entry| !entry.is_transcoder());
 
-        for effects in Effects::of_filters(manifest, manager, &in_front) {
+        for effects in Effects::for_filters(manifest, manager, &in_front) {
             check_filter(manager, &effects, config, report);
         }
         check_early_changes(manifest, manager, config, report);
@@ -103,7 +103,7 @@ fn changed_inputs(effects: &Effects<'_>, config: &Config) -> Vec<ChangedInput> {
         let harms = config.active_rules().filter_map(|rule| harm_of(area, rule));
         inputs.extend(harms.min().map(|harm| ChangedInput {
             name: name.to_owned(),
-            change: effects.of(area),
+            change: effects.on_area(area),
             harm,
         }));
     }
@@ -111,7 +111,7 @@ fn changed_inputs(effects: &Effects<'_>, config: &Config) -> Vec<ChangedInput> {
     for header in &config.key_headers {
         inputs.push(ChangedInput {
             name: format!("the key's header {header}"),
-            change: effects.of_header(header),
+            change: effects.on_header(header),
             harm: Harm::OtherKey,
         });
     }
@@ -128,7 +128,7 @@ fn changed_inputs(effects: &Effects<'_>, config: &Config) -> Vec<ChangedInput> {
     } else {
         inputs.extend(fingerprinted_headers(config).map(|header| ChangedInput {
             name: format!("the header {header}"),
-            change: effects.of_header(header),
+            change: effects.on_header(header),
             harm: Harm::OtherFingerprint,
         }));
     }

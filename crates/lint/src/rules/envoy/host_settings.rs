@@ -41,7 +41,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .active_rules()
         .any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
     if !manager.is_bare_list() && matches_path {
-        check_path_normalization(manager, Site::of(manifest, filter, config), report);
+        check_path_normalization(manager, Site::for_filter(manifest, filter, config), report);
     }
 }
 

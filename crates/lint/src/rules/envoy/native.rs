@@ -73,7 +73,7 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
     let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else {
         return;
     };
-    let Some(site) = Site::of(manifest, filter, config) else {
+    let Some(site) = Site::for_filter(manifest, filter, config) else {
         return;
     };
 

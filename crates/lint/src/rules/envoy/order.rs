@@ -29,7 +29,7 @@ const AUTH_FILTERS: [&str; 9] = [
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
 
-    let Some(site) = Site::of(manifest, filter, config) else {
+    let Some(site) = Site::for_filter(manifest, filter, config) else {
         return;
     };
 

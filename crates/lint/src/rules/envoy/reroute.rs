@@ -92,7 +92,7 @@ impl<'m> Rerouting<'m> {
 /// Reports the filters that change the route, so that the settings of one route apply to a request
 /// that takes another.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(site) = Site::of(manifest, filter, config) else {
+    let Some(site) = Site::for_filter(manifest, filter, config) else {
         return;
     };
     let rerouting = Rerouting::new(site, filter);

@@ -60,7 +60,7 @@ struct Unguarded<'a> {
 impl<'a> RetryCheck<'a> {
     /// A check of the router in the filter's own chain.
     pub fn for_clients(manifest: &'a Manifest, filter: &'a Filter, config: &'a Config) -> Self {
-        let site = Site::of(manifest, filter, config);
+        let site = Site::for_filter(manifest, filter, config);
 
         Self {
             manifest,
@@ -93,7 +93,7 @@ impl<'a> RetryCheck<'a> {
             filter,
             config,
             manager: Some(execution),
-            control: RetryControl::of_execution(execution),
+            control: RetryControl::for_execution(execution),
             header_sources: execution.http_filters(),
             router: Router::ForExecutions,
         }
@@ -105,10 +105,10 @@ impl<'a> RetryCheck<'a> {
 
         let of_filters = match self.control {
             RetryControl::SingleAttempt(filter) => need_of_switched_filter(filter, manager),
-            RetryControl::SafeRetries(_) => GuardNeed::of_execution(manager),
+            RetryControl::SafeRetries(_) => GuardNeed::for_execution(manager),
             RetryControl::Guard(_) | RetryControl::None => return,
         };
-        let of_manager = GuardNeed::of_manager(self.manifest, manager, self.config);
+        let of_manager = GuardNeed::for_manager(self.manifest, manager, self.config);
 
         if let Some(need) = of_filters.or(of_manager) {
             report_need(&need, manager.path(), report);
@@ -127,7 +127,8 @@ impl<'a> RetryCheck<'a> {
         let Some(action) = visited.route().action() else {
             return;
         };
-        let Some(retries) = RouteRetries::of(self.manifest, &visited.levels, &self.header_sources)
+        let Some(retries) =
+            RouteRetries::for_route(self.manifest, &visited.levels, &self.header_sources)
         else {
             return;
         };
@@ -187,7 +188,7 @@ impl<'a> RetryCheck<'a> {
 
     fn check_pinned_clusters(&self, action: RouteAction<'_>, path: &str, report: &mut Report) {
         if let RetryControl::SafeRetries(_) = self.control
-            && let Some(need) = GuardNeed::of_clusters(self.manifest, action)
+            && let Some(need) = GuardNeed::for_clusters(self.manifest, action)
         {
             report_need(&need, path, report);
         }
@@ -208,7 +209,7 @@ impl<'a> RetryCheck<'a> {
             gap: None,
         };
 
-        for risk in Risk::of_patch(levels, self.config) {
+        for risk in Risk::from_patch(levels, self.config) {
             self.report_risk(risk, &unguarded, report);
         }
     }
@@ -250,7 +251,7 @@ impl<'a> RetryCheck<'a> {
             ..*unguarded
         };
 
-        for risk in Risk::of_policy(cluster.retry_policy(), self.config) {
+        for risk in Risk::from_policy(cluster.retry_policy(), self.config) {
             self.report_risk(risk, &in_cluster, report);
         }
     }

@@ -55,7 +55,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
             continue;
         }
 
-        match patched_proxies.of(table) {
+        match patched_proxies.proxy_for(table) {
             PatchedProxy::Own => check.check_unattached(table, report),
             PatchedProxy::Later => of_later_proxy.check_unattached(table, report),
             PatchedProxy::Unrelated => {}

@@ -20,7 +20,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
         return;
     };
-    let Some(site) = Site::of(manifest, filter, config) else {
+    let Some(site) = Site::for_filter(manifest, filter, config) else {
         return;
     };
 

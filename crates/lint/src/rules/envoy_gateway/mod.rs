@@ -22,7 +22,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Filter;
 use idempotency_model::gateway::{Attachment, EnvoyExtensionPolicy, ProxySettings};
 use idempotency_model::kubernetes::Index;
-use idempotency_model::reach::Reach;
+use idempotency_model::reach::TargetProxies;
 
 use super::envoy::hidden_metrics;
 use super::grpc;
@@ -66,7 +66,12 @@ pub fn check_filter<'m>(
     }
     replicas::check(index, &attachment, &settings, filter, config, report);
 
-    let longest = routes::check(index, &Reach::EnvoyGateway(&attachment), config, report);
+    let longest = routes::check(
+        index,
+        &TargetProxies::EnvoyGateway(&attachment),
+        config,
+        report,
+    );
     let drain = shortest_drain(&settings);
     drain::check(drain, longest, &DRAIN, filter, config, report);
 }

@@ -49,12 +49,12 @@ fn differences(pair: &ListenerPair<'_>) -> Vec<Difference> {
         }
         Routing::Repeated => {
             if pair.tables.is_empty() {
-                found.extend(Difference::of_route_source(pair.execution));
+                found.extend(Difference::from_route_source(pair.execution));
             }
 
             for table in &pair.tables {
                 let routes = RouteTable::from(&table.node);
-                found.extend(Difference::of_internal_only_headers(routes, &table.path));
+                found.extend(Difference::from_internal_only_headers(routes, &table.path));
 
                 let checker = RouteChecker::new(&hop, table);
                 pair.walk_covered(table, |visited| found.extend(checker.differences(visited)));

@@ -69,7 +69,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         report,
     };
 
-    let site = Site::of(manifest, filter, config);
+    let site = Site::for_filter(manifest, filter, config);
     if let Some(site) = site {
         check.check_later_filters(site);
         check.check_earlier_filters(filter, site);
@@ -310,7 +310,7 @@ impl Check<'_> {
             match table.kind() {
                 VirtualService::KIND => self.check_virtual_service(Resource::new(table).into()),
                 HttpRoute::KIND => self.check_http_route(Resource::new(table).into()),
-                _ if is_in_chain || patched_proxies.of(table) != PatchedProxy::Own => {}
+                _ if is_in_chain || patched_proxies.proxy_for(table) != PatchedProxy::Own => {}
                 _ => self.check_table_or_patch(table),
             }
         }

@@ -20,7 +20,7 @@ use idempotency::config::Config;
 use idempotency_manifest::Filter;
 use idempotency_model::istio::{Extension, Proxies};
 use idempotency_model::kubernetes::Index;
-use idempotency_model::reach::Reach;
+use idempotency_model::reach::TargetProxies;
 
 use super::mesh::{drain, hosts, routes};
 use crate::report::Report;
@@ -66,7 +66,7 @@ pub fn check_filter<'m>(
     jwt::check(index, &proxies, filter, config, report);
     replicas::check(index, &proxies, filter, config, report);
 
-    let longest = routes::check(index, &Reach::Istio(&proxies), config, report);
+    let longest = routes::check(index, &TargetProxies::Istio(&proxies), config, report);
     drain::check(
         proxies.drain_time(index),
         longest,

@@ -5,11 +5,11 @@
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::Filter;
-use idempotency_model::entries::{Entry, Source};
+use idempotency_model::entries::{RouteEntry, Source};
 use idempotency_model::gateway::{EnvoyExtensionPolicy, ExtensionList, Level, Listener, Neighbour};
 use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::reach::Reach;
+use idempotency_model::reach::TargetProxies;
 
 use super::hosts;
 use super::matches::covered_entries;
@@ -20,9 +20,9 @@ use crate::report::Report;
 pub struct Protection<'a, 'm> {
     pub filter: &'a Filter,
     pub config: &'a Config,
-    pub reach: Reach<'a, 'm>,
+    pub reach: TargetProxies<'a, 'm>,
     /// The entries that may take the paths of its enforced rules.
-    pub entries: Vec<Entry<'m>>,
+    pub entries: Vec<RouteEntry<'m>>,
 }
 
 /// A policy of Envoy Gateway that replaces the filter's on a route.
@@ -86,7 +86,7 @@ impl<'a, 'm> Protection<'a, 'm> {
         index: &Index<'m>,
         filter: &'a Filter,
         config: &'a Config,
-        reach: Reach<'a, 'm>,
+        reach: TargetProxies<'a, 'm>,
     ) -> Self {
         Self {
             filter,
@@ -97,7 +97,7 @@ impl<'a, 'm> Protection<'a, 'm> {
     }
 
     /// Whether this filter covers all the paths of another's `rules` that the entry takes.
-    fn protects(&self, index: &Index<'m>, entry: &Entry<'m>, rules: &RuleSet<'_>) -> bool {
+    fn protects(&self, index: &Index<'m>, entry: &RouteEntry<'m>, rules: &RuleSet<'_>) -> bool {
         // A route that is not on a sidecar or a waypoint says nothing about those.
         if !self.reach.routes_by_host() || !entry.may_be_in(index, &self.reach) {
             return false;
@@ -120,7 +120,7 @@ impl<'a, 'm> Protection<'a, 'm> {
 
 /// Lists the more specific policies that replace the filter's.
 fn displacing_policies<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<Displacing<'m>> {
-    let Reach::EnvoyGateway(attachment) = own.reach else {
+    let TargetProxies::EnvoyGateway(attachment) = own.reach else {
         return Vec::new();
     };
 
@@ -137,7 +137,7 @@ fn displacing_policies<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<D
 fn find_displacing<'m>(
     index: &Index<'m>,
     policies: &[Displacing<'m>],
-    entry: &Entry<'m>,
+    entry: &RouteEntry<'m>,
 ) -> Option<EnvoyExtensionPolicy<'m>> {
     let Source::GatewayApi { route, rule } = entry.source else {
         return None;
@@ -160,14 +160,14 @@ fn find_displacing<'m>(
 }
 
 fn warn(
-    entry: &Entry<'_>,
+    entry: &RouteEntry<'_>,
     (kind, name, _): Id<'_>,
     cause: &Cause<'_>,
-    reach: &Reach<'_, '_>,
+    reach: &TargetProxies<'_, '_>,
     report: &mut Report,
 ) {
     let (code, reason, advice) = match cause {
-        Cause::OtherProxies if matches!(reach, Reach::EnvoyGateway(_)) => (
+        Cause::OtherProxies if matches!(reach, TargetProxies::EnvoyGateway(_)) => (
             Code::Bypassed,
             "the filter's policy doesn't target it".to_owned(),
             "add the route or its Gateway to the policy's targets, or narrow the route's matches",

@@ -5,7 +5,7 @@
 //! clients' listener. The execution listener has neither.
 
 use idempotency_manifest::Span;
-use idempotency_model::entries::{Entry, Source};
+use idempotency_model::entries::{RouteEntry, Source};
 use idempotency_model::istio::DestinationRule;
 use idempotency_model::kubernetes::{Index, Resource};
 use idempotency_model::meaning::unknown_commands;
@@ -17,7 +17,7 @@ use crate::report::Report;
 pub const INLINE: &str = "or let the rule run inline";
 
 /// Reports what an entry and the resources that it names need of the client's connection.
-pub fn check_entry<'m>(index: &Index<'m>, entry: &Entry<'m>, report: &mut Report) {
+pub fn check_entry<'m>(index: &Index<'m>, entry: &RouteEntry<'m>, report: &mut Report) {
     let resource = entry.resource;
     for command in unknown_commands(entry.node()) {
         list_unchecked(resource, &command, report);

@@ -13,7 +13,7 @@ use idempotency_model::gateway::{
 use idempotency_model::istio::{ConfigPatch, Context, EnvoyFilter, Proxies, service_of_host};
 use idempotency_model::kubernetes::{Id, Index, is_same_id};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
-use idempotency_model::reach::Reach;
+use idempotency_model::reach::TargetProxies;
 
 use super::matches::{http_rule_may_take, target_overlap};
 use super::older_module;
@@ -37,7 +37,7 @@ impl<'a> GatewayGuard<'a> {
     /// Finds the guard; `None` unless the files show all of it.
     pub fn find<'m: 'a>(
         index: &Index<'m>,
-        reach: &Reach<'_, 'm>,
+        reach: &TargetProxies<'_, 'm>,
         config: &'a Config,
     ) -> Option<Self> {
         // The filter looks for the mark only if it has `execute_if`.
@@ -46,18 +46,22 @@ impl<'a> GatewayGuard<'a> {
         }
 
         let cluster_gaps = match reach {
-            Reach::Istio(proxies) if guards_waypoint(index, proxies, config) => Vec::new(),
+            TargetProxies::Istio(proxies) if guards_waypoint(index, proxies, config) => Vec::new(),
             _ if !guards_all_listeners(index, config) => return None,
             _ if older_module::is_loaded(reach) => vec![ClusterGap {
                 backend: None,
                 gap: GuardGap::OlderModule,
             }],
-            Reach::Istio(proxies) if marks_routes(index, proxies) => gaps_on_istio(index, proxies),
-            Reach::EnvoyGateway(attachment) if marks_node(index, attachment) => {
+            TargetProxies::Istio(proxies) if marks_routes(index, proxies) => {
+                gaps_on_istio(index, proxies)
+            }
+            TargetProxies::EnvoyGateway(attachment) if marks_node(index, attachment) => {
                 let gap = gap_on_envoy_gateway(index, attachment, config);
                 Vec::from_iter(gap.map(|gap| ClusterGap { backend: None, gap }))
             }
-            Reach::Istio(_) | Reach::EnvoyGateway(_) | Reach::Unknown => return None,
+            TargetProxies::Istio(_) | TargetProxies::EnvoyGateway(_) | TargetProxies::Unknown => {
+                return None;
+            }
         };
 
         let is_trusting = |rule: &Rule| rule.mode == Mode::Enforce && rule.trust_route_retries;
@@ -87,7 +91,7 @@ fn guards_all_listeners(index: &Index<'_>, config: &Config) -> bool {
     !targets.is_empty()
         && targets.iter().all(|target| {
             let manager = target.internal_manager(index.manifest);
-            manager.and_then(Guard::of_execution).is_some()
+            manager.and_then(Guard::for_execution).is_some()
         })
 }
 

@@ -1,7 +1,7 @@
 //! Compares the routes of a mesh with the filter's rules.
 
 use idempotency::config::Config;
-use idempotency_model::entries::{Entry, Source, matches, overlap};
+use idempotency_model::entries::{RouteEntry, Source, matches, overlap};
 use idempotency_model::gateway::{GrpcRoute, HttpRoute, Route, RouteRule, Target};
 use idempotency_model::istio::VirtualRoute;
 use idempotency_model::kubernetes::Index;
@@ -15,8 +15,8 @@ pub fn covered_entries<'m>(
     index: &Index<'m>,
     config: &Config,
     rules: &RuleSet<'_>,
-) -> Vec<Entry<'m>> {
-    shadowing::mark(Entry::all(index), config)
+) -> Vec<RouteEntry<'m>> {
+    shadowing::mark(RouteEntry::all(index), config)
         .filter(|(entry, is_shadowed)| match entry.source {
             Source::Virtual { route, .. } => !is_shadowed && !route.delegates(),
             Source::GatewayApi { .. } => true,
@@ -40,7 +40,7 @@ pub fn target_overlap<'m>(index: &Index<'m>, rules: &RuleSet<'_>, target: Target
     let hosts = route.hostnames();
     route
         .rules()
-        .zip(Entry::from_route(index, route))
+        .zip(RouteEntry::from_route(index, route))
         .filter(|(rule, _)| target.section.is_none() || target.section == rule.name())
         .map(|(_, entry)| overlap(rules, &entry.matches(&hosts)))
         .max()

@@ -3,17 +3,17 @@
 
 use idempotency_manifest::Node;
 use idempotency_model::envoy::find_all;
-use idempotency_model::reach::Reach;
+use idempotency_model::reach::TargetProxies;
 
 /// The first minor version whose module forbids the retries of an inline request.
 const FIRST_WITH_GUARD: u32 = 6;
 
 /// Looks at the module's address, and for a file, at the project's images in the proxies' pods.
-pub fn is_loaded(reach: &Reach<'_, '_>) -> bool {
+pub fn is_loaded(reach: &TargetProxies<'_, '_>) -> bool {
     let (loader, workloads) = match reach {
-        Reach::Istio(proxies) => (*proxies.resource, proxies.workloads.as_slice()),
-        Reach::EnvoyGateway(attachment) => (**attachment.policy, [].as_slice()),
-        Reach::Unknown => return false,
+        TargetProxies::Istio(proxies) => (*proxies.resource, proxies.workloads.as_slice()),
+        TargetProxies::EnvoyGateway(attachment) => (**attachment.policy, [].as_slice()),
+        TargetProxies::Unknown => return false,
     };
     let Some(url) = module_url(loader.node()).filter(|_| loader.is_of_the_chart()) else {
         return false;

@@ -2,7 +2,7 @@
 //! Gateway.
 
 use idempotency_manifest::Span;
-use idempotency_model::entries::{Entry, Source};
+use idempotency_model::entries::{RouteEntry, Source};
 use idempotency_model::envoy::GuardGap;
 use idempotency_model::gateway::BackendTrafficPolicy;
 use idempotency_model::mesh_retries::{Located, MeshRisk, MeshVerdict, UnsafeRetries};
@@ -74,8 +74,8 @@ impl Fault {
     }
 }
 
-pub fn entry_faults(entry: &Entry<'_>) -> Faults {
-    let mut faults = Faults::from(MeshVerdict::of_entry(entry));
+pub fn entry_faults(entry: &RouteEntry<'_>) -> Faults {
+    let mut faults = Faults::from(MeshVerdict::for_route(entry));
 
     // A rule of the Gateway API has its mirror among its filters, in front of the other settings.
     if matches!(entry.source, Source::GatewayApi { .. }) {
@@ -87,7 +87,7 @@ pub fn entry_faults(entry: &Entry<'_>) -> Faults {
 }
 
 pub fn traffic_policy_faults(policy: BackendTrafficPolicy<'_>) -> Faults {
-    MeshVerdict::of_traffic_policy(policy).into()
+    MeshVerdict::for_traffic_policy(policy).into()
 }
 
 fn fault_of_retries(retries: &Located<UnsafeRetries>) -> Fault {

@@ -5,7 +5,7 @@
 //! same.
 
 use idempotency::config::{PathMatcher, Rule};
-use idempotency_model::entries::{Entry, Source};
+use idempotency_model::entries::{RouteEntry, Source};
 use idempotency_model::gateway::HttpRoute;
 use idempotency_model::kubernetes::{ById, Id, Index, is_same_id};
 use idempotency_model::paths::overlap::{RouteMatch, RoutePath, RuleSet};
@@ -24,7 +24,7 @@ struct Paths {
 
 /// What a rewrite makes of the requests of one condition of a route.
 struct Mapping<'m> {
-    entry: &'m Entry<'m>,
+    entry: &'m RouteEntry<'m>,
     from: Paths,
     /// The beginning of each rewritten path, in lower case.
     to: String,
@@ -48,7 +48,7 @@ pub fn check<'m>(
         return;
     }
 
-    let entries = Entry::all(index);
+    let entries = RouteEntry::all(index);
     let mut mappings = mappings(index, &entries, report);
     mappings.retain(|mapping| {
         if is_waypoint || mapping.entry.lacks_root() {
@@ -132,7 +132,7 @@ fn is_covered<'m>(
         })
 }
 
-fn warn(entry: &Entry<'_>, client: &Paths, report: &mut Report) {
+fn warn(entry: &RouteEntry<'_>, client: &Paths, report: &mut Report) {
     let path = if client.text.is_empty() {
         "/"
     } else {
@@ -156,7 +156,7 @@ fn warn(entry: &Entry<'_>, client: &Paths, report: &mut Report) {
 
 fn mappings<'m>(
     index: &Index<'m>,
-    entries: &'m [Entry<'m>],
+    entries: &'m [RouteEntry<'m>],
     report: &mut Report,
 ) -> Vec<Mapping<'m>> {
     let mut mappings = Vec::new();
@@ -195,7 +195,7 @@ fn mappings<'m>(
 }
 
 impl<'m> Mapping<'m> {
-    fn new(entry: &'m Entry<'m>, condition: RouteMatch<'m>, rewrite: Rewrite<'m>) -> Self {
+    fn new(entry: &'m RouteEntry<'m>, condition: RouteMatch<'m>, rewrite: Rewrite<'m>) -> Self {
         let rewrite = match (rewrite, condition.path) {
             (Rewrite::Prefix(path), RoutePath::Exact(_) | RoutePath::Regex(_)) => {
                 Rewrite::Full(path)

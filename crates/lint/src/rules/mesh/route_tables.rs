@@ -3,13 +3,13 @@
 //! Nothing fails with such a table. The requests take another one, and run inline.
 
 use idempotency::config::Config;
-use idempotency_model::entries::{Entry, Source};
+use idempotency_model::entries::{RouteEntry, Source};
 use idempotency_model::execution::ExecutionTarget;
 use idempotency_model::gateway::{Gateway, Listener, Merging};
 use idempotency_model::istio::{IstioGateway, Server, VirtualService};
 use idempotency_model::kubernetes::{Index, Location, Resource, is_same_id};
 use idempotency_model::paths::overlap::RuleSet;
-use idempotency_model::reach::Reach;
+use idempotency_model::reach::TargetProxies;
 
 use super::matches::covered_entries;
 use crate::codes::Code;
@@ -19,7 +19,7 @@ const ADVICE: &str = "name the route table that clients reach, in the chart as r
 
 /// Where clients connect to the filter's proxies.
 #[derive(Clone, Copy)]
-enum Entrance<'m> {
+enum GatewayListener<'m> {
     Listener(Listener<'m>),
     Server(Server<'m>),
 }
@@ -27,15 +27,20 @@ enum Entrance<'m> {
 /// The Gateways of one filter, and their routes for detached requests.
 struct Check<'a, 'm> {
     index: &'a Index<'m>,
-    reach: &'a Reach<'a, 'm>,
+    reach: &'a TargetProxies<'a, 'm>,
     rules: RuleSet<'a>,
-    entrances: Vec<Entrance<'m>>,
-    entries: Vec<Entry<'m>>,
+    entrances: Vec<GatewayListener<'m>>,
+    entries: Vec<RouteEntry<'m>>,
 }
 
 /// Warns of each route table of an execution listener that the filter's Gateways lack, or that
 /// forwards no covered request. It is silent unless the files have such a Gateway.
-pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, report: &mut Report) {
+pub fn check<'m>(
+    index: &Index<'m>,
+    reach: &TargetProxies<'_, 'm>,
+    config: &Config,
+    report: &mut Report,
+) {
     let tables: Vec<&str> = ExecutionTarget::all(config)
         .iter()
         .filter_map(|target| target.internal_manager(index.manifest)?.rds_table_name())
@@ -63,20 +68,20 @@ pub fn check<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>, config: &Config, repo
 }
 
 /// Lists the listeners and the servers of the filter's Gateways that the files have.
-fn entrances<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>) -> Vec<Entrance<'m>> {
+fn entrances<'m>(index: &Index<'m>, reach: &TargetProxies<'_, 'm>) -> Vec<GatewayListener<'m>> {
     let gateways: Vec<Gateway<'m>> = match reach {
         // Merged Gateways share their tables, and the files may lack some of them.
-        Reach::EnvoyGateway(attachment)
+        TargetProxies::EnvoyGateway(attachment)
             if Merging::from_attachment(index, attachment).is_none() =>
         {
             attachment.known_gateways(index)
         }
-        Reach::Istio(proxies) => proxies
+        TargetProxies::Istio(proxies) => proxies
             .gateways
             .iter()
             .filter_map(|name| index.get(name, proxies.selection.namespace))
             .collect(),
-        Reach::EnvoyGateway(_) | Reach::Unknown => Vec::new(),
+        TargetProxies::EnvoyGateway(_) | TargetProxies::Unknown => Vec::new(),
     };
     let listeners = gateways.into_iter().flat_map(Listener::from_gateway);
 
@@ -86,8 +91,8 @@ fn entrances<'m>(index: &Index<'m>, reach: &Reach<'_, 'm>) -> Vec<Entrance<'m>> 
         .flat_map(Server::from_gateway);
 
     listeners
-        .map(Entrance::Listener)
-        .chain(servers.map(Entrance::Server))
+        .map(GatewayListener::Listener)
+        .chain(servers.map(GatewayListener::Server))
         .collect()
 }
 
@@ -123,12 +128,14 @@ impl<'m> Check<'_, 'm> {
     }
 
     /// Lists the entrances whose routes may be in the table.
-    fn entrances_of(&self, table: &str) -> Vec<Entrance<'m>> {
+    fn entrances_of(&self, table: &str) -> Vec<GatewayListener<'m>> {
         let mut found = self.entrances.clone();
         found.retain(|entrance| match (entrance, self.reach) {
-            (Entrance::Listener(listener), Reach::Istio(_)) => listener.has_istio_table(table),
-            (Entrance::Listener(listener), _) => listener.has_envoy_gateway_table(table),
-            (Entrance::Server(server), _) => server.has_table(table),
+            (GatewayListener::Listener(listener), TargetProxies::Istio(_)) => {
+                listener.has_istio_table(table)
+            }
+            (GatewayListener::Listener(listener), _) => listener.has_envoy_gateway_table(table),
+            (GatewayListener::Server(server), _) => server.has_table(table),
         });
         if !found.is_empty() || !table.starts_with("http.") {
             return found;
@@ -137,13 +144,13 @@ impl<'m> Check<'_, 'm> {
         // The name has the pod's port, to which the gateway's Service may lead that of any server.
         let mut servers = self.entrances.clone();
         servers.retain(
-            |entrance| matches!(entrance, Entrance::Server(server) if server.is_plain_http()),
+            |entrance| matches!(entrance, GatewayListener::Server(server) if server.is_plain_http()),
         );
         servers
     }
 
     /// Whether the entry is attached to something that the files don't have.
-    fn lacks_gateway_of(&self, entry: &Entry<'m>) -> bool {
+    fn lacks_gateway_of(&self, entry: &RouteEntry<'m>) -> bool {
         match entry.source {
             Source::Virtual { root, .. } => {
                 root.gateway_ids().any(|id| self.index.find(id).is_none())
@@ -155,27 +162,27 @@ impl<'m> Check<'_, 'm> {
     }
 
     /// Whether covered requests that come in at the entrance may take the entry.
-    fn leads_to(&self, entrance: Entrance<'m>, entry: &Entry<'m>) -> bool {
+    fn leads_to(&self, entrance: GatewayListener<'m>, entry: &RouteEntry<'m>) -> bool {
         match (entrance, entry.source) {
-            (Entrance::Listener(listener), Source::GatewayApi { route, .. }) => {
+            (GatewayListener::Listener(listener), Source::GatewayApi { route, .. }) => {
                 let attached = Listener::from_route(self.index, route);
                 attached.iter().any(|other| other.is_same(listener))
                     && entry.may_take_on(&self.rules, &[listener.hostname()])
             }
-            (Entrance::Server(server), Source::Virtual { root, .. }) => {
+            (GatewayListener::Server(server), Source::Virtual { root, .. }) => {
                 let hosts = server.shared_hosts(&entry.hosts);
                 is_bound(root, server)
                     && !server.redirects()
                     && !hosts.is_empty()
                     && entry.may_take_on(&self.rules, &hosts)
             }
-            (Entrance::Listener(_), Source::Virtual { .. })
-            | (Entrance::Server(_), Source::GatewayApi { .. }) => false,
+            (GatewayListener::Listener(_), Source::Virtual { .. })
+            | (GatewayListener::Server(_), Source::GatewayApi { .. }) => false,
         }
     }
 }
 
-impl<'m> Entrance<'m> {
+impl<'m> GatewayListener<'m> {
     fn redirects(self) -> bool {
         matches!(self, Self::Server(server) if server.redirects())
     }
@@ -202,7 +209,7 @@ fn is_bound(service: VirtualService<'_>, server: Server<'_>) -> bool {
 }
 
 /// Warns at the first of `entrances`, if there is one.
-fn warn(entrances: &[Entrance<'_>], table: &str, fault: &str, report: &mut Report) {
+fn warn(entrances: &[GatewayListener<'_>], table: &str, fault: &str, report: &mut Report) {
     let Some(entrance) = entrances.first() else {
         return;
     };

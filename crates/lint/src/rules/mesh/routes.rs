@@ -5,13 +5,13 @@ use std::cell::LazyCell;
 use std::time::Duration;
 
 use idempotency::config::Config;
-use idempotency_model::entries::{Entry, Source, overlap};
+use idempotency_model::entries::{RouteEntry, Source, overlap};
 use idempotency_model::envoy::{GuardGap, names_retry_header};
 use idempotency_model::gateway::{BackendTrafficPolicy, GrpcRoute, HttpRoute};
 use idempotency_model::istio::VirtualService;
 use idempotency_model::kubernetes::{Id, Index};
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RuleSet};
-use idempotency_model::reach::Reach;
+use idempotency_model::reach::TargetProxies;
 
 use super::guard::GatewayGuard;
 use super::matches::target_overlap;
@@ -28,7 +28,7 @@ const SHADOWED: &str =
 /// The state of one pass over the routes of a mesh.
 struct Walk<'a, 'm> {
     index: &'a Index<'m>,
-    reach: &'a Reach<'a, 'm>,
+    reach: &'a TargetProxies<'a, 'm>,
     config: &'a Config,
     rules: RuleSet<'a>,
     /// The rules whose requests take the routes in an execution listener of the mesh's proxies.
@@ -57,14 +57,14 @@ struct Exposure<'a> {
 /// Checks the routes that take covered requests, and returns their longest timeout.
 pub fn check<'m>(
     index: &Index<'m>,
-    reach: &Reach<'_, 'm>,
+    reach: &TargetProxies<'_, 'm>,
     config: &Config,
     report: &mut Report,
 ) -> Duration {
     const HOSTS: &str = "whether the routes have more hosts than the rules";
 
     let compares_hosts = hosts::restrict_any_rule(config)
-        && !matches!(reach, Reach::Unknown)
+        && !matches!(reach, TargetProxies::Unknown)
         && reach.routes_by_host();
     let has_routes = index.has_any::<VirtualService>()
         || index.has_any::<HttpRoute>()
@@ -93,7 +93,7 @@ pub fn check<'m>(
     };
 
     let refusing = LazyCell::new(|| refused::rules(config));
-    for (entry, is_shadowed) in shadowing::mark(Entry::all(index), config) {
+    for (entry, is_shadowed) in shadowing::mark(RouteEntry::all(index), config) {
         if entry.resource.is::<GrpcRoute>() {
             walk.check_grpc_entry(&entry, &refusing, report);
         } else {
@@ -113,7 +113,7 @@ pub fn check<'m>(
 
 impl<'m> Walk<'_, 'm> {
     /// Checks an entry of a `VirtualService` or an `HTTPRoute`, if it takes covered requests.
-    fn check_http_entry(&mut self, entry: &Entry<'m>, is_shadowed: bool, report: &mut Report) {
+    fn check_http_entry(&mut self, entry: &RouteEntry<'m>, is_shadowed: bool, report: &mut Report) {
         let hosts = self.hosts(entry);
         let is_used = Overlap::from(entry.usage(self.index, self.reach));
         if is_used == Overlap::No || !entry.may_take_on(&self.rules, hosts) {
@@ -143,7 +143,12 @@ impl<'m> Walk<'_, 'm> {
     }
 
     /// Checks an entry of a `GRPCRoute`, and warns if a rule of `refusing` gets its calls.
-    fn check_grpc_entry(&mut self, entry: &Entry<'m>, refusing: &RuleSet<'_>, report: &mut Report) {
+    fn check_grpc_entry(
+        &mut self,
+        entry: &RouteEntry<'m>,
+        refusing: &RuleSet<'_>,
+        report: &mut Report,
+    ) {
         let is_used = Overlap::from(entry.usage(self.index, self.reach));
         let matches = entry.matches(self.hosts(entry));
 
@@ -178,17 +183,17 @@ impl<'m> Walk<'_, 'm> {
 
     /// Checks the retries of each `BackendTrafficPolicy` that may apply to covered requests.
     fn check_traffic_policies(&self, report: &mut Report) {
-        if matches!(self.reach, Reach::Istio(_)) {
+        if matches!(self.reach, TargetProxies::Istio(_)) {
             return;
         }
 
         for policy in self.index.all::<BackendTrafficPolicy>() {
-            if matches!(self.reach, Reach::Unknown) || policy.lacks_target() {
+            if matches!(self.reach, TargetProxies::Unknown) || policy.lacks_target() {
                 self.check_traffic_policy(policy, &|_| Overlap::Yes, report);
             }
         }
 
-        let Reach::EnvoyGateway(attachment) = self.reach else {
+        let TargetProxies::EnvoyGateway(attachment) = self.reach else {
             return;
         };
         for neighbor in attachment.retry_policies(self.index) {
@@ -252,7 +257,12 @@ impl<'m> Walk<'_, 'm> {
 
     /// Checks an entry that may take detached requests. An uncertain match counts,
     /// because the client chooses the spelling of its path.
-    fn check_detached(&self, entry: &Entry<'m>, matches: &[RouteMatch<'_>], report: &mut Report) {
+    fn check_detached(
+        &self,
+        entry: &RouteEntry<'m>,
+        matches: &[RouteMatch<'_>],
+        report: &mut Report,
+    ) {
         if overlap(&self.detached, matches) != Overlap::No {
             detached::check_entry(self.index, entry, report);
         }
@@ -260,7 +270,7 @@ impl<'m> Walk<'_, 'm> {
 
     /// The hosts to which a route is restricted. Empty, which stands for all, if the proxies don't
     /// route by host.
-    fn hosts<'e>(&self, entry: &'e Entry<'m>) -> &'e [&'m str] {
+    fn hosts<'e>(&self, entry: &'e RouteEntry<'m>) -> &'e [&'m str] {
         if self.reach.routes_by_host() {
             &entry.hosts
         } else {
@@ -269,7 +279,12 @@ impl<'m> Walk<'_, 'm> {
     }
 
     /// Warns of the first host of a covered route that the rules' `hosts` lack.
-    fn check_hosts(&mut self, entry: &Entry<'_>, matches: &[RouteMatch<'_>], report: &mut Report) {
+    fn check_hosts(
+        &mut self,
+        entry: &RouteEntry<'_>,
+        matches: &[RouteMatch<'_>],
+        report: &mut Report,
+    ) {
         if !self.compares_hosts {
             return;
         }

@@ -2,16 +2,16 @@
 //! spellings.
 
 use idempotency::config::{Config, PathMatcher};
-use idempotency_model::entries::{Entry, MergedCondition, Source};
+use idempotency_model::entries::{MergedCondition, RouteEntry, Source};
 use idempotency_model::gateway::HttpRoute;
 use idempotency_model::istio::VirtualMatch;
 use idempotency_model::paths::overlap::{RouteMatch, RoutePath};
 
-/// Pairs each of [`Entry::all`] with whether another entry of its root shadows it.
+/// Pairs each of [`RouteEntry::all`] with whether another entry of its root shadows it.
 pub fn mark<'m>(
-    entries: Vec<Entry<'m>>,
+    entries: Vec<RouteEntry<'m>>,
     config: &Config,
-) -> impl Iterator<Item = (Entry<'m>, bool)> {
+) -> impl Iterator<Item = (RouteEntry<'m>, bool)> {
     let paths = RulePaths::new(config);
     let are_shadowed: Vec<bool> = entries
         .chunk_by(|left, right| std::ptr::eq(left.root().node(), right.root().node()))
@@ -39,7 +39,7 @@ impl<'c> RulePaths<'c> {
     }
 
     /// In a `VirtualService` the first match wins, and in an `HTTPRoute` the longest prefix.
-    fn are_shadowed(&self, entries: &[Entry<'_>]) -> Vec<bool> {
+    fn are_shadowed(&self, entries: &[RouteEntry<'_>]) -> Vec<bool> {
         let http_route = entries
             .first()
             .and_then(|entry| entry.root().cast::<HttpRoute>());
@@ -60,7 +60,7 @@ impl<'c> RulePaths<'c> {
     }
 
     /// A route that delegates shadows nothing itself: what its delegate leaves goes on to the next.
-    fn are_behind_first_match(&self, entries: &[Entry<'_>]) -> Vec<bool> {
+    fn are_behind_first_match(&self, entries: &[RouteEntry<'_>]) -> Vec<bool> {
         let mut is_taken_in_root = false;
         let mut is_taken_in_delegate = false;
         let mut are_shadowed = Vec::new();

@@ -385,7 +385,7 @@ fn assert_the_pause_outlasts_the_records(old: &Value) {
     assert_eq!(send(&shop.memory, old, &with_header("key-1")), RAN);
 
     // The memory of a second process stands for a new, empty store.
-    shop.memory = Memory::of_process(2);
+    shop.memory = Memory::for_process(2);
     shop.change_with_allow(&with(json!({ "scope": "shared" })));
 }
 

@@ -34,7 +34,7 @@ impl<'a> Service<'a> {
         replica: Option<&Redis>,
         flags: &[&str],
     ) -> Self {
-        Self::of_command(
+        Self::start_command(
             &repository().join("dist/idempotency"),
             name,
             redis,
@@ -43,7 +43,7 @@ impl<'a> Service<'a> {
         )
     }
 
-    fn of_command(
+    fn start_command(
         command: &Path,
         name: &'static str,
         redis: &'a Redis,
@@ -108,7 +108,7 @@ fn body_ways() -> [Variant; 4] {
 pub fn measure(bench: &Bench) -> Fallible<Value> {
     let single = wait(Redis::start());
     if let Some(other) = crate::text("OTHER_COMMAND") {
-        let other = Service::of_command(other.as_ref(), "other_command", &single, None, &[]);
+        let other = Service::start_command(other.as_ref(), "other_command", &single, None, &[]);
         return direct::measure(
             &[Service::start("service", &single, None, &[]), other],
             bench.effort,

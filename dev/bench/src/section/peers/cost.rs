@@ -26,9 +26,13 @@ fn with_servers(sample: &Sample) -> f64 {
 
 impl<'a> Cost<'a> {
     /// `None` if `SUBJECTS` left out the entrant or its baseline.
-    pub fn of(entrant: &'a Entrant, loaded: &Measured, paced: &Measured) -> Option<Self> {
+    pub fn from_measurements(
+        entrant: &'a Entrant,
+        loaded: &Measured,
+        paced: &Measured,
+    ) -> Option<Self> {
         let name = &entrant.subject.name;
-        paced.of(&entrant.subject.against)?;
+        paced.sample_named(&entrant.subject.against)?;
         Some(Self {
             entrant,
             cpu: loaded.added_cpu(name),
@@ -36,7 +40,7 @@ impl<'a> Cost<'a> {
             paced_cpu_with_redis: paced.added(name, with_servers),
             p50: paced.added(name, |sample| sample.p50),
             p99: paced.added(name, |sample| sample.p99),
-            carries_the_rate: paced.of(name)?.rate >= 0.95 * f64::from(RATE),
+            carries_the_rate: paced.sample_named(name)?.rate >= 0.95 * f64::from(RATE),
         })
     }
 

@@ -60,7 +60,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let mut costs: Vec<Cost> = field
         .entrants
         .iter()
-        .filter_map(|entrant| Cost::of(entrant, &loaded, &paced))
+        .filter_map(|entrant| Cost::from_measurements(entrant, &loaded, &paced))
         .collect();
     costs.sort_by(|one, other| one.cpu_with_redis.total_cmp(&other.cpu_with_redis));
     print!("\n{}", cost::table(&costs));

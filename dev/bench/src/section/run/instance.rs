@@ -9,7 +9,7 @@ use testkit::process::cpu_time;
 use testkit::scratch::Scratch;
 use testkit::{PATIENCE, Port, Process, wait_until};
 
-use super::spent::{ENGINE_THREAD, SERVICE_THREAD, Spent, children, of_thread, with_children};
+use super::spent::{ENGINE_THREAD, SERVICE_THREAD, Spent, children, thread_time, with_children};
 use crate::load::{Content, Counter, Expected, Keys, Subject};
 use crate::{Bench, Fallible, records, upstream};
 
@@ -103,7 +103,7 @@ impl Instance {
 
     pub fn spent(&self) -> Spent {
         let pid = self.process.pid();
-        let [service, engine] = [SERVICE_THREAD, ENGINE_THREAD].map(|name| of_thread(pid, name));
+        let [service, engine] = [SERVICE_THREAD, ENGINE_THREAD].map(|name| thread_time(pid, name));
         Spent {
             envoy: self.envoy().into_iter().map(cpu_time).sum(),
             command: cpu_time(pid).saturating_sub(service + engine),

@@ -139,17 +139,17 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         ..Spent::default()
     };
     let mut contenders = vec![
-        Contender::of_run(&redis, &["old_redis"]),
-        Contender::of_run(&direct, &["redis", "old_redis"]),
+        Contender::from_run(&redis, &["old_redis"]),
+        Contender::from_run(&direct, &["redis", "old_redis"]),
         Contender::under_load(&bare, &["redis", "old_redis"], || {
             of_envoy(&bare, Some(own_redis.pid()))
         }),
         Contender::under_load(&plain, &["redis"], || of_envoy(&plain, None)),
-        Contender::of_run(&memory, &["redis"]),
-        Contender::of_run(&durable[0], &["redis", "sqlite_by_hand"]),
+        Contender::from_run(&memory, &["redis"]),
+        Contender::from_run(&durable[0], &["redis", "sqlite_by_hand"]),
         Contender::served("sqlite_served", "sqlite_by_hand", &served[0]),
         Contender::by_hand("sqlite_by_hand", &by_hand[0], None),
-        Contender::of_run(&durable[1], &["redis", "postgres_by_hand"]),
+        Contender::from_run(&durable[1], &["redis", "postgres_by_hand"]),
         Contender::served("postgres_served", "postgres_by_hand", &served[1]),
         Contender::by_hand(
             "postgres_by_hand",
@@ -157,7 +157,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
             server.pids().first().copied(),
         ),
     ];
-    contenders.extend(old.iter().map(|(old, _)| Contender::of_run(old, &[])));
+    contenders.extend(old.iter().map(|(old, _)| Contender::from_run(old, &[])));
     let busy = compare(contenders, bench.effort)?;
     drop(served);
 
@@ -205,10 +205,9 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         filled("postgres_1e6", &large[1], SIZES[1])?,
     ];
 
-    let pairs = few
-        .iter()
-        .zip(&many)
-        .flat_map(|(few, many)| [few, many].map(|it| Contender::of_run(it, &[&few.subject.name])));
+    let pairs = few.iter().zip(&many).flat_map(|(few, many)| {
+        [few, many].map(|it| Contender::from_run(it, &[&few.subject.name]))
+    });
     let growth = compare(pairs.collect(), bench.effort)?;
 
     Ok(
@@ -217,7 +216,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
 }
 
 impl<'a> Contender<'a> {
-    fn of_run(instance: &'a Instance, against: &[&'a str]) -> Self {
+    fn from_run(instance: &'a Instance, against: &[&'a str]) -> Self {
         Self::under_load(&instance.subject, against, || instance.spent())
     }
 

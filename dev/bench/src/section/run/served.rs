@@ -13,7 +13,7 @@ use testkit::{ServiceStream, all_at_once};
 
 use super::BUSY;
 use super::by_hand::{DAY, RESPONSE_BYTES};
-use super::spent::{ENGINE_THREAD, Spent, of_thread, with_children};
+use super::spent::{ENGINE_THREAD, Spent, thread_time, with_children};
 use crate::{Fallible, wait};
 
 /// One for each worker of Envoy.
@@ -75,7 +75,7 @@ impl Served {
 
     pub fn spent(&self) -> Spent {
         let pid = self.service.process.pid();
-        let engine = of_thread(pid, ENGINE_THREAD);
+        let engine = thread_time(pid, ENGINE_THREAD);
         let server = self.server.map(with_children).unwrap_or_default();
         Spent {
             service: cpu_time(pid).saturating_sub(engine),

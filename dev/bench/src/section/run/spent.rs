@@ -65,7 +65,7 @@ impl Spent {
 }
 
 /// The processor time of a process's threads of this name.
-pub fn of_thread(pid: u32, name: &str) -> Duration {
+pub fn thread_time(pid: u32, name: &str) -> Duration {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
         .flatten()

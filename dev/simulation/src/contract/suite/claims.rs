@@ -25,7 +25,7 @@ fn a_claim_that_finds_its_own_owner_is_claimed(subject: &mut dyn Subject) {
     subject.advance(Duration::from_secs(1));
     caller.claimed(subject, 1);
     // Claiming again does not renew the lease.
-    let beside = Caller::of(key).claim(subject);
+    let beside = Caller::with_key(key).claim(subject);
     assert_eq!(
         beside,
         in_flight(
@@ -42,13 +42,13 @@ fn elapsed_and_remaining_are_exact_to_the_millisecond(subject: &mut dyn Subject)
         let key = fresh_key();
         let lease = Duration::from_millis(lease);
         assert_eq!(
-            Caller::of(key).try_claim(subject, lease, LIFE),
+            Caller::with_key(key).try_claim(subject, lease, LIFE),
             ClaimReply::Claimed { attempt: 1 }
         );
         let elapsed = Duration::from_millis(123);
         subject.advance(elapsed);
         assert_eq!(
-            Caller::of(key).claim(subject),
+            Caller::with_key(key).claim(subject),
             in_flight(fingerprint(1), elapsed, lease - elapsed)
         );
     }
@@ -57,13 +57,13 @@ fn elapsed_and_remaining_are_exact_to_the_millisecond(subject: &mut dyn Subject)
 fn a_lease_ends_at_its_millisecond(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LEASE - MILLISECOND);
-    let last = Caller::of(key).claim(subject);
+    let last = Caller::with_key(key).claim(subject);
     assert_eq!(
         last,
         in_flight(fingerprint(1), LEASE - MILLISECOND, MILLISECOND)
     );
     subject.advance(MILLISECOND);
-    Caller::of(key).claimed(subject, 2);
+    Caller::with_key(key).claimed(subject, 2);
 }
 
 fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subject) {
@@ -71,8 +71,8 @@ fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subje
     subject.advance(LEASE);
     // Another request never takes over, whatever its rule says.
     for caller in [
-        Caller::of(key).retaining(),
-        Caller::of(key).with_fingerprint(2),
+        Caller::with_key(key).retaining(),
+        Caller::with_key(key).with_fingerprint(2),
     ]
     .repeat(2)
     {
@@ -85,7 +85,7 @@ fn an_abandoned_claim_is_retained_where_the_rule_says_so(subject: &mut dyn Subje
         );
     }
     // The current rule decides, not the one that made the claim.
-    Caller::of(key).claimed(subject, 2);
+    Caller::with_key(key).claimed(subject, 2);
 }
 
 fn its_own_owner_is_claimed_after_its_lease_too(subject: &mut dyn Subject) {
@@ -99,7 +99,7 @@ fn its_own_owner_is_claimed_after_its_lease_too(subject: &mut dyn Subject) {
 fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LIFE - MILLISECOND);
-    let reply = Caller::of(key).retaining().claim(subject);
+    let reply = Caller::with_key(key).retaining().claim(subject);
     assert_eq!(
         reply,
         ClaimReply::Abandoned {
@@ -108,7 +108,7 @@ fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
         }
     );
     subject.advance(MILLISECOND);
-    Caller::of(key)
+    Caller::with_key(key)
         .with_fingerprint(2)
         .retaining()
         .claimed(subject, 1);
@@ -116,14 +116,14 @@ fn an_in_flight_record_is_forgotten_at_its_expiry(subject: &mut dyn Subject) {
 
 fn a_record_outlives_its_lease(subject: &mut dyn Subject) {
     let key = fresh_key();
-    let reply = Caller::of(key).try_claim(subject, LEASE, MILLISECOND);
+    let reply = Caller::with_key(key).try_claim(subject, LEASE, MILLISECOND);
     assert_eq!(reply, ClaimReply::Claimed { attempt: 1 });
     subject.advance(LEASE - MILLISECOND);
-    let last = Caller::of(key).claim(subject);
+    let last = Caller::with_key(key).claim(subject);
     assert_eq!(
         last,
         in_flight(fingerprint(1), LEASE - MILLISECOND, MILLISECOND)
     );
     subject.advance(MILLISECOND);
-    Caller::of(key).claimed(subject, 1);
+    Caller::with_key(key).claimed(subject, 1);
 }

@@ -24,38 +24,38 @@ fn a_stale_owner_changes_nothing(subject: &mut dyn Subject) {
     for write in every_write() {
         let (key, first) = first_claim(subject);
         subject.advance(LEASE);
-        let second = Caller::of(key).claimed(subject, 2);
+        let second = Caller::with_key(key).claimed(subject, 2);
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
-        let beside = Caller::of(key).claim(subject);
+        let beside = Caller::with_key(key).claim(subject);
         assert_eq!(beside, in_flight(fingerprint(1), Duration::ZERO, LEASE));
         let kept = response(200, b"second");
         second.apply(subject, &complete(&kept));
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
         assert_eq!(
-            Caller::of(key).claim(subject),
+            Caller::with_key(key).claim(subject),
             completed(fingerprint(1), &kept)
         );
         // The first owner stays stale after the second lease expires.
         let (key, first) = first_claim(subject);
         subject.advance(LEASE);
-        Caller::of(key).claimed(subject, 2);
+        Caller::with_key(key).claimed(subject, 2);
         subject.advance(LEASE);
         assert_eq!(first.write(subject, &write), WriteReply::Stale, "{write:?}");
-        Caller::of(key).claimed(subject, 3);
+        Caller::with_key(key).claimed(subject, 3);
     }
 }
 
 // The cleanup of a rejected duplicate leaves the claim alone.
 fn a_duplicate_cannot_release_the_claim(subject: &mut dyn Subject) {
     let (key, holder) = first_claim(subject);
-    let duplicate = Caller::of(key).with_fingerprint(2);
+    let duplicate = Caller::with_key(key).with_fingerprint(2);
     assert_eq!(
         duplicate.claim(subject),
         in_flight(fingerprint(1), Duration::ZERO, LEASE)
     );
     assert_eq!(duplicate.write(subject, &Write::Release), WriteReply::Stale);
     assert_eq!(
-        Caller::of(key).claim(subject),
+        Caller::with_key(key).claim(subject),
         in_flight(fingerprint(1), Duration::ZERO, LEASE)
     );
     let kept = response(200, b"kept");
@@ -63,7 +63,7 @@ fn a_duplicate_cannot_release_the_claim(subject: &mut dyn Subject) {
     assert_eq!(duplicate.claim(subject), completed(fingerprint(1), &kept));
     assert_eq!(duplicate.write(subject, &Write::Release), WriteReply::Stale);
     assert_eq!(
-        Caller::of(key).claim(subject),
+        Caller::with_key(key).claim(subject),
         completed(fingerprint(1), &kept)
     );
 }
@@ -77,7 +77,7 @@ fn a_write_on_an_ended_record_is_stale_unless_it_made_it(subject: &mut dyn Subje
         (fail(reason), failed(reason)),
     ] {
         for write in every_write() {
-            let caller = Caller::of(fresh_key()).claimed(subject, 1);
+            let caller = Caller::with_key(fresh_key()).claimed(subject, 1);
             caller.apply(subject, &end);
             let own = if write.kind() == end.kind() {
                 WriteReply::Applied
@@ -86,11 +86,11 @@ fn a_write_on_an_ended_record_is_stale_unless_it_made_it(subject: &mut dyn Subje
             };
             assert_eq!(caller.write(subject, &write), own);
             assert_eq!(
-                Caller::of(caller.key).write(subject, &write),
+                Caller::with_key(caller.key).write(subject, &write),
                 WriteReply::Stale
             );
             // The record is unchanged, even by a repeated final write with different bytes.
-            assert_eq!(Caller::of(caller.key).claim(subject), reply);
+            assert_eq!(Caller::with_key(caller.key).claim(subject), reply);
         }
     }
 }
@@ -111,7 +111,7 @@ fn a_repeated_operation_is_the_same_as_once(subject: &mut dyn Subject) {
             for _ in 0..times {
                 caller.apply(subject, &write);
             }
-            assert_eq!(Caller::of(key).claim(subject), reply);
+            assert_eq!(Caller::with_key(key).claim(subject), reply);
         }
     }
 }
@@ -123,5 +123,5 @@ fn a_repeated_completion_does_not_extend_the_record(subject: &mut dyn Subject) {
     subject.advance(LIFE / 2);
     caller.apply(subject, &kept);
     subject.advance(LIFE / 2);
-    Caller::of(key).claimed(subject, 1);
+    Caller::with_key(key).claimed(subject, 1);
 }

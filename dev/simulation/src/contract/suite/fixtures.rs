@@ -40,7 +40,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    pub fn of(key: StoreKey) -> Self {
+    pub fn with_key(key: StoreKey) -> Self {
         Self {
             key,
             owner: Owner::from_bytes(unique()),
@@ -133,7 +133,7 @@ impl Caller {
 /// A new key, and the caller who has claimed it.
 pub fn first_claim(subject: &mut dyn Subject) -> (StoreKey, Caller) {
     let key = fresh_key();
-    (key, Caller::of(key).claimed(subject, 1))
+    (key, Caller::with_key(key).claimed(subject, 1))
 }
 
 pub fn response(status: u16, body: &[u8]) -> Rc<[u8]> {

@@ -20,13 +20,13 @@ fn a_renewed_lease_holds_on(subject: &mut dyn Subject) {
         caller.apply(subject, &renew());
     }
     subject.advance(LEASE - MILLISECOND);
-    let reply = Caller::of(key).claim(subject);
+    let reply = Caller::with_key(key).claim(subject);
     assert_eq!(
         reply,
         in_flight(fingerprint(1), (LEASE - MILLISECOND) * 4, MILLISECOND)
     );
     subject.advance(MILLISECOND);
-    Caller::of(key).claimed(subject, 2);
+    Caller::with_key(key).claimed(subject, 2);
 }
 
 fn renewing_extends_the_record_too(subject: &mut dyn Subject) {
@@ -34,17 +34,17 @@ fn renewing_extends_the_record_too(subject: &mut dyn Subject) {
     subject.advance(LIFE - MILLISECOND);
     caller.apply(subject, &renew());
     subject.advance(LIFE - MILLISECOND);
-    Caller::of(key).claimed(subject, 2);
+    Caller::with_key(key).claimed(subject, 2);
 }
 
 fn renewing_keeps_the_attempt_and_its_start(subject: &mut dyn Subject) {
     let (key, _) = first_claim(subject);
     subject.advance(LEASE);
-    let second = Caller::of(key).claimed(subject, 2);
+    let second = Caller::with_key(key).claimed(subject, 2);
     subject.advance(Duration::from_secs(10));
     second.apply(subject, &renew());
     second.claimed(subject, 2);
-    let reply = Caller::of(key).claim(subject);
+    let reply = Caller::with_key(key).claim(subject);
     assert_eq!(
         reply,
         in_flight(fingerprint(1), Duration::from_secs(10), LEASE)

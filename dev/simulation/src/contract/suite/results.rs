@@ -26,12 +26,16 @@ fn a_completed_record_is_answered_as_it_was_written(subject: &mut dyn Subject) {
     let (key, caller) = first_claim(subject);
     let response = response(201, b"{\"id\":1}");
     caller.apply(subject, &complete(&response));
-    for again in [caller, Caller::of(key), Caller::of(key).retaining()] {
+    for again in [
+        caller,
+        Caller::with_key(key),
+        Caller::with_key(key).retaining(),
+    ] {
         assert_eq!(again.claim(subject), completed(fingerprint(1), &response));
     }
     subject.advance(LEASE);
     assert_eq!(
-        Caller::of(key).claim(subject),
+        Caller::with_key(key).claim(subject),
         completed(fingerprint(1), &response)
     );
 }
@@ -41,7 +45,7 @@ fn a_completed_record_is_answered_as_it_was_written(subject: &mut dyn Subject) {
 /// On a key after its expiry, see ietf-wg-httpapi/idempotency#35 and apache/iceberg#14196.
 fn a_completed_record_expires_from_its_completion(subject: &mut dyn Subject) {
     let key = fresh_key();
-    let caller = Caller::of(key);
+    let caller = Caller::with_key(key);
     let life = Duration::from_secs(100);
     assert_eq!(
         caller.try_claim(subject, LEASE, life),
@@ -58,11 +62,13 @@ fn a_completed_record_expires_from_its_completion(subject: &mut dyn Subject) {
     );
     subject.advance(life - MILLISECOND);
     assert_eq!(
-        Caller::of(key).claim(subject),
+        Caller::with_key(key).claim(subject),
         completed(fingerprint(1), &response)
     );
     subject.advance(MILLISECOND);
-    Caller::of(key).with_fingerprint(2).claimed(subject, 1);
+    Caller::with_key(key)
+        .with_fingerprint(2)
+        .claimed(subject, 1);
 }
 
 /// An empty body is a body, and a large one is kept whole.
@@ -81,7 +87,7 @@ fn empty_and_falsy_bodies_are_kept(subject: &mut dyn Subject) {
         let (key, caller) = first_claim(subject);
         caller.apply(subject, &complete(kept));
         assert_eq!(
-            Caller::of(key).claim(subject),
+            Caller::with_key(key).claim(subject),
             completed(fingerprint(1), kept)
         );
     }
@@ -96,10 +102,10 @@ fn a_tombstone_is_answered_as_a_tombstone(subject: &mut dyn Subject) {
         let tombstone: Rc<[u8]> = ResponseEncoder::tombstone(201, headers.clone())
             .expect("fits")
             .into();
-        Caller::of(key)
+        Caller::with_key(key)
             .claimed(subject, 1)
             .apply(subject, &complete(&tombstone));
-        let reply = Caller::of(key).claim(subject);
+        let reply = Caller::with_key(key).claim(subject);
         let ClaimReply::Completed { response, .. } = reply else {
             panic!("{reply:?}")
         };
@@ -115,9 +121,13 @@ fn a_failed_record_is_answered_with_its_reason(subject: &mut dyn Subject) {
     for reason in Reason::ALL {
         let (key, caller) = first_claim(subject);
         caller.apply(subject, &fail(reason));
-        assert_eq!(Caller::of(key).claim(subject), failed(reason));
+        assert_eq!(Caller::with_key(key).claim(subject), failed(reason));
         subject.advance(LEASE);
-        for again in [caller, Caller::of(key), Caller::of(key).with_fingerprint(2)] {
+        for again in [
+            caller,
+            Caller::with_key(key),
+            Caller::with_key(key).with_fingerprint(2),
+        ] {
             assert_eq!(again.claim(subject), failed(reason));
         }
     }
@@ -136,7 +146,7 @@ fn a_failed_record_expires_from_its_failure(subject: &mut dyn Subject) {
         },
     );
     subject.advance(failed_ttl - MILLISECOND);
-    assert_eq!(Caller::of(key).claim(subject), failed(Reason::Reset));
+    assert_eq!(Caller::with_key(key).claim(subject), failed(Reason::Reset));
     subject.advance(MILLISECOND);
-    Caller::of(key).claimed(subject, 1);
+    Caller::with_key(key).claimed(subject, 1);
 }

@@ -23,38 +23,38 @@ pub const CASES: &[Case] = cases![
 fn the_attempt_is_known_over_many_takeovers(subject: &mut dyn Subject) {
     let key = fresh_key();
     for attempt in 1..=20 {
-        Caller::of(key).claimed(subject, attempt);
+        Caller::with_key(key).claimed(subject, attempt);
         subject.advance(LEASE);
     }
 }
 
 fn a_release_forgets_a_first_attempt_and_no_earlier_one(subject: &mut dyn Subject) {
     let key = fresh_key();
-    Caller::of(key)
+    Caller::with_key(key)
         .with_fingerprint(2)
         .claimed(subject, 1)
         .apply(subject, &Write::Release);
-    Caller::of(key).retaining().claimed(subject, 1);
+    Caller::with_key(key).retaining().claimed(subject, 1);
     subject.advance(LEASE);
-    let second = Caller::of(key).claimed(subject, 2);
+    let second = Caller::with_key(key).claimed(subject, 2);
     second.apply(subject, &Write::Release);
     second.apply(subject, &Write::Release);
     // The first attempt may have run with its own payload.
     assert_eq!(
-        Caller::of(key).with_fingerprint(2).claim(subject),
+        Caller::with_key(key).with_fingerprint(2).claim(subject),
         ClaimReply::Abandoned {
             fingerprint: fingerprint(1),
             request: String::new()
         }
     );
-    Caller::of(key).claimed(subject, 3);
+    Caller::with_key(key).claimed(subject, 3);
 }
 
 /// Exactly one of two payloads is executed and replayed.
 /// See jcagarcia/grape-idempotency#4.
 fn parallel_payloads_under_one_key_execute_once(subject: &mut dyn Subject) {
     let (key, first) = first_claim(subject);
-    let second = Caller::of(key).with_fingerprint(2);
+    let second = Caller::with_key(key).with_fingerprint(2);
     assert_eq!(
         second.claim(subject),
         in_flight(fingerprint(1), Duration::ZERO, LEASE)
@@ -65,14 +65,17 @@ fn parallel_payloads_under_one_key_execute_once(subject: &mut dyn Subject) {
         second.write(subject, &complete(&response(200, b"second"))),
         WriteReply::Stale
     );
-    for caller in [Caller::of(key), Caller::of(key).with_fingerprint(2)] {
+    for caller in [
+        Caller::with_key(key),
+        Caller::with_key(key).with_fingerprint(2),
+    ] {
         assert_eq!(caller.claim(subject), completed(fingerprint(1), &kept));
     }
 }
 
 fn keys_do_not_touch_each_other(subject: &mut dyn Subject) {
     let callers: Vec<Caller> = (0..40)
-        .map(|_| Caller::of(fresh_key()).claimed(subject, 1))
+        .map(|_| Caller::with_key(fresh_key()).claimed(subject, 1))
         .collect();
     let kept: Vec<Rc<[u8]>> = (0..40u8)
         .map(|number| response(200, &[number; 100]))
@@ -86,7 +89,7 @@ fn keys_do_not_touch_each_other(subject: &mut dyn Subject) {
         }
     }
     for (number, (caller, kept)) in callers.iter().zip(&kept).enumerate() {
-        let reply = Caller::of(caller.key).claim(subject);
+        let reply = Caller::with_key(caller.key).claim(subject);
         let expected = match number % 4 {
             0 => completed(fingerprint(1), kept),
             1 => failed(Reason::Status(500)),
@@ -101,11 +104,13 @@ fn keys_do_not_touch_each_other(subject: &mut dyn Subject) {
 fn claims_and_completions_follow_on_each_other(subject: &mut dyn Subject) {
     let key = fresh_key();
     for round in 0..10u8 {
-        let caller = Caller::of(key).with_fingerprint(round).claimed(subject, 1);
+        let caller = Caller::with_key(key)
+            .with_fingerprint(round)
+            .claimed(subject, 1);
         let kept = response(200, &vec![round; usize::from(round) * 50]);
         caller.apply(subject, &complete(&kept));
         assert_eq!(
-            Caller::of(key).claim(subject),
+            Caller::with_key(key).claim(subject),
             completed(fingerprint(round), &kept)
         );
         subject.advance(LIFE);

@@ -78,7 +78,7 @@ impl Operator {
     }
 
     pub async fn send(&self, request: &Request) -> Page {
-        Page::of(
+        Page::from_response(
             send_once(self.addr, Protocol::Http1, request)
                 .await
                 .expect("a page"),

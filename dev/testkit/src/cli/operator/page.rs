@@ -25,7 +25,7 @@ pub struct Form {
 }
 
 impl Page {
-    pub fn of(response: Response) -> Self {
+    pub fn from_response(response: Response) -> Self {
         Self {
             html: response.text(),
             response,

@@ -18,7 +18,7 @@ const PATH: &str = "/secret-path?token=secret-token";
 const TIMESTAMP_TOLERANCE_SECONDS: u64 = 300;
 
 #[derive(Clone)]
-pub struct Question {
+pub struct StatusQuery {
     pub number: u64,
     pub id: String,
     pub body: Value,
@@ -27,15 +27,15 @@ pub struct Question {
 
 pub struct Service {
     origin: RawOrigin,
-    questions: Arc<Mutex<Vec<Question>>>,
+    questions: Arc<Mutex<Vec<StatusQuery>>>,
 }
 
 impl Service {
     /// `answer` also gets how many questions about that record came before.
     pub async fn start(
-        answer: impl Fn(&Question, usize) -> RawReply + Send + Sync + 'static,
+        answer: impl Fn(&StatusQuery, usize) -> RawReply + Send + Sync + 'static,
     ) -> Self {
-        let questions = Arc::new(Mutex::new(Vec::<Question>::new()));
+        let questions = Arc::new(Mutex::new(Vec::<StatusQuery>::new()));
         let seen_so_far = Arc::clone(&questions);
         let origin = RawOrigin::start_with(move |seen, _| {
             let question = verified(seen);
@@ -59,7 +59,7 @@ impl Service {
     }
 
     /// Fails if any request was no valid question.
-    pub fn questions(&self) -> Vec<Question> {
+    pub fn questions(&self) -> Vec<StatusQuery> {
         self.origin
             .requests()
             .iter()
@@ -67,7 +67,7 @@ impl Service {
         self.questions.lock().unwrap().clone()
     }
 
-    pub fn about(&self, number: u64) -> Vec<Question> {
+    pub fn about(&self, number: u64) -> Vec<StatusQuery> {
         self.questions
             .lock()
             .unwrap()
@@ -107,7 +107,7 @@ pub fn noticed() -> RawReply {
 }
 
 /// Reads a question, and asserts that it has a valid and recent signature.
-fn verified(seen: &Seen) -> Question {
+fn verified(seen: &Seen) -> StatusQuery {
     assert_eq!(
         (&*seen.method, &*seen.path, seen.header("content-type")),
         ("POST", PATH, Some("application/json"))
@@ -134,7 +134,7 @@ fn verified(seen: &Seen) -> Question {
 
     let body: Value = serde_json::from_slice(&seen.body).unwrap();
     let number = number_of(body["data"]["record"].as_str().unwrap());
-    Question {
+    StatusQuery {
         number,
         id: id.to_owned(),
         body,

@@ -52,10 +52,10 @@ pub struct Record {
 impl Record {
     /// A failed payment of a caller of its own.
     pub fn new(number: u64) -> Self {
-        Self::of(&format!("secret-caller-{number}"), number)
+        Self::for_caller(&format!("secret-caller-{number}"), number)
     }
 
-    pub fn of(caller: &str, number: u64) -> Self {
+    pub fn for_caller(caller: &str, number: u64) -> Self {
         Self::scoped(Some(caller), number)
     }
 
@@ -204,7 +204,7 @@ pub fn number_of(name: &str) -> u64 {
         let all = (0..=LAST).flat_map(|it| {
             [
                 Record::new(it),
-                Record::of(FLOOD, it),
+                Record::for_caller(FLOOD, it),
                 Record::scoped(None, it),
             ]
         });

@@ -14,7 +14,7 @@ pub struct Extensions {
 }
 
 /// [Several policies]
-pub fn of_route(
+pub fn for_route(
     cluster: &Cluster,
     gateway: &Value,
     route: &Value,

@@ -23,7 +23,7 @@ pub fn translate(cluster: &Cluster, workload: &Workload) -> Configuration {
 
     let (mut filters, mut virtual_hosts) = (vec![], Vec::<Value>::new());
     for route in attachment::routes(cluster, gateway) {
-        let extensions = extensions::of_route(cluster, gateway, route, envoy_proxy);
+        let extensions = extensions::for_route(cluster, gateway, route, envoy_proxy);
         let routes = routes(
             cluster,
             route,

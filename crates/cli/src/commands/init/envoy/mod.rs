@@ -84,7 +84,7 @@ fn read(args: &Args, bootstrap: &Path) -> Result<Survey, Failure> {
         )));
     }
 
-    Survey::of(&file, &args.listener).map_err(|error| insertion::failure(error, name))
+    Survey::from_file(&file, &args.listener).map_err(|error| insertion::failure(error, name))
 }
 
 fn preamble(

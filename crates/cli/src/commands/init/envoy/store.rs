@@ -108,7 +108,7 @@ fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
         (None, lists) => redis_urls(lists),
     };
 
-    let server = urls.iter().find_map(|url| ServerKind::of_url(url));
+    let server = urls.iter().find_map(|url| ServerKind::from_url(url));
     let kind = server.map_or(Kind::Redis, Kind::Sql);
     let value = match urls.as_slice() {
         [url] => json!(url),

@@ -5,7 +5,7 @@
 //! `cases/`, with which the test in `mod.rs` proves that. [`Used`] walks each case, and collects
 //! the table's entries in it.
 
-use idempotency_model::meaning::table::{Class, Place, Row, Source, TABLE};
+use idempotency_model::meaning::table::{ApiMessage, Class, Row, Source, TABLE};
 use serde_json::Value;
 use testkit::differential::case::{Execution, catalogue};
 use testkit::differential::scenario::Scenario;
@@ -15,7 +15,7 @@ const FIRST_BEHIND: [&str; 2] = ["grpc_json_transcoder", "router"];
 
 /// The entries of the table that the cases use.
 #[derive(Default)]
-struct Used(Vec<(Place, &'static str)>);
+struct Used(Vec<(ApiMessage, &'static str)>);
 
 #[test]
 fn each_kept_setting_occurs_in_a_detached_case() {
@@ -43,10 +43,14 @@ fn is_kept(row: &Row) -> bool {
     // The rows of these places are no settings themselves. They list what makes any setting lost.
     let counts_anywhere = matches!(
         row.place,
-        Place::AnyField | Place::AnyType | Place::AnyText | Place::StateWriter | Place::Attribute
+        ApiMessage::AnyField
+            | ApiMessage::AnyType
+            | ApiMessage::AnyText
+            | ApiMessage::StateWriter
+            | ApiMessage::Attribute
     );
     let is_lost = match row.class {
-        Class::Needs(Source::Router) => row.place != Place::Command,
+        Class::Needs(Source::Router) => row.place != ApiMessage::Command,
         Class::Needs(source) | Class::NeedsBehind(source) => {
             matches!(source, Source::Connection | Source::EarlierState)
         }
@@ -64,12 +68,12 @@ fn is_kept(row: &Row) -> bool {
 impl Used {
     fn listener(&mut self, listener: &Value) {
         for filter in items(&listener["listener_filters"]) {
-            self.extension(Place::ListenerFilter, filter);
+            self.extension(ApiMessage::ListenerFilter, filter);
         }
 
         let network_filters = items(&listener["filter_chains"][0]["filters"]);
         for filter in network_filters {
-            self.extension(Place::NetworkFilter, filter);
+            self.extension(ApiMessage::NetworkFilter, filter);
         }
 
         self.manager(&network_filters.last().unwrap()["typed_config"]);
@@ -77,38 +81,38 @@ impl Used {
     }
 
     fn manager(&mut self, manager: &Value) {
-        self.fields(Place::Manager, manager);
-        self.extension(Place::Tracer, &manager["tracing"]["provider"]);
+        self.fields(ApiMessage::Manager, manager);
+        self.extension(ApiMessage::Tracer, &manager["tracing"]["provider"]);
         for log in items(&manager["access_log"]) {
             self.log_filter(&log["filter"]);
         }
 
         let filters = items(&manager["http_filters"]);
-        let mut place = Place::FilterInFront;
+        let mut place = ApiMessage::FilterInFront;
         for filter in filters {
             if FIRST_BEHIND.contains(&package(filter)) {
-                place = Place::FilterBehind;
+                place = ApiMessage::FilterBehind;
             }
             self.configured(place, package(filter), filter);
         }
 
         let router = &filters.last().unwrap()["typed_config"];
-        self.fields(Place::RouterSettings, router);
+        self.fields(ApiMessage::RouterSettings, router);
         for filter in items(&router["upstream_http_filters"]) {
-            self.name(Place::FilterBehind, package(filter));
+            self.name(ApiMessage::FilterBehind, package(filter));
         }
 
-        self.fields(Place::RouteTable, &manager["route_config"]);
+        self.fields(ApiMessage::RouteTable, &manager["route_config"]);
         for host in items(&manager["route_config"]["virtual_hosts"]) {
-            self.fields(Place::VirtualHost, host);
+            self.fields(ApiMessage::VirtualHost, host);
             for route in items(&host["routes"]) {
-                self.fields(Place::Route, route);
+                self.fields(ApiMessage::Route, route);
             }
         }
     }
 
     fn log_filter(&mut self, filter: &Value) {
-        self.fields(Place::LogFilter, filter);
+        self.fields(ApiMessage::LogFilter, filter);
 
         for group in ["and_filter", "or_filter"] {
             for inner in items(&filter[group]["filters"]) {
@@ -120,9 +124,9 @@ impl Used {
     fn cluster(&mut self, cluster: &Value) {
         const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
 
-        self.fields(Place::Cluster, cluster);
+        self.fields(ApiMessage::Cluster, cluster);
         self.fields(
-            Place::ProtocolOptions,
+            ApiMessage::ProtocolOptions,
             &cluster["typed_extension_protocol_options"][OPTIONS],
         );
     }
@@ -130,22 +134,22 @@ impl Used {
     /// Records the format commands such as `%PROTOCOL%`, and the Lua methods such as `:headers(`.
     fn commands_and_methods(&mut self, text: &str) {
         for after_sign in text.split('%').skip(1) {
-            self.name(Place::Command, first_word(after_sign));
+            self.name(ApiMessage::Command, first_word(after_sign));
         }
         if text.contains("%METADATA(ROUTE:") {
-            self.name(Place::Command, "METADATA(ROUTE)");
+            self.name(ApiMessage::Command, "METADATA(ROUTE)");
         }
 
         for after_colon in text.split(':').skip(1) {
             let method = first_word(after_colon);
             if after_colon.starts_with(&format!("{method}(")) {
-                self.name(Place::LuaMethod, method);
+                self.name(ApiMessage::LuaMethod, method);
             }
         }
     }
 
     /// Records the fields of a message, and follows the table into their values.
-    fn fields(&mut self, place: Place, message: &Value) {
+    fn fields(&mut self, place: ApiMessage, message: &Value) {
         for (name, value) in message.as_object().into_iter().flatten() {
             match self.name(place, name) {
                 Some(Class::Inside(inner)) => {
@@ -168,20 +172,20 @@ impl Used {
         }
     }
 
-    fn extension(&mut self, place: Place, extension: &Value) {
+    fn extension(&mut self, place: ApiMessage, extension: &Value) {
         let kind = type_url(extension).rsplit('.').next().unwrap();
         self.configured(place, kind, extension);
     }
 
     /// Records an extension under this name, and follows the table into its settings.
-    fn configured(&mut self, place: Place, name: &str, extension: &Value) {
+    fn configured(&mut self, place: ApiMessage, name: &str, extension: &Value) {
         if let Some(Class::ConfigIn(inner)) = self.name(place, name) {
             self.fields(inner, &extension["typed_config"]);
         }
     }
 
     /// Records the name if the table has it at this place, and returns its class.
-    fn name(&mut self, place: Place, name: &str) -> Option<Class> {
+    fn name(&mut self, place: ApiMessage, name: &str) -> Option<Class> {
         let entry = place.look_up(name)?;
         self.0.push((place, entry.name));
         Some(entry.class)

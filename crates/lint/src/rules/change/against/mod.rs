@@ -228,7 +228,7 @@ impl Instance<'_> {
 
     /// `None` if the configuration is invalid, or the files don't show the filter's chain.
     fn site(&self) -> Option<Site<'_>> {
-        Site::of(self.manifest, self.filter, self.config.as_ref()?)
+        Site::for_filter(self.manifest, self.filter, self.config.as_ref()?)
     }
 
     /// Where the filter runs: its listener, or the namespace of its resource.

@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 
 use super::front::FrontFilter;
 use super::mutations::add_formats;
-use super::needs::{ADDRESS, AUTHORITY, BODY, CLAIMS, Dependence, Needs, PATH, SERVER_NAME, STATE};
+use super::needs::{
+    ADDRESS, AUTHORITY, BODY, CLAIMS, Dependencies, Dependency, PATH, SERVER_NAME, STATE,
+};
 use super::settings::{items, may_be_on, remove_field, text};
 
 /// The settings that shape only a refusal, a response or a statistic.
@@ -39,7 +41,7 @@ pub fn names_its_headers(filter: &FrontFilter<'_>) -> bool {
 }
 
 /// The filter's entry without the settings that change no needed part.
-pub fn settings(filter: &FrontFilter<'_>, needs: &Needs) -> Value {
+pub fn settings(filter: &FrontFilter<'_>, needs: &Dependencies) -> Value {
     let mut entry = filter.entry.clone();
     let Some(config) = entry.get_mut("typed_config") else {
         return entry;
@@ -59,20 +61,20 @@ pub fn settings(filter: &FrontFilter<'_>, needs: &Needs) -> Value {
         remove_field(config, "/http_service/authorization_response").unwrap_or_else(|| json!({}));
     remove_field(&mut response, "/allowed_client_headers");
     remove_field(&mut response, "/allowed_client_headers_on_success");
-    if needs.of_parts(&[STATE]).is_none() {
+    if needs.on_parts(&[STATE]).is_none() {
         remove_field(&mut response, "/dynamic_metadata_from_headers");
     }
     if !needs.has_any_header() {
         remove_field(&mut response, "/allowed_upstream_headers");
     }
 
-    let is_set = |part: &&str| filter.effects.of_header(part) == Change::Written;
+    let is_set = |part: &&str| filter.effects.on_header(part) == Change::Written;
     let set_parts: Vec<&str> = needs.named_parts().filter(is_set).collect();
     json!([entry, response, set_parts])
 }
 
 /// Adds the parts that the server gets.
-pub fn add_reads(filter: &FrontFilter<'_>, dependence: Dependence, needs: &mut Needs) {
+pub fn add_reads(filter: &FrontFilter<'_>, dependence: Dependency, needs: &mut Dependencies) {
     let mut parts = Vec::new();
 
     match sent_headers(filter) {

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::front::FrontFilter;
 use super::mutations::NeededMutations;
 use super::needs::{
-    ADDRESS, AUTHORITY, BODY, CLAIMS, Dependence, HOST, Needs, PATH, ROUTE, SCHEME, SERVER_NAME,
-    STATE,
+    ADDRESS, AUTHORITY, BODY, CLAIMS, Dependencies, Dependency, HOST, PATH, ROUTE, SCHEME,
+    SERVER_NAME, STATE,
 };
 use super::settings::{items, may_be_on, remove_field};
 use super::step::{Step, discovered_settings};
@@ -40,13 +40,19 @@ enum Writes {
 
 /// Makes a filter's step, and adds what that reads to `needs` if it matters. Returns `None` for a
 /// filter that can only refuse a request.
-pub fn step(manifest: &Manifest, filter: &FrontFilter<'_>, needs: &mut Needs) -> Option<Step> {
+pub fn step(
+    manifest: &Manifest,
+    filter: &FrontFilter<'_>,
+    needs: &mut Dependencies,
+) -> Option<Step> {
     let dependence = match writes(filter) {
         Writes::Nothing => return None,
-        Writes::Decision => needs.of_named_part(STATE),
-        Writes::Metadata(parts) => needs.of_parts(parts),
-        Writes::Named(parts) => of_written_parts(filter, parts, needs),
-        Writes::Anything => of_written_parts(filter, &[], needs).max(needs.of_unknown_writer()),
+        Writes::Decision => needs.on_named_part(STATE),
+        Writes::Metadata(parts) => needs.on_parts(parts),
+        Writes::Named(parts) => dependency_on_written_parts(filter, parts, needs),
+        Writes::Anything => {
+            dependency_on_written_parts(filter, &[], needs).max(needs.on_unknown_writer())
+        }
     };
 
     let of_routes = filter.of_routes.values();
@@ -137,7 +143,7 @@ fn writes(filter: &FrontFilter<'_>) -> Writes {
 
 /// Whether the files have all scripts of a Lua filter, and none of them handles requests.
 fn sees_only_responses(filter: &FrontFilter<'_>) -> bool {
-    filter.effects.of(Area::Headers) == Change::No && !filter.mentions("envoy_on_request")
+    filter.effects.on_area(Area::Headers) == Change::No && !filter.mentions("envoy_on_request")
 }
 
 /// A filter can write claims only under the name of `jwt_authn`.
@@ -150,24 +156,24 @@ fn metadata_of(filter: &FrontFilter<'_>) -> &'static [&'static str] {
 }
 
 /// What depends on the parts that a filter's settings or scripts name, and on `other_parts`.
-fn of_written_parts(
+fn dependency_on_written_parts(
     filter: &FrontFilter<'_>,
     other_parts: &[&str],
-    needs: &Needs,
-) -> Option<Dependence> {
+    needs: &Dependencies,
+) -> Option<Dependency> {
     let effects = &filter.effects;
 
-    needs.of_writer(|part| {
+    needs.on_writer(|part| {
         let changes: &[Change] = match part {
-            AUTHORITY | HOST => &[effects.of(Area::Host), effects.of_header(AUTHORITY)],
+            AUTHORITY | HOST => &[effects.on_area(Area::Host), effects.on_header(AUTHORITY)],
             PATH => &[
-                effects.of(Area::Path),
-                effects.of(Area::Query),
-                effects.of_header(PATH),
+                effects.on_area(Area::Path),
+                effects.on_area(Area::Query),
+                effects.on_header(PATH),
             ],
-            BODY => &[effects.of(Area::Body)],
+            BODY => &[effects.on_area(Area::Body)],
             ADDRESS | CLAIMS | ROUTE | SCHEME | SERVER_NAME | STATE => &[],
-            header => &[effects.of_header(header)],
+            header => &[effects.on_header(header)],
         };
         changes.contains(&Change::Written) || other_parts.contains(&part)
     })
@@ -182,7 +188,7 @@ pub fn has_only_request_mutations(filter: &FrontFilter<'_>) -> bool {
 }
 
 /// A filter's entry, without what is known not to matter.
-fn needed_settings(filter: &FrontFilter<'_>, needs: &Needs) -> Value {
+fn needed_settings(filter: &FrontFilter<'_>, needs: &Dependencies) -> Value {
     if let Some(verifier) = &filter.verifier {
         return json!([filter.entry.get("disabled"), verifier.settings(needs)]);
     }
@@ -201,7 +207,7 @@ fn needed_settings(filter: &FrontFilter<'_>, needs: &Needs) -> Value {
     entry
 }
 
-fn add_reads(filter: &FrontFilter<'_>, dependence: Dependence, needs: &mut Needs) {
+fn add_reads(filter: &FrontFilter<'_>, dependence: Dependency, needs: &mut Dependencies) {
     if let Some(verifier) = &filter.verifier {
         verifier.add_reads(dependence, needs);
     } else if filter.is_plain("ext_authz") {
@@ -214,11 +220,11 @@ fn add_reads(filter: &FrontFilter<'_>, dependence: Dependence, needs: &mut Needs
 /// What version 0.8.0 takes to depend on a filter, and so on all that stands in front of it.
 fn released_dependence(
     filter: &FrontFilter<'_>,
-    dependence: Option<Dependence>,
-    needs: &Needs,
-) -> Option<Dependence> {
+    dependence: Option<Dependency>,
+    needs: &Dependencies,
+) -> Option<Dependency> {
     match filter.package()? {
-        "cdn_loop" | "ext_authz" | "ratelimit" | "set_filter_state" => needs.of_unknown_writer(),
+        "cdn_loop" | "ext_authz" | "ratelimit" | "set_filter_state" => needs.on_unknown_writer(),
         "header_mutation" => None,
         _ => dependence,
     }

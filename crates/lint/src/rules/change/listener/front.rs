@@ -39,7 +39,7 @@ impl<'m> Front<'m> {
         let covers_any_path = tables.iter().any(|table| table.node.any(&names_rule))
             || all_effects
                 .iter()
-                .any(|effects| effects.of_target() == Change::Written);
+                .any(|effects| effects.on_target() == Change::Written);
 
         let mut filters = Vec::new();
         for effects in all_effects {

@@ -9,7 +9,7 @@ use idempotency_manifest::FileKind;
 use idempotency_model::envoy::Site;
 
 use super::front::Front;
-use super::needs::{CLAIMS, Dependence, Input, Needs};
+use super::needs::{CLAIMS, Dependencies, Dependency, Input};
 use super::step::Step;
 use super::steps;
 use super::{issuers, sources};
@@ -64,8 +64,11 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
     }
 
     // `protect` asks `jwt_authn` for the claims only while a rule reads them.
-    let mut needs = Needs::new(old.config);
-    if Needs::new(new.config).of_named_part(CLAIMS).is_none() {
+    let mut needs = Dependencies::new(old.config);
+    if Dependencies::new(new.config)
+        .on_named_part(CLAIMS)
+        .is_none()
+    {
         needs.forget(|part| part == CLAIMS);
     }
 
@@ -78,7 +81,7 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
             .for_each(Step::spell_as_in_dump);
     }
 
-    let mut worst_by_name: BTreeMap<&str, Option<Dependence>> = BTreeMap::new();
+    let mut worst_by_name: BTreeMap<&str, Option<Dependency>> = BTreeMap::new();
     let changed = changed_steps(&before, &after);
     for step in &changed {
         let worst = worst_by_name.entry(&step.name).or_default();
@@ -92,7 +95,7 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
         }
     }
 
-    let mut names_by_dependence: BTreeMap<Dependence, Vec<&str>> = BTreeMap::new();
+    let mut names_by_dependence: BTreeMap<Dependency, Vec<&str>> = BTreeMap::new();
     for (name, dependence) in worst_by_name {
         if let Some(dependence) = dependence {
             names_by_dependence
@@ -204,7 +207,7 @@ fn changed_steps<'s>(before: &'s [Step], after: &'s [Step]) -> Vec<&'s Step> {
     changed
 }
 
-fn warning(site: Site<'_>, dependence: Dependence, names: &str) -> Finding {
+fn warning(site: Site<'_>, dependence: Dependency, names: &str) -> Finding {
     let input = dependence.input.name();
     let result = match dependence.input {
         Input::Scope | Input::Key => "run again",

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::needs::{Dependence, Needs};
+use super::needs::{Dependencies, Dependency};
 use super::settings::{fields, text};
 
 /// A piece of a format such as `eu-%REQ(x-user)%`.
@@ -16,19 +16,19 @@ pub enum FormatPiece<'f> {
 pub struct NeededMutations<'v> {
     /// The last one first.
     pub mutations: Vec<&'v Value>,
-    pub dependence: Option<Dependence>,
+    pub dependence: Option<Dependency>,
 }
 
 impl<'v> NeededMutations<'v> {
     /// Finds them, and adds what they read to `needs`.
-    pub fn new(all: &'v [Value], needs: &mut Needs) -> Self {
+    pub fn new(all: &'v [Value], needs: &mut Dependencies) -> Self {
         let mut mutations = Vec::new();
         let mut worst = None;
 
         for mutation in all.iter().rev() {
             let dependence = match written_header(mutation) {
-                Some(header) => needs.of_header(header),
-                None => needs.of_unknown_writer(),
+                Some(header) => needs.on_header(header),
+                None => needs.on_unknown_writer(),
             };
 
             if let Some(dependence) = dependence {
@@ -63,7 +63,7 @@ pub fn format_pieces(format: &str) -> impl Iterator<Item = FormatPiece<'_>> {
 }
 
 /// Adds what the formats in the values of some headers read.
-pub fn add_formats(headers: &Value, dependence: Dependence, needs: &mut Needs) {
+pub fn add_formats(headers: &Value, dependence: Dependency, needs: &mut Dependencies) {
     if !fields(headers, "raw_value").is_empty() {
         needs.add_any_part(dependence);
     }

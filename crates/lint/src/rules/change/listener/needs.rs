@@ -40,7 +40,7 @@ pub enum Input {
 
 /// The input that depends on something.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Dependence {
+pub struct Dependency {
     pub input: Input,
     /// `false` if the files only fail to rule it out.
     pub is_shown: bool,
@@ -48,16 +48,16 @@ pub struct Dependence {
 
 /// What matters at some point of a listener. Only the most harmful dependence of each part is kept.
 #[derive(Clone, Default)]
-pub struct Needs {
-    parts: BTreeMap<String, Dependence>,
+pub struct Dependencies {
+    parts: BTreeMap<String, Dependency>,
     /// The same, but only for the dependences that the files show.
-    shown_parts: BTreeMap<String, Dependence>,
+    shown_parts: BTreeMap<String, Dependency>,
     /// The parts that nothing but rules reads, each with the names of those.
     readers: BTreeMap<String, BTreeSet<String>>,
     /// The dependence through a later filter that may read any part.
-    any_part: Option<Dependence>,
+    any_part: Option<Dependency>,
     /// The same for one that may read any header, but no metadata.
-    any_header: Option<Dependence>,
+    any_header: Option<Dependency>,
 }
 
 impl Input {
@@ -81,7 +81,7 @@ impl Input {
     }
 }
 
-impl Dependence {
+impl Dependency {
     pub const fn unshown(self) -> Self {
         Self {
             is_shown: false,
@@ -90,7 +90,7 @@ impl Dependence {
     }
 }
 
-impl Needs {
+impl Dependencies {
     /// What the enforced rules read.
     pub fn new(config: &Config) -> Self {
         let mut needs = Self::default();
@@ -105,7 +105,7 @@ impl Needs {
             ] {
                 let is_shown = true;
                 for part in parts {
-                    needs.add(&part, Dependence { input, is_shown });
+                    needs.add(&part, Dependency { input, is_shown });
                     let names = readers.entry(part_name(&part)).or_default();
                     names.insert(rule.name.clone());
                 }
@@ -116,7 +116,7 @@ impl Needs {
     }
 
     /// What matters for the requests of the rules whose names pass the test.
-    pub fn of_rules(&self, is_wanted: impl Fn(&str) -> bool) -> Self {
+    pub fn for_rules(&self, is_wanted: impl Fn(&str) -> bool) -> Self {
         let mut parts = self.parts.clone();
         parts.retain(|part, _| {
             let readers = self.readers.get(part);
@@ -131,7 +131,7 @@ impl Needs {
         }
     }
 
-    pub fn add(&mut self, part: &str, dependence: Dependence) {
+    pub fn add(&mut self, part: &str, dependence: Dependency) {
         self.readers.remove(&part_name(part));
 
         let known = self.parts.entry(part_name(part)).or_insert(dependence);
@@ -147,12 +147,12 @@ impl Needs {
     }
 
     /// Notes a filter that matters in this way, and may read any part.
-    pub fn add_any_part(&mut self, dependence: Dependence) {
+    pub fn add_any_part(&mut self, dependence: Dependency) {
         self.any_part = self.any_part.max(Some(dependence.unshown()));
     }
 
     /// Notes a filter that matters in this way, and may read any header.
-    pub fn add_any_header(&mut self, dependence: Dependence) {
+    pub fn add_any_header(&mut self, dependence: Dependency) {
         self.any_header = self.any_header.max(Some(dependence.unshown()));
     }
 
@@ -172,17 +172,17 @@ impl Needs {
     }
 
     /// What depends on a writer of this header, in any case.
-    pub fn of_header(&self, name: &str) -> Option<Dependence> {
+    pub fn on_header(&self, name: &str) -> Option<Dependency> {
         match part_name(name).as_str() {
-            AUTHORITY => self.of_parts(&[AUTHORITY, HOST]),
+            AUTHORITY => self.on_parts(&[AUTHORITY, HOST]),
             // The method chooses the rule.
-            ":method" => self.of_unknown_writer(),
-            part => self.of_parts(&[part]),
+            ":method" => self.on_unknown_writer(),
+            part => self.on_parts(&[part]),
         }
     }
 
     /// What depends on a writer of the parts that pass the test.
-    pub fn of_writer(&self, writes: impl Fn(&str) -> bool) -> Option<Dependence> {
+    pub fn on_writer(&self, writes: impl Fn(&str) -> bool) -> Option<Dependency> {
         let written = self.parts.iter().filter(|(part, _)| writes(part));
 
         written
@@ -193,7 +193,7 @@ impl Needs {
     }
 
     /// What depends on a writer of these parts.
-    pub fn of_parts(&self, parts: &[&str]) -> Option<Dependence> {
+    pub fn on_parts(&self, parts: &[&str]) -> Option<Dependency> {
         let written = parts.iter().filter_map(|part| self.parts.get(*part));
         let has_header = parts
             .iter()
@@ -204,17 +204,17 @@ impl Needs {
     }
 
     /// What may depend on a writer of unknown parts.
-    pub fn of_unknown_writer(&self) -> Option<Dependence> {
-        self.of_writer(|_| true).map(Dependence::unshown)
+    pub fn on_unknown_writer(&self) -> Option<Dependency> {
+        self.on_writer(|_| true).map(Dependency::unshown)
     }
 
     /// What the files show to depend on this part.
-    pub fn shown_for(&self, part: &str) -> Option<Dependence> {
+    pub fn shown_for(&self, part: &str) -> Option<Dependency> {
         self.shown_parts.get(part).copied()
     }
 
     /// What depends on this part, without the filters that may read any.
-    pub fn of_named_part(&self, part: &str) -> Option<Dependence> {
+    pub fn on_named_part(&self, part: &str) -> Option<Dependency> {
         self.parts.get(part).copied()
     }
 }

@@ -8,7 +8,7 @@ use idempotency_model::paths::route_table;
 use serde_json::json;
 
 use super::front::Front;
-use super::needs::{AUTHORITY, CLAIMS, Dependence, Needs, PATH, STATE};
+use super::needs::{AUTHORITY, CLAIMS, Dependencies, Dependency, PATH, STATE};
 use super::step::Step;
 use crate::rules::change::choice::choice;
 
@@ -29,7 +29,7 @@ pub struct RouteInputs {
     /// Whether some of the routes choose the rule differently.
     pub decide_rule: bool,
     /// The most harmful dependence on the route so far.
-    dependence: Option<Dependence>,
+    dependence: Option<Dependency>,
 }
 
 impl RouteInputs {
@@ -72,7 +72,7 @@ impl RouteInputs {
     }
 
     /// Notes that an input depends on which of the routes takes a request.
-    pub fn add_to(&mut self, needs: &mut Needs, dependence: Dependence) {
+    pub fn add_to(&mut self, needs: &mut Dependencies, dependence: Dependency) {
         for part in &self.parts {
             needs.add(part, dependence);
         }

@@ -217,7 +217,7 @@ impl<'f> Trace<'f> {
                         None => Some(vec![unseen(header, mutation)]),
                     };
                 }
-                Writer::Filter(filter) if filter.effects.of_header(header) != Change::No => {
+                Writer::Filter(filter) if filter.effects.on_header(header) != Change::No => {
                     return Some(vec![self.written_by(filter, header)]);
                 }
                 Writer::Unknown(settings) => return Some(vec![unseen(header, settings)]),

@@ -12,7 +12,8 @@ use super::filter_steps;
 use super::front::Front;
 use super::mutations::NeededMutations;
 use super::needs::{
-    ADDRESS, AUTHORITY, Dependence, HOST, Input, Needs, PATH, ROUTE, SCHEME, SERVER_NAME, STATE,
+    ADDRESS, AUTHORITY, Dependencies, Dependency, HOST, Input, PATH, ROUTE, SCHEME, SERVER_NAME,
+    STATE,
 };
 use super::route_inputs::RouteInputs;
 use super::route_settings::RouteSettings;
@@ -57,13 +58,13 @@ const GENERATES_ID: &str = "generate_request_id";
 const OWN_MUTATION: &str = "idempotency_own_headers";
 
 /// Lists the steps in front of a filter, the last one first. `needs` is what its rules read.
-pub fn list(front: &Front<'_>, mut needs: Needs) -> Vec<Step> {
+pub fn list(front: &Front<'_>, mut needs: Dependencies) -> Vec<Step> {
     let Front { site, tables, .. } = *front;
     let mut steps = Vec::new();
 
     let mut route_inputs = RouteInputs::new(front);
     if route_inputs.decide_rule {
-        let dependence = Dependence {
+        let dependence = Dependency {
             input: Input::Rule,
             is_shown: true,
         };
@@ -104,8 +105,8 @@ pub fn list(front: &Front<'_>, mut needs: Needs) -> Vec<Step> {
 }
 
 /// The routes as one step, if a rule reads their attributes.
-fn route_step(tables: &[Placed], needs: &Needs) -> Option<Step> {
-    let dependence = needs.of_named_part(ROUTE)?;
+fn route_step(tables: &[Placed], needs: &Dependencies) -> Option<Step> {
+    let dependence = needs.on_named_part(ROUTE)?;
     let settings = tables.iter().map(|table| with_proto_names(&table.node));
 
     Some(Step::new(
@@ -131,7 +132,7 @@ pub fn listed_mutations(extension: &Value) -> Option<&[Value]> {
     is_known.then(|| items(extension, "/typed_config/mutations"))
 }
 
-fn early_mutation_step(extension: &Node, needs: &mut Needs) -> Step {
+fn early_mutation_step(extension: &Node, needs: &mut Dependencies) -> Step {
     let settings = with_proto_names(extension);
     let mut step = Step::new(ConnectionManager::EARLY_MUTATIONS, settings.clone(), None);
 
@@ -139,7 +140,7 @@ fn early_mutation_step(extension: &Node, needs: &mut Needs) -> Step {
         let needed = NeededMutations::new(mutations, needs);
         step.needed_settings = json!([step.name, needed.mutations]);
         step.dependence = needed.dependence;
-    } else if let Some(dependence) = needs.of_unknown_writer() {
+    } else if let Some(dependence) = needs.on_unknown_writer() {
         needs.add_any_part(dependence);
         step.dependence = Some(dependence);
     }
@@ -148,7 +149,7 @@ fn early_mutation_step(extension: &Node, needs: &mut Needs) -> Step {
 }
 
 /// One step for each header that Envoy removes from external requests.
-fn internal_header_steps(tables: &[Placed], needs: &mut Needs) -> Vec<Step> {
+fn internal_header_steps(tables: &[Placed], needs: &mut Dependencies) -> Vec<Step> {
     const NAME: &str = "internal_only_headers";
 
     let mut headers: Vec<String> = tables
@@ -160,7 +161,7 @@ fn internal_header_steps(tables: &[Placed], needs: &mut Needs) -> Vec<Step> {
 
     let mut steps = Vec::new();
     for header in headers {
-        let dependence = needs.of_parts(&[&header]);
+        let dependence = needs.on_parts(&[&header]);
         if let Some(dependence) = dependence {
             needs.add(ADDRESS, dependence);
         }
@@ -171,7 +172,7 @@ fn internal_header_steps(tables: &[Placed], needs: &mut Needs) -> Vec<Step> {
 }
 
 /// One step for each of the `MANAGER_SETTINGS` that is not at its default.
-fn manager_steps(manager: &Node, needs: &Needs) -> Vec<Step> {
+fn manager_steps(manager: &Node, needs: &Dependencies) -> Vec<Step> {
     let mut steps = Vec::new();
 
     for (name, parts) in MANAGER_SETTINGS {
@@ -186,7 +187,7 @@ fn manager_steps(manager: &Node, needs: &Needs) -> Vec<Step> {
         let dependence = if parts == [PATH] {
             needs.shown_for(PATH)
         } else {
-            needs.of_parts(parts)
+            needs.on_parts(parts)
         };
         steps.push(Step::new(name, json!({ name: value }), dependence));
     }
@@ -196,20 +197,20 @@ fn manager_steps(manager: &Node, needs: &Needs) -> Vec<Step> {
 
 /// Makes the step of a listener filter or a network filter, and adds what that may read to `needs`
 /// if it matters.
-fn connection_filter_step(manifest: &Manifest, filter: &Node, needs: &mut Needs) -> Step {
+fn connection_filter_step(manifest: &Manifest, filter: &Node, needs: &mut Dependencies) -> Step {
     let dependence = match connection_package(filter) {
         Some("connection_limit" | "http_inspector" | "local_ratelimit" | "ratelimit") => None,
         // It only refuses a connection, and notes its decision.
-        Some("rbac") if !has_shadow_rules(filter) => needs.of_named_part(STATE),
-        Some("ext_authz" | "rbac" | "set_filter_state") => needs.of_parts(&[STATE]),
+        Some("rbac") if !has_shadow_rules(filter) => needs.on_named_part(STATE),
+        Some("ext_authz" | "rbac" | "set_filter_state") => needs.on_parts(&[STATE]),
         Some("tls_inspector") => needs
-            .of_parts(&[SERVER_NAME, STATE])
-            .map(Dependence::unshown),
+            .on_parts(&[SERVER_NAME, STATE])
+            .map(Dependency::unshown),
         Some("original_dst" | "original_src" | "proxy_protocol") => {
-            needs.of_parts(OF_CLIENT).max(needs.of_parts(&[STATE]))
+            needs.on_parts(OF_CLIENT).max(needs.on_parts(&[STATE]))
         }
         // It may change any byte of a request.
-        Some(_) | None => needs.of_unknown_writer(),
+        Some(_) | None => needs.on_unknown_writer(),
     };
     if let Some(dependence) = dependence {
         needs.add_any_part(dependence);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use idempotency_manifest::has_variable;
 use serde_json::{Map, Value, json};
 
-use super::needs::{CLAIMS, Needs, STATE};
+use super::needs::{CLAIMS, Dependencies, STATE};
 use super::settings::{fields, items, may_be_on, remove_field, text};
 
 /// The settings of a provider that only decide whether it accepts a token.
@@ -71,11 +71,11 @@ impl Providers {
 
     /// What a requirement does to the needed parts. It has each provider's settings in place of its
     /// name.
-    pub fn resolve(&self, requirement: &Value, needs: &Needs) -> Value {
+    pub fn resolve(&self, requirement: &Value, needs: &Dependencies) -> Value {
         self.resolve_part(requirement, self.checks(requirement, needs), needs)
     }
 
-    fn resolve_part(&self, requirement: &Value, checks: Checks, needs: &Needs) -> Value {
+    fn resolve_part(&self, requirement: &Value, checks: Checks, needs: &Dependencies) -> Value {
         if let Some(provider) = self.single(requirement) {
             let audiences = requirement.pointer("/provider_and_audiences/audiences");
             let audiences = audiences.filter(|_| checks == Checks::ChooseClaims);
@@ -115,7 +115,7 @@ impl Providers {
     }
 
     /// What the checks can do under the requirements that `settings` have at any depth.
-    fn checks(&self, settings: &Value, needs: &Needs) -> Checks {
+    fn checks(&self, settings: &Value, needs: &Dependencies) -> Checks {
         let mut lists = fields(settings, "requires_any").into_iter();
         let has_fallback = !fields(settings, ALLOW_FAILED).is_empty()
             || lists.any(|list| self.has_fallback(items(list, "/requirements"), needs));
@@ -128,7 +128,7 @@ impl Providers {
     }
 
     /// Whether a request that fails one alternative may pass another, and get other claims there.
-    fn has_fallback(&self, alternatives: &[Value], needs: &Needs) -> bool {
+    fn has_fallback(&self, alternatives: &[Value], needs: &Dependencies) -> bool {
         let mut earlier: Vec<&Value> = Vec::new();
 
         // `allow_missing` refuses a token that fails.
@@ -151,7 +151,7 @@ impl Providers {
 
 /// Removes the checks of tokens from the entry of a `jwt_authn`, if they only refuse under each of
 /// its requirements.
-pub fn remove_token_checks(entry: &mut Value, needs: &Needs) {
+pub fn remove_token_checks(entry: &mut Value, needs: &Dependencies) {
     let providers = entry.get("typed_config").and_then(Providers::new);
     if providers.is_none_or(|providers| providers.checks(entry, needs) == Checks::ChooseClaims) {
         return;
@@ -169,7 +169,7 @@ fn is_allowance(requirement: &Value) -> bool {
 }
 
 /// Whether both providers may accept one request, and write different values for it.
-fn compete(one: &Value, other: &Value, needs: &Needs) -> bool {
+fn compete(one: &Value, other: &Value, needs: &Dependencies) -> bool {
     // A request may have a token for each.
     if TOKEN_PLACES
         .iter()
@@ -196,20 +196,20 @@ pub fn fixed_issuer(provider: &Value) -> Option<&str> {
 }
 
 /// A provider without the settings that change no needed part.
-fn provider_settings(provider: &Value, checks: Checks, needs: &Needs) -> Value {
+fn provider_settings(provider: &Value, checks: Checks, needs: &Dependencies) -> Value {
     let mut unneeded = vec!["claim_to_headers"];
 
     if checks == Checks::OnlyRefuse {
         unneeded.extend(TOKEN_CHECKS);
     }
-    if needs.of_parts(&[STATE]).is_none() {
+    if needs.on_parts(&[STATE]).is_none() {
         unneeded.extend(OTHER_METADATA);
     }
-    if needs.of_parts(&[CLAIMS, STATE]).is_none() {
+    if needs.on_parts(&[CLAIMS, STATE]).is_none() {
         unneeded.extend(["normalize_payload_in_metadata", "payload_in_metadata"]);
     }
     if text(provider, "/forward_payload_header")
-        .is_none_or(|header| needs.of_header(header).is_none())
+        .is_none_or(|header| needs.on_header(header).is_none())
     {
         unneeded.extend(["forward_payload_header", "pad_forward_payload_header"]);
     }
@@ -218,7 +218,7 @@ fn provider_settings(provider: &Value, checks: Checks, needs: &Needs) -> Value {
     let mut places = token_headers(provider).chain(["authorization"]);
     let is_token_needed = provider.get("from_params").is_some()
         || provider.get("from_cookies").is_some()
-        || places.any(|header| needs.of_header(header).is_some());
+        || places.any(|header| needs.on_header(header).is_some());
     if !is_token_needed || !may_be_on(provider, "/forward") {
         unneeded.push("forward");
     }
@@ -231,12 +231,12 @@ fn provider_settings(provider: &Value, checks: Checks, needs: &Needs) -> Value {
 }
 
 /// The entries of `claim_to_headers` without their headers, by the needed header that they set.
-pub fn needed_claims(provider: &Value, needs: &Needs) -> BTreeMap<String, Vec<Value>> {
+pub fn needed_claims(provider: &Value, needs: &Dependencies) -> BTreeMap<String, Vec<Value>> {
     let mut claims: BTreeMap<String, Vec<Value>> = BTreeMap::new();
 
     for entry in items(provider, "/claim_to_headers") {
         let header = text(entry, "/header_name").unwrap_or_default();
-        if needs.of_header(header).is_some() {
+        if needs.on_header(header).is_some() {
             let mut claim = entry.clone();
             remove_field(&mut claim, "/header_name");
             claims

@@ -10,7 +10,7 @@ use idempotency_model::envoy::spelling::with_proto_names;
 use idempotency_model::paths::first_match::{TakenRules, reached_entries};
 use serde_json::{Value, json};
 
-use super::needs::{Dependence, Needs, PATH};
+use super::needs::{Dependencies, Dependency, PATH};
 use super::route_settings::RouteSettings;
 use super::settings::{fields, items, may_be_on, text};
 use super::token_providers::{
@@ -36,11 +36,11 @@ struct Choice {
     /// The `match` of a rule, or the name by which routes ask for it. Null for all requests.
     selector: Value,
     requirement: Value,
-    reach: Reach,
+    reach: MatchedRules,
 }
 
 /// The enforced rules whose requests a [`Choice`] takes.
-enum Reach {
+enum MatchedRules {
     Each,
     /// At least one, but it is not known which.
     OneOrMore,
@@ -117,10 +117,10 @@ impl Verifier {
     }
 
     /// What it does to the parts that are needed. A provider's name is left out.
-    pub fn settings(&self, needs: &Needs) -> Value {
+    pub fn settings(&self, needs: &Dependencies) -> Value {
         let mut choices = Vec::new();
         for choice in &self.choices {
-            let own_needs = needs.of_rules(|rule| choice.may_take(rule));
+            let own_needs = needs.for_rules(|rule| choice.may_take(rule));
             let requirement = self.providers.resolve(&choice.requirement, &own_needs);
             choices.push(json!([choice.selector, requirement]));
         }
@@ -144,7 +144,7 @@ impl Verifier {
     }
 
     /// Adds the parts by which it chooses a requirement and finds a token.
-    pub fn add_reads(&self, dependence: Dependence, needs: &mut Needs) {
+    pub fn add_reads(&self, dependence: Dependency, needs: &mut Dependencies) {
         let mut parts = vec![PATH, "authorization"];
 
         for provider in self.providers.all() {
@@ -242,18 +242,18 @@ impl Verifier {
 impl Choice {
     fn may_take(&self, rule: &str) -> bool {
         match &self.reach {
-            Reach::Each | Reach::OneOrMore | Reach::Unknown => true,
-            Reach::Listed(rules) => rules.contains_key(rule),
+            MatchedRules::Each | MatchedRules::OneOrMore | MatchedRules::Unknown => true,
+            MatchedRules::Listed(rules) => rules.contains_key(rule),
         }
     }
 
     /// Whether the files show that it takes requests of the reader.
     fn takes(&self, reader: Reader<'_>) -> bool {
         match &self.reach {
-            Reach::Each => true,
-            Reach::OneOrMore => reader.is_like_all,
-            Reach::Unknown => false,
-            Reach::Listed(rules) => rules.get(reader.rule) == Some(&true),
+            MatchedRules::Each => true,
+            MatchedRules::OneOrMore => reader.is_like_all,
+            MatchedRules::Unknown => false,
+            MatchedRules::Listed(rules) => rules.get(reader.rule) == Some(&true),
         }
     }
 
@@ -285,9 +285,9 @@ fn choices_of_routes(settings: &Value, of_routes: Option<&RouteSettings>) -> Vec
             selector: json!(name),
             requirement: requirement.clone(),
             reach: match of_routes {
-                Some(RouteSettings::Alike(values)) if values.len() == 1 => Reach::Each,
-                Some(_) => Reach::OneOrMore,
-                None => Reach::Unknown,
+                Some(RouteSettings::Alike(values)) if values.len() == 1 => MatchedRules::Each,
+                Some(_) => MatchedRules::OneOrMore,
+                None => MatchedRules::Unknown,
             },
         })
         .collect()
@@ -318,9 +318,9 @@ fn choices_of_rules(settings: &Value, rules: &[Node], config: Option<&Config>) -
         };
         let selector = rule.get("match").cloned().unwrap_or_default();
         let reach = match taken {
-            Some(taken) => Reach::Listed(taken),
-            None if rules.len() == 1 || matches_all(&selector) => Reach::OneOrMore,
-            None => Reach::Unknown,
+            Some(taken) => MatchedRules::Listed(taken),
+            None if rules.len() == 1 || matches_all(&selector) => MatchedRules::OneOrMore,
+            None => MatchedRules::Unknown,
         };
 
         choices.push(Choice {
@@ -338,7 +338,7 @@ fn choices_of_rules(settings: &Value, rules: &[Node], config: Option<&Config>) -
         return vec![Choice {
             selector: Value::Null,
             requirement: first,
-            reach: Reach::Each,
+            reach: MatchedRules::Each,
         }];
     }
 
