@@ -1,6 +1,6 @@
 //! Tests of the harness itself, in an Envoy without the filter.
 //!
-//! `origin` is the recording service. Its `requests` are all that began to arrive, and its
+//! `service` is the recording service. Its `requests` are all that began to arrive, and its
 //! `executions` only those that arrived whole.
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ use testkit::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_off_request_is_no_execution() {
-    let (envoy, origin) = Envoy::builder().without_filter().with_origin().await;
+    let (envoy, service) = Envoy::builder().without_filter().with_service().await;
 
     // An HTTP/1.1 client sends 3 of its 10 bytes, and leaves once Envoy has passed them on.
     let mut client = H1::connect(envoy.addr()).await.unwrap();
@@ -43,11 +43,11 @@ async fn broken_off_request_is_no_execution() {
     );
 
     eventually("both broken-off requests", async || {
-        origin.requests().len() == 3
+        service.requests().len() == 3
     })
     .await;
-    assert_eq!(origin.executions(|_| true), 1);
-    assert_eq!(origin.executions(|seen| seen.path == "/whole"), 1);
+    assert_eq!(service.executions(|_| true), 1);
+    assert_eq!(service.executions(|seen| seen.path == "/whole"), 1);
 }
 
 /// The panic comes from the harness, when it drops the crashed Envoy.

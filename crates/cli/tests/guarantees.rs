@@ -2,7 +2,7 @@
 //! with the file of `init` and each store, and after `envoy-snippet --into`.
 //!
 //! `Table` is a client that has the assertions of the rows. `SHORT_TIMES` are three rules, for
-//! `/waits`, `/hangs` and `/crash`, that shorten the table's minutes to seconds. `origin` is the
+//! `/waits`, `/hangs` and `/crash`, that shorten the table's minutes to seconds. `fake_service` is the
 //! service, which counts the executions of each key.
 
 #![allow(
@@ -21,7 +21,7 @@ use testkit::merge::value_of;
 use testkit::process::run;
 use testkit::scratch::Scratch;
 use testkit::table::{SHORT_TIMES, Table};
-use testkit::{Envoy, Origin, Port, Redis, Wasm, envoy, eventually, move_cluster, new_payment};
+use testkit::{Envoy, FakeService, Port, Redis, Wasm, envoy, eventually, move_cluster, new_payment};
 
 /// A user's bootstrap with the routes `/search` and `/`, which both retry a 5xx twice.
 const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
@@ -29,53 +29,53 @@ const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_shared_data_until_a_restart() {
     // Without a `store`, the records are in Envoy's memory.
-    let (mut shop, table, origin) = Shop::open("").await;
-    table.assert_rows_without_a_crash(&origin).await;
+    let (mut shop, table, fake_service) = Shop::open("").await;
+    table.assert_rows_without_a_crash(&fake_service).await;
 
     let (key, request) = new_payment("/pay");
     assert!(table.ask(&request).await.ran());
     shop.crash().await;
     // The crash loses the record, so the payment runs again. The README names this limit.
     assert!(table.ask(&request).await.ran());
-    assert_eq!(origin.executions_of(&key), 2);
+    assert_eq!(fake_service.executions_of(&key), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_redis() {
     let redis = Redis::start().await;
-    let (mut shop, table, origin) = Shop::open(&format!("store: redis://{}", redis.addr())).await;
-    table.assert_rows_without_a_crash(&origin).await;
+    let (mut shop, table, fake_service) = Shop::open(&format!("store: redis://{}", redis.addr())).await;
+    table.assert_rows_without_a_crash(&fake_service).await;
     table
-        .assert_crash_runs_nothing_again(&origin, async || shop.crash().await)
+        .assert_crash_runs_nothing_again(&fake_service, async || shop.crash().await)
         .await;
 
-    assert_a_payment_runs_only_after_redis_resumes(&redis, &table, &origin).await;
+    assert_a_payment_runs_only_after_redis_resumes(&redis, &table, &fake_service).await;
 }
 
 async fn assert_a_payment_runs_only_after_redis_resumes(
     redis: &Redis,
     table: &Table,
-    origin: &Origin,
+    fake_service: &FakeService,
 ) {
     let (key, request) = new_payment("/pay");
     redis.pause();
     assert_eq!(
-        (table.ask(&request).await.status, origin.executions_of(&key)),
+        (table.ask(&request).await.status, fake_service.executions_of(&key)),
         (503, 0)
     );
 
     redis.resume();
     // The retry may be refused at first, while the filter recovers from the pause.
     assert!(table.ask_while(&request, &[409, 503]).await.ran());
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(fake_service.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_sqlite() {
-    let (mut shop, table, origin) = Shop::open("store: records.db").await;
-    table.assert_rows_without_a_crash(&origin).await;
+    let (mut shop, table, fake_service) = Shop::open("store: records.db").await;
+    table.assert_rows_without_a_crash(&fake_service).await;
     table
-        .assert_crash_runs_nothing_again(&origin, async || shop.crash().await)
+        .assert_crash_runs_nothing_again(&fake_service, async || shop.crash().await)
         .await;
 }
 
@@ -106,8 +106,8 @@ async fn the_table_holds_in_a_users_own_envoy() {
     let envoy = Envoy::shipped(protected).native(false).start().await;
 
     let table = Table::new(&[envoy.addr()]);
-    let origin = table.start_service(service.addr()).await;
-    table.assert_rows_without_a_crash(&origin).await;
+    let fake_service = table.start_service(service.addr()).await;
+    table.assert_rows_without_a_crash(&fake_service).await;
 }
 
 /// `idempotency run`, in a folder with the `idempotency.yaml` that `init` has written.
@@ -119,7 +119,7 @@ struct Shop {
 
 impl Shop {
     /// Starts the command and the service. `store` replaces the line `store:` of the file.
-    async fn open(store: &str) -> (Self, Table, Origin) {
+    async fn open(store: &str) -> (Self, Table, FakeService) {
         let (folder, port, service) = (tempfile::tempdir().unwrap(), Port::new(), Port::new());
         let mut init = command(&[
             "init",
@@ -149,8 +149,8 @@ impl Shop {
             folder,
         };
         let table = Table::new(&[shop.port.addr()]);
-        let origin = table.start_service(service.addr()).await;
-        (shop, table, origin)
+        let fake_service = table.start_service(service.addr()).await;
+        (shop, table, fake_service)
     }
 
     /// Kills the command, waits until its Envoy has ended too, and starts it again.

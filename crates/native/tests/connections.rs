@@ -1,6 +1,6 @@
 //! The native module's connections to Redis in a real Envoy: lost handshakes, stray replies, TLS and passwords.
 //!
-//! The origin is the service. `first_payment` pays with new keys until the store works, and
+//! The service is the service. `first_payment` pays with new keys until the store works, and
 //! `assert_runs_once` checks a new payment and its replay. A `Port` refuses connections.
 
 #![allow(
@@ -72,7 +72,7 @@ impl Path {
 }
 
 /// An Envoy with the native module and one worker, on these settings of `store.redis`.
-fn builder(origin: &Origin, redis: Value) -> envoy::Builder {
+fn builder(service: &FakeService, redis: Value) -> envoy::Builder {
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
     plugin["store"] = json!({"redis": redis});
     Envoy::builder()
@@ -80,22 +80,22 @@ fn builder(origin: &Origin, redis: Value) -> envoy::Builder {
         .workers(1)
         .env("SSL_CERT_DIR", "")
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_handshake_does_not_hold_up_the_next_one() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
     let (path, server) = Path::to(redis.addr());
     let envoy = builder(
-        &origin,
+        &service,
         json!({"url": format!("redis://{}", server.addr), "timeout": "800ms"}),
     );
     let envoy = envoy.start().await;
     first_payment(&envoy).await;
 
     // The path fails while a payment runs, so the module keeps reconnecting to store its result.
-    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
+    let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/pay").await;
     path.drops.store(true, SeqCst);
     let (key, request, first) = running.finish().await;
     eventually("three attempts to connect are open at once", async || {
@@ -106,7 +106,7 @@ async fn a_lost_handshake_does_not_hold_up_the_next_one() {
     path.drops.store(false, SeqCst);
     let replayed = async || ask(&envoy, Protocol::Http1, &request).await.replays(&first);
     eventually("the result is stored", replayed).await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     eventually("the lost attempts are closed", async || {
         path.lost_handshakes.load(SeqCst) == 0
     })
@@ -115,18 +115,18 @@ async fn a_lost_handshake_does_not_hold_up_the_next_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_with_a_stray_reply_is_replaced() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
     let (path, server) = Path::to(redis.addr());
     let envoy = builder(
-        &origin,
+        &service,
         json!({"url": format!("redis://{}", server.addr), "timeout": "8s"}),
     );
     let envoy = envoy.start().await;
-    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_runs_once(&envoy, &service, "/pay").await;
 
     // The next payment gets a reply that belongs to no command of it. `Path` then clears the flag.
     path.strays.store(true, SeqCst);
-    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_runs_once(&envoy, &service, "/pay").await;
     assert!(
         !path.strays.load(SeqCst),
         "the path has not replaced any reply"
@@ -135,7 +135,7 @@ async fn a_connection_with_a_stray_reply_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_sentinel_does_not_delay_a_reconnect() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
     let (working, hung) = tokio::join!(
         redis::Sentinel::watching(&redis),
         redis::Sentinel::watching(&redis)
@@ -145,7 +145,7 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
     // The module waits a second for a Sentinel, and a request only 800 ms for the store. So a
     // request can only survive a reconnect that doesn't wait for the hung Sentinel.
     let store = json!({"urls": urls, "sentinel": redis::PRIMARY, "timeout": "800ms"});
-    let envoy = builder(&origin, store).start().await;
+    let envoy = builder(&service, store).start().await;
 
     // Each try cuts the module's connection, and then pays at once.
     let key = poll_until(PATIENCE, "a request survives a reconnect", async || {
@@ -158,7 +158,7 @@ async fn a_hung_sentinel_does_not_delay_a_reconnect() {
             .then_some(key)
     })
     .await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// Sums the calls of `EVAL` and `EVALSHA` in lines such as `cmdstat_evalsha:calls=3,usec=…`.
@@ -172,9 +172,9 @@ fn script_calls(commandstats: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn claims_that_had_no_connection_are_not_released() {
-    let (origin, mut redis) = (Origin::start().await, Redis::start().await);
+    let (service, mut redis) = (FakeService::start().await, Redis::start().await);
     redis.kill();
-    let envoy = builder(&origin, json!({"url": format!("redis://{}", redis.addr())}))
+    let envoy = builder(&service, json!({"url": format!("redis://{}", redis.addr())}))
         .start()
         .await;
 
@@ -200,7 +200,7 @@ async fn claims_that_had_no_connection_are_not_released() {
     assert!(
         payments
             .iter()
-            .all(|(key, _)| origin.executions_of(key) == 0)
+            .all(|(key, _)| service.executions_of(key) == 0)
     );
 }
 
@@ -226,17 +226,17 @@ async fn tls_cluster(tls: &Tls, bus: &Port) -> Redis {
 /// The URL names `localhost`, and the node announces itself as `127.0.0.1`.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_announced_node_may_have_a_certificate_for_the_configured_name_or_for_its_address() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     all_at_once(
         ["DNS:localhost", "DNS:localhost,IP:127.0.0.1"].map(async |names| {
             let (tls, bus, dead) = (Tls::new(names), Port::new(), Port::new());
             let _node = tls_cluster(&tls, &bus).await;
             let urls =
                 [tls.addr(), dead.addr()].map(|addr| format!("rediss://localhost:{}", addr.port()));
-            let envoy = builder(&origin, json!({"urls": urls, "timeout": "8s"}));
+            let envoy = builder(&service, json!({"urls": urls, "timeout": "8s"}));
             assert_runs_once(
                 &envoy.env("SSL_CERT_FILE", &tls.certificate()).start().await,
-                &origin,
+                &service,
                 "/pay",
             )
             .await;
@@ -247,7 +247,7 @@ async fn an_announced_node_may_have_a_certificate_for_the_configured_name_or_for
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broken_root_certificates_are_skipped() {
-    let (origin, tls) = (Origin::start().await, Tls::new("IP:127.0.0.1"));
+    let (service, tls) = (FakeService::start().await, Tls::new("IP:127.0.0.1"));
     let _redis = Redis::start_with(&tls.arguments()).await;
 
     let broken = ["AAAA", "not base64!"]
@@ -260,18 +260,18 @@ async fn broken_root_certificates_are_skipped() {
     .unwrap();
 
     let envoy = builder(
-        &origin,
+        &service,
         json!({"url": format!("rediss://{}", tls.addr()), "timeout": "8s"}),
     );
     let envoy = envoy.env("SSL_CERT_FILE", &roots).start().await;
-    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_runs_once(&envoy, &service, "/pay").await;
     assert!(envoy.log_contains("root certificates that can't be read are skipped: 2"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[rustfmt::skip]
 async fn the_first_warning_names_a_wrong_certificate_or_password() {
-    let (origin, dead) = (Origin::start().await, Port::new());
+    let (service, dead) = (FakeService::start().await, Port::new());
     let [ours, foreign, other_name] =
         ["IP:127.0.0.1", "IP:127.0.0.1", "DNS:other.test"].map(Tls::new);
     let redis = Redis::start_with(&ours.arguments()).await;
@@ -292,7 +292,7 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
                 .map(|addr| format!("rediss://{addr}"))
                 .collect();
             let envoy = builder(
-                &origin,
+                &service,
                 json!({"urls": urls, "password_env": "REDIS_PASSWORD"}),
             );
             let envoy = envoy
@@ -305,7 +305,7 @@ async fn the_first_warning_names_a_wrong_certificate_or_password() {
             let (key, request) = new_payment("/pay");
             let response = ask(&envoy, Protocol::Http1, &request).await;
             assert_eq!(
-                (response.kind(), origin.executions_of(&key)),
+                (response.kind(), service.executions_of(&key)),
                 (refusal(503, "store-unavailable"), 0)
             );
 

@@ -1,6 +1,6 @@
 //! The native module in a real Envoy: `make native` builds it.
 //!
-//! The origin is the service, and counts the executions of each key. The default rule covers every
+//! The service is the service, and counts the executions of each key. The default rule covers every
 //! POST, on the embedded store. `ran()` means a 200 that is no replay. `first_waits` holds a path's
 //! first request until its barrier opens, and a `Port` refuses connections.
 
@@ -19,18 +19,18 @@ use serde_json::json;
 use testkit::*;
 
 /// An Envoy with the native module, whose rule has these further settings.
-async fn start(origin: &Origin, rule: serde_json::Value) -> Envoy {
+async fn start(service: &FakeService, rule: serde_json::Value) -> Envoy {
     Envoy::builder()
         .native(true)
         .plugin(plugin_with(rule))
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await
 }
 
 /// Pays through one Envoy, and retries through `other`. The same body is replayed, and another is
 /// refused.
-async fn assert_retries_do_not_run(one: &Envoy, other: &Envoy, origin: &Origin, proto: Protocol) {
+async fn assert_retries_do_not_run(one: &Envoy, other: &Envoy, service: &FakeService, proto: Protocol) {
     let key = unique_key();
     let request = Request::post("/pay").key(&key).body("amount=1");
     let first = ask(one, proto, &request).await;
@@ -50,7 +50,7 @@ async fn assert_retries_do_not_run(one: &Envoy, other: &Envoy, origin: &Origin, 
         ask(other, proto, &changed).await.kind(),
         refusal(422, "mismatch")
     );
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 async fn assert_only_a_post_needs_a_key(envoy: &Envoy, proto: Protocol) {
@@ -64,11 +64,11 @@ async fn assert_only_a_post_needs_a_key(envoy: &Envoy, proto: Protocol) {
 /// The checks share one Envoy, whose metrics then count them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_runs_once_and_its_retry_is_replayed() {
-    let origin = Origin::start().await;
-    let envoy = start(&origin, json!({})).await;
+    let service = FakeService::start().await;
+    let envoy = start(&service, json!({})).await;
 
     for proto in Protocol::BOTH {
-        assert_retries_do_not_run(&envoy, &envoy, &origin, proto).await;
+        assert_retries_do_not_run(&envoy, &envoy, &service, proto).await;
         assert_only_a_post_needs_a_key(&envoy, proto).await;
     }
 
@@ -86,13 +86,13 @@ async fn a_request_runs_once_and_its_retry_is_replayed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_has_once_what_the_route_adds() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let route = json!({"match": {"prefix": "/"}, "route": {"cluster": "origin"},
         "response_headers_to_add": [{"header": {"key": "x-route", "value": "%REQ(x-number)%"}}]});
     let envoy = Envoy::builder()
         .native(true)
         .routes(vec![route])
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await;
 
@@ -112,18 +112,18 @@ async fn a_replay_has_once_what_the_route_adds() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_duplicate_is_refused_while_the_first_request_runs() {
-    let origin = Origin::start().await;
-    let envoy = start(&origin, json!({})).await;
+    let service = FakeService::start().await;
+    let envoy = start(&service, json!({})).await;
     for (proto, path) in Protocol::BOTH.into_iter().zip(["/slow/1", "/slow/2"]) {
         let (key, barrier) = (unique_key(), Barrier::new());
-        origin.on(path, Behaviour::first_waits(&barrier));
+        service.on(path, Behaviour::first_waits(&barrier));
         let request = Request::post(path).key(&key).body("amount=1");
         let first = Client::connect(envoy.addr(), proto)
             .await
             .start(&request)
             .await
             .unwrap();
-        origin.wait_executions_of(&key, 1, PATIENCE).await;
+        service.wait_executions_of(&key, 1, PATIENCE).await;
 
         let duplicate = ask(&envoy, proto, &request).await;
         assert_eq!(duplicate.kind(), refusal(409, "in-flight"));
@@ -131,15 +131,15 @@ async fn a_duplicate_is_refused_while_the_first_request_runs() {
         barrier.open();
         assert_eq!(first.finish().await.unwrap().status, 200);
         assert!(ask(&envoy, proto, &request).await.is_replay());
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_whose_client_left_is_not_run_again() {
-    let (origin, barrier) = (Origin::start().await, Barrier::new());
-    origin.on("/slow", Behaviour::first_waits(&barrier));
-    let envoy = start(&origin, json!({})).await;
+    let (service, barrier) = (FakeService::start().await, Barrier::new());
+    service.on("/slow", Behaviour::first_waits(&barrier));
+    let envoy = start(&service, json!({})).await;
 
     let key = unique_key();
     let request = Request::post("/slow").key(&key).body("amount=1");
@@ -148,19 +148,19 @@ async fn a_key_whose_client_left_is_not_run_again() {
         .start(&request)
         .await
         .unwrap();
-    origin.wait_executions_of(&key, 1, PATIENCE).await;
+    service.wait_executions_of(&key, 1, PATIENCE).await;
 
     first.abort();
     envoy.wait_metric("retained.client_gone", 1, PATIENCE).await;
     let retry = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(retry.kind(), refusal(424, "failed"));
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn of_fifty_racers_on_two_workers_one_executes() {
-    let origin = Origin::start().await;
-    let envoy = start(&origin, json!({"in_flight": "wait"})).await;
+    let service = FakeService::start().await;
+    let envoy = start(&service, json!({"in_flight": "wait"})).await;
     for round in 0..5 {
         let key = unique_key();
         let request = Request::post("/pay").key(&key).body("amount=1");
@@ -174,7 +174,7 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
             answers.iter().filter(|answer| !answer.is_replay()).count(),
             1
         );
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
     assert_eq!(envoy.workers_that_served().await, 2);
 }
@@ -182,10 +182,10 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
 /// Both checks need the module's clock, which is a thread of its own. They share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn time_passes_for_held_requests_and_for_leases() {
-    let (origin, barrier) = (Origin::start().await, Barrier::new());
-    origin.on("/slow", Behaviour::first_waits(&barrier));
+    let (service, barrier) = (FakeService::start().await, Barrier::new());
+    service.on("/slow", Behaviour::first_waits(&barrier));
     let envoy = start(
-        &origin,
+        &service,
         json!({"body_timeout": "300ms", "lock_ttl": "300ms", "record_ttl": "60s"}),
     )
     .await;
@@ -203,7 +203,7 @@ async fn assert_a_stalled_body_times_out(envoy: &Envoy) {
     assert_eq!(stalled.kind(), refusal(408, "body-timeout"));
 }
 
-/// `barrier` holds the first request for `/slow` in the origin.
+/// `barrier` holds the first request for `/slow` in the service.
 async fn assert_a_running_request_keeps_its_lease(envoy: &Envoy, barrier: &Barrier) {
     /// More than three leases of 300 ms, so only renewals keep the key in flight.
     const SEVERAL_LEASES: Duration = Duration::from_secs(1);
@@ -226,8 +226,8 @@ async fn assert_a_running_request_keeps_its_lease(envoy: &Envoy, barrier: &Barri
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_outlive_their_configuration() {
-    let origin = Origin::start().await;
-    let mut envoy = start(&origin, json!({})).await;
+    let service = FakeService::start().await;
+    let mut envoy = start(&service, json!({})).await;
     let request = Request::post("/pay").key(unique_key()).body("amount=1");
     assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 200);
 
@@ -254,8 +254,8 @@ async fn assert_a_reload_with_a_mistake_is_refused(envoy: &mut Envoy) {
 /// Envoy closes a library that no listener uses.
 #[tokio::test(flavor = "multi_thread")]
 async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
-    let (origin, key) = (Origin::start().await, unique_key());
-    let mut envoy = start(&origin, json!({})).await;
+    let (service, key) = (FakeService::start().await, unique_key());
+    let mut envoy = start(&service, json!({})).await;
     assert!(
         ask(&envoy, Protocol::Http1, &Request::payment(&key))
             .await
@@ -281,7 +281,7 @@ async fn records_outlive_a_time_in_which_no_listener_has_the_module() {
             .await
             .is_replay()
     );
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     assert_eq!(envoy.log_text().matches("a table begins empty").count(), 1);
 }
 
@@ -302,8 +302,8 @@ fn the_library_is_marked_never_to_be_unloaded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_detached_response_is_replayed_with_its_trailers() {
-    let origin = Origin::start().await;
-    origin.on(
+    let service = FakeService::start().await;
+    service.on(
         "/",
         Behaviour::Respond(Reply::echo(200).no_content_length().trailer("x-sum", "1")),
     );
@@ -314,8 +314,8 @@ async fn a_detached_response_is_replayed_with_its_trailers() {
         let builder = Envoy::builder()
             .native(is_native)
             .plugin(plugin.clone())
-            .origin_addr(origin.addr());
-        let envoy = with_execution(builder.origin_http2(true), &default_routes())
+            .service_addr(service.addr());
+        let envoy = with_execution(builder.service_http2(true), &default_routes())
             .start()
             .await;
 
@@ -325,7 +325,7 @@ async fn a_detached_response_is_replayed_with_its_trailers() {
         assert!(first.ran() && retry.replays(&first), "native: {is_native}");
         let sums = [&first, &retry].map(|response| response.trailer("x-sum"));
         assert_eq!(
-            (sums, origin.executions_of(&key)),
+            (sums, service.executions_of(&key)),
             ([Some("1"); 2], 1),
             "native: {is_native}"
         );
@@ -342,8 +342,8 @@ fn on_server(redis: &Redis, timeout: &str) -> serde_json::Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wasm_and_a_native_envoy_share_one_redis() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
-    let builder = |plugin| Envoy::builder().plugin(plugin).origin_addr(origin.addr());
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
+    let builder = |plugin| Envoy::builder().plugin(plugin).service_addr(service.addr());
     let wasm = builder(on_redis(
         plugin_with(json!({"lock_ttl": "40s"})),
         Pace::PATIENT,
@@ -355,11 +355,11 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
 
     // A request runs in one Envoy, and is retried in the other.
     for (one, other) in [(&wasm, &native), (&native, &wasm), (&native, &native)] {
-        assert_retries_do_not_run(one, other, &origin, Protocol::Http1).await;
+        assert_retries_do_not_run(one, other, &service, Protocol::Http1).await;
     }
 
     for _ in 0..5 {
-        assert_racing_duplicates_run_once(&wasm, &native, &origin).await;
+        assert_racing_duplicates_run_once(&wasm, &native, &service).await;
     }
 
     assert_eq!(
@@ -369,7 +369,7 @@ async fn a_wasm_and_a_native_envoy_share_one_redis() {
 }
 
 /// Sends 25 copies of a new request to each Envoy at once.
-async fn assert_racing_duplicates_run_once(wasm: &Envoy, native: &Envoy, origin: &Origin) {
+async fn assert_racing_duplicates_run_once(wasm: &Envoy, native: &Envoy, service: &FakeService) {
     let key = unique_key();
     let requests = vec![Request::post("/pay").key(&key).body("amount=1"); 25];
     let (one, other) = tokio::join!(
@@ -385,7 +385,7 @@ async fn assert_racing_duplicates_run_once(wasm: &Envoy, native: &Envoy, origin:
         answers.iter().all(|status| [200, 409].contains(status)),
         "{answers:?}"
     );
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// Signed with `0123456789abcdef0123456789abcdef`. Each of its claims is named after its kind of value.
@@ -419,12 +419,12 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
     });
     let plugin = on_redis(json!({"rules": rules.collect::<Vec<_>>()}), Pace::PATIENT);
 
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
     let start = |is_native| {
         let builder = Envoy::builder()
             .native(is_native)
             .plugin(plugin.clone())
-            .origin_addr(origin.addr());
+            .service_addr(service.addr());
         linked(
             builder.filters_before(vec![authentication.clone()]),
             redis.addr(),
@@ -461,7 +461,7 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
             (400, 400, 0)
         };
         assert_eq!(
-            (first.status, retry.status, origin.executions_of(&key)),
+            (first.status, retry.status, service.executions_of(&key)),
             expected,
             "{claim}"
         );
@@ -470,11 +470,11 @@ async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_may_hang_and_go_and_come_back() {
-    let (origin, mut redis) = (Origin::start().await, Redis::start().await);
+    let (service, mut redis) = (FakeService::start().await, Redis::start().await);
     let builder = Envoy::builder()
         .native(true)
         .plugin(on_server(&redis, "500ms"))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = builder.start().await;
 
     let pay = async |key: &str| {
@@ -494,7 +494,7 @@ async fn redis_may_hang_and_go_and_come_back() {
     let assert_refused = async || {
         let key = unique_key();
         assert_eq!(pay(&key).await.kind(), refusal(503, "store-unavailable"));
-        assert_eq!(origin.executions_of(&key), 0);
+        assert_eq!(service.executions_of(&key), 0);
     };
 
     runs_again().await;
@@ -542,7 +542,7 @@ async fn what_only_the_wasm_module_can_do_is_refused_when_it_is_loaded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_may_want_tls_and_a_password() {
-    let (origin, tls) = (Origin::start().await, Tls::new("IP:127.0.0.1"));
+    let (service, tls) = (FakeService::start().await, Tls::new("IP:127.0.0.1"));
     let redis = Redis::start_with(&tls.arguments()).await;
     assert!(
         redis
@@ -558,7 +558,7 @@ async fn redis_may_want_tls_and_a_password() {
     let builder = Envoy::builder()
         .native(true)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = builder
         .env("REDIS_PASSWORD", "s3cret")
         .env("SSL_CERT_FILE", &tls.certificate())
@@ -577,7 +577,7 @@ async fn redis_may_want_tls_and_a_password() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
     let rights = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
 
     // The user has another password than Envoy, until the test adds that one.
@@ -594,13 +594,13 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
     let builder = Envoy::builder()
         .native(true)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = builder.env("REDIS_PASSWORD", "s3cret").start().await;
 
     let key = unique_key();
     let pay = async || ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
     assert_eq!(
-        (pay().await.kind(), origin.executions_of(&key)),
+        (pay().await.kind(), service.executions_of(&key)),
         (refusal(503, "store-unavailable"), 0)
     );
     envoy.wait_log("authentication failed", PATIENCE).await;
@@ -610,13 +610,13 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
         pay().await.is_replay().then_some(())
     })
     .await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     assert!(!envoy.log_contains("s3cret"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
-    let (origin, redis, dead) = (Origin::start().await, Redis::start().await, Port::new());
+    let (service, redis, dead) = (FakeService::start().await, Redis::start().await, Port::new());
     let sentinel = redis::Sentinel::watching(&redis).await;
 
     // The Sentinel lets only the user `filter` in, and the URLs name database 1.
@@ -637,7 +637,7 @@ async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
     let builder = Envoy::builder()
         .native(true)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = builder.env("REDIS_PASSWORD", "s3cret").start().await;
 
     let key = unique_key();
@@ -651,20 +651,20 @@ async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
             .await
             .is_replay()
     );
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     assert!(redis.command("INFO keyspace").await.contains("db1:"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
-    let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
+    let (service, cluster) = (FakeService::start().await, RedisCluster::start(&[]).await);
     let mut plugin = plugin_with(json!({"lock_ttl": "40s"}));
     plugin["store"] =
         json!({"redis": {"url": format!("redis://{}", cluster.addrs()[0]), "timeout": "8s"}});
     let envoy = Envoy::builder()
         .native(true)
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await;
 
@@ -678,7 +678,7 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
             envoy.log_text()
         );
         assert!(ask(&envoy, Protocol::Http1, &request).await.is_replay());
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 
     // The keys have spread over the nodes.
@@ -692,11 +692,11 @@ async fn a_redis_cluster_is_found_by_one_of_its_nodes() {
 /// For a panic in each hook, checks the status, the execution count and the retry's response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_panic_in_a_hook_costs_one_request_at_most() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     // A retry that runs and one that is replayed both get a plain 200.
     let (ok, in_flight) = ((200, None), refusal(409, "in-flight"));
     let reply = Reply::echo(200).no_content_length().trailer("x-sum", "1");
-    origin.on("/pay", Behaviour::Respond(reply));
+    service.on("/pay", Behaviour::Respond(reply));
 
     // This build of the module panics in the hook that the header `x-test-panic` names.
     let envoy = Envoy::builder()
@@ -707,9 +707,9 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
         )
         .workers(1)
         .hcm_patch(json!({"http_protocol_options": {"enable_trailers": true}}))
-        .origin_http2(true)
+        .service_http2(true)
         .plugin(plugin_with(json!({"lock_ttl": "30s"})))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = envoy.start().await;
 
     // Each row has the hook that panics, the status of that request, its executions, and what its
@@ -727,7 +727,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
 
     // This request stays open throughout, and must survive all panics. It also makes the module's
     // clock call the hook `scheduled`, which it does only while the worker has a stream.
-    let bystander = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/slow").await;
+    let bystander = HeldRequest::start(&envoy, &service, Protocol::Http2, "/slow").await;
     for (count, (hook, status, executions, retried)) in hooks.into_iter().enumerate() {
         let key = unique_key();
         let request = Request::post("/pay")
@@ -743,7 +743,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
             "{hook}: {}",
             envoy.log_text()
         );
-        assert_eq!(origin.executions_of(&key), executions, "{hook}");
+        assert_eq!(service.executions_of(&key), executions, "{hook}");
         envoy
             .wait_metric("panics", count as u64 + 1, PATIENCE)
             .await;
@@ -753,7 +753,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
             *retried,
             "{hook}"
         );
-        assert_eq!(origin.executions_of(&key), 1, "{hook}");
+        assert_eq!(service.executions_of(&key), 1, "{hook}");
         let next = Request::post("/pay").key(unique_key()).body("amount=1");
         assert!(ask(&envoy, Protocol::Http1, &next).await.ran(), "{hook}");
     }
@@ -762,7 +762,7 @@ async fn a_panic_in_a_hook_costs_one_request_at_most() {
     assert_eq!(
         (
             ask(&envoy, Protocol::Http2, &request).await.is_replay(),
-            origin.executions_of(&key)
+            service.executions_of(&key)
         ),
         (true, 1)
     );
@@ -775,8 +775,8 @@ async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
     let builder = Envoy::builder()
         .native(true)
         .env("ENVOY_DYNAMIC_MODULES_SEARCH_PATH", hooks);
-    let ((envoy, origin), (key, request)) = (
-        builder.with_origin().await,
+    let ((envoy, service), (key, request)) = (
+        builder.with_service().await,
         new_payment("/shop.Payments/Pay"),
     );
     let call = request
@@ -787,7 +787,7 @@ async fn a_grpc_call_that_meets_a_panic_is_unavailable() {
 
     // 14 is gRPC's `UNAVAILABLE`.
     assert_eq!(
-        (response.header("grpc-status"), origin.executions_of(&key)),
+        (response.header("grpc-status"), service.executions_of(&key)),
         (Some("14"), 0),
         "{response:?}"
     );
@@ -799,13 +799,13 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
     const CLIENTS: usize = 32;
     let aborts =
         std::env::var("IDEMPOTENCY_ABORTS").map_or(4_000, |aborts| aborts.parse().unwrap());
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
     let mut plugin = on_server(&redis, "8s");
     plugin["rules"][0]["in_flight"] = json!("wait");
     let envoy = Envoy::builder()
         .native(true)
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await;
 
@@ -836,7 +836,7 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
     .await;
 
     let mut executions = std::collections::BTreeMap::<Vec<u8>, usize>::new();
-    for seen in origin.requests() {
+    for seen in service.requests() {
         *executions.entry(seen.key().unwrap().to_vec()).or_default() += 1;
     }
     println!("{aborts} aborts, {} keys ran", executions.len());
@@ -854,7 +854,7 @@ async fn clients_that_leave_while_they_are_woken_break_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_is_down_is_logged_without_each_failed_attempt() {
-    let (origin, nodes) = (Origin::start().await, [Port::new(), Port::new()]);
+    let (service, nodes) = (FakeService::start().await, [Port::new(), Port::new()]);
     let urls = nodes
         .each_ref()
         .map(|node| format!("redis://{}", node.addr()));
@@ -863,14 +863,14 @@ async fn a_cluster_that_is_down_is_logged_without_each_failed_attempt() {
     let envoy = Envoy::builder()
         .native(true)
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await;
 
     let key = unique_key();
     let answer = ask(&envoy, Protocol::Http1, &Request::payment(&key)).await;
     assert_eq!(
-        (answer.kind(), origin.executions_of(&key)),
+        (answer.kind(), service.executions_of(&key)),
         (refusal(503, "store-unavailable"), 0)
     );
 

@@ -190,7 +190,7 @@ async fn natively_in_front_of(upstream: &str) -> Running {
 
 async fn on_one_envoy() -> Option<Running> {
     let service = Service::start();
-    let (file, upstream) = ("envoy/detached.yaml", service.origin().addr());
+    let (file, upstream) = ("envoy/detached.yaml", service.fake_service().addr());
     let mut envoys = if native::is_asked_for(0) {
         Envoys::Own(vec![start_native(file, upstream).await])
     } else {
@@ -262,7 +262,7 @@ async fn on_redis() -> Option<Running> {
     let mut redis = Redis::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await;
 
     let start = async || {
-        let (service, redis) = ([service.origin().addr()], [redis.addr()]);
+        let (service, redis) = ([service.fake_service().addr()], [redis.addr()]);
         let mut bootstrap = shipped(
             "envoy/redis.yaml",
             &[("payments", &service), ("redis", &redis)],
@@ -295,7 +295,7 @@ async fn on_redis_cluster() -> Option<Running> {
     let nodes = cluster.addrs();
 
     let start = async || {
-        let service = [service.origin().addr()];
+        let service = [service.fake_service().addr()];
         let bootstrap = shipped(
             "envoy/redis-cluster.yaml",
             &[("payments", &service), ("redis", &nodes[..SHARDS])],
@@ -321,7 +321,7 @@ async fn on_redis_cluster() -> Option<Running> {
 async fn with_the_console() -> Option<Running> {
     let (service, redis) = (Service::start(), Redis::start().await);
     let clusters = [
-        ("payments", &[service.origin().addr()][..]),
+        ("payments", &[service.fake_service().addr()][..]),
         ("redis", &[redis.addr()]),
     ];
     let envoys = vec![
@@ -353,7 +353,7 @@ fn introduce(service: Service, envoys: &[Envoy]) -> Story {
     for (via, envoy) in envoys.iter().enumerate() {
         println!("Envoy {}           http://{}", name(via), envoy.addr());
     }
-    println!("payments service  http://{}", service.origin().addr());
+    println!("payments service  http://{}", service.fake_service().addr());
     Story::new(service, envoys.iter().map(Proxy::from).collect())
 }
 

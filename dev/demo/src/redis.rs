@@ -71,7 +71,7 @@ async fn kill_an_envoy(story: &mut Story, envoy_a: &mut Envoy, redis: &Redis) {
     let pending = story.envoys[A].begin(&slow).await;
     story
         .service
-        .origin()
+        .fake_service()
         .wait_executions_of("order-3", 1, PATIENCE)
         .await;
     envoy_a.kill9();

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use testkit::{Behaviour, Origin, Port, Reply, Request, Seen};
+use testkit::{Behaviour, FakeService, Port, Reply, Request, Seen};
 use tokio::sync::watch;
 
 pub const SETTLED_RULE: &str = "settled";
@@ -14,9 +14,9 @@ const USUAL_PORT: u16 = 8080;
 type Ledger = Mutex<Vec<(String, Value)>>;
 
 pub struct Service {
-    origin: Origin,
+    fake_service: FakeService,
     /// Gets the questions of `settle`. Envoy forwards nothing to it.
-    back_office: Origin,
+    back_office: FakeService,
     ledger: Arc<Ledger>,
     /// While it is true, `/payments` executes and does not answer, and questions wait.
     held: watch::Sender<bool>,
@@ -30,17 +30,17 @@ impl Service {
         } else {
             Port::new()
         };
-        let origin = Origin::serve(port.listen());
+        let fake_service = FakeService::serve(port.listen());
         let (held, ledger) = (watch::Sender::new(false), Arc::<Ledger>::default());
 
-        let (hold, books, payments) = (held.subscribe(), origin.clone(), Arc::clone(&ledger));
+        let (hold, books, payments) = (held.subscribe(), fake_service.clone(), Arc::clone(&ledger));
         let behaviour = Behaviour::func(move |seen, nth| {
             let (hold, books, payments) = (hold.clone(), books.clone(), Arc::clone(&payments));
             async move { answer(&seen, nth, hold, &books, &payments).await }
         });
-        origin.on("/", behaviour);
+        fake_service.on("/", behaviour);
 
-        let back_office = Origin::serve(Port::new().listen());
+        let back_office = FakeService::serve(Port::new().listen());
         let (hold, payments) = (held.subscribe(), Arc::clone(&ledger));
         let behaviour = Behaviour::func(move |seen, _| {
             let (hold, payments) = (hold.clone(), Arc::clone(&payments));
@@ -49,7 +49,7 @@ impl Service {
         back_office.on("/", behaviour);
 
         Self {
-            origin,
+            fake_service,
             back_office,
             ledger,
             held,
@@ -61,21 +61,21 @@ impl Service {
     }
 
     /// The service that Envoy forwards to.
-    pub fn origin(&self) -> &Origin {
-        &self.origin
+    pub fn fake_service(&self) -> &FakeService {
+        &self.fake_service
     }
 
     /// How often this request's caller and key were executed.
     pub fn runs(&self, request: &Request) -> usize {
         let same = |seen: &Seen, name| seen.header(name) == request.value(name);
-        self.origin.executions(|seen| {
+        self.fake_service.executions(|seen| {
             seen.method == "POST" && same(seen, "x-account-id") && same(seen, "idempotency-key")
         })
     }
 
     /// How often anything was executed.
     pub fn total_runs(&self) -> usize {
-        self.origin.executions(|seen| seen.method == "POST")
+        self.fake_service.executions(|seen| seen.method == "POST")
     }
 
     pub fn latest_payment(&self) -> Value {
@@ -102,7 +102,7 @@ async fn answer(
     seen: &Seen,
     nth: usize,
     mut hold: watch::Receiver<bool>,
-    books: &Origin,
+    books: &FakeService,
     payments: &Ledger,
 ) -> Reply {
     let (path, query) = seen.path.split_once('?').unwrap_or((&seen.path, ""));
@@ -181,7 +181,7 @@ fn reply(status: u16, body: &Value) -> Reply {
 }
 
 /// How often each caller's key was executed, and the last `x-idempotency-attempt` that the filter sent with it.
-fn report(books: &Origin) -> Value {
+fn report(books: &FakeService) -> Value {
     let mut runs = std::collections::BTreeMap::new();
     for seen in books
         .requests()

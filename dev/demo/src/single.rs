@@ -139,7 +139,7 @@ async fn disconnect(story: &mut Story, request: &testkit::Request, key: &str) {
     let pending = story.envoys[0].begin(request).await;
     story
         .service
-        .origin()
+        .fake_service()
         .wait_executions_of(key, 1, PATIENCE)
         .await;
     pending.abort();

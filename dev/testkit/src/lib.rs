@@ -41,7 +41,7 @@ pub use self::stores::{
     gateway, hints, postgres, record, redis, redis_cluster, replicated, service_stream,
     store_service,
 };
-pub use self::upstream::{frames, origin, raw_origin};
+pub use self::upstream::{fake_service, frames, raw_service};
 
 pub use client::{
     Client, ClientError, H1, H2, H2Stream, Pending, Protocol, Request, Response, burst, refusal,
@@ -63,11 +63,11 @@ pub use gateway::{TOKEN, Upstash, Webdis, with_gateway};
 pub use link::{Pace, linked_to_cluster, with_changed_link, with_direct_link, with_link};
 pub use merge::deep_merge;
 pub use operator::Operator;
-pub use origin::{Barrier, Behaviour, Origin, Reply, Seen};
+pub use fake_service::{Barrier, Behaviour, FakeService, Reply, Seen};
 pub use port::{Port, Server};
 pub use postgres::Postgres;
 pub use process::Process;
-pub use raw_origin::{End, RawOrigin, RawReply};
+pub use raw_service::{End, RawService, RawReply};
 pub use redis::{Redis, RedisServer};
 pub use redis_cluster::RedisCluster;
 pub use relay::{Damage, Relay};

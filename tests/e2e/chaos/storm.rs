@@ -77,7 +77,7 @@ pub struct Storm {
     envoys: Vec<Running>,
     redis: Option<Redis>,
     /// Stops with the storm.
-    _origin: Origin,
+    _service: FakeService,
     /// The memory of each process between its warm-up and its end.
     lives: Vec<Life>,
     /// The crashes that no act has asked for.
@@ -120,8 +120,8 @@ impl Storm {
     async fn start(plan: Plan) -> Storm {
         let ledger = Arc::new(Ledger::default());
         let upstream = Upstream::new(plan.seed, Arc::clone(&ledger));
-        let origin = Origin::start().await;
-        origin.on("/", upstream.behaviour());
+        let service = FakeService::start().await;
+        service.on("/", upstream.behaviour());
 
         let redis = match plan.store {
             Store::SharedData => None,
@@ -139,7 +139,7 @@ impl Storm {
                 .wasm(Wasm::TestHooks)
                 .plugin(plugin(plan.store, number, 0))
                 .drain_time_s(2)
-                .origin_addr(origin.addr());
+                .service_addr(service.addr());
             let mut builder = with_execution(builder, &default_routes());
             let mut relay = None;
             if let Some(redis) = &redis {
@@ -174,7 +174,7 @@ impl Storm {
             crowd,
             envoys,
             redis,
-            _origin: origin,
+            _service: service,
             lives: vec![],
             crashes: vec![],
             pushes: 0,

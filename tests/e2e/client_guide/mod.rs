@@ -8,7 +8,7 @@
 //! service, a *rejection* (nothing ran), or an *unsettled* outcome (it may have run). Each language
 //! has a small driver in this folder, which takes intents and prints their outcomes.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 mod sdks;
 #[path = "../../../examples/clients/send.rs"]
@@ -288,7 +288,7 @@ fn languages(folder: &Path) -> Vec<Language> {
 
 /// Starts the filter in front of the service. It covers `/inline` and `/detached`, and keeps
 /// responses of up to 64 bytes.
-async fn payments(origin: &Origin) -> Envoy {
+async fn payments(service: &FakeService) -> Envoy {
     let detached = json!({"execution": "detached", "execute_timeout": "30s"});
     let plugin = json!({
         "store": {"shared_data": {}},
@@ -299,7 +299,7 @@ async fn payments(origin: &Origin) -> Envoy {
     let builder = Envoy::builder()
         .workers(2)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     with_execution(builder, &default_routes()).start().await
 }
 
@@ -320,9 +320,9 @@ fn created() -> Reply {
 }
 
 /// Lets the service hold the requests below `path` until the barrier is open.
-fn hold(origin: &Origin, path: &str) -> Barrier {
+fn hold(service: &FakeService, path: &str) -> Barrier {
     let barrier = Barrier::new();
-    origin.on(path, Behaviour::Barrier(barrier.clone(), created()));
+    service.on(path, Behaviour::Barrier(barrier.clone(), created()));
     barrier
 }
 
@@ -334,18 +334,18 @@ async fn wait_for_refusal(envoy: &Envoy, intent: &Intent, status: u16) {
 }
 
 /// The service's replies for [`tells_the_outcomes_apart`].
-fn script_each_outcome(origin: &Origin) {
+fn script_each_outcome(service: &FakeService) {
     let fails_once = |status| Behaviour::Sequence(vec![Reply::status(status), created()]);
-    origin.respond("/inline/plain", created());
-    origin.on("/inline/busy", fails_once(503));
-    origin.on("/inline/broken", fails_once(500));
-    origin.respond("/inline/large", Reply::status(201).chunk(vec![b'x'; 100]));
+    service.respond("/inline/plain", created());
+    service.on("/inline/busy", fails_once(503));
+    service.on("/inline/broken", fails_once(500));
+    service.respond("/inline/large", Reply::status(201).chunk(vec![b'x'; 100]));
 }
 
 /// A client tells an answer, a rejection and an unsettled outcome apart.
-async fn tells_the_outcomes_apart(language: &Language, envoy: &Envoy, origin: &Origin) {
+async fn tells_the_outcomes_apart(language: &Language, envoy: &Envoy, service: &FakeService) {
     let at = |path: &str| Intent::new(envoy.addr(), path);
-    let runs = |intent: &Intent| origin.executions_of(&intent.key);
+    let runs = |intent: &Intent| service.executions_of(&intent.key);
     let name = language.name();
     let plain = at("/inline/plain");
     let busy = at("/inline/busy");
@@ -381,13 +381,13 @@ async fn tells_the_outcomes_apart(language: &Language, envoy: &Envoy, origin: &O
         "{name}"
     );
 
-    resends_run_nothing(language, origin, &plain, &large).await;
+    resends_run_nothing(language, service, &plain, &large).await;
 }
 
 /// Sends the keys of two finished intents again, as after a crash of the client. The response of
 /// `large` was too large to keep.
-async fn resends_run_nothing(language: &Language, origin: &Origin, plain: &Intent, large: &Intent) {
-    let runs = |intent: &Intent| origin.executions_of(&intent.key);
+async fn resends_run_nothing(language: &Language, service: &FakeService, plain: &Intent, large: &Intent) {
+    let runs = |intent: &Intent| service.executions_of(&intent.key);
     let name = language.name();
     let again = Intent {
         resent: true,
@@ -427,10 +427,10 @@ async fn resends_run_nothing(language: &Language, origin: &Origin, plain: &Inten
 
 /// The service answers 403 to an expired token, and would accept the next one. The client reports the
 /// replay, and leaves it to its caller to start a new intent.
-async fn needs_a_new_key_after_a_replayed_403(language: &Language, envoy: &Envoy, origin: &Origin) {
+async fn needs_a_new_key_after_a_replayed_403(language: &Language, envoy: &Envoy, service: &FakeService) {
     let name = language.name();
     let path = format!("/inline/forbidden/{name}");
-    origin.respond(&path, Reply::status(403));
+    service.respond(&path, Reply::status(403));
     let intent = Intent::new(envoy.addr(), &path);
     assert_eq!(
         answered(&language.send(&intent).await),
@@ -438,13 +438,13 @@ async fn needs_a_new_key_after_a_replayed_403(language: &Language, envoy: &Envoy
         "{name}"
     );
 
-    origin.respond(&path, created());
+    service.respond(&path, created());
     assert_eq!(
         answered(&language.send(&intent).await),
         (403, true),
         "{name}"
     );
-    assert_eq!(origin.executions_of(&intent.key), 1, "{name}");
+    assert_eq!(service.executions_of(&intent.key), 1, "{name}");
 
     let with_new_key = Intent::new(envoy.addr(), &path);
     assert_eq!(
@@ -455,10 +455,10 @@ async fn needs_a_new_key_after_a_replayed_403(language: &Language, envoy: &Envoy
 }
 
 /// A client that is refused as in flight comes back, and gets the replay.
-async fn waits_for_a_running_request(language: &Language, envoy: &Envoy, origin: &Origin) {
+async fn waits_for_a_running_request(language: &Language, envoy: &Envoy, service: &FakeService) {
     let name = language.name();
     let intent = Intent::new(envoy.addr(), format!("/inline/held/{name}"));
-    let barrier = hold(origin, &intent.path);
+    let barrier = hold(service, &intent.path);
 
     // The first request is another process's, and still runs.
     let request = Request::post(&intent.path)
@@ -466,7 +466,7 @@ async fn waits_for_a_running_request(language: &Language, envoy: &Envoy, origin:
         .key(&intent.key)
         .body(intent.body);
     let running = tokio::spawn(burst(intent.to, Protocol::Http1, vec![request]));
-    origin.wait_executions_of(&intent.key, 1, PATIENCE).await;
+    service.wait_executions_of(&intent.key, 1, PATIENCE).await;
 
     let (outcome, ()) = tokio::join!(language.send(&intent), async {
         wait_for_refusal(envoy, &intent, 409).await;
@@ -475,7 +475,7 @@ async fn waits_for_a_running_request(language: &Language, envoy: &Envoy, origin:
     assert_eq!(answered(&outcome), REPLAY, "{name}");
     let first = running.await.unwrap().pop().unwrap().unwrap();
     assert_eq!(first.status, 201, "{name}");
-    assert_eq!(origin.executions_of(&intent.key), 1, "{name}");
+    assert_eq!(service.executions_of(&intent.key), 1, "{name}");
 }
 
 /// The first try times out while the service works, which goes on until a retry has got
@@ -483,13 +483,13 @@ async fn waits_for_a_running_request(language: &Language, envoy: &Envoy, origin:
 async fn times_out(
     language: &Language,
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     prefix: &str,
     retry_status: u16,
 ) -> Value {
     let name = language.name();
     let path = format!("{prefix}/{name}");
-    let barrier = hold(origin, &path);
+    let barrier = hold(service, &path);
     // The first try must reach the service before it times out, although all the programs start at once.
     let intent = Intent {
         timeout: Duration::from_secs(4),
@@ -501,19 +501,19 @@ async fn times_out(
         barrier.open();
     });
 
-    assert_eq!(origin.executions_of(&intent.key), 1, "{name} {path}");
+    assert_eq!(service.executions_of(&intent.key), 1, "{name} {path}");
     outcome
 }
 
 /// A client that never gets an answer stops when its patience ends. It calls the service itself,
 /// which holds every request to `/stuck`.
-async fn gives_up(language: &Language, origin: &Origin) {
+async fn gives_up(language: &Language, service: &FakeService) {
     let name = language.name();
     let intent = Intent {
         // This exceeds the time a busy machine needs to send a request.
         timeout: Duration::from_secs(1),
         patience: Duration::from_secs(6),
-        ..Intent::new(origin.addr(), "/stuck")
+        ..Intent::new(service.addr(), "/stuck")
     };
 
     let begin = Instant::now();
@@ -524,7 +524,7 @@ async fn gives_up(language: &Language, origin: &Origin) {
     );
     // Without the filter, every try runs.
     assert!(
-        origin.executions_of(&intent.key) >= 2,
+        service.executions_of(&intent.key) >= 2,
         "{name}: gave up at once"
     );
     assert!(begin.elapsed() < PATIENCE, "{name}: did not give up");
@@ -534,21 +534,21 @@ async fn gives_up(language: &Language, origin: &Origin) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guides_clients_run_an_intent_at_most_once() {
     let folder = tempfile::tempdir().unwrap();
-    let origin = Origin::start().await;
-    script_each_outcome(&origin);
-    let stuck = hold(&origin, "/stuck");
+    let service = FakeService::start().await;
+    script_each_outcome(&service);
+    let stuck = hold(&service, "/stuck");
 
-    let envoy = payments(&origin).await;
+    let envoy = payments(&service).await;
     let languages = languages(folder.path());
 
     all_at_once(languages.iter().map(async |language| {
         let (inline, detached, ..) = tokio::join!(
-            times_out(language, &envoy, &origin, "/inline/slow", 424),
-            times_out(language, &envoy, &origin, "/detached/slow", 409),
-            waits_for_a_running_request(language, &envoy, &origin),
-            needs_a_new_key_after_a_replayed_403(language, &envoy, &origin),
-            gives_up(language, &origin),
-            tells_the_outcomes_apart(language, &envoy, &origin),
+            times_out(language, &envoy, &service, "/inline/slow", 424),
+            times_out(language, &envoy, &service, "/detached/slow", 409),
+            waits_for_a_running_request(language, &envoy, &service),
+            needs_a_new_key_after_a_replayed_403(language, &envoy, &service),
+            gives_up(language, &service),
+            tells_the_outcomes_apart(language, &envoy, &service),
         );
 
         // An inline execution ends with its client. A detached one goes on, and is replayed.
@@ -637,7 +637,7 @@ fn refusal_reply(status: u16, kind: &str) -> Reply {
 }
 
 /// A client follows the reference's advice for each refusal. One that it doesn't know is unsettled.
-fn refusal_cases(origin: &Origin) -> Vec<Case> {
+fn refusal_cases(service: &FakeService) -> Vec<Case> {
     let table = refusals();
     assert_eq!(table.len(), 18, "the rows of the reference");
 
@@ -645,7 +645,7 @@ fn refusal_cases(origin: &Origin) -> Vec<Case> {
     for (kind, status, advice) in table {
         let prefix = format!("/{kind}/");
         let replies = vec![refusal_reply(status, &kind), Reply::status(201)];
-        origin.on(&prefix, Behaviour::Sequence(replies));
+        service.on(&prefix, Behaviour::Sequence(replies));
         cases.push(match advice {
             Advice::Again => Case::after_one_retry(prefix, empty_answer(201)),
             Advice::Reject => Case::without_retry(prefix, json!({"rejected": kind})),
@@ -653,18 +653,18 @@ fn refusal_cases(origin: &Origin) -> Vec<Case> {
         });
     }
 
-    origin.respond("/unknown/", refusal_reply(400, "of-tomorrow"));
+    service.respond("/unknown/", refusal_reply(400, "of-tomorrow"));
     let unsettled = json!({"unsettled": "of-tomorrow"});
     cases.push(Case::without_retry("/unknown/".to_owned(), unsettled));
     cases
 }
 
 /// What a client makes of responses that are no refusals.
-fn status_cases(origin: &Origin) -> Vec<Case> {
+fn status_cases(service: &FakeService) -> Vec<Case> {
     // A first try gets the status in its path, and a retry 201. No client may follow the `location`.
     for status in AGAIN.into_iter().chain(FINAL) {
         let first = Reply::status(status).header("location", "/200/");
-        origin.on(
+        service.on(
             &format!("/{status}/"),
             Behaviour::Sequence(vec![first, Reply::status(201)]),
         );
@@ -680,7 +680,7 @@ fn status_cases(origin: &Origin) -> Vec<Case> {
     for status in MARKED {
         let prefix = format!("/marked/{status}/");
         let marked = Reply::status(status).header("idempotent-outcome", "unknown");
-        origin.on(
+        service.on(
             &prefix,
             Behaviour::Sequence(vec![marked, refusal_reply(424, "failed")]),
         );
@@ -691,7 +691,7 @@ fn status_cases(origin: &Origin) -> Vec<Case> {
     }
     // A service that has run passes on the refusal of a request of its own.
     let passed_on = refusal_reply(422, "mismatch").header("idempotent-outcome", "unknown");
-    origin.on(
+    service.on(
         "/passed-on/",
         Behaviour::Sequence(vec![passed_on, refusal_reply(424, "failed")]),
     );
@@ -722,7 +722,7 @@ fn status_cases(origin: &Origin) -> Vec<Case> {
 type Arrivals = Arc<Mutex<HashMap<String, Vec<Instant>>>>;
 
 /// A first try below `/asked/` is told to come back in a second. Each try is noted in `arrivals`.
-fn retry_after_case(origin: &Origin, arrivals: Arrivals) -> Case {
+fn retry_after_case(service: &FakeService, arrivals: Arrivals) -> Case {
     let asks_to_wait = Behaviour::func(move |seen, nth| {
         arrivals
             .lock()
@@ -736,7 +736,7 @@ fn retry_after_case(origin: &Origin, arrivals: Arrivals) -> Case {
             Reply::status(201)
         })
     });
-    origin.on("/asked/", asks_to_wait);
+    service.on("/asked/", asks_to_wait);
     Case::after_one_retry("/asked/".to_owned(), empty_answer(201))
 }
 
@@ -744,11 +744,11 @@ fn retry_after_case(origin: &Origin, arrivals: Arrivals) -> Case {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guides_clients_do_what_its_table_says() {
     let folder = tempfile::tempdir().unwrap();
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let arrivals = Arrivals::default();
-    let mut all_cases = refusal_cases(&origin);
-    all_cases.extend(status_cases(&origin));
-    all_cases.push(retry_after_case(&origin, Arc::clone(&arrivals)));
+    let mut all_cases = refusal_cases(&service);
+    all_cases.extend(status_cases(&service));
+    all_cases.push(retry_after_case(&service, Arc::clone(&arrivals)));
 
     all_at_once(languages(folder.path()).iter().map(async |language| {
         let name = language.name();
@@ -761,13 +761,13 @@ async fn the_guides_clients_do_what_its_table_says() {
             .iter()
             .map(|case| Intent {
                 resent: case.resent,
-                ..Intent::new(origin.addr(), format!("{}{name}", case.prefix))
+                ..Intent::new(service.addr(), format!("{}{name}", case.prefix))
             })
             .collect();
 
         let outcomes = language.send_all(&intents).await;
         for ((case, intent), outcome) in cases.iter().zip(&intents).zip(&outcomes) {
-            let tries = origin.executions_of(&intent.key);
+            let tries = service.executions_of(&intent.key);
             assert_eq!(
                 (outcome, tries),
                 (&case.outcome, case.tries),

@@ -86,20 +86,20 @@ const OTHER: [&str; 2] = ["APIError", "APIStatusError"];
 
 /// Scripts the service, and returns the calls that the filter in front of it decides.
 #[rustfmt::skip]
-fn provoked(origin: &Origin) -> Vec<Case> {
+fn provoked(fake_service: &FakeService) -> Vec<Case> {
     let done = || Reply::ok(r#"{"id": "done"}"#).header("content-type", "application/json");
-    origin.respond("/", done());
-    origin.respond("/plain/broken/", Reply::status(500));
+    fake_service.respond("/", done());
+    fake_service.respond("/plain/broken/", Reply::status(500));
 
     // The first execution outlasts the rule's `execute_timeout`.
     for path in ["/retain/", "/release/"] {
-        origin.on(
+        fake_service.on(
             path,
             Behaviour::Sequence(vec![done().after(Duration::from_secs(600)), done()]),
         );
     }
     let busy = Reply::status(409).header("stripe-should-retry", "true");
-    origin.on("/busy/", Behaviour::Sequence(vec![busy, done()]));
+    fake_service.on("/busy/", Behaviour::Sequence(vec![busy, done()]));
 
     let mismatch = "was used for a different request";
     vec![
@@ -135,7 +135,7 @@ fn provoked(origin: &Origin) -> Vec<Case> {
 }
 
 /// The refusals that these SDKs can't provoke, or that need a store in trouble. The service sends the filter's own bytes, under no rule.
-fn relayed(origin: &Origin) -> Vec<Case> {
+fn relayed(fake_service: &FakeService) -> Vec<Case> {
     let config = config::load(default_plugin().to_string().as_bytes()).unwrap();
 
     // Each row has a refusal, the SDKs' exceptions, and how often they send the request.
@@ -158,7 +158,7 @@ fn relayed(origin: &Origin) -> Vec<Case> {
             reply = reply.header(str::from_utf8(name).unwrap(), value);
         }
         let path = format!("/relayed/{}", problem.kind());
-        origin.respond(&path, reply);
+        fake_service.respond(&path, reply);
         Case::new(
             &path,
             Requests {
@@ -172,7 +172,7 @@ fn relayed(origin: &Origin) -> Vec<Case> {
 }
 
 /// Starts the filter with the rules that the cases' paths name.
-async fn api(origin: &Origin) -> Envoy {
+async fn api(fake_service: &FakeService) -> Envoy {
     let detached = |on_unknown| json!({"execution": "detached", "execute_timeout": "3s", "on_unknown": on_unknown});
     let own_format =
         json!({"mismatch": {"body": {"error": {"code": "reused", "message": "${title}"}}}});
@@ -206,7 +206,7 @@ async fn api(origin: &Origin) -> Envoy {
     let builder = Envoy::builder()
         .workers(1)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(fake_service.addr());
     with_execution(
         builder.routes(vec![misconfigured, route("/")]),
         &[route("/")],
@@ -256,9 +256,9 @@ async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
-    let origin = Origin::start().await;
-    let mut cases = provoked(&origin);
-    cases.extend(relayed(&origin));
+    let fake_service = FakeService::start().await;
+    let mut cases = provoked(&fake_service);
+    cases.extend(relayed(&fake_service));
     // Two calls at once. One runs, and the other is refused three times and gives up: four
     // requests.
     let twin = || {
@@ -275,7 +275,7 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
         twin().raises(CONFLICT, "in-flight", "still being executed"),
     ]);
 
-    let envoy = api(&origin).await;
+    let envoy = api(&fake_service).await;
     // Counts the lines of the access log with this status and path. An empty status matches all.
     let logged = |status: &str, path: &str| {
         envoy
@@ -288,7 +288,7 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
     let outcomes = all_at_once(SDKS.iter().map(async |sdk| {
         let (twins, barrier) = (format!("/plain/twins/{sdk}/"), Barrier::new());
         let done = Reply::ok(r#"{"id": "done"}"#).header("content-type", "application/json");
-        origin.on(&twins, Behaviour::Barrier(barrier.clone(), done));
+        fake_service.on(&twins, Behaviour::Barrier(barrier.clone(), done));
         // The service holds the first twin until the other has had its three refusals.
         let open = async {
             // This loop has no deadline, since `call` may first have to install the SDK. The
@@ -323,7 +323,7 @@ async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
                 case.error
             );
 
-            let runs = origin
+            let runs = fake_service
                 .requests()
                 .iter()
                 .filter(|seen| seen.path.starts_with(&path))

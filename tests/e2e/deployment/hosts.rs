@@ -5,7 +5,7 @@
 //! in these tests has another replay header, such as `x-second`, by which it is recognized. A
 //! *root* is the Wasm context of one configuration.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use serde_json::{Value, json};
@@ -18,7 +18,7 @@ use crate::execution::detached::{detached_plugin, leave_during_execution};
 /// An Envoy with a detached rule whose filter comes from a file, by ECDS.
 struct Ecds {
     envoy: Envoy,
-    origin: Origin,
+    service: FakeService,
     filter: Filter,
     _redis: Redis,
 }
@@ -54,7 +54,7 @@ impl Filter {
 impl Ecds {
     /// Starts with the version `x-first`.
     async fn start(store: Store, is_native: bool) -> Self {
-        let (origin, redis) = (Origin::start().await, Redis::start().await);
+        let (service, redis) = (FakeService::start().await, Redis::start().await);
         let filter = Filter {
             folder: tempfile::tempdir().unwrap(),
             store,
@@ -73,7 +73,7 @@ impl Ecds {
         let builder = Envoy::builder()
             .native(is_native)
             .workers(1)
-            .origin_addr(origin.addr());
+            .service_addr(service.addr());
         let builder = with_execution(
             builder.without_filter().filters_before(vec![discovered]),
             &default_routes(),
@@ -81,7 +81,7 @@ impl Ecds {
         let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
         Self {
             envoy,
-            origin,
+            service,
             filter,
             _redis: redis,
         }
@@ -106,7 +106,7 @@ impl Ecds {
 
     /// Starts a payment whose client leaves. The service holds it at the barrier that is returned.
     async fn leave(&self) -> (String, Request, Barrier) {
-        leave_during_execution(&self.envoy, &self.origin, Protocol::Http1).await
+        leave_during_execution(&self.envoy, &self.service, Protocol::Http1).await
     }
 
     /// Asserts that the execution still runs, and that its retry gets 200 once the service answers.
@@ -121,7 +121,7 @@ impl Ecds {
             .await
             .0;
         assert_eq!(
-            (retry.status, self.origin.executions_of(&key)),
+            (retry.status, self.service.executions_of(&key)),
             (200, 1),
             "{retry:?}"
         );
@@ -137,7 +137,7 @@ impl Ecds {
             (retry.kind(), &retry.json()["reason"]),
             (refusal(424, "failed"), &json!("reset"))
         );
-        assert_eq!(self.origin.executions_of(&key), 1);
+        assert_eq!(self.service.executions_of(&key), 1);
     }
 }
 
@@ -205,7 +205,7 @@ async fn assert_a_new_vm_ends_all_executions(ecds: &Ecds) {
 
 /// A bootstrap as a release shipped it, in front of this service. `configurations.txt` has each
 /// file below a line `======== PATH`.
-fn released(version: &str, path: &str, origin: &Origin) -> Value {
+fn released(version: &str, path: &str, service: &FakeService) -> Value {
     let all = files::read(format!(
         "crates/cli/tests/released/{version}/configurations.txt"
     ));
@@ -213,23 +213,23 @@ fn released(version: &str, path: &str, origin: &Origin) -> Value {
         .split("\n======== ")
         .find_map(|file| file.strip_prefix(path)?.strip_prefix('\n'));
     let mut bootstrap = merge::value_of(text.expect(path));
-    move_cluster(&mut bootstrap, "payments", origin.addr());
+    move_cluster(&mut bootstrap, "payments", service.addr());
     bootstrap
 }
 
 /// That release's file lists the host calls that the module may use, and today's needs no others.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_capabilities_of_version_0_2_are_enough() {
-    let origin = Origin::start().await;
-    let bootstrap = released("0.2.0", "envoy/least-privilege.yaml", &origin);
+    let service = FakeService::start().await;
+    let bootstrap = released("0.2.0", "envoy/least-privilege.yaml", &service);
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
-    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_runs_once(&envoy, &service, "/pay").await;
     envoy.assert_sound().await;
 }
 
 /// The file for Redis of version 0.1.0, with a route `/link` that leads straight to its link.
-fn with_link_of_0_1(origin: &Origin, redis: &Redis) -> Value {
-    let mut bootstrap = released("0.1.0", "envoy/redis.yaml", origin);
+fn with_link_of_0_1(service: &FakeService, redis: &Redis) -> Value {
+    let mut bootstrap = released("0.1.0", "envoy/redis.yaml", service);
     move_cluster(&mut bootstrap, "redis", redis.addr());
     // The link's socket gets a name that no other test uses.
     replace_text(
@@ -260,23 +260,23 @@ fn with_link_of_0_1(origin: &Origin, redis: &Redis) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_link_of_version_0_1_works_with_a_warning() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
     // The link cuts the commands for these responses, and their replies, into several pieces.
-    origin.respond(
+    service.respond(
         "/large",
         Reply::ok((0..200_000).map(|at| (at % 251) as u8).collect::<Vec<_>>()),
     );
 
-    let bootstrap = with_link_of_0_1(&origin, &redis);
+    let bootstrap = with_link_of_0_1(&service, &redis);
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     assert!(envoy.log_contains("the role request_end_hold is deprecated"));
 
-    assert_protects_twenty_payments_at_once(&envoy, &origin).await;
+    assert_protects_twenty_payments_at_once(&envoy, &service).await;
     assert_the_link_answers_raw_commands(&envoy).await;
     envoy.assert_sound().await;
 }
 
-async fn assert_protects_twenty_payments_at_once(envoy: &Envoy, origin: &Origin) {
+async fn assert_protects_twenty_payments_at_once(envoy: &Envoy, service: &FakeService) {
     all_at_once(["/pay", "/large"].repeat(10).into_iter().map(async |path| {
         let (key, request) = new_payment(path);
         let first = ask(envoy, Protocol::Http1, &request).await;
@@ -287,7 +287,7 @@ async fn assert_protects_twenty_payments_at_once(envoy: &Envoy, origin: &Origin)
             first.status,
             retry.status
         );
-        assert_eq!(origin.executions_of(&key), 1, "{path}");
+        assert_eq!(service.executions_of(&key), 1, "{path}");
     }))
     .await;
     assert!(
@@ -319,7 +319,7 @@ mod also_native {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_refused_grpc_call_gets_the_status_of_an_error() {
-        let (envoy, origin) = Envoy::builder().with_origin().await;
+        let (envoy, service) = Envoy::builder().with_service().await;
         // The default rule refuses gRPC, with a key or without. Status 2 is UNKNOWN.
         for content_type in ["application/grpc", "application/grpc+proto"] {
             let (key, request) = new_payment("/shop.Payments/Pay");
@@ -332,7 +332,7 @@ mod also_native {
                     "{response:?}"
                 );
             }
-            assert_eq!(origin.executions_of(&key), 0);
+            assert_eq!(service.executions_of(&key), 0);
         }
 
         // A refusal of plain HTTP has no gRPC status.
@@ -341,7 +341,7 @@ mod also_native {
             (plain.kind(), plain.header("grpc-status")),
             (refusal(400, "missing-key"), None)
         );
-        assert_eq!(origin.requests().len(), 0);
+        assert_eq!(service.requests().len(), 0);
     }
 
     /// Envoy cancels the callouts of a native module together with their configuration.
@@ -350,12 +350,12 @@ mod also_native {
         let ecds = Ecds::start(Store::SharedData, native::is_asked_for(0)).await;
         let execution = ecds.leave().await;
         let staying =
-            HeldRequest::start(&ecds.envoy, &ecds.origin, Protocol::Http1, "/stays").await;
+            HeldRequest::start(&ecds.envoy, &ecds.service, Protocol::Http1, "/stays").await;
 
         // An execution whose client stays survives in both builds.
         ecds.update("x-second", json!({})).await;
         let (key, ..) = staying.finish().await;
-        assert_eq!(ecds.origin.executions_of(&key), 1);
+        assert_eq!(ecds.service.executions_of(&key), 1);
 
         if ecds.filter.is_native {
             ecds.assert_is_reset(execution).await;

@@ -4,7 +4,7 @@
 //! configuration and layers. Each step is a *descriptor*, with the digest and size of a file in
 //! `blobs/`.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -89,11 +89,11 @@ fn blob(image: &Path, descriptor: &Value) -> Vec<u8> {
 
 /// Runs this module in Envoy.
 async fn assert_protects_a_payment(module: PathBuf) {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = Envoy::builder()
         .wasm(Wasm::File(module))
         .plugin(plugin_with(json!({})))
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await;
 
@@ -102,7 +102,7 @@ async fn assert_protects_a_payment(module: PathBuf) {
     let first = ask(&envoy, Protocol::Http1, &request).await;
     let retry = ask(&envoy, Protocol::Http1, &request).await;
     assert_eq!(
-        (first.status, retry.is_replay(), origin.executions_of(&key)),
+        (first.status, retry.is_replay(), service.executions_of(&key)),
         (200, true, 1)
     );
 }

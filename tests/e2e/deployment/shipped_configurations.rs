@@ -4,7 +4,7 @@
 //! service. `Envoy::shipped` runs the result. *The table* is the README's "What a retry gets". ECDS
 //! lets Envoy replace one filter's configuration while it runs.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `fake_service` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -46,7 +46,7 @@ fn slow_down_link(bootstrap: &mut Value, timeout: &str, op_timeout: &str) {
 }
 
 /// A keyed request is refused, and the upstream does not run.
-async fn refuses(addr: SocketAddr, origin: &Origin) -> Response {
+async fn refuses(addr: SocketAddr, fake_service: &FakeService) -> Response {
     let key = unique_key();
     let answer = send_once(
         addr,
@@ -56,25 +56,25 @@ async fn refuses(addr: SocketAddr, origin: &Origin) -> Response {
     .await
     .unwrap();
     assert!(answer.status >= 500, "{answer:?}");
-    assert_eq!(origin.executions_of(&key), 0);
+    assert_eq!(fake_service.executions_of(&key), 0);
     answer
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_configurations_that_need_no_more_run_a_key_once() {
-    let origin = Origin::start().await;
+    let fake_service = FakeService::start().await;
     // Each file comes with how many of the three payments it executes detached. The last two execute
     // `/streams/` inline.
     for (file, expected_detached) in [("least-privilege", 3), ("detached", 2), ("detached-rds", 2)]
     {
         let envoy = Envoy::shipped(shipped(
             &format!("envoy/{file}.yaml"),
-            &[("payments", &[origin.addr()])],
+            &[("payments", &[fake_service.addr()])],
         ))
         .start()
         .await;
         for path in ["/pay", "/atomic/pay", "/streams/pay"] {
-            assert_runs_once(&envoy, &origin, path).await;
+            assert_runs_once(&envoy, &fake_service, path).await;
         }
 
         let detached = envoy.stat("wasmcustom.idempotency.detached").await;
@@ -115,22 +115,22 @@ async fn the_configuration_on_redis_gives_the_table() {
     let mut envoy = Envoy::shipped(bootstrap).start().await;
 
     let table = table::Table::new(&[envoy.addr()]);
-    let origin = table.start_service(service.addr()).await;
-    table.assert_rows_without_a_crash(&origin).await;
+    let fake_service = table.start_service(service.addr()).await;
+    table.assert_rows_without_a_crash(&fake_service).await;
 
     let crash = async || {
         envoy.kill9();
         envoy.restart().await;
     };
-    table.assert_crash_runs_nothing_again(&origin, crash).await;
+    table.assert_crash_runs_nothing_again(&fake_service, crash).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_configuration_for_grpc_replays_a_call() {
-    let origin = Origin::start().await;
+    let fake_service = FakeService::start().await;
     let envoy = Envoy::shipped(shipped(
         "envoy/grpc.yaml",
-        &[("payments", &[origin.addr()])],
+        &[("payments", &[fake_service.addr()])],
     ))
     .start()
     .await;
@@ -142,7 +142,7 @@ async fn the_configuration_for_grpc_replays_a_call() {
         (Some(0), 1),
         "{first:?}"
     );
-    grpc::assert_replayed(&envoy, &origin, &request, &first).await;
+    grpc::assert_replayed(&envoy, &fake_service, &request, &first).await;
 }
 
 /// A Redis that speaks TLS, with the user that the documents name.
@@ -172,9 +172,9 @@ async fn tls_redis(tls: &Tls) -> Redis {
 
 /// Starts `envoy/redis-tls.yaml` for the Redis that serves `redis`, trusting only the certificate
 /// of `trusted`.
-async fn tls_envoy(redis: &Tls, origin: &Origin, trusted: &Tls, password: &str) -> Envoy {
+async fn tls_envoy(redis: &Tls, fake_service: &FakeService, trusted: &Tls, password: &str) -> Envoy {
     let clusters: [(&str, &[SocketAddr]); 2] =
-        [("payments", &[origin.addr()]), ("redis", &[redis.addr()])];
+        [("payments", &[fake_service.addr()]), ("redis", &[redis.addr()])];
     let mut bootstrap = shipped("envoy/redis-tls.yaml", &clusters);
     unhurried_link(&mut bootstrap);
     replace_text(
@@ -190,7 +190,7 @@ async fn tls_envoy(redis: &Tls, origin: &Origin, trusted: &Tls, password: &str) 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
-    let origin = Origin::start().await;
+    let fake_service = FakeService::start().await;
     let [ours, foreign, other_name] =
         [REDIS_NAME, REDIS_NAME, "DNS:other.example.com"].map(Tls::new);
     let (redis, _other) = (tls_redis(&ours).await, tls_redis(&other_name).await);
@@ -201,8 +201,8 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
         ("another name", &other_name, &other_name, "s3cret"),
         ("another password", &ours, &ours, "wrong"),
     ] {
-        let envoy = tls_envoy(server, &origin, trusted, password).await;
-        let answer = refuses(envoy.addr(), &origin).await;
+        let envoy = tls_envoy(server, &fake_service, trusted, password).await;
+        let answer = refuses(envoy.addr(), &fake_service).await;
         assert_eq!(answer.kind(), refusal(503, "store-unavailable"), "{what}");
     }
 
@@ -212,7 +212,7 @@ async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_routes_and_recovers() {
     // The cluster has one node, which is down when Envoy starts.
-    let (origin, bus) = (Origin::start().await, Port::new());
+    let (fake_service, bus) = (FakeService::start().await, Port::new());
     let bus = bus.number().to_string();
     let arguments = [
         "--cluster-enabled",
@@ -225,7 +225,7 @@ async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_route
     let mut node = Redis::start_with(&arguments).await;
     node.kill();
     let clusters: [(&str, &[SocketAddr]); 2] =
-        [("payments", &[origin.addr()]), ("redis", &[node.addr()])];
+        [("payments", &[fake_service.addr()]), ("redis", &[node.addr()])];
     let envoy = Envoy::shipped(shipped("envoy/redis-cluster.yaml", &clusters))
         .start()
         .await;
@@ -238,7 +238,7 @@ async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_route
         200
     );
     assert_eq!(
-        refuses(envoy.addr(), &origin).await.kind(),
+        refuses(envoy.addr(), &fake_service).await.kind(),
         refusal(503, "store-unavailable")
     );
 
@@ -254,7 +254,7 @@ async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_route
         ask(&envoy, Protocol::Http1, &request).await.is_replay()
     })
     .await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(fake_service.executions_of(&key), 1);
 }
 
 fn module() -> Vec<u8> {
@@ -262,9 +262,9 @@ fn module() -> Vec<u8> {
 }
 
 /// `envoy/remote-code.yaml` with this digest, fetching from `artifacts`.
-fn remote_code(artifacts: SocketAddr, origin: &Origin, digest: &str) -> Value {
+fn remote_code(artifacts: SocketAddr, fake_service: &FakeService, digest: &str) -> Value {
     let clusters: [(&str, &[SocketAddr]); 2] =
-        [("payments", &[origin.addr()]), ("artifacts", &[artifacts])];
+        [("payments", &[fake_service.addr()]), ("artifacts", &[artifacts])];
     let mut bootstrap = shipped("envoy/remote-code.yaml", &clusters);
     // The file has zeros in place of the digest.
     replace_text(&mut bootstrap, &"0".repeat(64), digest);
@@ -283,7 +283,7 @@ const ECDS_STATS: &str = "extension_config_discovery.http_filter.idempotency";
 /// The filter refuses an update with an invalid `on_failure`, and goes on protecting payments.
 async fn assert_invalid_update_changes_nothing(
     envoy: &Envoy,
-    origin: &Origin,
+    fake_service: &FakeService,
     push: &impl Fn(&Value),
 ) {
     let mut refused = documents_of("envoy/ecds/idempotency.yaml").remove(0);
@@ -303,12 +303,12 @@ async fn assert_invalid_update_changes_nothing(
         envoy.log_text().contains("maybe"),
         "the log names the mistake"
     );
-    assert_runs_once(envoy, origin, "/pay").await;
+    assert_runs_once(envoy, fake_service, "/pay").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
-    let origin = Origin::start().await;
+    let fake_service = FakeService::start().await;
     let folder = tempfile::tempdir().unwrap();
     let [file, draft] = ["idempotency.yaml", "draft"].map(|name| folder.path().join(name));
     // Envoy notices a new version only when it is moved into place.
@@ -317,7 +317,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
         std::fs::rename(&draft, &file).unwrap();
     };
     std::fs::copy(repository().join("envoy/ecds/idempotency.yaml"), &file).unwrap();
-    let mut bootstrap = shipped("envoy/ecds.yaml", &[("payments", &[origin.addr()])]);
+    let mut bootstrap = shipped("envoy/ecds.yaml", &[("payments", &[fake_service.addr()])]);
     replace_text(
         &mut bootstrap,
         "envoy/ecds",
@@ -335,7 +335,7 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     );
     let reloads_before = envoy.stat(&format!("{ECDS_STATS}.config_reload")).await;
 
-    assert_invalid_update_changes_nothing(&envoy, &origin, &push).await;
+    assert_invalid_update_changes_nothing(&envoy, &fake_service, &push).await;
 
     // A valid configuration applies immediately and keeps the records.
     let mut changed = documents_of("envoy/ecds/idempotency.yaml").remove(0);
@@ -352,21 +352,21 @@ async fn a_filter_from_ecds_runs_a_key_once_and_keeps_it_over_an_update() {
     .await;
     assert!(envoy.stat(&format!("{ECDS_STATS}.config_reload")).await > reloads_before);
     assert_eq!((replay.status, &replay.body), (200, &first.body));
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(fake_service.executions_of(&key), 1);
 }
 
 /// The ECDS file has no configuration for the filter. Envoy then refuses requests, instead of passing
 /// them unprotected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
-    let origin = Origin::start().await;
+    let fake_service = FakeService::start().await;
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(
         folder.path().join("idempotency.yaml"),
         json!({"resources": []}).to_string(),
     )
     .unwrap();
-    let mut bootstrap = shipped("envoy/ecds.yaml", &[("payments", &[origin.addr()])]);
+    let mut bootstrap = shipped("envoy/ecds.yaml", &[("payments", &[fake_service.addr()])]);
     replace_text(
         &mut bootstrap,
         "envoy/ecds",
@@ -379,8 +379,8 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
     source["config_source"]["initial_fetch_timeout"] = json!("0.5s");
 
     let envoy = Envoy::shipped(bootstrap).start().await;
-    refuses(envoy.addr(), &origin).await;
-    assert_eq!(origin.requests().len(), 0);
+    refuses(envoy.addr(), &fake_service).await;
+    assert_eq!(fake_service.requests().len(), 0);
 }
 
 /// What `deploy/compose.yaml` starts, without containers: its Envoy, its demo service, and a Redis with its arguments.
@@ -463,10 +463,10 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn redis_over_tls_with_a_password_runs_a_key_once() {
-        let (ours, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
+        let (ours, fake_service) = (Tls::new(REDIS_NAME), FakeService::start().await);
         let redis = tls_redis(&ours).await;
-        let envoy = tls_envoy(&ours, &origin, &ours, "s3cret").await;
-        assert_runs_once(&envoy, &origin, "/pay").await;
+        let envoy = tls_envoy(&ours, &fake_service, &ours, "s3cret").await;
+        assert_runs_once(&envoy, &fake_service, "/pay").await;
         assert!(
             envoy.stat("cluster.redis.ssl.handshake").await > 0,
             "no TLS"
@@ -476,7 +476,7 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_wrong_password_or_a_missing_right_is_the_first_cause_in_the_log() {
-        let (tls, origin) = (Tls::new(REDIS_NAME), Origin::start().await);
+        let (tls, fake_service) = (Tls::new(REDIS_NAME), FakeService::start().await);
         let redis = tls_redis(&tls).await;
         // First the user loses a right. Then the password is wrong, and the default user is closed
         // too.
@@ -486,8 +486,8 @@ mod wasm_only {
         ] {
             assert_eq!(redis.command(change).await.lines().next(), Some("+OK"));
 
-            let envoy = tls_envoy(&tls, &origin, &tls, password).await;
-            refuses(envoy.addr(), &origin).await;
+            let envoy = tls_envoy(&tls, &fake_service, &tls, password).await;
+            refuses(envoy.addr(), &fake_service).await;
 
             envoy.wait_log("operations failed: ", PATIENCE).await;
             let log = envoy.log_text();
@@ -501,20 +501,20 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_module_fetched_over_http_runs_a_key_once() {
-        let (artifacts, origin) = (Origin::start().await, Origin::start().await);
+        let (artifacts, fake_service) = (FakeService::start().await, FakeService::start().await);
         artifacts.respond("/envoy-idempotency/", Reply::ok(module()));
-        let bootstrap = remote_code(artifacts.addr(), &origin, &hex(&Sha256::digest(module())));
+        let bootstrap = remote_code(artifacts.addr(), &fake_service, &hex(&Sha256::digest(module())));
         let envoy = Envoy::shipped(bootstrap).start().await;
         assert_eq!(artifacts.requests().len(), 1);
-        assert_runs_once(&envoy, &origin, "/pay").await;
+        assert_runs_once(&envoy, &fake_service, "/pay").await;
     }
 
     /// With a wrong digest, a missing file or an unreachable server, even uncovered requests are refused.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_module_that_is_not_fetched_lets_nothing_pass() {
-        let (artifacts, origin) = (Origin::start().await, Origin::start().await);
+        let (artifacts, fake_service) = (FakeService::start().await, FakeService::start().await);
         artifacts.respond("/", Reply::status(404));
-        let wrong = Origin::start().await;
+        let wrong = FakeService::start().await;
         wrong.respond("/", Reply::ok(module()));
         let digest = hex(&Sha256::digest(module()));
         let nobody = Port::new();
@@ -528,26 +528,26 @@ mod wasm_only {
             ("not found", artifacts.addr(), digest.clone()),
             ("nobody listens", nobody.addr(), digest),
         ] {
-            let envoy = Envoy::shipped(remote_code(addr, &origin, &digest))
+            let envoy = Envoy::shipped(remote_code(addr, &fake_service, &digest))
                 .start()
                 .await;
-            refuses(envoy.addr(), &origin).await;
+            refuses(envoy.addr(), &fake_service).await;
             let uncovered = ask(&envoy, Protocol::Http1, &Request::get("/")).await;
             assert!(uncovered.status >= 500, "{what}: {uncovered:?}");
         }
 
         assert!(!wrong.requests().is_empty() && !artifacts.requests().is_empty());
-        assert_eq!(origin.requests().len(), 0);
+        assert_eq!(fake_service.requests().len(), 0);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_least_privileges_are_what_the_module_needs() {
         const CAPABILITIES: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters/0/typed_config/config/\
                                 vm_config/capability_restriction_config/allowed_capabilities";
-        let origin = Origin::start().await;
+        let fake_service = FakeService::start().await;
         let mut bootstrap = shipped(
             "envoy/least-privilege.yaml",
-            &[("payments", &[origin.addr()])],
+            &[("payments", &[fake_service.addr()])],
         );
         let allowed = bootstrap
             .pointer_mut(CAPABILITIES)

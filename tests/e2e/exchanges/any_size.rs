@@ -3,7 +3,7 @@
 //! The rule doesn't hash bodies, and lets duplicates wait. The listener `main` has Envoy's default
 //! buffers, and the others have the smallest.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use std::time::{Duration, Instant};
@@ -79,13 +79,13 @@ impl Case {
     }
 
     /// An upload waits for an earlier attempt, runs when that has failed, and is replayed to a client that is still sending.
-    async fn check(self, envoy: &Envoy, origin: &Origin) {
+    async fn check(self, envoy: &Envoy, service: &FakeService) {
         let key = unique_key();
         let path = format!("/{key}");
         let addr = envoy.addr_of(self.listener);
         let body = content(self.length);
         let barrier = Barrier::new();
-        origin.on(
+        service.on(
             &path,
             Behaviour::first_waits_and_gets(&barrier, || Reply::status(503)),
         );
@@ -116,7 +116,7 @@ impl Case {
                 read <= self.most_read as u64,
                 "{self:?}: Envoy has read {read} bytes"
             );
-            assert_eq!(origin.executions_of(&key), 1, "{self:?}");
+            assert_eq!(service.executions_of(&key), 1, "{self:?}");
             barrier.open();
             assert_eq!(earlier.finish().await.unwrap().status, 503);
         });
@@ -126,16 +126,16 @@ impl Case {
         // A retry is replayed. The service has got the earlier attempt, and the whole upload once.
         let retry = send_once(addr, self.protocol, &upload).await.unwrap();
         assert!(retry.replays(&answer), "{self:?}: {retry:?}");
-        let whole = origin.executions(|seen| seen.path == path && seen.body == body);
-        assert_eq!((whole, origin.executions_of(&key)), (1, 2), "{self:?}");
+        let whole = service.executions(|seen| seen.path == path && seen.body == body);
+        assert_eq!((whole, service.executions_of(&key)), (1, 2), "{self:?}");
     }
 }
 
 /// The deadline ends an unfinished upload, but not an earlier one that is complete and waits for the service.
-async fn check_deadline(envoy: &Envoy, origin: &Origin) {
+async fn check_deadline(envoy: &Envoy, service: &FakeService) {
     let (key, barrier, addr) = (unique_key(), Barrier::new(), envoy.addr_of("deadline"));
     let path = format!("/{key}");
-    origin.on(
+    service.on(
         &path,
         Behaviour::first_waits_and_gets(&barrier, || Reply::status(201)),
     );
@@ -160,7 +160,7 @@ async fn check_deadline(envoy: &Envoy, origin: &Origin) {
     assert_eq!(
         (
             complete.read_response().await.unwrap().status,
-            origin.executions_of(&key)
+            service.executions_of(&key)
         ),
         (201, 1)
     );
@@ -168,8 +168,8 @@ async fn check_deadline(envoy: &Envoy, origin: &Origin) {
 
 /// Starts Envoy with the `LISTENERS`, and with the listener `deadline`, whose rule allows an upload
 /// 500 ms.
-async fn start_envoy(store: Store, redis: &Redis, origin: &Origin) -> Envoy {
-    let mut builder = Envoy::builder().workers(1).origin_addr(origin.addr());
+async fn start_envoy(store: Store, redis: &Redis, service: &FakeService) -> Envoy {
+    let mut builder = Envoy::builder().workers(1).service_addr(service.addr());
     let mut plugin = plugin();
     if store == Store::Redis {
         plugin = on_redis(plugin, Pace::PATIENT);
@@ -231,7 +231,7 @@ const LISTENERS: [Uploads; 3] = [
 ];
 
 /// Checks an upload on each protocol, with a declared length and in chunks.
-async fn check_uploads(envoy: &Envoy, origin: &Origin, uploads: Uploads) {
+async fn check_uploads(envoy: &Envoy, service: &FakeService, uploads: Uploads) {
     let Uploads {
         listener,
         http1,
@@ -248,7 +248,7 @@ async fn check_uploads(envoy: &Envoy, origin: &Origin, uploads: Uploads) {
                 length,
                 most_read,
             };
-            case.check(envoy, origin).await;
+            case.check(envoy, service).await;
         }
     }
 }
@@ -257,11 +257,11 @@ async fn check_uploads(envoy: &Envoy, origin: &Origin, uploads: Uploads) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upload_waits_outside_envoy_and_then_reaches_the_service_whole() {
     all_at_once(Store::EACH.map(async |store| {
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let envoy = start_envoy(store, &redis, &origin).await;
+        let (redis, service) = (Redis::start().await, FakeService::start().await);
+        let envoy = start_envoy(store, &redis, &service).await;
 
-        all_at_once(LISTENERS.map(|listener| check_uploads(&envoy, &origin, listener))).await;
-        check_deadline(&envoy, &origin).await;
+        all_at_once(LISTENERS.map(|listener| check_uploads(&envoy, &service, listener))).await;
+        check_deadline(&envoy, &service).await;
         envoy.assert_sound().await;
     }))
     .await;
@@ -275,8 +275,8 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_client_that_reads_only_after_its_upload_gets_the_replay() {
-        let origin = Origin::start().await;
-        let builder = Envoy::builder().workers(1).origin_addr(origin.addr());
+        let service = FakeService::start().await;
+        let builder = Envoy::builder().workers(1).service_addr(service.addr());
         let envoy = builder
             .listener(small("small", &plugin(), BodyWay::Envoy))
             .plugin(plugin())
@@ -319,7 +319,7 @@ mod wasm_only {
             )
             .await;
 
-            assert_eq!(origin.executions_of(&key), 1);
+            assert_eq!(service.executions_of(&key), 1);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! *body reader*, a second instance of the module in front of the filter, then buffers the body and
 //! *reports* it to the filter.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use std::net::SocketAddr;
@@ -50,7 +50,7 @@ async fn send(addr: SocketAddr, proto: Protocol, request: &Request) -> Response 
 /// is replayed, and a body whose last byte differs is a mismatch.
 async fn assert_protected(
     [first, again]: [SocketAddr; 2],
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     request: Request,
 ) {
@@ -65,7 +65,7 @@ async fn assert_protected(
 
     let answer = send(first, proto, &request).await;
     assert!(answer.ran(), "{what}: {answer:?}");
-    let seen = origin.requests().pop().unwrap();
+    let seen = service.requests().pop().unwrap();
     assert!(
         seen.body == request.body && seen.trailers == request.trailers,
         "{what}"
@@ -85,7 +85,7 @@ async fn assert_protected(
     );
 
     assert_eq!(
-        origin
+        service
             .requests()
             .iter()
             .filter(|seen| seen.key() == Some(key.as_bytes()))
@@ -96,7 +96,7 @@ async fn assert_protected(
 }
 
 /// The rule for `/hook` finds its key in the body behind the reader too, and the body reaches no log.
-async fn assert_key_in_the_body_is_found(read: &Envoy, ordinary: &Envoy, origin: &Origin) {
+async fn assert_key_in_the_body_is_found(read: &Envoy, ordinary: &Envoy, service: &FakeService) {
     let event = |body: &str| {
         Request::post("/hook")
             .header("content-type", "application/json")
@@ -115,7 +115,7 @@ async fn assert_key_in_the_body_is_found(read: &Envoy, ordinary: &Envoy, origin:
                 .replays(&first)
         );
     }
-    assert_eq!(origin.executions(|seen| seen.path == "/hook"), 1);
+    assert_eq!(service.executions(|seen| seen.path == "/hook"), 1);
 
     read.wait_access_log(|line| line.starts_with("/hook "), PATIENCE)
         .await;
@@ -123,7 +123,7 @@ async fn assert_key_in_the_body_is_found(read: &Envoy, ordinary: &Envoy, origin:
 }
 
 /// Each of the two workers gets the reports of its own requests, so 32 duplicates run once.
-async fn assert_each_worker_gets_its_reports(read: &Envoy, origin: &Origin) {
+async fn assert_each_worker_gets_its_reports(read: &Envoy, service: &FakeService) {
     let (key, request) = new_payment("/pay");
     let answers = burst(read.addr(), Protocol::Http1, vec![request; 32]).await;
     assert!(
@@ -132,7 +132,7 @@ async fn assert_each_worker_gets_its_reports(read: &Envoy, origin: &Origin) {
             .all(|answer| matches!(answer.as_ref().unwrap().status, 200 | 409))
     );
     assert_eq!(
-        (origin.executions_of(&key), read.workers_that_served().await),
+        (service.executions_of(&key), read.workers_that_served().await),
         (1, 2)
     );
 }
@@ -150,7 +150,7 @@ fn name_of(case: &str, proto: Protocol) -> String {
 }
 
 /// Each listener whose order is right protects its requests. `listeners_in_every_order` builds them.
-async fn assert_right_orders_protect(envoy: &Envoy, origin: &Origin) {
+async fn assert_right_orders_protect(envoy: &Envoy, service: &FakeService) {
     for proto in Protocol::BOTH {
         for (name, request) in [
             ("paired", large_post("/one")),
@@ -165,7 +165,7 @@ async fn assert_right_orders_protect(envoy: &Envoy, origin: &Origin) {
                 large_post("/one").header("expect", "100-continue"),
             ),
         ] {
-            assert_protected([envoy.addr_of(name); 2], origin, proto, request).await;
+            assert_protected([envoy.addr_of(name); 2], service, proto, request).await;
         }
 
         // No rule covers `/other`, so its body is not held, and may exceed Envoy's buffer.
@@ -174,7 +174,7 @@ async fn assert_right_orders_protect(envoy: &Envoy, origin: &Origin) {
                 .await
                 .ran()
         );
-        assert!(origin.requests().pop().unwrap().body == large_post("/other").body);
+        assert!(service.requests().pop().unwrap().body == large_post("/other").body);
 
         // A client that leaves within its body has claimed nothing.
         let (key, request) = new_payment("/one");
@@ -185,13 +185,13 @@ async fn assert_right_orders_protect(envoy: &Envoy, origin: &Origin) {
                 .await
                 .ran()
         );
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 }
 
 /// Each mistake in the order is refused, and the log names its cause.
-async fn assert_wrong_orders_refuse(envoy: &Envoy, origin: &Origin) {
-    let before = origin.requests().len();
+async fn assert_wrong_orders_refuse(envoy: &Envoy, service: &FakeService) {
+    let before = service.requests().len();
     for proto in Protocol::BOTH {
         #[rustfmt::skip]
         let cases = [
@@ -225,7 +225,7 @@ async fn assert_wrong_orders_refuse(envoy: &Envoy, origin: &Origin) {
     }
 
     // At most the head of a delayed request has reached the service.
-    for seen in origin.requests().split_off(before) {
+    for seen in service.requests().split_off(before) {
         assert!(
             seen.key().unwrap().starts_with(b"delayed") && !seen.complete && seen.body.is_empty()
         );
@@ -242,7 +242,7 @@ mod wasm_only {
     async fn assert_bodies_cross_over(
         read: &Envoy,
         ordinary: &Envoy,
-        origin: &Origin,
+        service: &FakeService,
         proto: Protocol,
         path: &str,
         rng: &mut Rng,
@@ -255,7 +255,7 @@ mod wasm_only {
                 let request = Request::post(path).body(rng.bytes(length));
                 let chunked = request.clone().chunked(&[1, 8191, 16_000]);
                 for request in [request, chunked.clone(), chunked.trailer("checksum", "1")] {
-                    assert_protected(envoys, origin, proto, request).await;
+                    assert_protected(envoys, service, proto, request).await;
                 }
             }
         }
@@ -263,7 +263,7 @@ mod wasm_only {
 
     async fn assert_body_above_the_limit_is_refused(
         read: &Envoy,
-        origin: &Origin,
+        service: &FakeService,
         proto: Protocol,
         path: &str,
     ) {
@@ -271,10 +271,10 @@ mod wasm_only {
             .key(unique_key())
             .body(vec![0; 3 * LIMIT])
             .chunked(&[16_000]);
-        let before = origin.requests().len();
+        let before = service.requests().len();
         let answer = ask(read, proto, &large).await;
         assert_eq!(
-            (answer.kind(), origin.requests().len()),
+            (answer.kind(), service.requests().len()),
             (refusal(413, "payload-too-large"), before)
         );
     }
@@ -282,7 +282,7 @@ mod wasm_only {
     /// The checks share two Envoys and their Redis.
     #[tokio::test(flavor = "multi_thread")]
     async fn both_kinds_of_envoy_share_the_records_of_all_kinds_of_bodies() {
-        let (origin, redis) = tokio::join!(Origin::start(), Redis::start());
+        let (service, redis) = tokio::join!(FakeService::start(), Redis::start());
         let limited = |settings: Value| {
             let mut rule = json!({"max_request_body_bytes": LIMIT});
             deep_merge(&mut rule, &settings);
@@ -304,8 +304,8 @@ mod wasm_only {
             let builder = Envoy::builder()
                 .plugin(on_redis(plugin(&rules), Pace::PATIENT))
                 .body_way(way)
-                .origin_addr(origin.addr())
-                .origin_http2(true)
+                .service_addr(service.addr())
+                .service_http2(true)
                 .access_log_format(
                     "%REQ(:PATH)% %FILTER_STATE(wasm.idempotency_body_reader:PLAIN)%",
                 )
@@ -319,13 +319,13 @@ mod wasm_only {
         let mut rng = Rng::new(33);
         for proto in Protocol::BOTH {
             for path in ["/pay", "/direct"] {
-                assert_bodies_cross_over(&read, &ordinary, &origin, proto, path, &mut rng).await;
-                assert_body_above_the_limit_is_refused(&read, &origin, proto, path).await;
+                assert_bodies_cross_over(&read, &ordinary, &service, proto, path, &mut rng).await;
+                assert_body_above_the_limit_is_refused(&read, &service, proto, path).await;
             }
         }
 
-        assert_key_in_the_body_is_found(&read, &ordinary, &origin).await;
-        assert_each_worker_gets_its_reports(&read, &origin).await;
+        assert_key_in_the_body_is_found(&read, &ordinary, &service).await;
+        assert_each_worker_gets_its_reports(&read, &service).await;
         read.assert_sound().await;
     }
 
@@ -402,10 +402,10 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn every_order_of_readers_and_filters_protects_or_refuses() {
-        let (envoy, origin) = listeners_in_every_order().with_origin().await;
+        let (envoy, service) = listeners_in_every_order().with_service().await;
 
-        assert_right_orders_protect(&envoy, &origin).await;
-        assert_wrong_orders_refuse(&envoy, &origin).await;
+        assert_right_orders_protect(&envoy, &service).await;
+        assert_wrong_orders_refuse(&envoy, &service).await;
         envoy.assert_sound().await;
     }
 }

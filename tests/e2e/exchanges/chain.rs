@@ -4,7 +4,7 @@
 //! Envoy follows the service's redirect itself, and the request makes a second *pass* through the
 //! filter, to which the claim is *handed over*.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use serde_json::json;
@@ -41,7 +41,7 @@ const REDIRECTS: [Redirect; 5] = [
 /// Both passes run once under one claim, and a retry gets the target's response.
 async fn assert_one_exchange(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     case: Redirect,
     body: &str,
@@ -52,7 +52,7 @@ async fn assert_one_exchange(
         path,
         target,
     } = case;
-    let barrier = origin.hold(target);
+    let barrier = service.hold(target);
     let key = unique_key();
     let request = Request::post(path).key(&key).body(body);
     let running = begin(envoy, proto, &request).await;
@@ -77,12 +77,12 @@ async fn assert_one_exchange(
         "{what}: {answer:?}, then {replay:?}"
     );
     let runs_at = |path: &str| {
-        origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
+        service.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
     };
     assert_eq!((runs_at(path), runs_at(target)), (1, 1), "{what}");
 
     // A 303 turns the request into a GET without a body.
-    let seen = origin.requests().pop().expect("the second pass");
+    let seen = service.requests().pop().expect("the second pass");
     assert_eq!(seen.path, target, "{what}");
     assert_eq!(
         seen.method,
@@ -105,7 +105,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
     let mut off = route("/off");
     off["metadata"] = json!({"filter_metadata": {"idempotency": {"off": true}}});
     let builder = Envoy::builder().workers(4).routes(vec![off, route("/")]);
-    let (envoy, origin) = builder.with_origin().await;
+    let (envoy, service) = builder.with_service().await;
 
     let mut expected_handovers = 0;
     for case in REDIRECTS {
@@ -114,7 +114,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             path,
             target,
         } = case;
-        origin.on(path, redirect(status, target));
+        service.on(path, redirect(status, target));
         for (proto, body) in Protocol::BOTH
             .into_iter()
             .flat_map(|proto| [(proto, "amount=1"), (proto, "")])
@@ -125,7 +125,7 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
             }
 
             let what = format!("{status} {path} {proto:?} {body:?}");
-            assert_one_exchange(&envoy, &origin, proto, case, body, &what).await;
+            assert_one_exchange(&envoy, &service, proto, case, body, &what).await;
 
             expected_handovers += 1;
             assert_eq!(
@@ -152,11 +152,11 @@ async fn an_internal_redirect_is_one_exchange_and_its_last_answer_is_kept_once()
 /// `requests_of_bob`.
 async fn assert_inner_refusal_and_replay_are_not_stored(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     requests_of_bob: &mut u64,
 ) {
-    let barrier = origin.hold("/held");
+    let barrier = service.hold("/held");
     let key = unique_key();
     let request = |path: &str, account: &str| {
         Request::post(path)
@@ -194,7 +194,7 @@ async fn assert_inner_refusal_and_replay_are_not_stored(
     let first = running.finish().await.unwrap();
     assert_eq!(first.status, 200);
     for account in ["alice", "bob", "bob"] {
-        assert_replayed(envoy, origin, proto, &request("/held", account), &first).await;
+        assert_replayed(envoy, service, proto, &request("/held", account), &first).await;
         *requests_of_bob += u64::from(account == "bob");
     }
 }
@@ -202,7 +202,7 @@ async fn assert_inner_refusal_and_replay_are_not_stored(
 /// Alice's payment fails. She then gets 424 from the outer filter, and bob from the inner one.
 async fn assert_inner_424_is_not_stored(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     requests_of_bob: &mut u64,
 ) {
@@ -219,7 +219,7 @@ async fn assert_inner_424_is_not_stored(
         assert_eq!(refused.kind(), refusal(424, "failed"), "{account}");
         *requests_of_bob += u64::from(account == "bob");
     }
-    assert_eq!(origin.executions_of(&failing_key), 1);
+    assert_eq!(service.executions_of(&failing_key), 1);
     assert_eq!(envoy.metric("released.not_sent").await, *requests_of_bob);
 }
 
@@ -234,20 +234,20 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
     let builder = Envoy::builder()
         .workers(4)
         .filters_after(vec![second.to_json()]);
-    let (envoy, origin) = builder.with_origin().await;
-    origin.respond("/fails", Reply::status(500));
+    let (envoy, service) = builder.with_service().await;
+    service.respond("/fails", Reply::status(500));
 
     // The inner filter answers each of bob's requests, so the outer one releases its claim for each.
     let mut requests_of_bob = 0;
     for proto in Protocol::BOTH {
         assert_inner_refusal_and_replay_are_not_stored(
             &envoy,
-            &origin,
+            &service,
             proto,
             &mut requests_of_bob,
         )
         .await;
-        assert_inner_424_is_not_stored(&envoy, &origin, proto, &mut requests_of_bob).await;
+        assert_inner_424_is_not_stored(&envoy, &service, proto, &mut requests_of_bob).await;
     }
 
     envoy
@@ -265,7 +265,7 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
 async fn assert_outer_hop_replays(
     outer: &Envoy,
     inner: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     round: u64,
     what: &str,
@@ -281,7 +281,7 @@ async fn assert_outer_hop_replays(
         (200, None),
         "{what}"
     );
-    assert_replayed(outer, origin, proto, &request, &first).await;
+    assert_replayed(outer, service, proto, &request, &first).await;
     assert_eq!(
         (
             outer.metric("replayed").await,
@@ -296,7 +296,7 @@ async fn assert_outer_hop_replays(
 async fn assert_inner_claim_is_respected(
     outer: &Envoy,
     inner: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     round: u64,
     what: &str,
@@ -305,7 +305,7 @@ async fn assert_inner_claim_is_respected(
     let outer_replays_before = 2 * (round - 1);
     let inner_replays_before = round - 1;
 
-    let running = HeldRequest::start(inner, origin, proto, "/held").await;
+    let running = HeldRequest::start(inner, service, proto, "/held").await;
     for _ in 0..2 {
         let refused = ask(outer, proto, &running.request).await;
         assert_eq!(
@@ -324,7 +324,7 @@ async fn assert_inner_claim_is_respected(
     // The outer hop passes the inner one's replay on, and stores it without `idempotent-replayed`.
     // It replays the next retry itself.
     for replayed_by_outer in [outer_replays_before + 1, outer_replays_before + 2] {
-        assert_replayed(outer, origin, proto, &request, &first).await;
+        assert_replayed(outer, service, proto, &request, &first).await;
         assert_eq!(outer.metric("replayed").await, replayed_by_outer, "{what}");
     }
     assert_eq!(
@@ -339,7 +339,7 @@ async fn assert_inner_claim_is_respected(
 async fn assert_inner_failure_is_kept(
     outer: &Envoy,
     inner: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     round: u64,
     what: &str,
@@ -359,19 +359,19 @@ async fn assert_inner_failure_is_kept(
     assert_eq!(outer.metric("retained.intermediary").await, round, "{what}");
     assert_eq!(outer.metric("failed_replies").await, round, "{what}");
     assert_eq!(inner.metric("failed_replies").await, round, "{what}");
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    assert_eq!(service.executions_of(&key), 1, "{what}");
 }
 
 /// Two Envoys in a row, both with the filter and a store of their own.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
     for http2 in [false, true] {
-        let origin = Origin::start().await;
-        origin.respond("/fails", Reply::status(500));
-        let inner = Envoy::builder().origin_addr(origin.addr()).start().await;
+        let service = FakeService::start().await;
+        service.respond("/fails", Reply::status(500));
+        let inner = Envoy::builder().service_addr(service.addr()).start().await;
         let outer = Envoy::builder()
-            .origin_addr(inner.addr())
-            .origin_http2(http2)
+            .service_addr(inner.addr())
+            .service_http2(http2)
             .start()
             .await;
         for (proto, round) in Protocol::BOTH.into_iter().zip(1..) {
@@ -380,9 +380,9 @@ async fn a_second_hop_that_sees_the_same_key_runs_it_once() {
                 if http2 { 2 } else { 1 }
             );
 
-            assert_outer_hop_replays(&outer, &inner, &origin, proto, round, &what).await;
-            assert_inner_claim_is_respected(&outer, &inner, &origin, proto, round, &what).await;
-            assert_inner_failure_is_kept(&outer, &inner, &origin, proto, round, &what).await;
+            assert_outer_hop_replays(&outer, &inner, &service, proto, round, &what).await;
+            assert_inner_claim_is_respected(&outer, &inner, &service, proto, round, &what).await;
+            assert_inner_failure_is_kept(&outer, &inner, &service, proto, round, &what).await;
         }
     }
 }

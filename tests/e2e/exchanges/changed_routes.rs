@@ -4,7 +4,7 @@
 //! Envoy chooses a route before the filters run, and again when one of them clears that choice. A
 //! route's metadata names its rule, or switches the filter off.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ const FORGED: [&str; 4] = [
 /// Starts Envoy with these filters in front of ours. The header `x-route` selects one of three
 /// routes to `/lenient/…` that protect nothing: `off`, `shadow` and `plain`. Other requests take
 /// the one that names the rule `strict`.
-async fn start(in_front: Vec<Value>) -> (Envoy, Origin) {
+async fn start(in_front: Vec<Value>) -> (Envoy, FakeService) {
     let lenient = |name: &str, metadata: Value| {
         json!({
             "match": {"prefix": "/", "headers": [{"name": "x-route", "string_match": {"exact": name}}]},
@@ -48,7 +48,7 @@ async fn start(in_front: Vec<Value>) -> (Envoy, Origin) {
         .plugin(plugin)
         .routes(routes)
         .filters_before(in_front)
-        .with_origin()
+        .with_service()
         .await
 }
 
@@ -60,7 +60,7 @@ struct Runs {
 }
 
 /// Sends the same payment twice, with `x-route: <route>` and the further header `header`.
-async fn runs(envoy: &Envoy, origin: &Origin, route: &str, header: &str) -> Runs {
+async fn runs(envoy: &Envoy, service: &FakeService, route: &str, header: &str) -> Runs {
     let (key, request) = new_payment("/pay");
     let request = request.header("x-route", route).header(header, "1");
     for proto in Protocol::BOTH {
@@ -71,7 +71,7 @@ async fn runs(envoy: &Envoy, origin: &Origin, route: &str, header: &str) -> Runs
         );
     }
     let [strict, lenient] = ["/pay", "/lenient/pay"].map(|path| {
-        origin.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
+        service.executions(|seen| seen.key() == Some(key.as_bytes()) && seen.path == path)
     });
     Runs { strict, lenient }
 }
@@ -97,12 +97,12 @@ async fn a_request_is_protected_on_the_route_that_an_earlier_filter_gives_it() {
     if !native::is_asked_for(0) {
         in_front.push(mutation("choose-route", json!({})));
     }
-    let (envoy, origin) = start(in_front).await;
+    let (envoy, service) = start(in_front).await;
 
     // Lua's change clears the route, so each request takes the strict one, and runs once.
     for route in ["off", "shadow", "plain"] {
         assert_eq!(
-            runs(&envoy, &origin, route, "x-other").await,
+            runs(&envoy, &service, route, "x-other").await,
             Runs {
                 strict: 1,
                 lenient: 0
@@ -121,13 +121,13 @@ async fn a_forged_header_takes_no_request_without_a_claim_to_another_route() {
         "remove",
         json!({"request_mutations": [{"remove": "x-route"}]}),
     );
-    let (envoy, origin) = start(vec![removal, mutation("choose-route", json!({}))]).await;
+    let (envoy, service) = start(vec![removal, mutation("choose-route", json!({}))]).await;
 
     // The module removes the forged header. Still, both requests stay on their lenient route.
     for route in ["off", "shadow", "plain"] {
         for header in FORGED {
             assert_eq!(
-                runs(&envoy, &origin, route, header).await,
+                runs(&envoy, &service, route, header).await,
                 Runs {
                     strict: 0,
                     lenient: 2

@@ -4,7 +4,7 @@
 //! response out of it. The rule's setting `not_processed` names a second header, which can only
 //! release the key.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -87,7 +87,7 @@ fn plugin_for_each_host() -> Value {
 
 /// Sends a request without a key, then with a key, and then its retry. Each has a control header of
 /// the client's own, which must have no effect.
-async fn assert_case(envoy: &Envoy, origin: &Origin, host: &str, case: Case) {
+async fn assert_case(envoy: &Envoy, service: &FakeService, host: &str, case: Case) {
     let Case {
         status,
         headers,
@@ -112,7 +112,7 @@ async fn assert_case(envoy: &Envoy, origin: &Origin, host: &str, case: Case) {
         [status, status, retry_status],
         "{what}"
     );
-    assert_eq!(origin.executions_of(&key), runs, "{what}");
+    assert_eq!(service.executions_of(&key), runs, "{what}");
 
     // The client sees the header of `not_processed`, but never the control header.
     assert_eq!(
@@ -127,21 +127,21 @@ async fn assert_case(envoy: &Envoy, origin: &Origin, host: &str, case: Case) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_sets_that() {
-    let origin = Origin::start().await;
-    origin.on("/", obliging_service());
+    let service = FakeService::start().await;
+    service.on("/", obliging_service());
     let builder = Envoy::builder()
         .plugin(plugin_for_each_host())
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = with_execution(builder, &default_routes()).start().await;
 
     for host in HOSTS {
         for case in CASES {
-            assert_case(&envoy, &origin, host, case).await;
+            assert_case(&envoy, &service, host, case).await;
         }
     }
 
     // The client's own control header has never reached the service.
-    assert_eq!(origin.executions(|seen| seen.header(CONTROL).is_some()), 0);
+    assert_eq!(service.executions(|seen| seen.header(CONTROL).is_some()), 0);
 
     for (metric, count) in [
         // The two cases with `runs: 2` release their key after each run, on three hosts.

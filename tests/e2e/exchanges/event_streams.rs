@@ -1,6 +1,6 @@
 //! An event stream is complete at the rule's `last_event`, although the service may send more.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use serde_json::json;
@@ -11,16 +11,16 @@ const LAST: &str = "event: completed\ndata: {}\n\n";
 
 /// Starts a filter on Redis, so that it must hold the last event until Redis has written the record.
 /// The rule releases a key whose outcome is unknown.
-async fn start() -> (Envoy, Origin, Redis) {
+async fn start() -> (Envoy, FakeService, Redis) {
     let rule =
         json!({"event_streams": {"last_event": "event: completed"}, "on_unknown": "release"});
-    let (origin, redis) = tokio::join!(Origin::start(), Redis::start());
+    let (service, redis) = tokio::join!(FakeService::start(), Redis::start());
     let builder = Envoy::builder()
         .plugin(on_redis(plugin_with(rule), Pace::PATIENT))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
     first_payment(&envoy).await;
-    (envoy, origin, redis)
+    (envoy, service, redis)
 }
 
 /// A stream that sends `first`, and `second` once the barrier is open.
@@ -35,10 +35,10 @@ fn stream_of(first: &'static str, barrier: &Barrier, second: &'static str) -> Re
 /// would lose the data after it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_client_gets_what_follows_the_last_event() {
-    let (envoy, origin, _redis) = start().await;
+    let (envoy, service, _redis) = start().await;
     for proto in Protocol::BOTH {
         let (barrier, (key, request)) = (Barrier::new(), new_payment("/chat"));
-        origin.respond("/chat", stream_of(LAST, &barrier, "data: [DONE]\n\n"));
+        service.respond("/chat", stream_of(LAST, &barrier, "data: [DONE]\n\n"));
 
         // The service sends more only after the client has the last event.
         let mut pending = begin(&envoy, proto, &request).await;
@@ -54,7 +54,7 @@ async fn the_first_client_gets_what_follows_the_last_event() {
         // The replay ends with the last event.
         let retry = ask(&envoy, proto, &request).await;
         assert_eq!(
-            (retry.text().as_str(), origin.executions_of(&key)),
+            (retry.text().as_str(), service.executions_of(&key)),
             (LAST, 1)
         );
     }
@@ -62,10 +62,10 @@ async fn the_first_client_gets_what_follows_the_last_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_before_the_last_event_leaves_an_unknown_outcome() {
-    let (envoy, origin, _redis) = start().await;
+    let (envoy, service, _redis) = start().await;
     for proto in Protocol::BOTH {
         let (barrier, (key, request)) = (Barrier::new(), new_payment("/chat"));
-        origin.respond("/chat", stream_of("data: a\n\n", &barrier, LAST));
+        service.respond("/chat", stream_of("data: a\n\n", &barrier, LAST));
 
         let mut pending = begin(&envoy, proto, &request).await;
         pending.head().await.unwrap();
@@ -76,7 +76,7 @@ async fn a_client_that_leaves_before_the_last_event_leaves_an_unknown_outcome() 
         barrier.open();
         let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
         assert_eq!(
-            (retry.ran(), origin.executions_of(&key)),
+            (retry.ran(), service.executions_of(&key)),
             (true, 2),
             "{proto:?}: {retry:?}"
         );

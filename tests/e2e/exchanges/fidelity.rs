@@ -3,7 +3,7 @@
 //! The default rule covers every POST. A path that begins with `/1/` reaches the service over
 //! HTTP/1.1, and one with `/2/` over HTTP/2.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use std::net::SocketAddr;
 
@@ -132,10 +132,10 @@ async fn first_and_replay(
 }
 
 /// Paths under `/2/` go to the same origin over HTTP/2.
-fn both_upstreams(builder: envoy::Builder, origin: SocketAddr) -> envoy::Builder {
+fn both_upstreams(builder: envoy::Builder, service: SocketAddr) -> envoy::Builder {
     builder
-        .origin_addr(origin)
-        .extra_cluster(cluster("http2", origin, true))
+        .service_addr(service)
+        .extra_cluster(cluster("http2", service, true))
         .routes(vec![
             json!({"match": {"prefix": "/2/"}, "route": {"cluster": "http2"}}),
             json!({"match": {"prefix": "/"}, "route": {"cluster": "origin"}}),
@@ -168,7 +168,7 @@ async fn bodies_are_replayed_byte_for_byte() {
     ];
 
     // The service sends each body with a length, and as a stream without one.
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     for upstream in UPSTREAMS {
         for (name, body) in &bodies {
             let mut reply = Reply::status(201).header("x-case", name);
@@ -179,8 +179,8 @@ async fn bodies_are_replayed_byte_for_byte() {
             for piece in body.chunks(8192) {
                 reply = reply.chunk(piece.to_vec());
             }
-            origin.respond(&format!("{upstream}length/{name}"), reply.clone());
-            origin.respond(
+            service.respond(&format!("{upstream}length/{name}"), reply.clone());
+            service.respond(
                 &format!("{upstream}stream/{name}"),
                 reply.no_content_length(),
             );
@@ -188,7 +188,7 @@ async fn bodies_are_replayed_byte_for_byte() {
     }
 
     let rule = plugin_with(json!({"max_response_body_bytes": 1 << 20}));
-    let envoy = both_upstreams(Envoy::builder().plugin(rule), origin.addr())
+    let envoy = both_upstreams(Envoy::builder().plugin(rule), service.addr())
         .start()
         .await;
 
@@ -206,7 +206,7 @@ async fn bodies_are_replayed_byte_for_byte() {
                         first.body.len()
                     );
                     assert_eq!(first.header("x-case"), Some(*name), "{path} {proto:?}");
-                    assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
+                    assert_eq!(service.executions_of(&key), 1, "{path} {proto:?}");
                 }
             }
         }
@@ -286,7 +286,7 @@ fn assert_many_lines_are_kept(replay: &Response, what: &str) {
 /// On a replay without a body, see envoyproxy/envoy#36435.
 #[tokio::test(flavor = "multi_thread")]
 async fn heads_are_replayed_line_by_line() {
-    let origin = RawOrigin::start_with(|seen, _| {
+    let service = RawService::start_with(|seen, _| {
         // The path is the index of a row of `RAW`.
         let Ok(row) = seen.path[1..].parse::<usize>() else {
             return RawReply::whole(200, &[], b"");
@@ -299,14 +299,14 @@ async fn heads_are_replayed_line_by_line() {
         RawReply::new(format!("HTTP/1.1 {}", RAW[row].0), end)
     })
     .await;
-    let envoy = Envoy::builder().origin_addr(origin.addr()).start().await;
+    let envoy = Envoy::builder().service_addr(service.addr()).start().await;
 
     for proto in Protocol::BOTH {
         for (row, (sent, body)) in RAW.iter().enumerate() {
             let (what, key) = (format!("{sent:?} {proto:?}"), unique_key());
             let (first, replay) =
                 first_and_replay(envoy.addr(), proto, &format!("/{row}"), &key).await;
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            assert_eq!(service.executions_of(&key), 1, "{what}");
 
             let (status, types) = (final_status(sent), content_types(sent));
             for response in [&first, &replay] {
@@ -334,7 +334,7 @@ async fn heads_are_replayed_line_by_line() {
 
 /// The service sends the trailer `x-sum: 1` after a body, without a body, and after a body whose
 /// length it has announced.
-async fn assert_response_trailers_are_replayed(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+async fn assert_response_trailers_are_replayed(envoy: &Envoy, service: &FakeService, proto: Protocol) {
     for (path, status, body) in [
         ("/2/trailers", 201, "body"),
         ("/2/only", 202, ""),
@@ -385,12 +385,12 @@ async fn assert_response_trailers_are_replayed(envoy: &Envoy, origin: &Origin, p
                 "{path} {proto:?}"
             );
         }
-        assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
+        assert_eq!(service.executions_of(&key), 1, "{path} {proto:?}");
     }
 }
 
 /// A request that ends with trailers runs once and is replayed, with or without a body.
-async fn assert_request_trailers_end_the_request(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+async fn assert_request_trailers_end_the_request(envoy: &Envoy, service: &FakeService, proto: Protocol) {
     for body in ["amount=1", ""] {
         for upstream in UPSTREAMS {
             let key = unique_key();
@@ -409,9 +409,9 @@ async fn assert_request_trailers_end_the_request(envoy: &Envoy, origin: &Origin,
                 (200, replay.execution()),
                 "{path} {proto:?}"
             );
-            assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
+            assert_eq!(service.executions_of(&key), 1, "{path} {proto:?}");
 
-            let seen = origin
+            let seen = service
                 .requests()
                 .into_iter()
                 .find(|seen| seen.key() == Some(key.as_bytes()))
@@ -433,27 +433,27 @@ async fn assert_request_trailers_end_the_request(envoy: &Envoy, origin: &Origin,
 /// See corazawaf/coraza-proxy-wasm#288.
 #[tokio::test(flavor = "multi_thread")]
 async fn trailers_end_a_request_and_are_replayed_with_a_response() {
-    let origin = Origin::start().await;
-    origin.respond(
+    let service = FakeService::start().await;
+    service.respond(
         "/2/trailers",
         Reply::status(201).chunk("body").trailer("x-sum", "1"),
     );
-    origin.respond("/2/only", Reply::status(202).trailer("x-sum", "1"));
+    service.respond("/2/only", Reply::status(202).trailer("x-sum", "1"));
     let announced = Reply::status(203)
         .header("content-length", "4")
         .chunk("body")
         .trailer("x-sum", "1");
-    origin.respond("/2/announced", announced);
+    service.respond("/2/announced", announced);
 
-    let builder = both_upstreams(Envoy::builder(), origin.addr());
+    let builder = both_upstreams(Envoy::builder(), service.addr());
     let envoy = builder
         .hcm_patch(json!({"http_protocol_options": {"enable_trailers": true}}))
         .start()
         .await;
 
     for proto in Protocol::BOTH {
-        assert_response_trailers_are_replayed(&envoy, &origin, proto).await;
-        assert_request_trailers_end_the_request(&envoy, &origin, proto).await;
+        assert_response_trailers_are_replayed(&envoy, &service, proto).await;
+        assert_request_trailers_end_the_request(&envoy, &service, proto).await;
     }
 
     // Only `/2/only` was not kept, once for each protocol.
@@ -464,8 +464,8 @@ async fn trailers_end_a_request_and_are_replayed_with_a_response() {
 /// The filter copies a response for the record, and passes each chunk on at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_response_is_not_delayed() {
-    let origin = Origin::start().await;
-    let envoy = both_upstreams(Envoy::builder(), origin.addr())
+    let service = FakeService::start().await;
+    let envoy = both_upstreams(Envoy::builder(), service.addr())
         .start()
         .await;
 
@@ -485,7 +485,7 @@ async fn a_slow_response_is_not_delayed() {
                 } else {
                     reply.no_content_length()
                 };
-                origin.respond(&path, reply);
+                service.respond(&path, reply);
 
                 let (key, request) = new_payment(&path);
                 let mut pending = begin(&envoy, proto, &request).await;
@@ -510,7 +510,7 @@ async fn a_slow_response_is_not_delayed() {
                 let replay = ask(&envoy, proto, &request).await;
                 assert_replay(&replay, &path);
                 assert_eq!(
-                    (replay.text().as_str(), origin.executions_of(&key)),
+                    (replay.text().as_str(), service.executions_of(&key)),
                     ("onetwothree", 1),
                     "{path}"
                 );
@@ -525,17 +525,17 @@ async fn a_slow_response_is_not_delayed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_response_that_was_seen_whole_is_replayable_at_once() {
     const ROUNDS: usize = 200;
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let body = Rng::new(1).bytes(30_000);
     for upstream in UPSTREAMS {
-        origin.respond(&format!("{upstream}length"), Reply::ok(body.clone()));
-        origin.respond(
+        service.respond(&format!("{upstream}length"), Reply::ok(body.clone()));
+        service.respond(
             &format!("{upstream}stream"),
             Reply::ok(body.clone()).no_content_length(),
         );
-        origin.respond(&format!("{upstream}head"), Reply::status(204));
+        service.respond(&format!("{upstream}head"), Reply::status(204));
     }
-    let envoy = both_upstreams(Envoy::builder().workers(4), origin.addr())
+    let envoy = both_upstreams(Envoy::builder().workers(4), service.addr())
         .start()
         .await;
 
@@ -559,7 +559,7 @@ async fn a_response_that_was_seen_whole_is_replayable_at_once() {
             replay.body == first.body && replay.status == first.status,
             "{path}"
         );
-        assert_eq!(origin.executions_of(&key), 1, "{path}");
+        assert_eq!(service.executions_of(&key), 1, "{path}");
     }
 
     assert!(envoy.workers_that_served().await >= 2);
@@ -581,11 +581,11 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
         }
     });
     let text = "amount: 1\n".repeat(1000);
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .filters_before(vec![compressor])
-        .with_origin()
+        .with_service()
         .await;
-    origin.respond(
+    service.respond(
         "/",
         Reply::ok(text.clone()).header("content-type", "text/plain"),
     );
@@ -616,7 +616,7 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
         let replay = client.send(&plain).await.unwrap();
         assert_replay(&replay, "plain");
         assert!(replay.text() == text && replay.header("content-encoding").is_none());
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 
     envoy.assert_sound().await;
@@ -627,16 +627,16 @@ async fn a_compressor_in_front_works_on_replays_as_on_first_responses() {
 /// See envoyproxy/envoy#35884 and envoyproxy/envoy#36227.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_content_length_over_http2_is_not_kept() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     // The body has four bytes.
     for (path, length) in [("/2/long", "100"), ("/2/short", "2")] {
         let reply = Reply::status(200)
             .no_content_length()
             .header("content-length", length)
             .chunk("four");
-        origin.respond(path, reply);
+        service.respond(path, reply);
     }
-    let envoy = both_upstreams(Envoy::builder(), origin.addr())
+    let envoy = both_upstreams(Envoy::builder(), service.addr())
         .start()
         .await;
 
@@ -653,7 +653,7 @@ async fn a_wrong_content_length_over_http2_is_not_kept() {
                 [409, 424].contains(&retry.status),
                 "{path} {proto:?}: {first:?}, then {retry:?}"
             );
-            assert_eq!(origin.executions_of(&key), 1, "{path} {proto:?}");
+            assert_eq!(service.executions_of(&key), 1, "{path} {proto:?}");
         }
     }
 
@@ -663,12 +663,12 @@ async fn a_wrong_content_length_over_http2_is_not_kept() {
 /// HTTP/1 clients that compare names by case need the same ones on a replay.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replays_names_have_the_case_that_the_connection_manager_sets() {
-    let origin = RawOrigin::start(RawReply::whole(201, &[("X-MADE", b"1")], b"x")).await;
+    let service = RawService::start(RawReply::whole(201, &[("X-MADE", b"1")], b"x")).await;
     let proper = json!({"header_key_format": {"proper_case_words": {}}});
     for (options, name) in [(json!({}), "x-made"), (proper, "X-Made")] {
         let envoy = Envoy::builder()
             .hcm_patch(json!({"http_protocol_options": options}))
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
             .start()
             .await;
 
@@ -676,7 +676,7 @@ async fn a_replays_names_have_the_case_that_the_connection_manager_sets() {
         for is_replay in [false, true] {
             let answer = ask(&envoy, Protocol::Http1, &request).await;
             assert_eq!(
-                (answer.is_replay(), origin.executions_of(&key)),
+                (answer.is_replay(), service.executions_of(&key)),
                 (is_replay, 1)
             );
             assert!(
@@ -711,13 +711,13 @@ mod wasm_only {
             ]
         })];
         let host = json!({"response_headers_to_add": [add("x-host", "host", "OVERWRITE_IF_EXISTS_OR_ADD")]});
-        let (envoy, origin) = Envoy::builder()
+        let (envoy, service) = Envoy::builder()
             .routes(routes)
             .main(|main| main.virtual_host = host)
-            .with_origin()
+            .with_service()
             .await;
 
-        origin.respond(
+        service.respond(
             "/",
             Reply::ok("hi")
                 .header("x-both", "upstream")
@@ -742,7 +742,7 @@ mod wasm_only {
             assert_eq!(first.header("cache-control"), Some("private"));
             // This header is not stored, so the route adds a fresh value.
             assert_eq!(replay.header_lines("set-cookie"), [b"a=2"], "{replay:?}");
-            assert_eq!(origin.executions_of(&key), 1);
+            assert_eq!(service.executions_of(&key), 1);
 
             // A refusal gets the route's header too.
             let mismatch = ask(&envoy, proto, &request.body("amount=2")).await;

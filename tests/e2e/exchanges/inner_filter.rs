@@ -21,16 +21,16 @@ async fn outer_envoy(execution: &str, service: SocketAddr, routes: Vec<Value>) -
 
     let builder = Envoy::builder()
         .plugin(plugin)
-        .origin_addr(service)
+        .service_addr(service)
         .routes(routes.clone());
     with_execution(builder, &routes).start().await
 }
 
 /// Starts a filter whose Redis refuses connections, so that it answers 503.
-async fn inner_envoy_without_store(redis: &Port) -> (Envoy, Origin) {
+async fn inner_envoy_without_store(redis: &Port) -> (Envoy, FakeService) {
     let builder = Envoy::builder().plugin(on_redis(default_plugin(), Pace::BRISK));
     linked(builder, redis.addr(), Pace::BRISK)
-        .with_origin()
+        .with_service()
         .await
 }
 
@@ -76,7 +76,7 @@ fn checkout(inner: SocketAddr, forwarded: Forwarded, own_status: Option<u16>) ->
 }
 
 /// Sends a new order three times, and asserts that only the first reaches the checkout service.
-async fn assert_one_debit(outer: &Envoy, service: &Origin, first_status: u16, case: &str) {
+async fn assert_one_debit(outer: &Envoy, service: &FakeService, first_status: u16, case: &str) {
     let (key, order) = new_payment("/orders");
 
     let mut statuses = Vec::new();
@@ -92,7 +92,7 @@ async fn assert_one_debit(outer: &Envoy, service: &Origin, first_status: u16, ca
 async fn a_service_that_passes_on_an_unavailable_store_debits_once() {
     let redis = Port::new();
     let (inner, _charges) = inner_envoy_without_store(&redis).await;
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
 
     for execution in EXECUTIONS {
         let outer = outer_envoy(execution, service.addr(), default_routes()).await;
@@ -116,9 +116,9 @@ async fn a_service_that_passes_on_a_timeout_debits_once() {
     }));
     plugin["execute_cluster"] = json!("idempotency-execute");
     let builder = with_execution(Envoy::builder().plugin(plugin), &default_routes());
-    let (inner, charges) = builder.with_origin().await;
+    let (inner, charges) = builder.with_service().await;
     let slow_charges = charges.hold("/charges");
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.on("/orders", checkout(inner.addr(), Forwarded::Key, None));
 
     for execution in EXECUTIONS {
@@ -151,7 +151,7 @@ fn rewriting_routes() -> Vec<Value> {
 async fn a_service_behind_a_rewriting_route_that_forwards_all_headers_debits_once() {
     let redis = Port::new();
     let (inner, _charges) = inner_envoy_without_store(&redis).await;
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let rewrite = json!({"cluster": "origin", "prefix_rewrite": "/v2/"});
     let routes = vec![json!({"match": {"prefix": "/"}, "route": rewrite})];
 
@@ -175,7 +175,7 @@ async fn a_payment_that_a_sidecar_has_refused_runs_once_on_a_retry_through_the_g
             .plugin(on_redis(default_plugin(), Pace::PATIENT))
             .hcm_patch(json!({"use_remote_address": is_edge}));
         let (sidecar, service) = linked(builder, redis.addr(), Pace::PATIENT)
-            .with_origin()
+            .with_service()
             .await;
         let gateway = outer_envoy(execution, sidecar.addr(), rewriting_routes()).await;
         let payments = ["/same?a=1", "/path?a=1", "/host", "/both"].map(new_payment);
@@ -214,7 +214,7 @@ async fn payments_run_after_an_outage_behind_a_second_envoy_with_the_advised_ret
     let action = json!({"cluster": "origin", "retry_policy": {"retry_on": conditions}});
     let second_envoy = Envoy::builder()
         .without_filter()
-        .origin_addr(service_port.addr())
+        .service_addr(service_port.addr())
         .routes(vec![json!({"match": {"prefix": "/"}, "route": action})])
         .start()
         .await;
@@ -227,7 +227,7 @@ async fn payments_run_after_an_outage_behind_a_second_envoy_with_the_advised_ret
         refused.push((outer, key, payment));
     }
 
-    let service = Origin::serve(service_port.listen());
+    let service = FakeService::serve(service_port.listen());
     for (outer, key, payment) in &refused {
         let response = ask(outer, Protocol::Http1, payment).await;
         assert!(response.ran(), "{response:?}");

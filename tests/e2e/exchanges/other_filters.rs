@@ -4,7 +4,7 @@
 //! service. The default rule covers every POST, with `x-account-id` as the caller. The service
 //! answers `{"execution":N}`, with a new N each time.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use serde_json::{Value, json};
@@ -48,11 +48,11 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
     });
     let plugin =
         plugin_with(json!({"scope": [{"header": "x-account-id"}, {"authorization": true}]}));
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .plugin(plugin)
         .routes(vec![route])
         .filters_after(vec![rewrite])
-        .with_origin()
+        .with_service()
         .await;
 
     for proto in Protocol::BOTH {
@@ -66,11 +66,11 @@ async fn a_request_rewritten_below_the_filter_keeps_the_record_of_its_claim() {
                 .header("authorization", "Bearer token")
                 .body("amount=1")
         };
-        let runs = || origin.executions(|seen| seen.path == format!("/internal/{id}?rewritten=1"));
+        let runs = || service.executions(|seen| seen.path == format!("/internal/{id}?rewritten=1"));
 
         let first = ask(&envoy, proto, &request("alice")).await;
         assert!(first.ran(), "{what}: {first:?}");
-        let seen = origin.requests().pop().unwrap();
+        let seen = service.requests().pop().unwrap();
         assert_eq!(
             (seen.authority.as_str(), seen.body.as_slice()),
             ("inner.example", &b"amount=1000000"[..])
@@ -165,7 +165,7 @@ fn authenticating(plugin: Value) -> envoy::Builder {
 /// A verified subject is one caller across tokens. An unverified one is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_verified_subject_is_one_caller_whatever_its_token() {
-    let (envoy, origin) = authenticating(by_subject()).with_origin().await;
+    let (envoy, service) = authenticating(by_subject()).with_service().await;
     for proto in Protocol::BOTH {
         let what = format!("{proto:?}");
         let key = unique_key();
@@ -200,7 +200,7 @@ async fn a_verified_subject_is_one_caller_whatever_its_token() {
         }
 
         // Once for alice, and once for bob.
-        assert_eq!(origin.executions_of(&key), 2, "{what}");
+        assert_eq!(service.executions_of(&key), 2, "{what}");
     }
     envoy.assert_sound().await;
 }
@@ -236,7 +236,7 @@ const ACCOUNTS: [(&str, bool); 5] = [
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
     let plugin =
         plugin_with(json!({"scope": [{"jwt_claim": "account", "metadata_key": "payload"}]}));
-    let (envoy, origin) = authenticating(plugin).with_origin().await;
+    let (envoy, service) = authenticating(plugin).with_service().await;
 
     for (token, is_accepted) in ACCOUNTS {
         let key = unique_key();
@@ -260,7 +260,7 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
         }
 
         assert_eq!(
-            origin.executions_of(&key),
+            service.executions_of(&key),
             usize::from(is_accepted),
             "{token}"
         );
@@ -274,7 +274,7 @@ async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
 /// On one-time tokens, see openid/authzen#664.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_does_not_outlive_a_revoked_grant() {
-    let (mut envoy, origin) = authenticating(by_subject()).with_origin().await;
+    let (mut envoy, service) = authenticating(by_subject()).with_service().await;
 
     let mut done = Vec::new();
     for proto in Protocol::BOTH {
@@ -311,7 +311,7 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
             "{anonymous:?}"
         );
         assert!(ask(&envoy, *proto, bobs).await.is_replay());
-        assert_eq!(origin.executions_of(key), 2);
+        assert_eq!(service.executions_of(key), 2);
     }
 
     // With her grant back, Alice gets the replay again.
@@ -321,7 +321,7 @@ async fn a_replay_does_not_outlive_a_revoked_grant() {
         .unwrap();
     for (proto, key, alices, _) in &done {
         assert!(ask(&envoy, *proto, alices).await.is_replay());
-        assert_eq!(origin.executions_of(key), 2);
+        assert_eq!(service.executions_of(key), 2);
     }
 }
 
@@ -341,7 +341,7 @@ async fn assert_preflight_is_answered(envoy: &Envoy, proto: Protocol) {
 }
 
 /// A browser lets a page read a response only if its CORS headers allow the page's origin.
-async fn assert_replays_and_refusals_are_readable(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+async fn assert_replays_and_refusals_are_readable(envoy: &Envoy, service: &FakeService, proto: Protocol) {
     let key = unique_key();
     let request = |from: &str| {
         Request::post("/pay")
@@ -372,7 +372,7 @@ async fn assert_replays_and_refusals_are_readable(envoy: &Envoy, origin: &Origin
         refused.header("access-control-allow-origin"),
         Some("https://a.example")
     );
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// Envoy's CORS filter is in front of this one. The checks share one Envoy.
@@ -389,15 +389,15 @@ async fn a_browsers_preflight_is_answered_and_its_replay_is_readable() {
         "allow_methods": "POST", "allow_headers": "idempotency-key",
         "expose_headers": "idempotent-replayed, retry-after"
     }}});
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .filters_before(vec![cors])
         .main(|main| main.virtual_host = policy)
-        .with_origin()
+        .with_service()
         .await;
 
     for proto in Protocol::BOTH {
         assert_preflight_is_answered(&envoy, proto).await;
-        assert_replays_and_refusals_are_readable(&envoy, &origin, proto).await;
+        assert_replays_and_refusals_are_readable(&envoy, &service, proto).await;
     }
 }
 
@@ -425,13 +425,13 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
     let hello: &[u8] =
         b"\x1f\x8b\x08\0\0\0\0\0\0\x03\xcbH\xcd\xc9\xc9\x07\0\x86\xa6\x106\x05\0\0\0";
 
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .filters_after(vec![rewrite, decompressor])
-        .with_origin()
+        .with_service()
         .await;
     let packed = Reply::ok(hello).header("content-encoding", "gzip");
-    origin.respond("/packed", packed);
-    origin.respond("/rewritten", Reply::ok("short").header("x-rewrite", "1"));
+    service.respond("/packed", packed);
+    service.respond("/rewritten", Reply::ok("short").header("x-rewrite", "1"));
 
     for proto in Protocol::BOTH {
         for (path, text) in [
@@ -465,7 +465,7 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
                 );
             }
 
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            assert_eq!(service.executions_of(&key), 1, "{what}");
         }
     }
 
@@ -474,23 +474,23 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
 
 /// The route retries a 503 twice, under one claim. The filter doesn't see the first two outcomes, so
 /// it marks the record as failed.
-async fn assert_retrying_route_runs_three_times(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+async fn assert_retrying_route_runs_three_times(envoy: &Envoy, service: &FakeService, proto: Protocol) {
     let key = unique_key();
     let request = Request::post("/busy")
         .key(&key)
         .header("x-route", "5xx")
         .body("amount=1");
     assert_eq!(ask(envoy, proto, &request).await.status, 503);
-    assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
+    assert_eq!(service.executions_of(&key), 3, "{proto:?}");
     let (retry, _) = ask_until_decided(envoy, proto, &request).await;
     assert_eq!(retry.kind(), refusal(424, "failed"), "{proto:?}");
-    assert_eq!(origin.executions_of(&key), 3, "{proto:?}");
+    assert_eq!(service.executions_of(&key), 3, "{proto:?}");
 }
 
 /// The safe route doesn't retry a 503, so the filter releases the key.
 async fn assert_safe_route_runs_once_for_each_request(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
 ) {
     let key = unique_key();
@@ -501,7 +501,7 @@ async fn assert_safe_route_runs_once_for_each_request(
     for runs in 1..=2 {
         let (answer, _) = ask_until_decided(envoy, proto, &request).await;
         assert_eq!(answer.kind(), (503, None), "{proto:?}");
-        assert_eq!(origin.executions_of(&key), runs, "{proto:?}");
+        assert_eq!(service.executions_of(&key), runs, "{proto:?}");
     }
 }
 
@@ -521,19 +521,19 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
             retries("connect-failure,refused-stream,reset-before-request"),
         ),
     ];
-    let (envoy, origin) = Envoy::builder().routes(routes(&named)).with_origin().await;
-    origin.respond("/busy", Reply::status(503));
+    let (envoy, service) = Envoy::builder().routes(routes(&named)).with_service().await;
+    service.respond("/busy", Reply::status(503));
 
     for proto in Protocol::BOTH {
-        assert_retrying_route_runs_three_times(&envoy, &origin, proto).await;
-        assert_safe_route_runs_once_for_each_request(&envoy, &origin, proto).await;
+        assert_retrying_route_runs_three_times(&envoy, &service, proto).await;
+        assert_safe_route_runs_once_for_each_request(&envoy, &service, proto).await;
     }
 
     envoy.assert_sound().await;
 }
 
 /// The service holds the first try, so Envoy *hedges*: it sends a second one after 0.2 s.
-async fn assert_hedged_request_runs_twice(envoy: &Envoy, origin: &Origin, proto: Protocol) {
+async fn assert_hedged_request_runs_twice(envoy: &Envoy, service: &FakeService, proto: Protocol) {
     let key = unique_key();
     let request = Request::post("/slow")
         .key(&key)
@@ -541,7 +541,7 @@ async fn assert_hedged_request_runs_twice(envoy: &Envoy, origin: &Origin, proto:
         .body("amount=1");
     let first = ask(envoy, proto, &request).await;
     assert!(first.ran(), "{proto:?}: {first:?}");
-    assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
+    assert_eq!(service.executions_of(&key), 2, "{proto:?}");
 
     let replay = ask(envoy, proto, &request).await;
     assert_eq!(
@@ -549,14 +549,14 @@ async fn assert_hedged_request_runs_twice(envoy: &Envoy, origin: &Origin, proto:
         (true, first.body),
         "{proto:?}"
     );
-    assert_eq!(origin.executions_of(&key), 2, "{proto:?}");
+    assert_eq!(service.executions_of(&key), 2, "{proto:?}");
 }
 
 /// The service `mirror` gets a copy of the first request, and none of the retry.
 async fn assert_only_the_first_request_is_mirrored(
     envoy: &Envoy,
-    origin: &Origin,
-    mirror: &Origin,
+    service: &FakeService,
+    mirror: &FakeService,
     proto: Protocol,
 ) {
     let key = unique_key();
@@ -573,7 +573,7 @@ async fn assert_only_the_first_request_is_mirrored(
         "{proto:?}"
     );
     assert_eq!(
-        (origin.executions_of(&key), mirror.executions_of(&key)),
+        (service.executions_of(&key), mirror.executions_of(&key)),
         (1, 1)
     );
 }
@@ -587,18 +587,18 @@ async fn hedging_and_mirroring_send_more_than_one_request_for_one_claim() {
         ("mirrored", json!({"route": {"request_mirror_policies": [{"cluster": "mirror"}]}})),
     ];
 
-    let mirror = Origin::start().await;
+    let mirror = FakeService::start().await;
     let builder = Envoy::builder().routes(routes(&named));
-    let (envoy, origin) = builder
+    let (envoy, service) = builder
         .extra_cluster(cluster("mirror", mirror.addr(), false))
-        .with_origin()
+        .with_service()
         .await;
     let slow = Barrier::new();
-    origin.on("/slow", Behaviour::first_waits(&slow));
+    service.on("/slow", Behaviour::first_waits(&slow));
 
     for proto in Protocol::BOTH {
-        assert_hedged_request_runs_twice(&envoy, &origin, proto).await;
-        assert_only_the_first_request_is_mirrored(&envoy, &origin, &mirror, proto).await;
+        assert_hedged_request_runs_twice(&envoy, &service, proto).await;
+        assert_only_the_first_request_is_mirrored(&envoy, &service, &mirror, proto).await;
     }
 
     slow.open();

@@ -2,7 +2,7 @@
 //!
 //! The default rule covers every POST and PATCH, with `x-account-id` as the caller.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ use testkit::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn websocket_upgrades_and_connect_pass_promptly() {
     let reply = b"HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\nconnection: upgrade\r\n\r\nhello";
-    let origin = RawOrigin::start(RawReply::new(reply, End::HangForever)).await;
+    let service = RawService::start(RawReply::new(reply, End::HangForever)).await;
     let routes = vec![
         json!({"match": {"connect_matcher": {}}, "route": {
             "cluster": "origin", "upgrade_configs": [{"upgrade_type": "CONNECT", "connect_config": {}}]}}),
@@ -28,7 +28,7 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
     ];
     let envoy = Envoy::builder()
         .plugin(plugin_with(json!({"upgrade": "pass"})))
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .routes(routes)
         .hcm_patch(json!({
             "upgrade_configs": [{"upgrade_type": "websocket"}, {"upgrade_type": "CONNECT"}],
@@ -37,14 +37,14 @@ async fn websocket_upgrades_and_connect_pass_promptly() {
         .start()
         .await;
 
-    assert_upgrades_pass(&envoy, &origin).await;
-    assert_extended_connect_passes(&envoy, &origin).await;
-    assert_connect_passes(&envoy, &origin).await;
+    assert_upgrades_pass(&envoy, &service).await;
+    assert_extended_connect_passes(&envoy, &service).await;
+    assert_connect_passes(&envoy, &service).await;
     assert_eq!(envoy.metric("executed").await, 0);
 }
 
 /// HTTP/1.1: each key opens two tunnels, so none is protected.
-async fn assert_upgrades_pass(envoy: &Envoy, origin: &RawOrigin) {
+async fn assert_upgrades_pass(envoy: &Envoy, service: &RawService) {
     for method in ["GET", "POST"] {
         let key = unique_key();
         for _ in 0..2 {
@@ -61,26 +61,26 @@ async fn assert_upgrades_pass(envoy: &Envoy, origin: &RawOrigin) {
                 "{method}"
             );
         }
-        assert_eq!(origin.executions_of(&key), 2, "{method}");
+        assert_eq!(service.executions_of(&key), 2, "{method}");
     }
     // No rule covers the GET, so only the two POSTs count.
     assert_eq!(envoy.metric("bypassed.upgrade").await, 2);
 }
 
 /// HTTP/2: extended CONNECT (RFC 8441).
-async fn assert_extended_connect_passes(envoy: &Envoy, origin: &RawOrigin) {
+async fn assert_extended_connect_passes(envoy: &Envoy, service: &RawService) {
     let key = unique_key();
     for nth in 1..=2 {
         let (sender, mut body) = extended_connect(envoy.addr(), &key).await;
         assert_eq!(body.data().await.unwrap().unwrap(), "hello");
-        assert_eq!(origin.executions_of(&key), nth);
+        assert_eq!(service.executions_of(&key), nth);
         drop(sender);
     }
 }
 
 /// CONNECT: a plain tunnel to the upstream.
-async fn assert_connect_passes(envoy: &Envoy, origin: &RawOrigin) {
-    let before = origin.executions(|_| true);
+async fn assert_connect_passes(envoy: &Envoy, service: &RawService) {
+    let before = service.executions(|_| true);
     let key = unique_key();
     let mut client = H1::connect(envoy.addr()).await.unwrap();
     let connect = format!(
@@ -104,8 +104,8 @@ async fn assert_connect_passes(envoy: &Envoy, origin: &RawOrigin) {
             .starts_with(b"HTTP/1.1 101")
     );
 
-    assert_eq!(origin.executions(|seen| seen.path == "/through"), 1);
-    assert_eq!(origin.executions(|_| true) - before, 1);
+    assert_eq!(service.executions(|seen| seen.path == "/through"), 1);
+    assert_eq!(service.executions(|_| true) - before, 1);
 }
 
 /// Opens a WebSocket tunnel over HTTP/2, and returns its two directions.
@@ -151,7 +151,7 @@ enum Effect {
 
 async fn assert_effect(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     path: &str,
     effect: Effect,
@@ -171,7 +171,7 @@ async fn assert_effect(
     if let Effect::ReplayedWith(header) = effect {
         assert!(second.header(header).is_some(), "{what}: {second:?}");
     }
-    assert_eq!(origin.executions_of(&key), runs, "{what}");
+    assert_eq!(service.executions_of(&key), runs, "{what}");
 }
 
 /// Route metadata selects a rule or none. Invalid metadata is refused, without falling back to the matchers.
@@ -204,12 +204,12 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
         "replay_header": "X-Again", "scope": "shared",
     }));
     let builder = Envoy::builder().plugin(plugin).routes(routes.collect());
-    let (envoy, origin) = builder.with_origin().await;
+    let (envoy, service) = builder.with_service().await;
 
     for proto in Protocol::BOTH {
         for (at, (metadata, effect)) in cases.iter().enumerate() {
             let (path, what) = (format!("/{at}/"), format!("{metadata} {proto:?}"));
-            assert_effect(&envoy, &origin, proto, &path, *effect, &what).await;
+            assert_effect(&envoy, &service, proto, &path, *effect, &what).await;
         }
     }
 }
@@ -220,7 +220,7 @@ async fn envoys_own_limit_claims_nothing_either() {
     let options = Envoy::builder()
         .workers(1)
         .per_connection_buffer_limit_bytes(32 << 10);
-    let (envoy, origin) = options.with_origin().await;
+    let (envoy, service) = options.with_service().await;
 
     for proto in Protocol::BOTH {
         let key = unique_key();
@@ -251,7 +251,7 @@ async fn envoys_own_limit_claims_nothing_either() {
         }
 
         assert_eq!(
-            origin
+            service
                 .requests()
                 .iter()
                 .filter(|seen| seen.path == path)
@@ -262,7 +262,7 @@ async fn envoys_own_limit_claims_nothing_either() {
 
         // The key is still free for another body.
         let first = ask(&envoy, proto, &small).await;
-        assert_replayed(&envoy, &origin, proto, &small, &first).await;
+        assert_replayed(&envoy, &service, proto, &small, &first).await;
     }
 
     envoy.assert_sound().await;
@@ -272,7 +272,7 @@ async fn envoys_own_limit_claims_nothing_either() {
 /// See RFC 9112 section 6.3.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_encoding_of_no_body_is_one_request() {
-    let (envoy, origin) = Envoy::builder().with_origin().await;
+    let (envoy, service) = Envoy::builder().with_service().await;
     let framings = [Framing::Length, Framing::NoLength, Framing::Chunks(vec![1])];
     // An empty body has a length of 0, no length, or chunked encoding without a chunk. Each of these
     // ways, on each protocol, is sent first once, and then all ways are sent as its retries.
@@ -305,9 +305,9 @@ async fn every_encoding_of_no_body_is_one_request() {
             );
         }
 
-        let seen = origin.requests().pop().unwrap();
+        let seen = service.requests().pop().unwrap();
         assert_eq!(
-            (origin.executions_of(&key), seen.body.len()),
+            (service.executions_of(&key), seen.body.len()),
             (1, 0),
             "{first:?}"
         );
@@ -317,7 +317,7 @@ async fn every_encoding_of_no_body_is_one_request() {
 /// The service gets the body unchanged, and the fingerprint covers it to its last byte.
 async fn assert_arrives_whole(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     body: Vec<u8>,
     framing: Framing,
@@ -334,15 +334,15 @@ async fn assert_arrives_whole(
         first.status, 200,
         "{proto:?} {length} {framing:?}: {first:?}"
     );
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     assert!(
-        origin.requests().pop().unwrap().body == body,
+        service.requests().pop().unwrap().body == body,
         "{proto:?} {length} {framing:?}"
     );
 
     // Different chunking is still the same request.
     let again = request.clone().chunked(&[8192]);
-    assert_replayed(envoy, origin, proto, &again, &first).await;
+    assert_replayed(envoy, service, proto, &again, &first).await;
 
     // Only the last byte differs.
     let mut changed = body.clone();
@@ -357,7 +357,7 @@ async fn assert_arrives_whole(
     )
     .await;
     assert_eq!(other.kind(), refusal(422, "mismatch"), "the last byte");
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// A large body is held until the claim, then forwarded intact. A duplicate is never forwarded.
@@ -365,8 +365,8 @@ async fn assert_arrives_whole(
 /// On chunks and frames, see corazawaf/coraza-proxy-wasm#252 and tetratelabs/proxy-wasm-go-sdk#414.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_bodies_arrive_whole_and_duplicates_never_do() {
-    let (envoy, origin) = Envoy::builder().with_origin().await;
-    let barrier = origin.hold("/held");
+    let (envoy, service) = Envoy::builder().with_service().await;
+    let barrier = service.hold("/held");
     let mut rng = Rng::new(6);
 
     for proto in Protocol::BOTH {
@@ -377,18 +377,18 @@ async fn large_bodies_arrive_whole_and_duplicates_never_do() {
             (160_000, Framing::Chunks(vec![1, 8191, 16_000])),
             (1 << 20, Framing::Length),
         ] {
-            assert_arrives_whole(&envoy, &origin, proto, rng.bytes(length), framing).await;
+            assert_arrives_whole(&envoy, &service, proto, rng.bytes(length), framing).await;
         }
     }
 
-    assert_duplicates_are_held_back(&envoy, &origin, &barrier, &mut rng).await;
+    assert_duplicates_are_held_back(&envoy, &service, &barrier, &mut rng).await;
 }
 
 /// While a large request waits at the barrier of `/held`, neither its duplicate nor a shorter body
 /// reaches the service.
 async fn assert_duplicates_are_held_back(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     barrier: &Barrier,
     rng: &mut Rng,
 ) {
@@ -413,7 +413,7 @@ async fn assert_duplicates_are_held_back(
     barrier.open();
     assert_replayed(
         envoy,
-        origin,
+        service,
         Protocol::Http2,
         &held,
         &first.finish().await.unwrap(),
@@ -427,7 +427,7 @@ async fn assert_duplicates_are_held_back(
 #[tokio::test(flavor = "multi_thread")]
 async fn expect_100_continue_does_not_deadlock() {
     const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
-    let (envoy, origin) = Envoy::builder().with_origin().await;
+    let (envoy, service) = Envoy::builder().with_service().await;
     let key = unique_key();
     // Sends the head, waits for the 100, sends the body, and returns the raw response.
     let exchange = async |body: &'static str| {
@@ -454,7 +454,7 @@ async fn expect_100_continue_does_not_deadlock() {
 
     let first = within(exchange("b")).await.unwrap();
     assert!(first.starts_with("HTTP/1.1 200 "), "{first}");
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 
     let again = within(exchange("b")).await.unwrap();
     assert!(
@@ -464,7 +464,7 @@ async fn expect_100_continue_does_not_deadlock() {
 
     let other = within(exchange("c")).await.unwrap();
     assert!(other.starts_with("HTTP/1.1 422 "), "{other}");
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// In shadow mode the filter only observes, and forwards each chunk at once. Its fingerprint must
@@ -472,7 +472,7 @@ async fn expect_100_continue_does_not_deadlock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shadow_knows_a_body_that_it_does_not_hold() {
     let plugin = plugin_with(json!({"mode": "shadow"}));
-    let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
+    let (envoy, service) = Envoy::builder().plugin(plugin).with_service().await;
 
     for (round, proto) in (1..).zip(Protocol::BOTH) {
         let body = Rng::new(round).bytes(100_000);
@@ -486,7 +486,7 @@ async fn a_shadow_knows_a_body_that_it_does_not_hold() {
         // In shadow mode all three run. The metrics say what the filter would have done.
         for request in [&request, &request, &other] {
             assert!(ask(&envoy, proto, request).await.ran());
-            assert!(origin.requests().pop().unwrap().body == request.body);
+            assert!(service.requests().pop().unwrap().body == request.body);
         }
 
         envoy.wait_metric("shadow.replayed", round, PATIENCE).await;

@@ -4,7 +4,7 @@
 //! written. Envoy has a listener for each combination of buffer limit, store and `commit`. A response
 //! of each length goes through each listener.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use std::net::SocketAddr;
 
@@ -58,14 +58,14 @@ fn listener(name: &str, bound: Option<usize>, store: Store, commit: &str) -> Lis
 }
 
 /// Makes the service answer `/<writes>/<length>` with the first `length` bytes of `body`.
-fn serve_every_length(origin: &Origin, body: &Bytes) {
+fn serve_every_length(service: &FakeService, body: &Bytes) {
     for length in LENGTHS {
         for (writes, most) in WRITES {
             let (mut reply, mut rest) = (Reply::status(201), body.slice(..length));
             while !rest.is_empty() {
                 reply = reply.chunk(rest.split_to(most.min(rest.len())));
             }
-            origin.respond(&format!("/{writes}/{length}"), reply);
+            service.respond(&format!("/{writes}/{length}"), reply);
         }
     }
 }
@@ -124,14 +124,14 @@ async fn retry_until_decided(client: &mut Client, request: &Request) -> Response
 /// Envoy resets a response if the filter holds a last chunk that is larger than its buffer.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_first_answer_arrives_whole() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let body = longest_body();
-    serve_every_length(&origin, &body);
+    serve_every_length(&service, &body);
 
     // Envoy may read a whole body from the service at once, so a last chunk can be large.
     let large_reads: Value = json!({"per_connection_buffer_limit_bytes": 8 * KIB * KIB});
     let mut builder = Envoy::builder()
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .cluster_patch(large_reads);
     let mut names = Vec::new();
     for bound in BOUNDS {
@@ -161,7 +161,7 @@ async fn every_first_answer_arrives_whole() {
 
     for client in clients {
         for key in client.await.unwrap() {
-            assert_eq!(origin.executions_of(&key), 1);
+            assert_eq!(service.executions_of(&key), 1);
         }
     }
 }

@@ -3,7 +3,7 @@
 //! Without the setting, Envoy gives no body to a filter that has stopped a request's head. So the
 //! filter can't hash the body before its claim. That must never make a request hang.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use std::time::{Duration, Instant};
@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 
 use testkit::*;
 
-async fn envoy(rule: Value) -> (Envoy, Origin) {
+async fn envoy(rule: Value) -> (Envoy, FakeService) {
     let builder = Envoy::builder()
         .plugin(plugin_with(rule))
         .body_way(BodyWay::Envoy)
         .main(|main| main.filter_mut().headers_stop_iteration = false);
-    builder.workers(1).with_origin().await
+    builder.workers(1).with_service().await
 }
 
 /// With `fingerprint.body: false` the filter needs no body. The client's `content-digest` header
@@ -25,7 +25,7 @@ async fn envoy(rule: Value) -> (Envoy, Origin) {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_setting_the_head_alone_still_protects() {
     let rule = json!({"fingerprint": {"body": false, "headers": ["content-digest"]}});
-    let (envoy, origin) = envoy(rule).await;
+    let (envoy, service) = envoy(rule).await;
     let mut rng = Rng::new(3);
 
     for proto in Protocol::BOTH {
@@ -47,7 +47,7 @@ async fn without_the_setting_the_head_alone_still_protects() {
 
             let first = ask(&envoy, proto, &request).await;
             assert!(
-                first.ran() && origin.requests().pop().unwrap().body == body,
+                first.ran() && service.requests().pop().unwrap().body == body,
                 "{what}: {first:?}"
             );
 
@@ -66,7 +66,7 @@ async fn without_the_setting_the_head_alone_still_protects() {
                 refusal(422, "mismatch"),
                 "{what}"
             );
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            assert_eq!(service.executions_of(&key), 1, "{what}");
         }
     }
 
@@ -82,7 +82,7 @@ mod wasm_only {
     /// A request with a body is refused after `body_timeout`, and log and metric name the cause.
     #[tokio::test(flavor = "multi_thread")]
     async fn without_the_setting_a_body_is_refused_and_nothing_hangs() {
-        let (envoy, origin) = envoy(json!({"body_timeout": "300ms"})).await;
+        let (envoy, service) = envoy(json!({"body_timeout": "300ms"})).await;
         let mut refused = 0;
         for proto in Protocol::BOTH {
             // Each row has the body's length, and the size of its chunks if it has any.
@@ -112,7 +112,7 @@ mod wasm_only {
                     refused,
                     "{what}"
                 );
-                assert_eq!(origin.executions_of(&key), 0, "{what}");
+                assert_eq!(service.executions_of(&key), 0, "{what}");
 
                 // Nothing was claimed: the same key without a body is no mismatch, and runs.
                 let bodyless = Request::post("/pay").key(&key);
@@ -126,6 +126,6 @@ mod wasm_only {
             "{}",
             envoy.log_text()
         );
-        assert!(origin.requests().iter().all(|seen| seen.body.is_empty()));
+        assert!(service.requests().iter().all(|seen| seen.body.is_empty()));
     }
 }

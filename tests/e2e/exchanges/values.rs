@@ -3,7 +3,7 @@
 //! A *recipe* is a rule's setting `fingerprint`. By default it hashes a body's bytes, and with `as:
 //! value` its JSON value. `previous` lists other recipes, whose records the rule also understands.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -44,7 +44,7 @@ struct Pair<'a> {
 }
 
 /// A payment runs once, both Envoys replay it, and another payment with its key is a mismatch.
-async fn assert_both_replay(pair: &Pair<'_>, origin: &Origin, proto: Protocol) {
+async fn assert_both_replay(pair: &Pair<'_>, service: &FakeService, proto: Protocol) {
     let key = unique_key();
     for (envoy, body, is_replay) in [
         (pair.first, WRITTEN[0], false),
@@ -65,21 +65,21 @@ async fn assert_both_replay(pair: &Pair<'_>, origin: &Origin, proto: Protocol) {
         .await
         .unwrap();
     assert_eq!(refused.kind(), refusal(422, "mismatch"));
-    assert_eq!(origin.executions_of(&key), 1, "{key}");
+    assert_eq!(service.executions_of(&key), 1, "{key}");
 }
 
 /// A rollout changes the recipe in three steps. Envoys of two adjacent steps run at the same time,
 /// and share a Redis.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let start = async |fingerprint: Value| {
         let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
         plugin["rules"][0]["fingerprint"] = fingerprint;
         let builder = Envoy::builder()
             .workers(2)
             .plugin(plugin)
-            .origin_addr(origin.addr());
+            .service_addr(service.addr());
         linked(builder, redis.addr(), Pace::PATIENT).start().await
     };
 
@@ -108,7 +108,7 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
         let clients = (0..CLIENTS).map(async |client| {
             let proto = Protocol::BOTH[client % 2];
             for number in 0..PAYMENTS_OF_A_CLIENT {
-                assert_both_replay(&pairs[number % 2], &origin, proto).await;
+                assert_both_replay(&pairs[number % 2], &service, proto).await;
             }
         });
         all_at_once(clients).await;
@@ -136,7 +136,7 @@ mod also_native {
         assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
         // The service gets the bytes as the client has written them.
         assert_eq!(
-            setup.origin.requests().pop().unwrap().body,
+            setup.service.requests().pop().unwrap().body,
             WRITTEN[0].as_bytes()
         );
 
@@ -155,7 +155,7 @@ mod also_native {
             send(&pay(&key, OTHER)).await.kind(),
             refusal(422, "mismatch")
         );
-        assert_eq!(setup.origin.executions_of(&key), 1);
+        assert_eq!(setup.service.executions_of(&key), 1);
     }
 
     #[tokio::test(flavor = "multi_thread")]

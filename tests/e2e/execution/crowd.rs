@@ -3,7 +3,7 @@
 //! Envoy runs the shipped file of the Wasm module or of the native one. Both have one detached rule
 //! for these payments, and an internal listener or a Unix socket as the execution listener.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use serde_json::{Value, json};
@@ -27,8 +27,8 @@ struct Payment {
     stream: H2Stream,
 }
 
-fn bootstrap(file: &str, origin: &Origin) -> Value {
-    let mut bootstrap = shipped(file, &[("payments", &[origin.addr()])]);
+fn bootstrap(file: &str, service: &FakeService) -> Value {
+    let mut bootstrap = shipped(file, &[("payments", &[service.addr()])]);
     // On a busy machine, the service takes its time to accept so many connections.
     bootstrap["static_resources"]["clusters"][0]["connect_timeout"] = json!("30s");
     bootstrap
@@ -72,13 +72,13 @@ fn open_files(envoy: &Envoy) -> usize {
 }
 
 /// `files_of_a_payment` is how many file descriptors a running payment may take.
-async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_a_payment: usize) {
+async fn assert_all_run_at_once(mut bootstrap: Value, service: &FakeService, files_of_a_payment: usize) {
     // Envoy accepts only 100 connections of clients. The executions' 1,500 must not count as such.
     *bootstrap.pointer_mut(CONNECTION_LIMIT).unwrap() = json!(100);
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
     let idle_files = open_files(&envoy);
 
-    let barrier = origin.hold("/held");
+    let barrier = service.hold("/held");
     let payments = send_payments(&envoy).await;
     barrier.wait_arrived(PAYMENTS, PATIENCE).await;
     let taken_files = open_files(&envoy) - idle_files;
@@ -94,7 +94,7 @@ async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_
     for mut payment in payments {
         let response = payment.stream.response().await.unwrap();
         assert!(response.ran(), "{response:?}");
-        assert_eq!(origin.executions_of(&payment.key), 1);
+        assert_eq!(service.executions_of(&payment.key), 1);
     }
 
     // Each execution has had a connection of its own, and none stays open.
@@ -118,10 +118,10 @@ async fn assert_all_run_at_once(mut bootstrap: Value, origin: &Origin, files_of_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fifteen_hundred_payments_run_at_once_on_one_worker() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     // A payment's only file is its connection to the service.
-    assert_all_run_at_once(bootstrap(WASM_FILE, &origin), &origin, 1).await;
+    assert_all_run_at_once(bootstrap(WASM_FILE, &service), &service, 1).await;
 }
 
 /// These tests need the native module.
@@ -130,21 +130,21 @@ mod native_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_native_module_protects_fifteen_hundred_payments_at_once() {
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
         let folder = Scratch::new();
-        let mut bootstrap = bootstrap(NATIVE_FILE, &origin);
+        let mut bootstrap = bootstrap(NATIVE_FILE, &service);
         move_socket(&mut bootstrap, &folder);
 
         // A payment takes three files: its connection to the service, and both ends of its
         // connection to the execution listener's socket.
-        assert_all_run_at_once(bootstrap, &origin, 3).await;
+        assert_all_run_at_once(bootstrap, &service, 3).await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_native_module_protects_a_payment_that_finds_the_backlog_of_its_socket_full() {
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
         let folder = Scratch::new();
-        let mut bootstrap = bootstrap(NATIVE_FILE, &origin);
+        let mut bootstrap = bootstrap(NATIVE_FILE, &service);
         move_socket(&mut bootstrap, &folder);
         // The second listener is the execution listener.
         bootstrap["static_resources"]["listeners"][1]["tcp_backlog_size"] = json!(1);
@@ -155,7 +155,7 @@ mod native_only {
         for mut payment in send_payments(&envoy).await {
             let response = payment.stream.response().await.unwrap();
             assert_eq!(
-                origin.executions_of(&payment.key),
+                service.executions_of(&payment.key),
                 usize::from(response.ran()),
                 "{response:?}"
             );
@@ -169,7 +169,7 @@ mod native_only {
         // A refused payment's key is free, so its retry runs.
         for payment in refused {
             assert!(ask(&envoy, Protocol::Http1, &payment.request).await.ran());
-            assert_eq!(origin.executions_of(&payment.key), 1);
+            assert_eq!(service.executions_of(&payment.key), 1);
         }
     }
 }

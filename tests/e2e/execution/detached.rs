@@ -5,7 +5,7 @@
 //! and on both stores. A line of the access log has the status, Envoy's details, the filter's word
 //! such as `executing`, and the path.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -69,12 +69,12 @@ impl Kind {
     async fn leave(
         self,
         envoy: &Envoy,
-        origin: &Origin,
+        service: &FakeService,
         proto: Protocol,
     ) -> (String, Request, Barrier) {
         let (key, barrier) = (unique_key(), Barrier::new());
         let path = format!("/held/{key}");
-        origin.on(&path, Behaviour::first_waits(&barrier));
+        service.on(&path, Behaviour::first_waits(&barrier));
         let request = self.apply_to(Request::post(&path).key(&key).body("amount=1"));
 
         let pending = begin(envoy, proto, &request).await;
@@ -91,26 +91,26 @@ impl Kind {
 }
 
 /// An Envoy with four workers, the execution listener, and the plugin's rule in both kinds.
-fn builder(origin: &Origin, plugin: Value) -> envoy::Builder {
+fn builder(service: &FakeService, plugin: Value) -> envoy::Builder {
     let builder = Envoy::builder()
         .workers(4)
         .plugin(with_direct_rule(plugin))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     with_execution(builder, &default_routes())
 }
 
 /// Starts an Envoy on the embedded store and one on Redis, with `rule` merged into the detached
 /// rule. Each comes with its store's name.
 async fn start_on_each_store(
-    origin: &Origin,
+    service: &FakeService,
     rule: Value,
     change: impl Fn(envoy::Builder) -> envoy::Builder,
 ) -> Vec<(&'static str, Envoy, Option<Redis>)> {
-    let embedded = change(builder(origin, detached_plugin(rule.clone())))
+    let embedded = change(builder(service, detached_plugin(rule.clone())))
         .start()
         .await;
     let redis = Redis::start().await;
-    let shared = builder(origin, on_redis(detached_plugin(rule), Pace::PATIENT));
+    let shared = builder(service, on_redis(detached_plugin(rule), Pace::PATIENT));
     let shared = change(linked(shared, redis.addr(), Pace::PATIENT))
         .start()
         .await;
@@ -119,7 +119,7 @@ async fn start_on_each_store(
 
 async fn assert_runs_once_and_is_replayed(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     kind: Kind,
     proto: Protocol,
     what: &str,
@@ -154,7 +154,7 @@ async fn assert_runs_once_and_is_replayed(
 
     let other = ask(envoy, proto, &request.body("amount=2")).await;
     assert_eq!(other.kind(), refusal(422, "mismatch"), "{what}");
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    assert_eq!(service.executions_of(&key), 1, "{what}");
 }
 
 async fn assert_four_executions_are_counted(envoy: &Envoy, store: &str) {
@@ -191,8 +191,8 @@ async fn assert_execution_is_logged(envoy: &Envoy) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_detached_request_is_executed_once_answered_and_replayed() {
-    let origin = Origin::start().await;
-    origin.on(
+    let service = FakeService::start().await;
+    service.on(
         "/",
         Behaviour::func(|_, _| async {
             Reply::echo(201)
@@ -203,10 +203,10 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         }),
     );
 
-    for (store, envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await {
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
-            assert_runs_once_and_is_replayed(&envoy, &origin, kind, proto, &what).await;
+            assert_runs_once_and_is_replayed(&envoy, &service, kind, proto, &what).await;
         }
 
         assert_four_executions_are_counted(&envoy, store).await;
@@ -218,7 +218,7 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
 /// The client leaves in the middle of its body. Nothing is claimed, so its retry is the first execution.
 async fn leave_before_the_execution(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     kind: Kind,
     proto: Protocol,
     what: &str,
@@ -240,7 +240,7 @@ async fn leave_before_the_execution(
         (200, false),
         "{what}: {first:?}"
     );
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    assert_eq!(service.executions_of(&key), 1, "{what}");
 }
 
 /// Sends a part of the request, and disconnects.
@@ -264,12 +264,12 @@ async fn leave_within_the_body(envoy: &Envoy, proto: Protocol, request: &Request
 /// The client leaves while the service works. Its retry gets 409 until that ends, and then a replay.
 async fn leave_while_it_runs(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     kind: Kind,
     proto: Protocol,
     what: &str,
 ) {
-    let (key, request, barrier) = kind.leave(envoy, origin, proto).await;
+    let (key, request, barrier) = kind.leave(envoy, service, proto).await;
     assert_eq!(
         ask(envoy, proto, &request).await.kind(),
         refusal(409, "in-flight"),
@@ -282,19 +282,19 @@ async fn leave_while_it_runs(
         (200, true),
         "{what}: {replay:?}"
     );
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    assert_eq!(service.executions_of(&key), 1, "{what}");
 }
 
 /// The client stops reading after the response headers, and its retry gets the whole body.
 async fn leave_after_the_head(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     kind: Kind,
     proto: Protocol,
     what: &str,
 ) {
     let key = unique_key();
-    origin.respond("/after", Reply::status(200).chunk(vec![b'x'; 200_000]));
+    service.respond("/after", Reply::status(200).chunk(vec![b'x'; 200_000]));
     let request = kind.apply_to(Request::post("/after").key(&key).body("amount=1"));
     let mut pending = begin(envoy, proto, &request).await;
     assert_eq!(pending.head().await.unwrap().status, 200, "{what}");
@@ -305,21 +305,21 @@ async fn leave_after_the_head(
         (200, 200_000, true),
         "{what}"
     );
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    assert_eq!(service.executions_of(&key), 1, "{what}");
 }
 
 /// Whenever the client disconnects, a started execution completes and the retry gets its response.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_gets_its_result_on_retry() {
-    let origin = Origin::start().await;
-    for (store, envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| builder).await {
+    let service = FakeService::start().await;
+    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await {
         let mut gone = 0;
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
 
-            leave_before_the_execution(&envoy, &origin, kind, proto, &what).await;
+            leave_before_the_execution(&envoy, &service, kind, proto, &what).await;
 
-            leave_while_it_runs(&envoy, &origin, kind, proto, &what).await;
+            leave_while_it_runs(&envoy, &service, kind, proto, &what).await;
             gone += 1;
             assert_eq!(
                 envoy.metric("finished_without_client").await,
@@ -327,7 +327,7 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
                 "{what}"
             );
 
-            leave_after_the_head(&envoy, &origin, kind, proto, &what).await;
+            leave_after_the_head(&envoy, &service, kind, proto, &what).await;
         }
 
         envoy.settled().await;
@@ -340,10 +340,10 @@ async fn a_client_that_leaves_gets_its_result_on_retry() {
 /// waits at the barrier that is returned.
 pub async fn leave_during_execution(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
 ) -> (String, Request, Barrier) {
-    Kind::Listener.leave(envoy, origin, proto).await
+    Kind::Listener.leave(envoy, service, proto).await
 }
 
 fn held_payment(key: &str) -> Request {
@@ -389,8 +389,8 @@ async fn retry_all(envoy: &Envoy, keys: &[String]) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing() {
     const CLIENTS: usize = 2000;
-    let origin = Origin::start().await;
-    let barrier = origin.hold("/held");
+    let service = FakeService::start().await;
+    let barrier = service.hold("/held");
     // Room for 400 executions a worker: 8 bytes of body and 8 KiB for the response each.
     let room = 400 * (8 + 8192);
     let mut plugin = detached_plugin(json!({
@@ -405,7 +405,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     let builder = Envoy::builder()
         .workers(4)
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .cluster_patch(patient);
     let envoy = with_execution(builder, &routes).start().await;
 
@@ -458,7 +458,7 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
     let replays = retry_all(&envoy, &keys).await;
     assert_eq!((replays, CLIENTS - replays), (running, refused_clients));
     for key in &keys {
-        assert_eq!(origin.executions_of(key), 1);
+        assert_eq!(service.executions_of(key), 1);
     }
 
     assert!(envoy.workers_that_served().await >= 2);
@@ -472,16 +472,16 @@ async fn two_thousand_clients_that_leave_at_once_are_bounded_and_orphan_nothing(
 /// unknown.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     for (drain_time_s, ends_in_time) in [(600, true), (1, false)] {
-        for (store, mut envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| {
+        for (store, mut envoy, _redis) in start_on_each_store(&service, json!({}), |builder| {
             builder.drain_time_s(drain_time_s)
         })
         .await
         {
             let mut running = Vec::new();
             for kind in Kind::BOTH {
-                running.push((kind, kind.leave(&envoy, &origin, Protocol::Http1).await));
+                running.push((kind, kind.leave(&envoy, &service, Protocol::Http1).await));
             }
 
             // The new configuration shows by its replay header.
@@ -513,7 +513,7 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
                 }
 
                 assert_eq!(
-                    origin.executions(|seen| seen.key() == Some(key.as_bytes())),
+                    service.executions(|seen| seen.key() == Some(key.as_bytes())),
                     1,
                     "{what}"
                 );
@@ -526,20 +526,20 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
 /// would also close the Redis link's listeners.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drained_envoy_ends_what_it_executes() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let redis = Redis::start().await;
     let plugin = || on_redis(detached_plugin(json!({})), Pace::PATIENT);
-    let drained = linked(builder(&origin, plugin()), redis.addr(), Pace::PATIENT)
+    let drained = linked(builder(&service, plugin()), redis.addr(), Pace::PATIENT)
         .main(|main| main.listener_patch = json!({"traffic_direction": "INBOUND"}))
         .start()
         .await;
-    let other = linked(builder(&origin, plugin()), redis.addr(), Pace::PATIENT)
+    let other = linked(builder(&service, plugin()), redis.addr(), Pace::PATIENT)
         .start()
         .await;
 
     let mut running = Vec::new();
     for kind in Kind::BOTH {
-        running.push(kind.leave(&drained, &origin, Protocol::Http1).await);
+        running.push(kind.leave(&drained, &service, Protocol::Http1).await);
     }
 
     drained.admin_post("/drain_listeners?inboundonly").await;
@@ -562,19 +562,19 @@ async fn a_drained_envoy_ends_what_it_executes() {
             (200, true),
             "{replay:?}"
         );
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 }
 
 /// Mistakes in the execution listener refuse requests before they run, and the log names each.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let plain = |plugin: Value| {
         Envoy::builder()
             .workers(2)
             .plugin(plugin)
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
     };
 
     // The cluster exists, but its listener doesn't.
@@ -625,7 +625,7 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
                     "{name}"
                 );
             }
-            assert_eq!(origin.executions_of(&key), 0, "{name} {proto:?}");
+            assert_eq!(service.executions_of(&key), 0, "{name} {proto:?}");
         }
 
         envoy.wait_log(text, PATIENCE).await;
@@ -639,19 +639,19 @@ async fn a_missing_unknown_or_looping_execution_listener_is_refused_and_named() 
 /// An oversized response is delivered in full, and its retry gets `response-not-kept`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_answer_is_delivered_and_not_kept() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     // 5 MiB is more than a record keeps. The pattern's length is a prime, so that a moved part shows.
     let body: Vec<u8> = (0..5 * 1024 * 1024_u32)
         .map(|index| (index % 251) as u8)
         .collect();
-    origin.respond(
+    service.respond(
         "/large",
         Reply::status(201)
             .header("location", "/pay/1")
             .chunk(body.clone()),
     );
 
-    for (store, envoy, _redis) in start_on_each_store(&origin, json!({}), |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await {
         for kind in Kind::BOTH {
             let (key, request) = kind.payment("/large");
             let first = ask(&envoy, Protocol::Http1, &request).await;
@@ -665,7 +665,7 @@ async fn a_large_answer_is_delivered_and_not_kept() {
             let retry = ask(&envoy, Protocol::Http1, &request).await;
             assert_eq!(retry.kind(), refusal(409, "response-not-kept"), "{store}");
             assert_eq!(retry.header("location"), Some("/pay/1"), "{store}");
-            assert_eq!(origin.executions_of(&key), 1, "{store} {kind:?}");
+            assert_eq!(service.executions_of(&key), 1, "{store} {kind:?}");
         }
 
         envoy.settled().await;
@@ -715,7 +715,7 @@ fn faults() -> [Fault; 4] {
 /// The payment meets the fault, and its retry gets 424.
 async fn assert_unknown(
     envoy: &Envoy,
-    origin: &RawOrigin,
+    service: &RawService,
     fault: &Fault,
     kind: Kind,
     client_stays: bool,
@@ -724,7 +724,7 @@ async fn assert_unknown(
     let key = unique_key();
     let request = kind.apply_to(Request::payment(&key));
     let pending = begin(envoy, Protocol::Http1, &request).await;
-    eventually("the execution", async || origin.executions_of(&key) == 1).await;
+    eventually("the execution", async || service.executions_of(&key) == 1).await;
 
     if client_stays {
         let told = pending.finish().await.unwrap();
@@ -744,27 +744,27 @@ async fn assert_unknown(
     let retry = ask_until_decided(envoy, Protocol::Http1, &request).await.0;
     assert_eq!(retry.kind(), refusal(424, "failed"), "{what}");
     assert_eq!(retry.json()["reason"], fault.reason, "{what}");
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    assert_eq!(service.executions_of(&key), 1, "{what}");
 }
 
 /// Timeouts, resets and truncated responses are unknown outcomes, with or without a client.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_execution_without_a_whole_answer_is_unknown() {
-    let origin = RawOrigin::start(RawReply::hang()).await;
+    let service = RawService::start(RawReply::hang()).await;
     let rule = json!({"execute_timeout": "1s"});
     let routes =
         vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "300s"}})];
     let builder = Envoy::builder()
         .workers(2)
         .plugin(with_direct_rule(detached_plugin(rule)))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = with_execution(builder, &routes).start().await;
 
     for fault in faults() {
-        origin.set(fault.reply.clone());
+        service.set(fault.reply.clone());
         for kind in Kind::BOTH {
             for client_stays in [true, false] {
-                assert_unknown(&envoy, &origin, &fault, kind, client_stays).await;
+                assert_unknown(&envoy, &service, &fault, kind, client_stays).await;
             }
         }
     }
@@ -775,12 +775,12 @@ async fn an_execution_without_a_whole_answer_is_unknown() {
 /// After an internal redirect the first upstream has run, so the key is never released.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
-    let origin = Origin::start().await;
-    origin.respond(
+    let service = FakeService::start().await;
+    service.respond(
         "/first",
         Reply::status(302).header("location", "http://api.example.com/second"),
     );
-    origin.respond("/second", Reply::status(503).chunk("busy"));
+    service.respond("/second", Reply::status(503).chunk("busy"));
     let routes = vec![json!({"match": {"prefix": "/"}, "route": {
         "cluster": "origin",
         "internal_redirect_policy": {"max_internal_redirects": 3, "redirect_response_codes": [302]},
@@ -788,7 +788,7 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
     let builder = Envoy::builder()
         .workers(2)
         .plugin(detached_plugin(json!({})))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = with_execution(builder, &routes).start().await;
 
     let (key, request) = new_payment("/first");
@@ -803,7 +803,7 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
     assert_eq!(retry.kind(), refusal(424, "failed"));
     assert_eq!(retry.json()["reason"], "redirected");
     assert_eq!(
-        origin.executions(|seen| seen.key() == Some(key.as_bytes())),
+        service.executions(|seen| seen.key() == Some(key.as_bytes())),
         2,
         "one request to `/first`, and one to `/second`"
     );
@@ -811,14 +811,14 @@ async fn a_redirect_inside_the_execution_is_followed_and_never_released() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let rule = json!({"respond_timeout": "300ms"});
-    for (store, envoy, _redis) in start_on_each_store(&origin, rule, |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&service, rule, |builder| builder).await {
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
             let (key, barrier) = (unique_key(), Barrier::new());
             let path = format!("/slow/{key}");
-            origin.on(&path, Behaviour::first_waits(&barrier));
+            service.on(&path, Behaviour::first_waits(&barrier));
             let request = kind.apply_to(Request::post(&path).key(&key).body("amount=1"));
 
             // The first client is sent away after 300 ms, and its retry is refused while the
@@ -841,7 +841,7 @@ async fn a_client_that_has_waited_for_respond_timeout_gets_its_result_on_retry()
                 (200, true),
                 "{what}: {replay:?}"
             );
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            assert_eq!(service.executions_of(&key), 1, "{what}");
         }
 
         envoy.settled().await;

@@ -4,7 +4,7 @@
 //! rule. That rule runs in both kinds: through the execution listener, and *direct*, without the
 //! route's settings.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeMap;
 
@@ -293,7 +293,7 @@ struct Side {
 
 async fn send_twice(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     listener: &str,
     case: &Case,
     kind: Kind,
@@ -307,8 +307,8 @@ async fn send_twice(
         .unwrap();
     assert_eq!(first.status, case.status, "{what}, {listener}: {first:?}");
 
-    eventually(what, async || origin.executions_of(&key) == case.executions).await;
-    let seen = origin
+    eventually(what, async || service.executions_of(&key) == case.executions).await;
+    let seen = service
         .requests()
         .into_iter()
         .rfind(|seen| seen.key() == Some(key.as_bytes()));
@@ -327,7 +327,7 @@ async fn send_twice(
 /// Sends a case and its retry to the inline listener, then to the detached one, and compares them.
 async fn assert_same_both_ways(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     case: &Case,
     kind: Kind,
     proto: Protocol,
@@ -337,8 +337,8 @@ async fn assert_same_both_ways(
         case.name, case.request.path
     );
 
-    let inline = send_twice(envoy, origin, "inline", case, kind, proto, &what).await;
-    let detached = send_twice(envoy, origin, "main", case, kind, proto, &what).await;
+    let inline = send_twice(envoy, service, "inline", case, kind, proto, &what).await;
+    let detached = send_twice(envoy, service, "main", case, kind, proto, &what).await;
 
     let lines = |response: &Response| by_name(&response.headers, &RESPONSE_DIFFERENCES, kind);
     assert_eq!(lines(&inline.first), lines(&detached.first), "{what}");
@@ -351,8 +351,8 @@ async fn assert_same_both_ways(
         "{what}: the retry"
     );
     assert_eq!(
-        origin.executions_of(&inline.key),
-        origin.executions_of(&detached.key),
+        service.executions_of(&inline.key),
+        service.executions_of(&detached.key),
         "{what}"
     );
 
@@ -371,11 +371,11 @@ async fn assert_same_both_ways(
 }
 
 /// Starts Envoy with both listeners. Nothing listens on the port `refused`.
-async fn start_envoy(origin: &Origin, refused: &Port) -> Envoy {
+async fn start_envoy(service: &FakeService, refused: &Port) -> Envoy {
     let routes = routes();
     let mut half = envoy::config::cluster("half", refused.addr(), false);
     half["load_assignment"]["endpoints"] =
-        envoy::config::endpoints(&[refused.addr(), origin.addr()]);
+        envoy::config::endpoints(&[refused.addr(), service.addr()]);
 
     // The two listeners differ only in their rule's `execution`.
     let rule = json!({"match": {"methods": ["POST", "PATCH", "PUT", "DELETE"]}, "trust_route_retries": true});
@@ -384,7 +384,7 @@ async fn start_envoy(origin: &Origin, refused: &Port) -> Envoy {
     let builder = Envoy::builder()
         .workers(4)
         .plugin(with_direct_rule(detached_plugin(rule)))
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .routes(routes.clone())
         .extra_cluster(envoy::config::cluster("refused", refused.addr(), false))
         .extra_cluster(half)
@@ -405,9 +405,9 @@ async fn start_envoy(origin: &Origin, refused: &Port) -> Envoy {
 /// The same requests through the same routes, inline and detached, on both protocols.
 #[tokio::test(flavor = "multi_thread")]
 async fn inline_and_detached_look_the_same_to_both_sides() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let refused = Port::new();
-    let hanging = origin.hold("/hang");
+    let hanging = service.hold("/hang");
     for case in cases() {
         if let Some(reply) = case.reply {
             let path = case
@@ -417,18 +417,18 @@ async fn inline_and_detached_look_the_same_to_both_sides() {
                 .next()
                 .unwrap_or_default()
                 .to_owned();
-            origin.respond(&path, reply);
+            service.respond(&path, reply);
         }
     }
 
-    let envoy = start_envoy(&origin, &refused).await;
+    let envoy = start_envoy(&service, &refused).await;
 
     for (kind, proto) in Kind::with_each_protocol() {
         let applies = |case: &Case| {
             kind == Kind::Listener || !NOT_DIRECT.contains(&case.request.path.as_str())
         };
         for case in cases().into_iter().filter(applies) {
-            assert_same_both_ways(&envoy, &origin, &case, kind, proto).await;
+            assert_same_both_ways(&envoy, &service, &case, kind, proto).await;
         }
     }
 

@@ -1,7 +1,7 @@
 //! What only direct execution has: Envoy's choice of the cluster, and what the service learns about the caller.
 //!
 //! With `execution: detached_direct`, the filter calls the route's cluster itself, without an
-//! execution listener. There are two services here, `origin` and `other`.
+//! execution listener. There are two services here, `service` and `other`.
 
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ fn route(prefix: &str, action: Value) -> Value {
 
 /// The service sees an outside caller's address, and doesn't take the request for an internal
 /// one.
-async fn assert_caller_is_not_internal(envoy: &Envoy, origin: &Origin) {
+async fn assert_caller_is_not_internal(envoy: &Envoy, service: &FakeService) {
     let (key, request) = new_payment("/caller");
     ask(
         envoy,
@@ -30,7 +30,7 @@ async fn assert_caller_is_not_internal(envoy: &Envoy, origin: &Origin) {
         &request.header("x-forwarded-for", "192.0.2.1"),
     )
     .await;
-    let seen = origin
+    let seen = service
         .requests()
         .into_iter()
         .find(|seen| seen.key() == Some(key.as_bytes()))
@@ -51,7 +51,7 @@ async fn assert_caller_is_not_internal(envoy: &Envoy, origin: &Origin) {
 }
 
 /// Starts Envoy with a route for each of `CASES`. Nothing listens on the port `refused`.
-async fn start_envoy(origin: &Origin, other: &Origin, refused: &Port) -> Envoy {
+async fn start_envoy(service: &FakeService, other: &FakeService, refused: &Port) -> Envoy {
     let weights = json!([{"name": "origin", "weight": 0}, {"name": "other", "weight": 1}]);
     let routes = vec![
         json!({"match": {"prefix": "/tier", "headers": [{"name": "x-tier"}]}, "route": {"cluster": "other"}}),
@@ -63,7 +63,7 @@ async fn start_envoy(origin: &Origin, other: &Origin, refused: &Port) -> Envoy {
         ),
         route("/refused", json!({"cluster": "refused"})),
         route("/original", json!({"cluster": "original"})),
-        // All other paths lead to `origin`, except those that start with `/n`, which have no route.
+        // All other paths lead to `service`, except those that start with `/n`, which have no route.
         json!({"match": {"safe_regex": {"regex": "/[^n].*"}}, "route": {"cluster": "origin"}}),
     ];
     // Lua removes `x-tier`, and this filter then makes Envoy choose the route anew.
@@ -73,7 +73,7 @@ async fn start_envoy(origin: &Origin, other: &Origin, refused: &Port) -> Envoy {
     let builder = Envoy::builder()
         .workers(1)
         .plugin(direct_plugin())
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .routes(routes)
         // Envoy leaves the `x-envoy-*` headers of an internal client as they are.
         .hcm_patch(json!({"internal_address_config": {"cidr_ranges": [{"address_prefix": "10.0.0.0", "prefix_len": 8}]}}))
@@ -89,32 +89,32 @@ struct Case {
     path: &'static str,
     first_status: u16,
     retry_status: u16,
-    origin_runs: usize,
+    service_runs: usize,
     other_runs: usize,
 }
 
 #[rustfmt::skip]
 const CASES: [Case; 10] = [
-    Case { path: "/pay", first_status: 200, retry_status: 200, origin_runs: 1, other_runs: 0 },
-    Case { path: "/weighted", first_status: 200, retry_status: 200, origin_runs: 0, other_runs: 1 },
+    Case { path: "/pay", first_status: 200, retry_status: 200, service_runs: 1, other_runs: 0 },
+    Case { path: "/weighted", first_status: 200, retry_status: 200, service_runs: 0, other_runs: 1 },
     // `x-tier` would choose `other`, but Lua removes it before the filter runs.
-    Case { path: "/tier", first_status: 200, retry_status: 200, origin_runs: 1, other_runs: 0 },
+    Case { path: "/tier", first_status: 200, retry_status: 200, service_runs: 1, other_runs: 0 },
     // A 503 releases the key. A 500 doesn't, although its body looks like an error of Envoy.
-    Case { path: "/busy", first_status: 503, retry_status: 503, origin_runs: 2, other_runs: 0 },
-    Case { path: "/broken", first_status: 500, retry_status: 424, origin_runs: 1, other_runs: 0 },
+    Case { path: "/busy", first_status: 503, retry_status: 503, service_runs: 2, other_runs: 0 },
+    Case { path: "/broken", first_status: 500, retry_status: 424, service_runs: 1, other_runs: 0 },
     // Nothing listens at this cluster's address.
-    Case { path: "/refused", first_status: 503, retry_status: 503, origin_runs: 0, other_runs: 0 },
+    Case { path: "/refused", first_status: 503, retry_status: 503, service_runs: 0, other_runs: 0 },
     // This cluster's only address is in the client's `x-envoy-original-dst-host`.
-    Case { path: "/original", first_status: 503, retry_status: 503, origin_runs: 0, other_runs: 0 },
+    Case { path: "/original", first_status: 503, retry_status: 503, service_runs: 0, other_runs: 0 },
     // Envoy answers these itself: a direct response, a redirect, and no route.
-    Case { path: "/tea", first_status: 418, retry_status: 418, origin_runs: 0, other_runs: 0 },
-    Case { path: "/moved", first_status: 308, retry_status: 308, origin_runs: 0, other_runs: 0 },
-    Case { path: "/nowhere", first_status: 404, retry_status: 404, origin_runs: 0, other_runs: 0 },
+    Case { path: "/tea", first_status: 418, retry_status: 418, service_runs: 0, other_runs: 0 },
+    Case { path: "/moved", first_status: 308, retry_status: 308, service_runs: 0, other_runs: 0 },
+    Case { path: "/nowhere", first_status: 404, retry_status: 404, service_runs: 0, other_runs: 0 },
 ];
 
 /// Sends a payment and its retry. The client claims to be internal, and asks Envoy for retries and
 /// for a host of its choice. None of that may be obeyed.
-async fn assert_case(envoy: &Envoy, origin: &Origin, other: &Origin, case: Case) {
+async fn assert_case(envoy: &Envoy, service: &FakeService, other: &FakeService, case: Case) {
     let (key, request) = new_payment(case.path);
     let request = request
         .header("x-forwarded-for", "10.0.0.1")
@@ -126,12 +126,12 @@ async fn assert_case(envoy: &Envoy, origin: &Origin, other: &Origin, case: Case)
     let first = ask(envoy, Protocol::Http1, &request).await;
     let (retry, _) = ask_until_decided(envoy, Protocol::Http1, &request).await;
 
-    let runs = [origin.executions_of(&key), other.executions_of(&key)];
+    let runs = [service.executions_of(&key), other.executions_of(&key)];
     assert_eq!(
         ([first.status, retry.status], runs),
         (
             [case.first_status, case.retry_status],
-            [case.origin_runs, case.other_runs]
+            [case.service_runs, case.other_runs]
         ),
         "{}: {first:?} {retry:?}",
         case.path
@@ -150,15 +150,15 @@ async fn assert_unreachable_clusters_are_reported(envoy: &Envoy) {
 /// mislead the service about the caller. The checks share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_misleads_nobody() {
-    let (origin, other, refused) = (Origin::start().await, Origin::start().await, Port::new());
-    origin.respond("/busy", Reply::status(503).chunk("busy"));
-    origin.respond("/broken", Reply::status(500).chunk("no healthy upstream"));
-    let envoy = start_envoy(&origin, &other, &refused).await;
+    let (service, other, refused) = (FakeService::start().await, FakeService::start().await, Port::new());
+    service.respond("/busy", Reply::status(503).chunk("busy"));
+    service.respond("/broken", Reply::status(500).chunk("no healthy upstream"));
+    let envoy = start_envoy(&service, &other, &refused).await;
 
     for case in CASES {
-        assert_case(&envoy, &origin, &other, case).await;
+        assert_case(&envoy, &service, &other, case).await;
     }
     assert_unreachable_clusters_are_reported(&envoy).await;
-    assert_caller_is_not_internal(&envoy, &origin).await;
+    assert_caller_is_not_internal(&envoy, &service).await;
     envoy.settled().await;
 }

@@ -17,7 +17,7 @@ async fn wait_until_service_starts(builder: envoy::Builder) {
         .workers(1)
         .grpc()
         .plugin(plugin())
-        .origin_addr(port.addr());
+        .service_addr(port.addr());
     let envoy = with_execution(builder, &default_routes()).start().await;
     let payments = Kind::BOTH.map(|kind| kind.apply_to(new_payment("/pay").1));
     let calls = Kind::BOTH.map(|kind| kind.apply_to(new_call("/shop.Shop/Pay").1));
@@ -27,7 +27,7 @@ async fn wait_until_service_starts(builder: envoy::Builder) {
         envoy
             .wait_stat("cluster.origin.upstream_cx_connect_fail", 6, PATIENCE)
             .await;
-        let service = Origin::serve(port.listen());
+        let service = FakeService::serve(port.listen());
         service.respond("/shop.Shop/Pay", Reply::grpc_ok("paid"));
         service
     };
@@ -67,7 +67,7 @@ mod also_native {
             json!({"circuit_breakers": {"thresholds": [{"max_pending_requests": 0}]}}),
         );
         let (envoy, service) = with_execution(builder, &default_routes())
-            .with_origin()
+            .with_service()
             .await;
 
         for kind in Kind::BOTH {

@@ -4,7 +4,7 @@
 //! Each worker has its own VM, which Envoy then loads anew. After the lease, a retry below
 //! `/takeover` runs again, and one below `/retain` gets 424.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,12 +21,12 @@ const LEASE: Duration = Duration::from_millis(1500);
 const SILENCE: Duration = Duration::from_secs(2);
 const TRAP: (&str, &str) = ("x-test-fault", "trap");
 
-async fn trapping_envoy() -> (Envoy, Origin) {
+async fn trapping_envoy() -> (Envoy, FakeService) {
     Envoy::builder()
         .workers(4)
         .wasm(Wasm::TestHooks)
         .plugin(leases("1500ms"))
-        .with_origin()
+        .with_service()
         .await
 }
 
@@ -122,7 +122,7 @@ fn assert_abandoned(answers: [Response; 2], what: &str) {
 }
 
 /// Crashes between claim and completion, and checks the key's responses until it settles.
-async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: Crash, path: &str) {
+async fn crash_and_heal(envoy: &Envoy, service: &FakeService, proto: Protocol, crash: Crash, path: &str) {
     let what = format!("{proto:?} {crash:?} {path}");
     let key = unique_key();
     let request = Request::post(path).key(&key);
@@ -141,11 +141,11 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
         .await
         .unwrap();
     eventually("the trap", async || traps(envoy) == before + 1).await;
-    assert_eq!(origin.executions_of(&key), ran, "{what}");
+    assert_eq!(service.executions_of(&key), ran, "{what}");
 
     // No worker executes the key during the lease.
     assert_refused_within_the_lease(envoy, proto, &request, claimed, &what).await;
-    assert_eq!(origin.executions_of(&key), ran, "{what}");
+    assert_eq!(service.executions_of(&key), ran, "{what}");
 
     // The refusals end with the lease, and not before. The upper bound allows for a busy machine.
     let healed = poll_until(PATIENCE, "the lease to run out", async || {
@@ -175,7 +175,7 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
     let again = ask(envoy, proto, &request).await;
     if path.starts_with("/retain") {
         assert_abandoned([healed, again], &what);
-        assert_eq!(origin.executions_of(&key), ran, "{what}");
+        assert_eq!(service.executions_of(&key), ran, "{what}");
         return;
     }
 
@@ -184,16 +184,16 @@ async fn crash_and_heal(envoy: &Envoy, origin: &Origin, proto: Protocol, crash: 
         (200, None),
         "{what}: {healed:?}"
     );
-    assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
+    assert_eq!(service.executions_of(&key), ran + 1, "{what}");
     // The service is told that the takeover is attempt 2. A first attempt has no such header.
     let expected = vec![None; ran].into_iter().chain([Some("2".to_owned())]);
     assert_eq!(
-        attempts(origin, &key),
+        attempts(service, &key),
         expected.collect::<Vec<_>>(),
         "{what}"
     );
     assert!(again.replays(&healed), "{what}: {again:?}");
-    assert_eq!(origin.executions_of(&key), ran + 1, "{what}");
+    assert_eq!(service.executions_of(&key), ran + 1, "{what}");
 }
 
 /// Open connections of the main listener by worker.
@@ -272,7 +272,7 @@ mod wasm_only {
     /// After a crash, the key is blocked only until the lease ends, not until the record expires.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_crash_between_claim_and_completion_heals_after_the_lease() {
-        let (envoy, origin) = trapping_envoy().await;
+        let (envoy, service) = trapping_envoy().await;
         for path in ["/takeover", "/retain"] {
             let first_traps = |_: Seen, nth| async move {
                 let reply = Reply::echo(200);
@@ -282,7 +282,7 @@ mod wasm_only {
                     reply
                 }
             };
-            origin.on(&format!("{path}/response"), Behaviour::func(first_traps));
+            service.on(&format!("{path}/response"), Behaviour::func(first_traps));
         }
 
         // One crash after the other: two at the same time could be in the same VM.
@@ -296,7 +296,7 @@ mod wasm_only {
             ),
             (Protocol::Http1, Crash::BeforeForwarding, "/retain/request"),
         ] {
-            crash_and_heal(&envoy, &origin, proto, crash, path).await;
+            crash_and_heal(&envoy, &service, proto, crash, path).await;
         }
 
         assert!(envoy.workers_that_served().await >= 2);
@@ -309,12 +309,12 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_trap_on_one_worker_leaves_the_others_and_every_record_alone() {
-        let (envoy, origin) = trapping_envoy().await;
+        let (envoy, service) = trapping_envoy().await;
         for proto in Protocol::BOTH {
             all_alive(&envoy).await;
             // One payment is complete, and twelve are running on several workers.
             let path = format!("/takeover/{proto:?}");
-            let barrier = origin.hold(&path);
+            let barrier = service.hold(&path);
             let done = Request::post("/retain/done").key(unique_key()).body("done");
             let first = ask(&envoy, proto, &done).await;
             assert_eq!(first.status, 200);
@@ -358,12 +358,12 @@ mod wasm_only {
             for (key, answer) in finished {
                 let replay = ask(&envoy, proto, &Request::post(&path).key(key)).await;
                 assert!(replay.replays(&answer), "{replay:?}");
-                assert_eq!(origin.executions_of(key), 1);
+                assert_eq!(service.executions_of(key), 1);
             }
             let replay = ask(&envoy, proto, &done).await;
             assert!(replay.replays(&first), "{replay:?}");
             assert_eq!(
-                origin.executions_of(done.value("idempotency-key").unwrap()),
+                service.executions_of(done.value("idempotency-key").unwrap()),
                 1
             );
         }
@@ -401,7 +401,7 @@ mod wasm_only {
             .workers(1)
             .without_filter()
             .filters_before(filters.to_vec());
-        let (envoy, origin) = builder.with_origin().await;
+        let (envoy, service) = builder.with_service().await;
 
         // An upload begins, and then a request traps the VM. Envoy handles the streams of one
         // connection in their order.
@@ -418,7 +418,7 @@ mod wasm_only {
 
         // The payment is the new VM's first request.
         let barrier = Barrier::new();
-        origin.on("/pay", Behaviour::first_waits(&barrier));
+        service.on("/pay", Behaviour::first_waits(&barrier));
         let (key, request) = new_payment("/pay");
         let _running = begin(&envoy, Protocol::Http2, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
@@ -434,7 +434,7 @@ mod wasm_only {
         })
         .await;
         assert_eq!(
-            (origin.executions_of(&key), retry.is_replay()),
+            (service.executions_of(&key), retry.is_replay()),
             (1, true),
             "{retry:?}"
         );

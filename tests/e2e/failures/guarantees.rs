@@ -6,7 +6,7 @@
 //! `Deployment` has two Envoys on Redis, or one on the embedded store. `ask_until_decided` retries
 //! while the key is in flight, and also returns how often it was refused.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use serde_json::{Value, json};
@@ -29,21 +29,21 @@ pub fn leases(lock_ttl: &str) -> Value {
 async fn envoy_on_redis(
     redis: std::net::SocketAddr,
     number: usize,
-    origin: &Origin,
+    service: &FakeService,
     plugin: &Value,
     pace: Pace,
 ) -> Envoy {
     let builder = Envoy::builder()
         .native(native::is_asked_for(number))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     linked(builder.plugin(on_redis(plugin.clone(), pace)), redis, pace)
         .start()
         .await
 }
 
 /// The `x-idempotency-attempt` header of each request that the service got with this key.
-pub fn attempts(origin: &Origin, key: &str) -> Vec<Option<String>> {
-    let seen = origin
+pub fn attempts(service: &FakeService, key: &str) -> Vec<Option<String>> {
+    let seen = service
         .requests()
         .into_iter()
         .filter(|seen| seen.key() == Some(key.as_bytes()));
@@ -59,14 +59,14 @@ async fn assert_failed(envoy: &Envoy, proto: Protocol, request: &Request, reason
 }
 
 /// An execution under each of the two rules of [`leases`], on each protocol.
-async fn run_each(envoy: &Envoy, origin: &Origin) -> Vec<(Protocol, &'static str, HeldRequest)> {
+async fn run_each(envoy: &Envoy, service: &FakeService) -> Vec<(Protocol, &'static str, HeldRequest)> {
     let mut running = Vec::new();
     for proto in Protocol::BOTH {
         for rule in ["/takeover", "/retain"] {
             running.push((
                 proto,
                 rule,
-                HeldRequest::start(envoy, origin, proto, rule).await,
+                HeldRequest::start(envoy, service, proto, rule).await,
             ));
         }
     }
@@ -77,7 +77,7 @@ async fn run_each(envoy: &Envoy, origin: &Origin) -> Vec<(Protocol, &'static str
 /// Returns that answer, and how often the retry was refused as in flight before it.
 async fn assert_abandoned(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     request: &Request,
     runs: usize,
@@ -91,7 +91,7 @@ async fn assert_abandoned(
         assert_eq!(answer.kind(), refusal(424, "abandoned"), "{answer:?}");
     }
     assert_eq!(
-        attempts(origin, request.value("idempotency-key").unwrap()),
+        attempts(service, request.value("idempotency-key").unwrap()),
         expected,
         "{}",
         request.path
@@ -133,7 +133,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
             let what = format!("{store:?} {status}");
             let path = format!("/held/{status}");
             let barrier = Barrier::new();
-            world.origin.on(
+            world.service.on(
                 &path,
                 Behaviour::Barrier(barrier.clone(), Reply::status(status).chunk("the end")),
             );
@@ -145,7 +145,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
             let waiting = send_duplicates(&world, &request).await;
             // The metric adds up over both rounds.
             world.wait_metric("waited", round * WAITERS as u64).await;
-            assert_eq!(world.origin.executions_of(&key), 1, "{what}");
+            assert_eq!(world.service.executions_of(&key), 1, "{what}");
 
             barrier.open();
             assert_eq!(first.finish().await.unwrap().status, status, "{what}");
@@ -162,7 +162,7 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
                     assert_eq!(answer.kind(), refusal(424, "failed"), "{what}: {answer:?}");
                 }
             }
-            assert_eq!(world.origin.executions_of(&key), 1, "{what}");
+            assert_eq!(world.service.executions_of(&key), 1, "{what}");
         }
 
         world.settled().await;
@@ -172,12 +172,12 @@ async fn two_hundred_duplicates_wait_for_one_execution_and_share_its_end() {
 /// Redis stores a claim, but its reply is lost, so the request is not forwarded. Then Envoy dies.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let relay = Relay::to(redis.addr()).await;
     let plugin = leases("4800ms");
     let (mut doomed, envoy) = tokio::join!(
-        envoy_on_redis(relay.addr(), 0, &origin, &plugin, Pace::STEADY),
-        envoy_on_redis(redis.addr(), 1, &origin, &plugin, Pace::STEADY)
+        envoy_on_redis(relay.addr(), 0, &service, &plugin, Pace::STEADY),
+        envoy_on_redis(redis.addr(), 1, &service, &plugin, Pace::STEADY)
     );
 
     // A first payment on each connection loads the scripts into Redis, and tells the worker Redis's
@@ -210,12 +210,12 @@ async fn a_claim_whose_envoy_died_before_it_forwarded_heals_after_its_lease() {
     let mut refused_in_flight = 0;
     for (rule, key, request, pending) in claimed {
         pending.finish().await.unwrap_err();
-        assert_eq!(origin.executions_of(&key), 0, "{rule}");
+        assert_eq!(service.executions_of(&key), 0, "{rule}");
         let (healed, refused) =
-            assert_abandoned(&envoy, &origin, Protocol::Http1, &request, 0).await;
+            assert_abandoned(&envoy, &service, Protocol::Http1, &request, 0).await;
         refused_in_flight += refused;
         if rule == "takeover" {
-            assert_replayed(&envoy, &origin, Protocol::Http2, &request, &healed).await;
+            assert_replayed(&envoy, &service, Protocol::Http2, &request, &healed).await;
         }
     }
 
@@ -246,15 +246,15 @@ struct Expired {
 /// One Envoy falls silent during four executions. Another finds their leases ended, and then the
 /// first comes back.
 async fn a_silent_owner(silence: Silence) {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let relay = Relay::to(redis.addr()).await;
     let plugin = leases("1600ms");
     let (silent, envoy) = tokio::join!(
-        envoy_on_redis(relay.addr(), 0, &origin, &plugin, Pace::BRISK),
-        envoy_on_redis(redis.addr(), 1, &origin, &plugin, Pace::BRISK)
+        envoy_on_redis(relay.addr(), 0, &service, &plugin, Pace::BRISK),
+        envoy_on_redis(redis.addr(), 1, &service, &plugin, Pace::BRISK)
     );
 
-    let running = run_each(&silent, &origin).await;
+    let running = run_each(&silent, &service).await;
     match silence {
         Silence::Asleep => silent.pause(),
         Silence::CutOff => {
@@ -274,7 +274,7 @@ async fn a_silent_owner(silence: Silence) {
     let mut decided = Vec::new();
     for (proto, rule, owner) in running {
         let what = format!("{silence:?} {proto:?} {rule}");
-        let (answer, refused) = assert_abandoned(&envoy, &origin, proto, &owner.request, 1).await;
+        let (answer, refused) = assert_abandoned(&envoy, &service, proto, &owner.request, 1).await;
         refused_in_flight += refused;
         let is_taken_over = rule == "/takeover";
         decided.push((
@@ -332,7 +332,7 @@ async fn a_silent_owner(silence: Silence) {
             is_taken_over,
             "{what}"
         );
-        assert_eq!(origin.executions_of(&key), runs, "{what}");
+        assert_eq!(service.executions_of(&key), runs, "{what}");
     }
 
     assert_eq!(envoy.metric("takeovers").await, 2);
@@ -348,17 +348,17 @@ async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let plugin = leases("1600ms");
-    let start = |number| envoy_on_redis(redis.addr(), number, &origin, &plugin, Pace::BRISK);
+    let start = |number| envoy_on_redis(redis.addr(), number, &service, &plugin, Pace::BRISK);
     let (envoy, mut doomed) = tokio::join!(start(0), start(1));
 
     // Four payments run: two on the Envoy that survives, and two on the one that dies.
-    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
-    let leaving = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay").await;
+    let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/pay").await;
+    let leaving = HeldRequest::start(&envoy, &service, Protocol::Http2, "/pay").await;
     let orphans = [
-        HeldRequest::start(&doomed, &origin, Protocol::Http1, "/takeover").await,
-        HeldRequest::start(&doomed, &origin, Protocol::Http2, "/retain").await,
+        HeldRequest::start(&doomed, &service, Protocol::Http1, "/takeover").await,
+        HeldRequest::start(&doomed, &service, Protocol::Http2, "/retain").await,
     ];
 
     redis.pause();
@@ -375,13 +375,13 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     let (gone_key, gone) = leaving.leave();
     envoy.wait_metric("outbox_queued", 1, PATIENCE).await;
     doomed.kill9();
-    assert_eq!(origin.requests().len(), 4);
+    assert_eq!(service.requests().len(), 4);
 
     // Redis comes back. It learns of the client that has left, and the running payment keeps its
     // claim.
     redis.resume();
     assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
-    assert_eq!(origin.executions_of(&gone_key), 1);
+    assert_eq!(service.executions_of(&gone_key), 1);
     assert_eq!(
         ask(&envoy, Protocol::Http2, &running.request).await.kind(),
         refusal(409, "in-flight")
@@ -390,13 +390,13 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     let (key, request, first) = running.finish().await;
     let (replay, _) = ask_until_decided(&envoy, Protocol::Http2, &request).await;
     assert_eq!(
-        (replay.is_replay(), replay.body, origin.executions_of(&key)),
+        (replay.is_replay(), replay.body, service.executions_of(&key)),
         (true, first.body, 1)
     );
 
     // The dead Envoy's keys are abandoned.
     for orphan in orphans {
-        assert_abandoned(&envoy, &origin, Protocol::Http1, &orphan.request, 1).await;
+        assert_abandoned(&envoy, &service, Protocol::Http1, &orphan.request, 1).await;
     }
 }
 
@@ -438,9 +438,9 @@ async fn assert_names_and_lives_of_three_records(redis: &Redis) {
 /// On a crash after the commit, see hyperb1iss/sibyl#349.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    origin.respond("/fails", Reply::status(500));
-    let mut envoy = envoy_on_redis(redis.addr(), 0, &origin, &leases("1600ms"), Pace::BRISK).await;
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    service.respond("/fails", Reply::status(500));
+    let mut envoy = envoy_on_redis(redis.addr(), 0, &service, &leases("1600ms"), Pace::BRISK).await;
     redis
         .command("CONFIG SET maxmemory-policy noeviction")
         .await;
@@ -451,7 +451,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     let first = ask(&envoy, Protocol::Http1, &done).await;
     let (fails_key, fails) = new_payment("/fails");
     assert_eq!(ask(&envoy, Protocol::Http2, &fails).await.status, 500);
-    let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay")
+    let (gone_key, gone) = HeldRequest::start(&envoy, &service, Protocol::Http1, "/pay")
         .await
         .leave();
     assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
@@ -459,7 +459,7 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     assert_names_and_lives_of_three_records(&redis).await;
 
     // Four more payments are running when Envoy dies.
-    let running = run_each(&envoy, &origin).await;
+    let running = run_each(&envoy, &service).await;
     let orphans: Vec<Request> = running
         .iter()
         .map(|(.., owner)| owner.request.clone())
@@ -476,35 +476,35 @@ async fn a_restart_of_envoy_loses_nothing_that_redis_holds() {
     envoy.restart().await;
 
     // After the restart, the three records answer as before, and the four payments are abandoned.
-    assert_replayed(&envoy, &origin, Protocol::Http2, &done, &first).await;
+    assert_replayed(&envoy, &service, Protocol::Http2, &done, &first).await;
     assert_failed(&envoy, Protocol::Http1, &fails, "status").await;
     assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
     assert_eq!(
         (
-            origin.executions_of(&fails_key),
-            origin.executions_of(&gone_key)
+            service.executions_of(&fails_key),
+            service.executions_of(&gone_key)
         ),
         (1, 1)
     );
     for request in orphans {
-        assert_abandoned(&envoy, &origin, Protocol::Http1, &request, 1).await;
+        assert_abandoned(&envoy, &service, Protocol::Http1, &request, 1).await;
     }
 }
 
 /// The embedded store is lost with its process, so every key counts as new.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_of_envoy_forgets_the_embedded_store() {
-    let (mut envoy, origin) = Envoy::builder().with_origin().await;
+    let (mut envoy, service) = Envoy::builder().with_service().await;
     envoy
         .wait_log("records live in this Envoy process only", PATIENCE)
         .await;
 
     // Three records: one in flight, one failed and one completed.
-    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay").await;
-    let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay")
+    let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/pay").await;
+    let (gone_key, gone) = HeldRequest::start(&envoy, &service, Protocol::Http2, "/pay")
         .await
         .leave();
-    let (done_key, done, _) = HeldRequest::start(&envoy, &origin, Protocol::Http2, "/pay")
+    let (done_key, done, _) = HeldRequest::start(&envoy, &service, Protocol::Http2, "/pay")
         .await
         .finish()
         .await;
@@ -525,7 +525,7 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
     ] {
         let again = ask(&envoy, Protocol::Http1, request).await;
         assert_eq!((again.status, again.is_replay()), (200, false), "{again:?}");
-        assert_eq!(attempts(&origin, key), [None, None]);
+        assert_eq!(attempts(&service, key), [None, None]);
         assert!(ask(&envoy, Protocol::Http2, request).await.is_replay());
     }
 }
@@ -533,10 +533,10 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
 /// A listener update, or *push*, cuts off four requests. Their results must reach Redis although no
 /// request follows. With `is_renamed`, the new configuration reaches the same Redis under another name.
 async fn push_without_requests(is_renamed: bool) {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let mut plugin = on_redis(leases("1600ms"), Pace::BRISK);
     let builder = Envoy::builder()
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .plugin(plugin.clone());
     let builder = with_direct_link(builder, "renamed", redis.addr());
     let mut envoy = linked(builder, redis.addr(), Pace::BRISK).start().await;
@@ -546,7 +546,7 @@ async fn push_without_requests(is_renamed: bool) {
         // `/retain` is retried first. A retry wakes a worker, which could then write a result late.
         // Under `/takeover`, the retry would wait for that with 409, and hide the delay.
         for rule in ["/retain", "/takeover"] {
-            running.push(HeldRequest::start(&envoy, &origin, proto, rule).await);
+            running.push(HeldRequest::start(&envoy, &service, proto, rule).await);
         }
     }
 
@@ -582,7 +582,7 @@ async fn push_without_requests(is_renamed: bool) {
     for owner in running {
         let (key, request) = owner.leave();
         assert_failed(&envoy, Protocol::Http1, &request, "client_gone").await;
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
     assert_eq!(envoy.metric("takeovers").await, 0);
 }
@@ -595,21 +595,21 @@ mod also_native {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_listener_update_keeps_failures_and_renews_leases() {
         all_at_once(Store::EACH.map(|store| async move {
-            let (redis, origin) = (Redis::start().await, Origin::start().await);
+            let (redis, service) = (Redis::start().await, FakeService::start().await);
             let mut plugin = leases("1600ms");
-            let mut builder = Envoy::builder().drain_time_s(30).origin_addr(origin.addr());
+            let mut builder = Envoy::builder().drain_time_s(30).service_addr(service.addr());
             if store == Store::Redis {
                 plugin = on_redis(plugin, Pace::BRISK);
                 builder = linked(builder, redis.addr(), Pace::BRISK);
             }
             let mut envoy = builder.plugin(plugin.clone()).start().await;
 
-            let (gone_key, gone) = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/pay")
+            let (gone_key, gone) = HeldRequest::start(&envoy, &service, Protocol::Http1, "/pay")
                 .await
                 .leave();
             assert_failed(&envoy, Protocol::Http1, &gone, "client_gone").await;
 
-            let running = run_each(&envoy, &origin).await;
+            let running = run_each(&envoy, &service).await;
             // Any change makes Envoy replace the listener.
             plugin["rules"][2]["replay_header"] = json!("x-new");
             envoy.reload_listener(plugin).await.unwrap();
@@ -641,11 +641,11 @@ mod also_native {
                     (true, first.body),
                     "{store:?}"
                 );
-                assert_eq!(origin.executions_of(&key), 1, "{store:?}");
+                assert_eq!(service.executions_of(&key), 1, "{store:?}");
             }
 
             assert_failed(&envoy, Protocol::Http2, &gone, "client_gone").await;
-            assert_eq!(origin.executions_of(&gone_key), 1, "{store:?}");
+            assert_eq!(service.executions_of(&gone_key), 1, "{store:?}");
             assert_eq!(envoy.metric("takeovers").await, 0, "{store:?}");
         }))
         .await;
@@ -661,8 +661,8 @@ mod also_native {
 
 /// All Envoys report the key as in flight. A mismatch takes precedence and leaves the claim intact.
 async fn assert_in_flight_and_then_replayed(world: &Deployment, proto: Protocol, what: &str) {
-    let (first, other, origin) = (world.first(), world.other(), &world.origin);
-    let running = HeldRequest::start(first, origin, proto, "/pay").await;
+    let (first, other, service) = (world.first(), world.other(), &world.service);
+    let running = HeldRequest::start(first, service, proto, "/pay").await;
     let request = running.request.clone();
     for envoy in [other, first] {
         for _ in 0..2 {
@@ -679,15 +679,15 @@ async fn assert_in_flight_and_then_replayed(world: &Deployment, proto: Protocol,
     for envoy in [other, first] {
         let mismatch = ask(envoy, proto, &request.clone().body("amount=2")).await;
         assert_eq!(mismatch.kind(), refusal(422, "mismatch"), "{what}");
-        assert_replayed(envoy, origin, proto, &request, &answer).await;
+        assert_replayed(envoy, service, proto, &request, &answer).await;
     }
 }
 
 /// A duplicate never gets a success for an execution that later fails.
 async fn assert_in_flight_and_then_failed(world: &Deployment, proto: Protocol, what: &str) {
-    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let (first, other, service) = (world.first(), world.other(), &world.service);
     let ((key, request), barrier) = (new_payment("/fails"), Barrier::new());
-    origin.on(
+    service.on(
         "/fails",
         Behaviour::Barrier(barrier.clone(), Reply::status(500)),
     );
@@ -707,37 +707,37 @@ async fn assert_in_flight_and_then_failed(world: &Deployment, proto: Protocol, w
     for envoy in [other, first] {
         assert_failed(envoy, proto, &request, "status").await;
     }
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    assert_eq!(service.executions_of(&key), 1, "{what}");
 }
 
 /// A timeout or a disconnect leaves the outcome unknown. The route `/impatient` waits for 0.4 s.
 async fn assert_unknown_outcomes_fail(world: &Deployment, proto: Protocol, what: &str) {
-    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let (first, other, service) = (world.first(), world.other(), &world.service);
     let (key, request) = new_payment("/impatient");
-    origin.hold("/impatient");
+    service.hold("/impatient");
     assert_eq!(ask(first, proto, &request).await.status, 504, "{what}");
     assert_failed(other, proto, &request, "timeout").await;
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
-    let (key, request) = HeldRequest::start(first, origin, proto, "/pay")
+    assert_eq!(service.executions_of(&key), 1, "{what}");
+    let (key, request) = HeldRequest::start(first, service, proto, "/pay")
         .await
         .leave();
     assert_failed(other, proto, &request, "client_gone").await;
-    assert_eq!(origin.executions_of(&key), 1, "{what}");
+    assert_eq!(service.executions_of(&key), 1, "{what}");
 }
 
 /// An unprocessed request runs again. `/busy` answers the first request of a key with 503.
 async fn assert_unprocessed_runs_again(world: &Deployment, proto: Protocol, what: &str) {
-    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let (first, other, service) = (world.first(), world.other(), &world.service);
     let (key, request) = new_payment("/busy");
     assert_eq!(ask(first, proto, &request).await.status, 503, "{what}");
     let (run, _) = ask_until_decided(other, proto, &request).await;
     assert_eq!((run.status, run.is_replay()), (200, false), "{what}");
-    assert_eq!(origin.executions_of(&key), 2, "{what}");
+    assert_eq!(service.executions_of(&key), 2, "{what}");
 }
 
 /// Store, path and pattern metacharacters have no special meaning in keys.
 async fn assert_odd_keys_stay_apart(world: &Deployment, proto: Protocol, what: &str) {
-    let (first, other, origin) = (world.first(), world.other(), &world.origin);
+    let (first, other, service) = (world.first(), world.other(), &world.service);
     let salt = unique_key();
     let keys = [
         "ord.1",
@@ -787,7 +787,7 @@ async fn assert_odd_keys_stay_apart(world: &Deployment, proto: Protocol, what: &
     }
 
     assert_eq!(
-        origin.executions(|seen| seen.header("x-account-id") == Some(&salt)),
+        service.executions(|seen| seen.header("x-account-id") == Some(&salt)),
         keys.len(),
         "{what}"
     );
@@ -815,8 +815,8 @@ mod both_builds {
                 builder.routes(routes.clone())
             })
             .await;
-            let origin = &world.origin;
-            origin.on(
+            let service = &world.service;
+            service.on(
                 "/busy",
                 Behaviour::Sequence(vec![Reply::status(503), Reply::echo(200)]),
             );

@@ -3,7 +3,7 @@
 //! A *second Envoy* is a sidecar without the filter, between this one and the service. Its error
 //! says whether the request may have run, and the filter must read that in any format.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use testkit::*;
 
 /// An Envoy without the filter. The first part of a request's path chooses the format of its local replies.
 /// A path that ends in `/closed` leads to a port where nothing listens.
-async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
+async fn sidecar(service: &RawService, nowhere: &Port) -> Envoy {
     // The message comes only after several kilobytes of style sheet.
     let page = format!(
         "<html><style>{}</style><p>%LOCAL_REPLY_BODY%</p></html>",
@@ -39,7 +39,7 @@ async fn sidecar(service: &RawOrigin, nowhere: &Port) -> Envoy {
 
     Envoy::builder()
         .without_filter()
-        .origin_addr(service.addr())
+        .service_addr(service.addr())
         .routes([vec![closed], default_routes()].concat())
         .extra_cluster(envoy::config::cluster("closed", nowhere.addr(), false))
         .filters_before(vec![compressor])
@@ -90,7 +90,7 @@ const LOSSES: [Loss; 2] = [
 
 async fn assert_loss(
     envoy: &Envoy,
-    service: &RawOrigin,
+    service: &RawService,
     (format, encoding): Format,
     loss: Loss,
     what: &str,
@@ -119,7 +119,7 @@ async fn assert_loss(
 async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its_error() {
     // The service takes each request, and resets the connection.
     let (service, nowhere) = (
-        RawOrigin::start(RawReply::reset_before_response()).await,
+        RawService::start(RawReply::reset_before_response()).await,
         Port::new(),
     );
     let sidecar = sidecar(&service, &nowhere).await;
@@ -127,7 +127,7 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
     for plugin in plugins() {
         let builder = Envoy::builder()
             .plugin(plugin.clone())
-            .origin_addr(sidecar.addr());
+            .service_addr(sidecar.addr());
         let envoy = with_execution(builder, &default_routes()).start().await;
         let execution = &plugin["rules"][0]["execution"];
         for (format, encoding) in FORMATS {
@@ -147,15 +147,15 @@ async fn a_request_that_a_second_envoy_lost_runs_once_whatever_the_format_of_its
 async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
     let hasty =
         json!({"match": {"path": "/queued"}, "route": {"cluster": "origin", "timeout": "0.1s"}});
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .workers(1)
         .routes([vec![hasty], default_routes()].concat())
         .cluster_patch(json!({"circuit_breakers": {"thresholds": [{"max_connections": 1}]}}))
-        .with_origin()
+        .with_service()
         .await;
 
     // The first payment has the only connection, so the second times out in the queue.
-    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/held").await;
     let (key, request) = new_payment("/queued");
     assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 504);
     running.finish().await;
@@ -167,7 +167,7 @@ async fn a_timeout_in_the_connection_pool_is_an_unknown_outcome() {
     );
     assert_eq!(
         (
-            origin.executions_of(&key),
+            service.executions_of(&key),
             envoy.metric("retained.timeout").await
         ),
         (0, 1)

@@ -1,6 +1,6 @@
 //! Requests that were not processed: refused HTTP/2 streams, and redirects that the client follows.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -141,7 +141,7 @@ const REDIRECTS: [Redirect; 4] = [
 ];
 
 /// Follows the redirect as a client does, and then retries at both paths.
-async fn assert_followed_once(envoy: &Envoy, origin: &Origin, proto: Protocol, case: Redirect) {
+async fn assert_followed_once(envoy: &Envoy, service: &FakeService, proto: Protocol, case: Redirect) {
     let Redirect { status, path, runs } = case;
     let key = unique_key();
     let request = |path: &str| Request::post(path).key(&key).body("amount=1");
@@ -191,7 +191,7 @@ async fn assert_followed_once(envoy: &Envoy, origin: &Origin, proto: Protocol, c
         "{path}: {again:?}"
     );
 
-    let ran = origin.executions(|seen| seen.key() == Some(key.as_bytes()));
+    let ran = service.executions(|seen| seen.key() == Some(key.as_bytes()));
     assert_eq!(ran, runs, "{path}");
 }
 
@@ -199,12 +199,12 @@ async fn assert_followed_once(envoy: &Envoy, origin: &Origin, proto: Protocol, c
 /// not take that request for a mismatch.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_follows_a_307_or_308_runs_once() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     // Each redirect leads to the same path with a slash at its end. The service sends two, and
     // Envoy's routes the other two.
     for (status, path) in [(307, "/service307"), (308, "/service308")] {
         let there = Reply::status(status).header("location", format!("{path}/"));
-        origin
+        service
             .on(path, Behaviour::Respond(there))
             .on(&format!("{path}/"), Behaviour::Echo);
     }
@@ -219,12 +219,12 @@ async fn a_client_that_follows_a_307_or_308_runs_once() {
     for plugin in plugins() {
         let builder = Envoy::builder()
             .plugin(plugin)
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
             .routes(routes.clone());
         let envoy = with_execution(builder, &routes).start().await;
         for proto in Protocol::BOTH {
             for case in REDIRECTS {
-                assert_followed_once(&envoy, &origin, proto, case).await;
+                assert_followed_once(&envoy, &service, proto, case).await;
             }
         }
     }

@@ -5,7 +5,7 @@
 //! with a reason, and retries get 424. A request's header `x-fault` chooses its fault, and the
 //! retry comes without that header.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use std::collections::BTreeMap;
@@ -224,16 +224,16 @@ async fn unanswering() -> (TcpListener, Vec<TcpStream>) {
 /// An Envoy and upstreams that inject the fault named by `x-fault`.
 struct Faulty {
     envoy: Envoy,
-    origin: Origin,
-    raw: RawOrigin,
+    service: FakeService,
+    raw: RawService,
     _refused: Port,
     _unanswering: (TcpListener, Vec<TcpStream>),
 }
 
 impl Faulty {
     async fn start(builder: testkit::envoy::Builder) -> Faulty {
-        let origin = Origin::start().await;
-        let raw = RawOrigin::start_with(|seen, _| raw_answer(seen)).await;
+        let service = FakeService::start().await;
+        let raw = RawService::start_with(|seen, _| raw_answer(seen)).await;
         let refused = Port::new();
         let unanswering = unanswering().await;
 
@@ -254,7 +254,7 @@ impl Faulty {
         silent["connect_timeout"] = json!("0.25s");
 
         let mut builder = builder
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
             .routes(fault_routes())
             .filters_after(filters_after())
             .per_connection_buffer_limit_bytes(65_536)
@@ -275,7 +275,7 @@ impl Faulty {
         let envoy = builder.start().await;
         Faulty {
             envoy,
-            origin,
+            service,
             raw,
             _refused: refused,
             _unanswering: unanswering,
@@ -284,7 +284,7 @@ impl Faulty {
 
     /// How often either upstream has got this key.
     fn ran(&self, key: &str) -> usize {
-        self.origin.executions_of(key) + self.raw.executions_of(key)
+        self.service.executions_of(key) + self.raw.executions_of(key)
     }
 
     /// Injects one fault, then retries without it.
@@ -359,7 +359,7 @@ impl Faulty {
                 "{what}: {retry:?}, {again:?}"
             );
             assert_eq!(
-                (self.origin.executions_of(&key), self.ran(&key)),
+                (self.service.executions_of(&key), self.ran(&key)),
                 (1, fault.ran + 1),
                 "{what}"
             );
@@ -499,8 +499,8 @@ async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
         let inner = Faulty::start(Envoy::builder().without_filter()).await;
         let outer = Envoy::builder()
             .plugin(plugin_with(json!({"on_failure": on_failure})))
-            .origin_addr(inner.envoy.addr())
-            .origin_http2(http2)
+            .service_addr(inner.envoy.addr())
+            .service_http2(http2)
             .access_log_format(LOG)
             .start()
             .await;
@@ -563,13 +563,13 @@ async fn fill_breaker(
 /// A request rejected by a circuit breaker was not sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_overflow_is_released() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let breaker = |limits: Value| json!({"circuit_breakers": {"thresholds": [limits]}});
-    let mut http2 = cluster("http2", origin.addr(), true);
+    let mut http2 = cluster("http2", service.addr(), true);
     deep_merge(&mut http2, &breaker(json!({"max_requests": 1})));
     let envoy = Envoy::builder()
         .workers(1)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .cluster_patch(breaker(
             json!({"max_connections": 1, "max_pending_requests": 1}),
         ))
@@ -587,7 +587,7 @@ async fn an_overflow_is_released() {
         // allows one in all.
         for (path, cluster, fillers) in [("/http1", "origin", 2), ("/http2", "http2", 1)] {
             let path = format!("{path}/{proto:?}");
-            let barrier = origin.hold(&path);
+            let barrier = service.hold(&path);
 
             let filling = fill_breaker(&envoy, proto, &path, cluster, fillers).await;
             barrier.wait_arrived(1, PATIENCE).await;
@@ -606,7 +606,7 @@ async fn an_overflow_is_released() {
                 ),
                 "{line}"
             );
-            assert_eq!(origin.executions_of(&key), 0);
+            assert_eq!(service.executions_of(&key), 0);
 
             // With room again, its retry runs.
             barrier.open();
@@ -615,7 +615,7 @@ async fn an_overflow_is_released() {
             }
             let retry = ask(&envoy, proto, &request).await;
             assert_eq!(retry.status, 200);
-            assert_replayed(&envoy, &origin, proto, &request, &retry).await;
+            assert_replayed(&envoy, &service, proto, &request, &retry).await;
         }
     }
 
@@ -672,7 +672,7 @@ const DEPARTURES: [Departure; 6] = [
 /// Lets a client leave before the response's end, and checks the access log and the retry.
 async fn assert_departure(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     case: Departure,
     proto: Protocol,
     how: Leaving,
@@ -690,7 +690,7 @@ async fn assert_departure(
     }
     let reply = Reply::status(status.unwrap_or(200)).no_content_length();
     let reply = reply.chunk("first").wait(&rest).chunk("rest");
-    origin.on(
+    service.on(
         &path,
         Behaviour::first_waits_and_gets(&head, move || reply.clone()),
     );
@@ -750,7 +750,7 @@ async fn assert_departure(
         ),
         Retry::Runs => assert_eq!(retry.status, 200, "{what}"),
     }
-    assert_eq!(origin.executions_of(&key), ran, "{what}");
+    assert_eq!(service.executions_of(&key), ran, "{what}");
 
     head.open();
     rest.open();
@@ -759,13 +759,13 @@ async fn assert_departure(
 /// A disconnect after forwarding leaves the outcome unknown, unless the status has arrived.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_is_an_unknown_outcome_unless_the_status_had_decided() {
-    let (envoy, origin) = Envoy::builder().access_log_format(LOG).with_origin().await;
+    let (envoy, service) = Envoy::builder().access_log_format(LOG).with_service().await;
     let mut expected = BTreeMap::<String, u64>::new();
 
     for proto in Protocol::BOTH {
         for how in [Leaving::Reset, Leaving::Close] {
             for case in DEPARTURES {
-                assert_departure(&envoy, &origin, case, proto, how).await;
+                assert_departure(&envoy, &service, case, proto, how).await;
                 if let Some(counter) = case.counter {
                     *expected.entry(counter.to_owned()).or_default() += 1;
                 }

@@ -2,7 +2,7 @@
 //!
 //! A disguise is another spelling of the path, host or method, or a header that might steer Envoy
 //! or the filter. Every request is alice's (`x-account-id`), and is sent twice with one key.
-//! `origin` is the service, which answers 200 and records what it gets.
+//! `service` is the service, which answers 200 and records what it gets.
 
 use serde_json::{Value, json};
 
@@ -181,16 +181,16 @@ async fn a_negated_class_or_an_anchor_lets_no_spelling_run_twice() {
     let path = json!({"regex": r"/w/[^A-Z]+|^/carts/\d+/$"});
     let rule = json!({"name": "r", "scope": "shared", "match": {"path": path}});
     let plugin = json!({"store": {"shared_data": {}}, "rules": [rule]});
-    let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
+    let (envoy, service) = Envoy::builder().plugin(plugin).with_service().await;
 
     for path in ["/w/abc", "/W/aBc/", "/carts/1", "/carts/1/"] {
-        let before = origin.requests().len();
+        let before = service.requests().len();
         let request = Request::post(path).key(unique_key());
         // The request is sent twice: once over each protocol.
         for protocol in Protocol::BOTH {
             send_once(envoy.addr(), protocol, &request).await.unwrap();
         }
-        assert_eq!(origin.requests().len() - before, 1, "{path}");
+        assert_eq!(service.requests().len() - before, 1, "{path}");
     }
 }
 
@@ -203,14 +203,14 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
         "internal_address_config": {"cidr_ranges": [{"address_prefix": "127.0.0.1", "prefix_len": 32}]},
         "upgrade_configs": [{"upgrade_type": "websocket"}],
     });
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .plugin(plugin())
         .hcm_patch(permissive)
-        .with_origin()
+        .with_service()
         .await;
 
-    let mut wrong = send_each_request_twice(&envoy, &origin).await;
-    wrong.extend(send_each_raw_head_twice(&envoy, &origin).await);
+    let mut wrong = send_each_request_twice(&envoy, &service).await;
+    wrong.extend(send_each_raw_head_twice(&envoy, &service).await);
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 
     // Control: a clearly different path is not covered.
@@ -222,16 +222,16 @@ async fn no_way_of_writing_a_request_runs_it_twice() {
                 .ran()
         );
     }
-    assert_eq!(origin.executions_of(&key), 2);
+    assert_eq!(service.executions_of(&key), 2);
 }
 
 /// Sends the cases of [`requests`] over both protocols, and describes those that went wrong.
-async fn send_each_request_twice(envoy: &Envoy, origin: &Origin) -> Vec<String> {
+async fn send_each_request_twice(envoy: &Envoy, service: &FakeService) -> Vec<String> {
     let mut wrong = Vec::new();
     for proto in Protocol::BOTH {
         for (request, expected) in requests() {
             // Count all requests, because an attack may change any header, including the key.
-            let before = origin.requests().len();
+            let before = service.requests().len();
             let request = request.key(unique_key());
             let mut answers = [None, None];
             for answer in &mut answers {
@@ -239,7 +239,7 @@ async fn send_each_request_twice(envoy: &Envoy, origin: &Origin) -> Vec<String> 
                 *answer = client.send(&request).await.ok();
             }
 
-            let runs = origin.requests().len() - before;
+            let runs = service.requests().len() - before;
             let lines: Vec<_> = request
                 .headers
                 .iter()
@@ -262,10 +262,10 @@ async fn send_each_request_twice(envoy: &Envoy, origin: &Origin) -> Vec<String> 
 }
 
 /// The same for the cases of [`HTTP1`], which are written to the socket as they are.
-async fn send_each_raw_head_twice(envoy: &Envoy, origin: &Origin) -> Vec<String> {
+async fn send_each_raw_head_twice(envoy: &Envoy, service: &FakeService) -> Vec<String> {
     let mut wrong = Vec::new();
     for (head, expected) in HTTP1 {
-        let before = origin.requests().len();
+        let before = service.requests().len();
         let key = unique_key();
         let raw = format!(
             "{head}x-account-id: alice\r\nidempotency-key: {key}\r\ncontent-length: {}\r\n\r\n{BODY}",
@@ -283,7 +283,7 @@ async fn send_each_raw_head_twice(envoy: &Envoy, origin: &Origin) -> Vec<String>
             &format!("{head:?}"),
             Protocol::Http1,
             answers,
-            origin.requests().len() - before,
+            service.requests().len() - before,
             *expected,
         ));
     }

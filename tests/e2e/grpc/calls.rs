@@ -20,9 +20,9 @@ async fn only_unary_calls_run() {
 
 /// Sends three streaming calls, which are refused, and then a unary one, which runs once.
 async fn assert_only_unary_calls_run(way: BodyWay) {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     // The service answers every call with an error that the filter keeps.
-    origin.respond("/", Reply::trailers_only(NOT_FOUND, "no such account"));
+    service.respond("/", Reply::trailers_only(NOT_FOUND, "no such account"));
     let rules = [
         rule_for(
             "open",
@@ -40,13 +40,13 @@ async fn assert_only_unary_calls_run(way: BodyWay) {
         .grpc()
         .plugin(plugin)
         .body_way(way)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await;
     let client = H2::connect(envoy.addr()).await.unwrap();
 
-    assert_streams_are_refused(&client, &origin).await;
-    assert_unary_call_runs_once(&client, &envoy, &origin).await;
+    assert_streams_are_refused(&client, &service).await;
+    assert_unary_call_runs_once(&client, &envoy, &service).await;
 }
 
 /// Sends the parts as one call's body. With `end`, the last part ends the request.
@@ -73,7 +73,7 @@ struct StreamingCall<'a> {
     cause: &'a str,
 }
 
-async fn assert_streams_are_refused(client: &H2, origin: &Origin) {
+async fn assert_streams_are_refused(client: &H2, service: &FakeService) {
     let message = frame("a");
     let calls = [
         // A whole message, in two parts, after which the stream stays open beyond 100 ms.
@@ -120,10 +120,10 @@ async fn assert_streams_are_refused(client: &H2, origin: &Origin) {
         );
     }
 
-    assert_eq!(origin.requests().len(), 0);
+    assert_eq!(service.requests().len(), 0);
 }
 
-async fn assert_unary_call_runs_once(client: &H2, envoy: &Envoy, origin: &Origin) {
+async fn assert_unary_call_runs_once(client: &H2, envoy: &Envoy, service: &FakeService) {
     // The key is field 3, behind a large field.
     let request = Request::grpc(
         "/field",
@@ -139,8 +139,8 @@ async fn assert_unary_call_runs_once(client: &H2, envoy: &Envoy, origin: &Origin
     );
     assert_eq!(
         (
-            origin.requests().len(),
-            origin.executions(|seen| seen.body == request.body)
+            service.requests().len(),
+            service.executions(|seen| seen.body == request.body)
         ),
         (1, 1)
     );

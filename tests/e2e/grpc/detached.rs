@@ -1,6 +1,6 @@
 //! Detached gRPC calls and responses with trailers, through the execution listener and directly.
 //!
-//! `kind.apply_to(request)` picks one of these two ways by the request's host. `origin` is the service.
+//! `kind.apply_to(request)` picks one of these two ways by the request's host. `service` is the service.
 
 use serde_json::{Value, json};
 
@@ -40,25 +40,25 @@ fn new_call_of(kind: Kind, path: &str) -> (String, Request) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
     // Nothing listens behind `/down`. `/http1` leads to the service, but over HTTP/1.1.
-    let (origin, down) = (Origin::start().await, Port::new());
+    let (service, down) = (FakeService::start().await, Port::new());
     let routes = [("/down", "down"), ("/http1", "http1"), ("/", "origin")]
         .map(|(prefix, cluster)| json!({"match": {"prefix": prefix}, "route": {"cluster": cluster, "timeout": "60s"}}));
     let builder = Envoy::builder()
         .workers(1)
         .grpc()
         .plugin(plugin())
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .routes(routes.to_vec())
         .extra_cluster(cluster("down", down.addr(), true))
-        .extra_cluster(cluster("http1", origin.addr(), false));
+        .extra_cluster(cluster("http1", service.addr(), false));
     let envoy = with_execution(builder, &routes).start().await;
 
     for kind in Kind::BOTH {
-        answers_are_passed_on_and_replayed(&envoy, &origin, kind).await;
-        plain_http_keeps_its_trailers(&envoy, &origin, kind).await;
-        a_client_cancels(&envoy, &origin, kind).await;
+        answers_are_passed_on_and_replayed(&envoy, &service, kind).await;
+        plain_http_keeps_its_trailers(&envoy, &service, kind).await;
+        a_client_cancels(&envoy, &service, kind).await;
         a_call_that_cannot_connect_is_released(&envoy, kind).await;
-        a_call_that_fails_at_the_service_runs_once(&envoy, &origin, kind).await;
+        a_call_that_fails_at_the_service_runs_once(&envoy, &service, kind).await;
     }
 
     // The calls of `/http1` have lost their trailers, which the filter logs.
@@ -70,10 +70,10 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
         .await;
 
     // The service holds the calls of `/slow` until both have timed out.
-    let never = origin.hold("/slow");
+    let never = service.hold("/slow");
     tokio::join!(
-        time_runs_out(&envoy, &origin, Kind::Listener),
-        time_runs_out(&envoy, &origin, Kind::Direct)
+        time_runs_out(&envoy, &service, Kind::Listener),
+        time_runs_out(&envoy, &service, Kind::Direct)
     );
     never.open();
 
@@ -88,7 +88,7 @@ async fn a_detached_call_runs_once_and_its_answer_outlives_its_client() {
     );
 }
 
-async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind: Kind) {
+async fn answers_are_passed_on_and_replayed(envoy: &Envoy, service: &FakeService, kind: Kind) {
     let large = field(1, vec![b'x'; 200_000]);
     // Each row has a path, the service's reply, and the status and messages that the client must
     // get.
@@ -100,7 +100,7 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
         ("/empty", Reply::grpc().grpc_status(FAILED_PRECONDITION).trailer("x-sum", "1"), Some(FAILED_PRECONDITION), vec![]),
     ];
     for (path, reply, code, messages) in cases {
-        origin.respond(path, reply);
+        service.respond(path, reply);
         let request = new_call_of(kind, path).1;
 
         let first = call(envoy, &request).await;
@@ -117,12 +117,12 @@ async fn answers_are_passed_on_and_replayed(envoy: &Envoy, origin: &Origin, kind
                 .any(|(name, _)| name.starts_with(b"x-idempotency")),
             "{first:?}"
         );
-        assert_replayed(envoy, origin, &request, &first).await;
+        assert_replayed(envoy, service, &request, &first).await;
     }
 }
 
-async fn plain_http_keeps_its_trailers(envoy: &Envoy, origin: &Origin, kind: Kind) {
-    origin.respond(
+async fn plain_http_keeps_its_trailers(envoy: &Envoy, service: &FakeService, kind: Kind) {
+    service.respond(
         "/plain",
         Reply::status(201)
             .no_content_length()
@@ -135,12 +135,12 @@ async fn plain_http_keeps_its_trailers(envoy: &Envoy, origin: &Origin, kind: Kin
         (first.status, first.body.as_slice(), first.trailer("x-sum")),
         (201, b"made".as_slice(), Some("1"))
     );
-    assert_replayed(envoy, origin, &request, &first).await;
+    assert_replayed(envoy, service, &request, &first).await;
 }
 
-async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
+async fn a_client_cancels(envoy: &Envoy, service: &FakeService, kind: Kind) {
     let path = format!("/held/{kind:?}");
-    let (barrier, (key, request)) = (origin.hold(&path), new_call_of(kind, &path));
+    let (barrier, (key, request)) = (service.hold(&path), new_call_of(kind, &path));
 
     // The client leaves while the service holds its call. `1M` is a deadline of one minute.
     let pending = begin(
@@ -176,10 +176,10 @@ async fn a_client_cancels(envoy: &Envoy, origin: &Origin, kind: Kind) {
         (Some(OK), 1, true),
         "{replay:?}"
     );
-    assert_eq!(origin.executions_of(&key), 1, "{kind:?}");
+    assert_eq!(service.executions_of(&key), 1, "{kind:?}");
 
     // The service got the `te` that gRPC needs, but not the client's deadline.
-    let seen = origin
+    let seen = service
         .requests()
         .into_iter()
         .find(|seen| seen.path == path)
@@ -210,7 +210,7 @@ async fn a_call_that_cannot_connect_is_released(envoy: &Envoy, kind: Kind) {
 }
 
 /// Each of these calls has reached the service, so its retry is refused.
-async fn a_call_that_fails_at_the_service_runs_once(envoy: &Envoy, origin: &Origin, kind: Kind) {
+async fn a_call_that_fails_at_the_service_runs_once(envoy: &Envoy, service: &FakeService, kind: Kind) {
     for (path, reply) in [
         ("/reset", Reply::hang_up()),
         ("/cut", Reply::grpc().message("paid").abort()),
@@ -220,7 +220,7 @@ async fn a_call_that_fails_at_the_service_runs_once(envoy: &Envoy, origin: &Orig
         // A cluster without HTTP/2 loses the trailers.
         ("/http1", Reply::grpc_ok("paid")),
     ] {
-        origin.respond(path, reply);
+        service.respond(path, reply);
         let (key, request) = new_call_of(kind, path);
 
         let first = call(envoy, &request).await;
@@ -233,12 +233,12 @@ async fn a_call_that_fails_at_the_service_runs_once(envoy: &Envoy, origin: &Orig
             refusal(FAILED_PRECONDITION, "failed"),
             "{kind:?} {path}"
         );
-        assert_eq!(origin.executions_of(&key), 1, "{kind:?} {path}");
+        assert_eq!(service.executions_of(&key), 1, "{kind:?} {path}");
     }
 }
 
 /// The call that times out and its retry are both refused as failed.
-async fn time_runs_out(envoy: &Envoy, origin: &Origin, kind: Kind) {
+async fn time_runs_out(envoy: &Envoy, service: &FakeService, kind: Kind) {
     let path = format!("/slow/{kind:?}");
     let (key, request) = new_call_of(kind, &path);
     for _ in 0..2 {
@@ -257,5 +257,5 @@ async fn time_runs_out(envoy: &Envoy, origin: &Origin, kind: Kind) {
         )
         .await;
     // On a busy machine, the time may be over before the call has arrived.
-    assert!(origin.executions_of(&key) <= 1, "{kind:?}");
+    assert!(service.executions_of(&key) <= 1, "{kind:?}");
 }

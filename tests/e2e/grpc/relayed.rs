@@ -15,10 +15,10 @@ const UNAVAILABLE: u32 = 14;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     // The handler gives that answer on every path. On `/named`, it adds a `server` header.
     let relayed = Reply::trailers_only(UNAVAILABLE, "no healthy upstream");
-    origin
+    service
         .respond("/", relayed.clone())
         .respond("/named", relayed.header("server", "Kestrel"));
 
@@ -27,8 +27,8 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     // host.
     let sidecar = Envoy::builder()
         .without_filter()
-        .origin_addr(origin.addr())
-        .origin_http2(true)
+        .service_addr(service.addr())
+        .service_http2(true)
         .routes(vec![route("/sidecar/down", "down"), route("/", "origin")])
         .extra_cluster(json!({"name": "down", "load_assignment": {"cluster_name": "down"}}))
         .start()
@@ -47,7 +47,7 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
     let builder = Envoy::builder()
         .grpc()
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .routes(routes.to_vec());
     let envoy = with_execution(
         builder.extra_cluster(cluster("sidecar", sidecar.addr(), true)),
@@ -58,7 +58,7 @@ async fn a_handler_that_passes_on_no_healthy_upstream_runs_once() {
 
     for kind in [Some(Kind::Listener), Some(Kind::Direct), INLINE] {
         for case in cases() {
-            check(&envoy, &origin, kind, case).await;
+            check(&envoy, &service, kind, case).await;
         }
     }
 }
@@ -94,7 +94,7 @@ fn cases() -> [Case; 4] {
 }
 
 /// Sends the case's call and its retry under the rule that `kind` selects.
-async fn check(envoy: &Envoy, origin: &Origin, kind: Option<Kind>, case: Case) {
+async fn check(envoy: &Envoy, service: &FakeService, kind: Option<Kind>, case: Case) {
     let path = case.path;
     let (key, request) = new_call(path);
     let request = match kind {
@@ -110,7 +110,7 @@ async fn check(envoy: &Envoy, origin: &Origin, kind: Option<Kind>, case: Case) {
         "{kind:?} {path}"
     );
     assert_eq!(
-        (origin.executions_of(&key), retry.grpc_kind()),
+        (service.executions_of(&key), retry.grpc_kind()),
         (case.runs, case.retry),
         "{kind:?} {path}"
     );

@@ -13,7 +13,7 @@ use testkit::frames::{
 };
 use testkit::grpc::{PREFIX, refusal};
 use testkit::{
-    BodyWay, Envoy, FilterSpec, H2, ListenerSpec, Origin, PATIENCE, Protocol, Reply, Request,
+    BodyWay, Envoy, FilterSpec, H2, ListenerSpec, FakeService, PATIENCE, Protocol, Reply, Request,
     Response, plugin_with, send_once,
 };
 use tokio::io::AsyncWriteExt;
@@ -102,14 +102,14 @@ fn listeners() -> [ListenerSpec; 8] {
 }
 
 /// Starts the service, and an Envoy whose main listener has small buffers.
-async fn start() -> (Envoy, Origin) {
+async fn start() -> (Envoy, FakeService) {
     let mut builder = Envoy::builder().workers(1).grpc().main(|main| {
         *main = listener(&main.name, 16 * KIB, MIN_WINDOW);
     });
     for listener in listeners() {
         builder = builder.listener(listener);
     }
-    builder.with_origin().await
+    builder.with_service().await
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -138,7 +138,7 @@ struct Case {
 
 impl Case {
     /// Runs a request whose response has a body of `size` bytes, and two trailers.
-    async fn run(envoy: &Envoy, origin: &Origin, kind: Kind, size: u32) -> Self {
+    async fn run(envoy: &Envoy, service: &FakeService, kind: Kind, size: u32) -> Self {
         let is_grpc = kind == Kind::Grpc;
         let path = format!("/{}/{size}/", if is_grpc { "grpc" } else { "http" });
         // The bytes count from 0 to 250 again and again, so that a misplaced piece shows.
@@ -154,7 +154,7 @@ impl Case {
                 Reply::ok(bytes(size as usize)).no_content_length(),
             )
         };
-        origin.respond(
+        service.respond(
             &path,
             reply
                 .header(MARKER, "of the service")
@@ -371,18 +371,18 @@ async fn assert_replay_on_tight_buffers(envoy: &Envoy, case: &Case, size: u32) {
 }
 
 /// Asserts that the service has run this many keyed requests, and that Envoy is unharmed.
-async fn assert_sound_after(executions: usize, envoy: &Envoy, origin: &Origin) {
-    assert_eq!(origin.executions(|seen| seen.key().is_some()), executions);
+async fn assert_sound_after(executions: usize, envoy: &Envoy, service: &FakeService) {
+    assert_eq!(service.executions(|seen| seen.key().is_some()), executions);
     assert!(!envoy.has_trapped());
     envoy.assert_sound().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers() {
-    let (envoy, origin) = start().await;
+    let (envoy, service) = start().await;
 
     for (kind, size) in kinds_and_sizes() {
-        let case = Case::run(&envoy, &origin, kind, size).await;
+        let case = Case::run(&envoy, &service, kind, size).await;
         let mut places = vec!["large", "reader", "buffered", "paused"];
         // `formatted` would rewrite the body of a plain HTTP replay, and `no_lua` can't give a gRPC
         // replay its body. So each kind is replayed on only one of the two.
@@ -404,15 +404,15 @@ async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers(
         }
     }
 
-    assert_sound_after(kinds_and_sizes().count(), &envoy, &origin).await;
+    assert_sound_after(kinds_and_sizes().count(), &envoy, &service).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_that_leave_during_a_replay_harm_neither_envoy_nor_other_replays() {
-    let (envoy, origin) = start().await;
+    let (envoy, service) = start().await;
 
     for (kind, size) in kinds_and_sizes() {
-        let case = Case::run(&envoy, &origin, kind, size).await;
+        let case = Case::run(&envoy, &service, kind, size).await;
         case.leave(envoy.addr()).await;
         case.cancel_at_once(&envoy, 2).await;
         if size == OF_A_BURST {
@@ -422,27 +422,27 @@ async fn clients_that_leave_during_a_replay_harm_neither_envoy_nor_other_replays
         case.replay(envoy.addr(), Protocol::Http2, "main").await;
     }
 
-    assert_sound_after(kinds_and_sizes().count(), &envoy, &origin).await;
+    assert_sound_after(kinds_and_sizes().count(), &envoy, &service).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_lua_only_the_native_module_replays_a_large_grpc_response() {
-    let (envoy, origin) = start().await;
+    let (envoy, service) = start().await;
 
-    let case = Case::run(&envoy, &origin, Kind::Grpc, LARGEST).await;
+    let case = Case::run(&envoy, &service, Kind::Grpc, LARGEST).await;
     assert_fallback_without_lua(&envoy, &case).await;
 
-    assert_sound_after(1, &envoy, &origin).await;
+    assert_sound_after(1, &envoy, &service).await;
 }
 
 /// A gRPC response that is one head has no body: its status and message are headers. The listener
 /// `formatted` rewrites the replies that Envoy makes itself, and `large` does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_one_head() {
-    let (envoy, origin) = start().await;
+    let (envoy, service) = start().await;
 
     // The service answers with a head alone, which has status 5 and no message.
-    origin.respond("/missing/", Reply::grpc().header("grpc-status", "5"));
+    service.respond("/missing/", Reply::grpc().header("grpc-status", "5"));
     let key = testkit::unique_key();
     let send = async |place, message| {
         let request = Request::grpc("/missing/", message).key(&key);
@@ -474,5 +474,5 @@ async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_
         plain.header("grpc-message")
     );
 
-    assert_sound_after(1, &envoy, &origin).await;
+    assert_sound_after(1, &envoy, &service).await;
 }

@@ -2,7 +2,7 @@
 //!
 //! A scrape is the text of Envoy's `/stats/prometheus`. A `History` holds scrapes under made-up
 //! times and instance names, and Prometheus starts with it as its past. The rule `payments` covers
-//! each POST, and `origin` is the service, which answers 200 unless told otherwise.
+//! each POST, and `service` is the service, which answers 200 unless told otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -67,20 +67,20 @@ fn names_scraped(scrape: &str) -> BTreeSet<String> {
 }
 
 /// Starts Redis, the service, and an Envoy that forwards requests unprotected while Redis is down.
-async fn world() -> (Redis, Origin, Envoy) {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+async fn world() -> (Redis, FakeService, Envoy) {
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let mut plugin = on_redis(plugin_with(json!({})), Pace::PATIENT);
     plugin["on_store_error"] = json!("allow");
     plugin["metrics"] = json!({"per_rule": true});
     let builder = Envoy::builder()
         .workers(2)
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .bootstrap_patch(documents_of("observability/by-rule.yaml").remove(0))
         // Histograms show what was recorded before the last flush.
         .bootstrap_patch(json!({"stats_flush_interval": "0.2s"}));
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
-    (redis, origin, envoy)
+    (redis, service, envoy)
 }
 
 fn pay(path: &str, key: &str) -> Request {
@@ -174,11 +174,11 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_access_log_says_what_the_filter_did() {
-        let origin = Origin::start().await;
-        origin.on("/fails", Behaviour::Respond(Reply::status(500)));
+        let service = FakeService::start().await;
+        service.on("/fails", Behaviour::Respond(Reply::status(500)));
 
         // The shipped bootstrap runs inline here, with the shipped access log.
-        let mut bootstrap = shipped("envoy/embedded.yaml", &[("payments", &[origin.addr()])]);
+        let mut bootstrap = shipped("envoy/embedded.yaml", &[("payments", &[service.addr()])]);
         replace_text(&mut bootstrap, "\"detached\"", "\"inline\"");
         let manager = "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config";
         bootstrap.pointer_mut(manager).unwrap()["access_log"] =
@@ -210,7 +210,7 @@ mod wasm_only {
         .await;
 
         assert_lines_describe_the_requests(&lines);
-        assert_eq!(origin.executions_of(&paid), 1);
+        assert_eq!(service.executions_of(&paid), 1);
 
         // The log contains no key, caller or query.
         for secret in [paid.as_str(), failed.as_str(), "alice", "1234"] {
@@ -261,12 +261,12 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_vm_that_traps_shows_in_the_metrics_that_the_alert_watches() {
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
         let envoy = Envoy::builder()
             .workers(1)
             .wasm(Wasm::TestHooks)
             .plugin(plugin_with(json!({})))
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
             .start()
             .await;
         let reloads = "envoy_wasm_idempotency_vm_reload_success{}";
@@ -288,7 +288,7 @@ mod wasm_only {
     /// asks Prometheus about those scrapes. All checks share one Envoy and one Prometheus.
     #[tokio::test(flavor = "multi_thread")]
     async fn every_query_of_the_dashboard_tells_what_happened() {
-        let (mut redis, origin, envoy) = world().await;
+        let (mut redis, service, envoy) = world().await;
         let mut history = History::default();
         let idle = scrape(&envoy).await;
         history.add(&idle, "a", START);
@@ -298,19 +298,19 @@ mod wasm_only {
         }
 
         let first_replies = run_replay_and_refuse_payments(&envoy).await;
-        fail_and_release_payments(&envoy, &origin).await;
+        fail_and_release_payments(&envoy, &service).await;
         let barrier = Barrier::new();
         let at_held =
-            scrape_while_four_are_held(&envoy, &origin, &redis, &barrier, first_replies).await;
+            scrape_while_four_are_held(&envoy, &service, &redis, &barrier, first_replies).await;
         history.add(&at_held, "a", HELD);
         redis.kill();
         pay_without_redis(&envoy).await;
         let at_end = scrape_after_flush(&envoy, &at_held).await;
         history.add(&at_end, "a", END);
 
-        let forwarded = origin.executions(|_| true);
+        let forwarded = service.executions(|_| true);
         let unprotected =
-            origin.executions(|seen| seen.header("idempotency-protection") == Some("none"));
+            service.executions(|seen| seen.header("idempotency-protection") == Some("none"));
         // The paid, failed, released, held and unprotected executions.
         assert_eq!((forwarded, unprotected), (7 + 4 + 1 + 4 + 3, 3));
         // At least the three claims and the three completions without Redis have failed. The
@@ -362,9 +362,9 @@ mod wasm_only {
     }
 
     /// 4 payments fail and their retries get 424. 1 is released by a 503.
-    async fn fail_and_release_payments(envoy: &Envoy, origin: &Origin) {
-        origin.on("/fails", Behaviour::Respond(Reply::status(500)));
-        origin.on("/busy", Behaviour::Respond(Reply::status(503)));
+    async fn fail_and_release_payments(envoy: &Envoy, service: &FakeService) {
+        service.on("/fails", Behaviour::Respond(Reply::status(500)));
+        service.on("/busy", Behaviour::Respond(Reply::status(503)));
         for _ in 0..4 {
             let key = unique_key();
             assert_eq!(
@@ -382,12 +382,12 @@ mod wasm_only {
     /// takeover, and two others. Takes a scrape, and then lets them finish.
     async fn scrape_while_four_are_held(
         envoy: &Envoy,
-        origin: &Origin,
+        service: &FakeService,
         redis: &Redis,
         barrier: &Barrier,
         first_replies: Instant,
     ) -> String {
-        origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+        service.on("/held", Behaviour::BarrierEcho(barrier.clone()));
         let known = record_names(redis).await;
         let (lost, held) = (unique_key(), [unique_key(), unique_key()]);
         let addr = envoy.addr();
@@ -639,7 +639,7 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_module_that_never_came_shows_as_the_alert_on_an_absent_filter_asks() {
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
         // Envoy is to fetch the module from a port on which nothing listens.
         let nowhere = Port::new();
         let remote = json!({
@@ -655,7 +655,7 @@ mod wasm_only {
                     json!({"vm_config": {"code": {"local": null, "remote": remote}}})
             })
             .extra_cluster(cluster("modules", nowhere.addr(), false))
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
             .start()
             .await;
         envoy
@@ -665,7 +665,7 @@ mod wasm_only {
         let answer = send_once(envoy.addr(), Protocol::Http1, &pay("/pay", &unique_key()))
             .await
             .unwrap();
-        assert_eq!((answer.status, origin.executions(|_| true)), (503, 0));
+        assert_eq!((answer.status, service.executions(|_| true)), (503, 0));
 
         // The alert's query finds this Envoy in its scrape.
         let mut history = History::default();

@@ -1,7 +1,7 @@
 //! Metrics by rule, traces and the audit trail, as `observability/` ships them.
 //!
 //! The audit trail is an access log that goes to a file and to an OpenTelemetry collector. The
-//! collector is a second recording `Origin`, which may be slow, refuse, or be gone. Requests are
+//! collector is a second recording `FakeService`, which may be slow, refuse, or be gone. Requests are
 //! alice's, and the default rule `payments` covers each POST.
 
 use std::path::Path;
@@ -18,7 +18,7 @@ use testkit::envoy::config::cluster;
 use testkit::*;
 
 /// Returns the collector's protobuf payloads as searchable text.
-fn texts(collector: &Origin, path: &str) -> Vec<String> {
+fn texts(collector: &FakeService, path: &str) -> Vec<String> {
     let sent = collector
         .requests()
         .into_iter()
@@ -28,7 +28,7 @@ fn texts(collector: &Origin, path: &str) -> Vec<String> {
 }
 
 /// Decodes the spans of all whole exports that the collector has got.
-fn spans(collector: &Origin) -> impl Iterator<Item = Span> {
+fn spans(collector: &FakeService) -> impl Iterator<Item = Span> {
     let sent = collector
         .requests()
         .into_iter()
@@ -59,7 +59,7 @@ fn tag<'a>(span: &'a Span, name: &str) -> Option<&'a str> {
 
 /// Starts an Envoy with the shipped `audit-trail.yaml` and `tracing.yaml`. `trail` is the audit
 /// trail's file.
-async fn envoy(origin: &Origin, collector: &Origin, trail: &Path) -> Result<Envoy, String> {
+async fn envoy(service: &FakeService, collector: &FakeService, trail: &Path) -> Result<Envoy, String> {
     let mut plugin = plugin_with(json!({}));
     plugin["log_fields"] = json!(true);
     let list = |file: &str| documents_of(&format!("observability/{file}.yaml")).remove(0);
@@ -78,7 +78,7 @@ async fn envoy(origin: &Origin, collector: &Origin, trail: &Path) -> Result<Envo
     Envoy::builder()
         .workers(1)
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .hcm_patch(json!({"access_log": loggers, "tracing": tracing["tracing"]}))
         .filters_before(filters)
         .extra_cluster(cluster("otel-collector", collector.addr(), false))
@@ -97,9 +97,9 @@ async fn pay(envoy: &Envoy, key: &str) -> Response {
 /// The checks share one Envoy, because it is slow to start.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector() {
-    let (origin, collector) = (Origin::start().await, Origin::start().await);
+    let (service, collector) = (FakeService::start().await, FakeService::start().await);
     let trail = tempfile::NamedTempFile::new().unwrap();
-    let started = envoy(&origin, &collector, trail.path()).await;
+    let started = envoy(&service, &collector, trail.path()).await;
     if binary_version() < [1, 37, 0] {
         // This Envoy's access logger lacks OTLP over HTTP, as the recipes note.
         assert!(started.is_err());
@@ -108,7 +108,7 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
     let envoy = started.unwrap();
 
     let key = unique_key();
-    let first_trace = pay_and_replay(&envoy, &origin, &key).await;
+    let first_trace = pay_and_replay(&envoy, &service, &key).await;
     assert_replay_links_to_first_trace(&collector, &first_trace).await;
 
     let written = wait_for_audit_trail(&collector, trail.path()).await;
@@ -117,14 +117,14 @@ async fn a_replay_names_the_first_trace_and_no_request_waits_for_the_collector()
 
     assert_no_payment_waits_for_the_collector(&envoy, &collector).await;
     assert_restarted_collector_gets_the_trail(&envoy, &collector).await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// Sends one payment and its retries. Returns the ID of the trace in which the payment ran.
-async fn pay_and_replay(envoy: &Envoy, origin: &Origin, key: &str) -> String {
+async fn pay_and_replay(envoy: &Envoy, service: &FakeService, key: &str) -> String {
     assert_eq!(pay(envoy, key).await.status, 200);
     // The trace ID is the second part of `traceparent`.
-    let first_trace = origin.requests()[0]
+    let first_trace = service.requests()[0]
         .header("traceparent")
         .unwrap()
         .split('-')
@@ -138,7 +138,7 @@ async fn pay_and_replay(envoy: &Envoy, origin: &Origin, key: &str) -> String {
 }
 
 /// The span of a replay is in a trace of its own, and links to the trace of the execution.
-async fn assert_replay_links_to_first_trace(collector: &Origin, first_trace: &str) {
+async fn assert_replay_links_to_first_trace(collector: &FakeService, first_trace: &str) {
     let (first, replay) = poll_until(
         PATIENCE,
         "the spans of the execution and a replay",
@@ -169,7 +169,7 @@ async fn assert_replay_links_to_first_trace(collector: &Origin, first_trace: &st
 
 /// Waits until the collector has a replay, and the file has a line for the payment and for each
 /// replay. Returns the file's text.
-async fn wait_for_audit_trail(collector: &Origin, trail: &Path) -> String {
+async fn wait_for_audit_trail(collector: &FakeService, trail: &Path) -> String {
     poll_until(PATIENCE, "the audit trail", async || {
         texts(collector, "/v1/logs")
             .iter()
@@ -208,7 +208,7 @@ fn assert_trail_names_trace_and_short_ids(written: &str, first_trace: &str) {
 }
 
 /// Neither the collector nor the file gets the payment's key, query, caller or body.
-fn assert_trail_has_no_secret(collector: &Origin, written: &str, key: &str) {
+fn assert_trail_has_no_secret(collector: &FakeService, written: &str, key: &str) {
     for secret in [key, "card=", "alice", "amount=1"] {
         assert!(
             !(texts(collector, "/v1/logs").concat() + written).contains(secret),
@@ -218,7 +218,7 @@ fn assert_trail_has_no_secret(collector: &Origin, written: &str, key: &str) {
 }
 
 /// The collector takes 30 s to answer, then answers 503, and then is stopped.
-async fn assert_no_payment_waits_for_the_collector(envoy: &Envoy, collector: &Origin) {
+async fn assert_no_payment_waits_for_the_collector(envoy: &Envoy, collector: &FakeService) {
     collector.on(
         "/v1",
         Behaviour::Respond(Reply::status(200).after(Duration::from_secs(30))),
@@ -249,8 +249,8 @@ async fn pay_quickly_until(envoy: &Envoy, counter: &str) {
     .await;
 }
 
-async fn assert_restarted_collector_gets_the_trail(envoy: &Envoy, stopped: &Origin) {
-    let restarted = Origin::start_at(stopped.addr()).await;
+async fn assert_restarted_collector_gets_the_trail(envoy: &Envoy, stopped: &FakeService) {
+    let restarted = FakeService::start_at(stopped.addr()).await;
     poll_until(
         PATIENCE,
         "the trail at the restarted collector",
@@ -275,14 +275,14 @@ fn numbered_rules(rules: usize, per_rule: bool) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_of_up_to_64_rules_has_counters_of_its_own() {
-    let origin = Origin::start().await;
-    origin.on("/63/fails", Behaviour::Respond(Reply::status(500)));
+    let service = FakeService::start().await;
+    service.on("/63/fails", Behaviour::Respond(Reply::status(500)));
 
     let labels = documents_of("observability/by-rule.yaml").remove(0);
     let builder = Envoy::builder()
         .workers(2)
         .plugin(numbered_rules(65, TOTALS_ONLY))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let mut envoy = builder.bootstrap_patch(labels).start().await;
 
     assert_65_rules_have_no_counters_by_rule(&envoy).await;
@@ -291,7 +291,7 @@ async fn each_of_up_to_64_rules_has_counters_of_its_own() {
         .reload_listener(numbered_rules(64, PER_RULE))
         .await
         .unwrap();
-    send_requests_to_three_rules(&envoy, &origin).await;
+    send_requests_to_three_rules(&envoy, &service).await;
     assert_only_three_rules_have_counted(&envoy).await;
 }
 
@@ -307,7 +307,7 @@ async fn assert_65_rules_have_no_counters_by_rule(envoy: &Envoy) {
     );
 }
 
-async fn send_requests_to_three_rules(envoy: &Envoy, origin: &Origin) {
+async fn send_requests_to_three_rules(envoy: &Envoy, service: &FakeService) {
     // Rule 0 gets a payment and two retries, and rule 63 a failure and two retries.
     let (paid, failed) = (unique_key(), unique_key());
     for (path, key, statuses) in [
@@ -322,7 +322,7 @@ async fn send_requests_to_three_rules(envoy: &Envoy, origin: &Origin) {
                 status
             );
         }
-        assert_eq!(origin.executions_of(key), 1);
+        assert_eq!(service.executions_of(key), 1);
     }
 
     // Rule 7 gets a request without a key.

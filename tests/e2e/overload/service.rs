@@ -64,7 +64,7 @@ impl Payment {
 }
 
 pub struct Service {
-    origin: Origin,
+    service: FakeService,
     state: Arc<State>,
 }
 
@@ -80,16 +80,16 @@ impl Service {
             ledger,
             released: Semaphore::new(0),
         });
-        let (origin, shared) = (Origin::start().await, Arc::clone(&state));
-        origin.on(
+        let (service, shared) = (FakeService::start().await, Arc::clone(&state));
+        service.on(
             "/",
             Behaviour::func(move |seen, nth| Arc::clone(&shared).execute(seen, nth)),
         );
-        Service { origin, state }
+        Service { service, state }
     }
 
     pub fn addr(&self) -> SocketAddr {
-        self.origin.addr()
+        self.service.addr()
     }
 
     pub fn executions_of(&self, payment: &Payment) -> usize {

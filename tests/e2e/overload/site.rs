@@ -216,8 +216,8 @@ fn envoy(service: &Service, execution: Execution) -> Builder {
         .drain_time_s(DRAIN_TIME.as_secs() as u32)
         // After a refusal that closes its connection, Envoy drops the response if the worker stays busy for this long (1 s by default).
         .hcm_patch(json!({"delayed_close_timeout": "30s"}))
-        .origin_addr(service.addr())
-        .origin_http2(true)
+        .service_addr(service.addr())
+        .service_http2(true)
         .cluster_patch(
             json!({"circuit_breakers": breakers, "typed_extension_protocol_options": window}),
         )

@@ -1,7 +1,7 @@
 //! Clients of each API of envoy/recipes/apis.yaml, which retry as their specifications say.
 //!
 //! The APIs are MCP's tool calls, OpenAI's completions, checkout sessions, Iceberg's catalog, and
-//! Google's request IDs (AIP-155). One test runs all scenarios, so that Envoy starts once. `origin`
+//! Google's request IDs (AIP-155). One test runs all scenarios, so that Envoy starts once. `service`
 //! is the service, which answers 200 unless told otherwise.
 
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ fn with_header(path: &str, key: &str) -> Request {
 
 struct Site {
     envoy: Envoy,
-    origin: Origin,
+    service: FakeService,
 }
 
 impl Site {
@@ -74,7 +74,7 @@ impl Site {
     }
 
     fn runs(&self, path: &str) -> usize {
-        self.origin.executions(|seen| seen.path == path)
+        self.service.executions(|seen| seen.path == path)
     }
 
     /// A path and a request that no other case has.
@@ -83,7 +83,7 @@ impl Site {
         // The key is a UUID that ends with the number of requests so far.
         let key = format!(
             "0197a1b2-0000-7000-8000-{:012}",
-            self.origin.requests().len()
+            self.service.requests().len()
         );
         let request = (api.request)(&path, &key);
         (path, request)
@@ -121,17 +121,17 @@ impl Api {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_api_runs_a_request_as_often_as_its_specification_says() {
-    let origin = Origin::start().await;
-    let bootstrap = shipped("envoy/recipes/apis.yaml", &[("payments", &[origin.addr()])]);
+    let service = FakeService::start().await;
+    let bootstrap = shipped("envoy/recipes/apis.yaml", &[("payments", &[service.addr()])]);
     let site = Site {
         envoy: Envoy::shipped(bootstrap).start().await,
-        origin,
+        service,
     };
     tool_calls_with_the_same_id_each_run(&site).await;
     a_tool_call_with_a_key_runs_once(&site).await;
     a_tool_calls_event_stream_is_replayed(&site).await;
-    super::openai::a_stream_runs_once_and_is_kept_if_it_is_whole(&site.envoy, &site.origin).await;
-    super::openai::only_a_status_says_that_a_call_was_not_processed(&site.envoy, &site.origin)
+    super::openai::a_stream_runs_once_and_is_kept_if_it_is_whole(&site.envoy, &site.service).await;
+    super::openai::only_a_status_says_that_a_call_was_not_processed(&site.envoy, &site.service)
         .await;
     for api in [ICEBERG, CHECKOUT, AIP_155] {
         a_client_that_times_out_gets_the_result(&site, &api).await;
@@ -166,7 +166,7 @@ async fn tool_calls_with_the_same_id_each_run(site: &Site) {
 async fn a_tool_call_with_a_key_runs_once(site: &Site) {
     let key = unique_key();
     let call = |id, token: u8| tool_call(id, 1, &json!({"progressToken": token})).key(&key);
-    site.origin
+    site.service
         .respond("/mcp", Reply::ok(r#"{"jsonrpc":"2.0","id":1,"result":{}}"#));
 
     // A retry with another progress token is the same call.
@@ -181,7 +181,7 @@ async fn a_tool_call_with_a_key_runs_once(site: &Site) {
         (422, &json!("2.0"), Some(&json!(2)))
     );
     assert_eq!(body["error"]["data"]["refusal"], "mismatch");
-    assert_eq!(site.origin.executions_of(&key), 1);
+    assert_eq!(site.service.executions_of(&key), 1);
 }
 
 async fn a_tool_calls_event_stream_is_replayed(site: &Site) {
@@ -194,7 +194,7 @@ async fn a_tool_calls_event_stream_is_replayed(site: &Site) {
     let head = Reply::status(200)
         .header("content-type", "text/event-stream")
         .no_content_length();
-    site.origin
+    site.service
         .respond("/mcp", head.chunk(PROGRESS).wait(&barrier).chunk(RESULT));
 
     // The first event reaches the client while the service still holds back the result.
@@ -207,13 +207,13 @@ async fn a_tool_calls_event_stream_is_replayed(site: &Site) {
     barrier.open();
     let first = stream.finish().await.unwrap();
     assert_eq!(first.text(), [PROGRESS, RESULT].concat());
-    assert_replayed(&site.envoy, &site.origin, Protocol::Http1, &call, &first).await;
+    assert_replayed(&site.envoy, &site.service, Protocol::Http1, &call, &first).await;
 }
 
 async fn a_client_that_times_out_gets_the_result(site: &Site, api: &Api) {
     let (path, request) = site.case(api, "slow");
     let barrier = Barrier::new();
-    site.origin.on(
+    site.service.on(
         &path,
         Behaviour::Barrier(barrier.clone(), Reply::ok("done")),
     );
@@ -267,9 +267,9 @@ async fn assert_json_is_compared_by_value(site: &Site, api: &Api, request: Reque
 async fn a_retry_after_a_5xx(site: &Site, api: &Api) {
     for status in [500, 502, 503, 504] {
         let (path, request) = site.case(api, &format!("after-{status}"));
-        site.origin.respond(&path, Reply::status(status));
+        site.service.respond(&path, Reply::status(status));
         assert_eq!(site.send(&request).await.status, status);
-        site.origin.respond(&path, Reply::echo(200));
+        site.service.respond(&path, Reply::echo(200));
         let retry = site.send(&request).await;
         if api.runs_after_5xx || status == 503 {
             assert!(retry.ran(), "{path}: {retry:?}");
@@ -286,7 +286,7 @@ async fn a_retry_after_a_response_too_large_to_keep_does_not_run(site: &Site, ap
     /// 300 KiB are more than the filter keeps by default.
     const LENGTH: usize = 300 << 10;
     let (path, request) = site.case(api, "large");
-    site.origin.respond(&path, Reply::ok(vec![b'x'; LENGTH]));
+    site.service.respond(&path, Reply::ok(vec![b'x'; LENGTH]));
 
     assert_eq!(site.send(&request).await.body.len(), LENGTH, "{path}");
     api.assert_refuses(&site.send(&request).await, api.not_kept);
@@ -295,7 +295,7 @@ async fn a_retry_after_a_response_too_large_to_keep_does_not_run(site: &Site, ap
 
 async fn a_retry_after_a_lost_response_does_not_run(site: &Site, api: &Api) {
     let (path, request) = site.case(api, "dropped");
-    site.origin.respond(&path, Reply::hang_up());
+    site.service.respond(&path, Reply::hang_up());
 
     assert!(site.send(&request).await.status >= 500, "{path}");
     api.assert_refuses(&site.send(&request).await, api.unknown);
@@ -325,13 +325,13 @@ async fn a_checkout_key_runs_once_for_each_path(site: &Site) {
     ] {
         assert_eq!(site.send(&with_header(path, &key)).await.status, 200);
     }
-    assert_eq!(site.origin.executions_of(&key), 2);
+    assert_eq!(site.service.executions_of(&key), 2);
 }
 
 /// Iceberg's 409 for a conflict is a final answer. Without a key, the request runs again.
 async fn a_failed_commit_is_replayed(site: &Site) {
     let (path, request) = site.case(&ICEBERG, "conflict");
-    site.origin.respond(&path, Reply::echo(409));
+    site.service.respond(&path, Reply::echo(409));
     let first = site.send(&request).await;
     assert!(first.status == 409 && site.send(&request).await.replays(&first));
     assert_eq!(site.runs(&path), 1);
@@ -345,11 +345,11 @@ async fn a_request_id_is_optional_and_may_be_in_the_query(site: &Site) {
         ("?requestId=8e03978e-40d5-43e8-bc93-6894a57f9324", 1),
         ("", 2),
     ] {
-        let before = site.origin.requests().len();
+        let before = site.service.requests().len();
         for _ in 0..2 {
             let request = Request::post(&format!("/v1/shelves/1{query}")).method("DELETE");
             assert_eq!(site.send(&request).await.status, 200);
         }
-        assert_eq!(site.origin.requests().len() - before, runs, "{query}");
+        assert_eq!(site.service.requests().len() - before, runs, "{query}");
     }
 }

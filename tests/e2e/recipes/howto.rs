@@ -1,7 +1,7 @@
 //! Runs the how-to recipes of the manual. `recipe` takes one from its page, as written.
 //!
 //! Unless a test sets another, one rule covers each POST, with `x-account-id` as its scope.
-//! `origin` is the service, which answers 200 unless told otherwise. `filters_after` puts filters
+//! `service` is the service, which answers 200 unless told otherwise. `filters_after` puts filters
 //! between the idempotency filter and the router.
 
 use prost::Message as _;
@@ -77,15 +77,15 @@ fn payments() -> FileDescriptorSet {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transcoded_response_is_replayed() {
     const PATH: &str = "/payments.v1.Payments/Create";
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let descriptor = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&descriptor, payments().encode_to_vec()).unwrap();
     let mut filters = recipe("gRPC behind the JSON transcoder", "yaml");
     filters[0]["typed_config"]["proto_descriptor"] = json!(descriptor.path());
     let filters = filters.as_array().unwrap().clone();
     let envoy = Envoy::builder()
-        .origin_addr(origin.addr())
-        .origin_http2(true)
+        .service_addr(service.addr())
+        .service_http2(true)
         .filters_after(filters)
         .start()
         .await;
@@ -107,7 +107,7 @@ async fn a_transcoded_response_is_replayed() {
             .header("content-type", "application/grpc")
             .trailer("grpc-status", grpc_status)
             .trailer("grpc-message", if status == 200 { "" } else { "gone" });
-        origin.respond(PATH, reply);
+        service.respond(PATH, reply);
 
         for proto in Protocol::BOTH {
             let key = unique_key();
@@ -122,7 +122,7 @@ async fn a_transcoded_response_is_replayed() {
             let retry = ask(&envoy, proto, &request).await;
             assert!(retry.is_replay(), "{retry:?}");
             assert_eq!((retry.status, &retry.body), (status, &first.body));
-            assert_eq!(origin.executions_of(&key), 1);
+            assert_eq!(service.executions_of(&key), 1);
         }
     }
 }
@@ -130,7 +130,7 @@ async fn a_transcoded_response_is_replayed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_upload_is_known_by_its_digest() {
     let plugin = recipe("Protect large uploads", "json");
-    let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
+    let (envoy, service) = Envoy::builder().plugin(plugin).with_service().await;
     // The body has 12 MiB. The recipe compares the header `content-digest` instead of the body.
     let body = vec![b'x'; 12 << 20];
 
@@ -145,7 +145,7 @@ async fn a_large_upload_is_known_by_its_digest() {
 
         let first = ask(&envoy, proto, &upload("sha-256=:YQ==:")).await;
         assert_eq!((first.status, first.is_replay()), (200, false), "{first:?}");
-        assert!(origin.requests().pop().unwrap().body == body);
+        assert!(service.requests().pop().unwrap().body == body);
 
         assert!(
             ask(&envoy, proto, &upload("sha-256=:YQ==:"))
@@ -155,7 +155,7 @@ async fn a_large_upload_is_known_by_its_digest() {
 
         let other = ask(&envoy, proto, &upload("sha-256=:Yg==:")).await;
         assert_eq!(other.kind(), refusal(422, "mismatch"));
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 }
 
@@ -164,15 +164,15 @@ async fn a_request_runs_after_a_402_or_419_that_the_rule_lists() {
     let plugin = testkit::plugin_with(
         json!({"release_statuses": [401, 402, 407, 408, 419, 421, 425, 429, 501, 503]}),
     );
-    let (envoy, origin) = Envoy::builder().plugin(plugin).with_origin().await;
+    let (envoy, service) = Envoy::builder().plugin(plugin).with_service().await;
 
     let (key, request) = new_payment("/purchases");
     // One request is sent four times. 402 and 419 free its key, and 201 is stored. So the fourth
     // answer is a replay, and the runs stay at 3.
     for (status, runs) in [(402, 1), (419, 2), (201, 3), (201, 3)] {
-        origin.respond("/purchases", Reply::status(status));
+        service.respond("/purchases", Reply::status(status));
         let answer = ask(&envoy, Protocol::Http1, &request).await;
-        assert_eq!((answer.status, origin.executions_of(&key)), (status, runs));
+        assert_eq!((answer.status, service.executions_of(&key)), (status, runs));
     }
 }
 
@@ -181,10 +181,10 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
     let mut routes = default_routes();
     routes.insert(0, json!({"match": {"path": "/raised"}, "route": {"cluster": "origin"}, "request_body_buffer_limit": 2 << 20}));
     let window = json!({"http2_protocol_options": {"initial_stream_window_size": 65_536}});
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .routes(routes)
         .hcm_patch(window)
-        .with_origin()
+        .with_service()
         .await;
 
     // A body of 500,000 bytes exceeds the window. The route's limit admits it from Envoy 1.37 on.
@@ -196,7 +196,7 @@ async fn a_routes_buffer_limit_admits_a_body_beyond_the_http2_window() {
             let answer = send_once(envoy.addr(), Protocol::Http2, &request).await;
             let is_served = answer.is_ok_and(|answer| answer.status == 200);
             assert_eq!(
-                (is_served, origin.executions_of(&key)),
+                (is_served, service.executions_of(&key)),
                 (runs == 1, runs),
                 "{path}"
             );
@@ -273,7 +273,7 @@ async fn an_idle_timeout_keeps_requests_off_connections_that_the_service_closes(
         let builder = Envoy::builder()
             .workers(1)
             .cluster_patch(options.parse().unwrap());
-        let envoy = builder.origin_addr(addr).start().await;
+        let envoy = builder.service_addr(addr).start().await;
         let send = async |key| {
             ask(&envoy, Protocol::Http1, &Request::post("/pay").key(key))
                 .await
@@ -299,7 +299,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
     /// The recipe's limit for one caller, in a minute.
     const NEW_KEYS: usize = 100;
     let filters = recipe("Limit new keys", "yaml").as_array().unwrap().clone();
-    let (envoy, origin) = Envoy::builder().filters_after(filters).with_origin().await;
+    let (envoy, service) = Envoy::builder().filters_after(filters).with_service().await;
     let mut client = Client::connect(envoy.addr(), Protocol::Http1).await;
     let pay = |account: &str, key: &str| {
         Request::post("/pay")
@@ -346,7 +346,7 @@ async fn a_limit_behind_the_filter_counts_new_keys_only() {
             .status,
         200
     );
-    assert_eq!(origin.executions_of(&refused_key), 0);
+    assert_eq!(service.executions_of(&refused_key), 0);
     assert_eq!(
         envoy.metric("released.status").await + envoy.metric("released.not_sent").await,
         1
@@ -361,10 +361,10 @@ async fn a_key_can_come_from_the_filter_state_of_another_filter() {
         "on_request_headers": [{"object_key": "call", "factory_key": "envoy.string",
             "format_string": {"text_format_source": {"inline_string": "%REQ(x-call)%"}}}]}});
     let plugin = plugin_with(json!({"key": {"from": [{"property": ["filter_state", "call"]}]}}));
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .plugin(plugin)
         .filters_before(vec![filter])
-        .with_origin()
+        .with_service()
         .await;
 
     for (call, is_replay) in [("a", false), ("a", true), ("b", false)] {
@@ -376,5 +376,5 @@ async fn a_key_can_come_from_the_filter_state_of_another_filter() {
         .await;
         assert_eq!((answer.status, answer.is_replay()), (200, is_replay));
     }
-    assert_eq!(origin.requests().len(), 2);
+    assert_eq!(service.requests().len(), 2);
 }

@@ -1,7 +1,7 @@
 //! The `openai` package streams chat completions through the recipe of that name.
 //!
 //! The test in `apis.rs` calls these scenarios, with its Envoy on `envoy/recipes/apis.yaml`.
-//! `origin` is the service. A stream is whole if it ends with `[DONE]`.
+//! `service` is the service. A stream is whole if it ends with `[DONE]`.
 
 use serde_json::{Value, json};
 use testkit::envoy::config::repository;
@@ -57,8 +57,8 @@ async fn stream_twice(envoy: &Envoy, keys: &[String]) -> Vec<[Value; 2]> {
     serde_json::from_str(&output).unwrap()
 }
 
-pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin: &Origin) {
-    origin.on(
+pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, service: &FakeService) {
+    service.on(
         PATH,
         Behaviour::func(async |seen, _| {
             completion(seen.header("idempotency-key").unwrap_or_default())
@@ -83,7 +83,7 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin
                     "{first}, then {retry}"
                 );
                 assert_eq!(
-                    origin.executions(|seen| seen.path == PATH && seen.key().is_none()),
+                    service.executions(|seen| seen.path == PATH && seen.key().is_none()),
                     2
                 );
                 continue;
@@ -119,22 +119,22 @@ pub async fn a_stream_runs_once_and_is_kept_if_it_is_whole(envoy: &Envoy, origin
                 );
             }
         }
-        assert_eq!(origin.executions_of(key), 1, "{key}");
+        assert_eq!(service.executions_of(key), 1, "{key}");
     }
 }
 
 /// Both errors have `x-should-retry: true`, but only 529 (overloaded) frees the key.
-pub async fn only_a_status_says_that_a_call_was_not_processed(envoy: &Envoy, origin: &Origin) {
+pub async fn only_a_status_says_that_a_call_was_not_processed(envoy: &Envoy, service: &FakeService) {
     // Each row has the service's first status, and then the retry's status and the runs.
     for (status, expected) in [(529, (200, 2)), (500, (424, 1))] {
         let key = unique_key();
         let call = Request::post(PATH).key(&key).json(&json!({"model": "any"}));
         let error = Reply::status(status).header("x-should-retry", "true");
-        origin.on(PATH, Behaviour::Sequence(vec![error, Reply::ok("{}")]));
+        service.on(PATH, Behaviour::Sequence(vec![error, Reply::ok("{}")]));
         assert_eq!(ask(envoy, Protocol::Http1, &call).await.status, status);
         let retry = ask(envoy, Protocol::Http1, &call).await;
         assert_eq!(
-            (retry.status, origin.executions_of(&key)),
+            (retry.status, service.executions_of(&key)),
             expected,
             "after {status}"
         );

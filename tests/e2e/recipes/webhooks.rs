@@ -1,7 +1,7 @@
 //! The shipped file of webhook recipes in a real Envoy. `tests/worker/webhooks/` has all cases for all senders.
 //!
 //! A path `/webhooks/SENDER` selects the recipe of that sender, which knows where its events have
-//! their ID. The handler is `origin`, and answers 200 unless told otherwise.
+//! their ID. The handler is `service`, and answers 200 unless told otherwise.
 
 use serde_json::json;
 use testkit::*;
@@ -11,7 +11,7 @@ const LEFT: &str = "http.ingress.downstream_cx_destroy_remote_active_rq";
 
 struct Site {
     envoy: Envoy,
-    origin: Origin,
+    service: FakeService,
 }
 
 impl Site {
@@ -22,7 +22,7 @@ impl Site {
             let answer = ask(&self.envoy, Protocol::BOTH[at % 2], request).await;
             let seen = (
                 answer.status,
-                self.origin.executions(|seen| seen.path == request.path),
+                self.service.executions(|seen| seen.path == request.path),
             );
             assert_eq!(
                 seen,
@@ -37,7 +37,7 @@ impl Site {
     /// 503. The handler then answers `status`.
     async fn leave_then_answer(&self, request: &Request, status: u16) {
         let barrier = Barrier::new();
-        self.origin.on(
+        self.service.on(
             &request.path,
             Behaviour::first_waits_and_gets(&barrier, move || Reply::status(status)),
         );
@@ -73,15 +73,15 @@ fn event(path: &str, body: impl AsRef<[u8]>) -> Request {
 /// The scenarios share one Envoy. Each uses paths of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shipped_recipes_lose_no_event_and_acknowledge_each_duplicate() {
-    let origin = Origin::start().await;
-    origin.respond("/webhooks/", Reply::ok("done"));
+    let service = FakeService::start().await;
+    service.respond("/webhooks/", Reply::ok("done"));
     let bootstrap = shipped(
         "envoy/recipes/webhooks.yaml",
-        &[("payments", &[origin.addr()])],
+        &[("payments", &[service.addr()])],
     );
     let site = Site {
         envoy: Envoy::shipped(bootstrap).start().await,
-        origin,
+        service,
     };
     a_payment_that_failed_first_is_paid(&site).await;
     a_handler_that_is_slower_than_its_sender_runs_once(&site).await;
@@ -129,7 +129,7 @@ async fn an_event_runs_again_after_an_unknown_outcome(site: &Site) {
     let dropped = event("stripe/dropped", r#"{"id":"evt_1"}"#);
 
     // The handler hangs up on the first delivery, so the second runs again.
-    site.origin.on(
+    site.service.on(
         &dropped.path,
         Behaviour::Sequence(vec![Reply::hang_up(), Reply::ok("done")]),
     );
@@ -187,7 +187,7 @@ async fn a_large_push_is_delivered_once(site: &Site) {
         let push = event("github", &body).header("x-github-delivery", format!("push-{size}"));
         site.assert_runs_after_each(&[(&push, runs), (&push, runs)])
             .await;
-        assert!(site.origin.requests().pop().unwrap().body == body.as_bytes());
+        assert!(site.service.requests().pop().unwrap().body == body.as_bytes());
     }
 }
 

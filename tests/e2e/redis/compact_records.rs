@@ -39,21 +39,21 @@ fn cases() -> [Case; 3] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
     plugin["store"]["redis"]["format"] = json!("compact");
     plugin["protect"] = json!({"keys": [{"id": "1", "env": "SEAL_KEY"}], "seal_with": "1", "hash_key_env": "HASH_KEY"});
     let builder = Envoy::builder()
         .workers(2)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let builder = builder
         .vm_env("SEAL_KEY", &"1".repeat(64))
         .vm_env("HASH_KEY", &"2".repeat(64));
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
 
     for case in cases() {
-        assert_runs_once_and_is_replayed(&envoy, &origin, &case).await;
+        assert_runs_once_and_is_replayed(&envoy, &service, &case).await;
         envoy.assert_sound().await;
 
         // Each case deletes its record, so Redis has only this one.
@@ -63,9 +63,9 @@ async fn duplicates_run_once_and_each_response_is_replayed_from_a_sealed_string(
     }
 }
 
-async fn assert_runs_once_and_is_replayed(envoy: &Envoy, origin: &Origin, case: &Case) {
+async fn assert_runs_once_and_is_replayed(envoy: &Envoy, service: &FakeService, case: &Case) {
     let (path, body) = (case.path, case.body.clone());
-    origin.respond(
+    service.respond(
         path,
         Reply::status(201)
             .header("location", "/cards/7")
@@ -95,7 +95,7 @@ async fn assert_runs_once_and_is_replayed(envoy: &Envoy, origin: &Origin, case: 
             .status,
         422
     );
-    assert_eq!(origin.executions_of(&key), 1, "{path}");
+    assert_eq!(service.executions_of(&key), 1, "{path}");
 }
 
 /// The record has the expected size, and shows neither the card's number nor the `location` header.

@@ -1,7 +1,7 @@
 //! Tests the loss of acknowledged writes by failover or eviction, its mitigations, and a read-only Redis.
 //!
 //! A `Relay` is a TCP hop that a test can cut, mute or redirect. A `HeldRequest` waits at the
-//! service (`origin`) until `finish`, which returns its key, its request and its response. Later
+//! service (`service`) until `finish`, which returns its key, its request and its response. Later
 //! executions of its key are answered at once. `first_payment` pays with new keys until the store
 //! works.
 
@@ -15,7 +15,7 @@ struct Pair {
     replica: Redis,
     replication: Relay,
     /// The service.
-    origin: Origin,
+    service: FakeService,
     /// For each Envoy, its relay to the current primary.
     relays: Vec<Relay>,
     envoys: Vec<Envoy>,
@@ -29,7 +29,7 @@ impl Pair {
     /// Starts the primary with these arguments, and one Envoy for each plugin.
     async fn start(primary: &[&str], plugins: Vec<Value>) -> Pair {
         let arguments = [&["--repl-diskless-sync-delay", "0"], primary].concat();
-        let (primary, origin) = (Redis::start_with(&arguments).await, Origin::start().await);
+        let (primary, service) = (Redis::start_with(&arguments).await, FakeService::start().await);
         let replication = Relay::to(primary.addr()).await;
         let replica = Redis::replica_of(replication.addr()).await;
 
@@ -40,7 +40,7 @@ impl Pair {
             let builder = Envoy::builder()
                 .workers(1)
                 .plugin(plugin)
-                .origin_addr(origin.addr());
+                .service_addr(service.addr());
             envoys.push(linked(builder, relay.addr(), Pace::STEADY).start().await);
             relays.push(relay);
         }
@@ -49,7 +49,7 @@ impl Pair {
             primary,
             replica,
             replication,
-            origin,
+            service,
             relays,
             envoys,
         }
@@ -116,7 +116,7 @@ async fn used_memory(redis: &Redis) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failover_that_loses_nothing_changes_nothing() {
     let mut pair = Pair::start(&[], vec![plugin(json!({}))]).await;
-    pair.origin.respond("/fails", Reply::status(500));
+    pair.service.respond("/fails", Reply::status(500));
 
     // Before the failover, one record is completed, one has failed, and one is in flight.
     let (done_key, done) = new_payment("/pay");
@@ -126,7 +126,7 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
         ask(&pair.envoys[0], Protocol::Http2, &fails).await.status,
         500
     );
-    let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http2, "/held").await;
+    let running = HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http2, "/held").await;
 
     pair.replicated().await;
     pair.fail_over().await;
@@ -148,7 +148,7 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
     assert_eq!((replay.is_replay(), replay.body), (true, first.body));
 
     for key in [done_key, key, held_key] {
-        assert_eq!(pair.origin.executions_of(&key), 1);
+        assert_eq!(pair.service.executions_of(&key), 1);
     }
 }
 
@@ -170,7 +170,7 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     pair.stop_replication().await;
 
     // From here on, the primary alone has each record. First comes a completed one.
-    let origin = pair.origin.clone();
+    let service = pair.service.clone();
     let [one, other, doomed] = pair.envoys.as_mut_slice() else {
         panic!("three Envoys")
     };
@@ -188,25 +188,25 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
     }
 
     // One payment is still running, and one has failed because its client left.
-    let running = HeldRequest::start(other, &origin, Protocol::Http1, "/held").await;
-    let (gone_key, gone) = HeldRequest::start(other, &origin, Protocol::Http2, "/held")
+    let running = HeldRequest::start(other, &service, Protocol::Http1, "/held").await;
+    let (gone_key, gone) = HeldRequest::start(other, &service, Protocol::Http2, "/held")
         .await
         .leave();
     let (failed, _) = ask_until_decided(one, Protocol::Http1, &gone).await;
     assert_eq!(failed.kind(), refusal(424, "failed"));
 
     // One Envoy dies with a running execution and an unanswered claim.
-    let crashed = HeldRequest::start(doomed, &origin, Protocol::Http1, "/held").await;
+    let crashed = HeldRequest::start(doomed, &service, Protocol::Http1, "/held").await;
     let (claimed_key, claimed) = kill_during_a_claim(doomed, &pair.relays[2], &pair.primary).await;
 
     // Of these payments, only `kept` is still known after the failover.
     pair.fail_over().await;
     let (one, other) = (&pair.envoys[0], &pair.envoys[1]);
-    assert_replayed(other, &origin, Protocol::Http2, &kept, &kept_answer).await;
+    assert_replayed(other, &service, Protocol::Http2, &kept, &kept_answer).await;
     assert!(ask(other, Protocol::Http1, &done).await.ran());
-    assert_eq!(origin.executions_of(&done_key), 2);
+    assert_eq!(service.executions_of(&done_key), 2);
 
-    assert_duplicate_runs_beside_the_original(running, other, one, &origin).await;
+    assert_duplicate_runs_beside_the_original(running, other, one, &service).await;
 
     // The lost keys run again, and are protected from then on. `claimed` had never run.
     for (key, request, runs) in [
@@ -215,14 +215,14 @@ async fn a_failover_that_loses_an_acknowledged_write_runs_its_key_again() {
         (&claimed_key, &claimed, 1),
     ] {
         assert!(ask(other, Protocol::Http1, request).await.ran());
-        assert_eq!(origin.executions_of(key), runs);
+        assert_eq!(service.executions_of(key), runs);
         assert!(ask(one, Protocol::Http2, request).await.is_replay());
-        assert_eq!(origin.executions_of(key), runs);
+        assert_eq!(service.executions_of(key), runs);
     }
 
     // Nothing tells the upstream that these are second runs.
     assert!(
-        origin
+        service
             .requests()
             .iter()
             .all(|seen| seen.header("x-idempotency-attempt").is_none())
@@ -255,7 +255,7 @@ async fn assert_duplicate_runs_beside_the_original(
     running: HeldRequest,
     owner: &Envoy,
     other: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
 ) {
     let second = ask(other, Protocol::Http1, &running.request).await;
     assert!(second.ran(), "{second:?}");
@@ -269,7 +269,7 @@ async fn assert_duplicate_runs_beside_the_original(
         (
             replay.is_replay(),
             replay.body,
-            origin.executions_of(&held_key)
+            service.executions_of(&held_key)
         ),
         (true, second.body, 2)
     );
@@ -283,13 +283,13 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
 
     pair.stop_replication().await;
-    let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http1, "/held").await;
     let name = only_key(&pair.primary).await;
     assert!(name.starts_with("idem:"), "{name}");
 
     // The promoted replica has never seen the claim. The record appears with the next renewal.
     pair.fail_over().await;
-    assert_eq!(pair.origin.executions_of(&running.key), 1);
+    assert_eq!(pair.service.executions_of(&running.key), 1);
     pair.replica
         .wait_reply(&format!("EXISTS {name}"), ":1")
         .await;
@@ -305,7 +305,7 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
         (
             replay.is_replay(),
             replay.body,
-            pair.origin.executions_of(&key)
+            pair.service.executions_of(&key)
         ),
         (true, first.body, 1)
     );
@@ -323,7 +323,7 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     ];
     let mut pair = Pair::start(&primary, vec![plugin(json!({}))]).await;
     first_payment(&pair.envoys[0]).await;
-    let running = HeldRequest::start(&pair.envoys[0], &pair.origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http1, "/held").await;
 
     pair.replicated().await;
     pair.stop_replication().await;
@@ -341,7 +341,7 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
             refusal(409, "in-flight")
         );
     }
-    assert_eq!(pair.origin.executions_of(&new_key), 0);
+    assert_eq!(pair.service.executions_of(&new_key), 0);
     pair.envoys[0].wait_log("no_replicas", PATIENCE).await;
 
     // The result can't be written, so the record stays in flight until the failover.
@@ -354,12 +354,12 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     pair.fail_over().await;
     let (replay, _) = ask_until_decided(&pair.envoys[0], Protocol::Http2, &held).await;
     assert_eq!(
-        (replay.replays(&first), pair.origin.executions_of(&held_key)),
+        (replay.replays(&first), pair.service.executions_of(&held_key)),
         (true, 1)
     );
     let run = ask(&pair.envoys[0], Protocol::Http1, &new).await;
     assert_eq!(
-        (run.ran(), pair.origin.executions_of(&new_key)),
+        (run.ran(), pair.service.executions_of(&new_key)),
         (true, 1),
         "{run:?}"
     );
@@ -387,18 +387,18 @@ async fn flood(redis: &Redis, mut enough: impl AsyncFnMut(&str) -> bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
     for policy in ["noeviction", "allkeys-lru", "volatile-lru"] {
-        let (redis, origin) = (
+        let (redis, service) = (
             Redis::start_with(&["--maxmemory-policy", policy]).await,
-            Origin::start().await,
+            FakeService::start().await,
         );
         let builder = Envoy::builder()
             .plugin(plugin(json!({})))
-            .origin_addr(origin.addr());
+            .service_addr(service.addr());
         let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
         first_payment(&envoy).await;
         redis.command("FLUSHDB").await;
 
-        let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
+        let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/held").await;
         let name = only_key(&redis).await;
 
         let used = used_memory(&redis).await;
@@ -418,9 +418,9 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
         .await;
 
         if policy == "noeviction" {
-            assert_claim_is_kept(&envoy, &origin, &redis, running, used).await;
+            assert_claim_is_kept(&envoy, &service, &redis, running, used).await;
         } else {
-            assert_duplicate_runs(&envoy, &origin, &redis, running, policy).await;
+            assert_duplicate_runs(&envoy, &service, &redis, running, policy).await;
         }
     }
 }
@@ -428,7 +428,7 @@ async fn only_noeviction_keeps_a_claim_in_a_full_redis() {
 /// Redis has evicted the claim of `running`, so a duplicate runs while the original still does.
 async fn assert_duplicate_runs(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     redis: &Redis,
     running: HeldRequest,
     policy: &str,
@@ -439,7 +439,7 @@ async fn assert_duplicate_runs(
 
     let duplicate = ask(envoy, Protocol::Http2, &running.request).await;
     assert!(duplicate.ran(), "{policy}: {duplicate:?}");
-    assert_eq!(origin.executions_of(&running.key), 2, "{policy}");
+    assert_eq!(service.executions_of(&running.key), 2, "{policy}");
     let (_, _, original) = running.finish().await;
     assert_ne!(original.execution(), duplicate.execution(), "{policy}");
 }
@@ -447,7 +447,7 @@ async fn assert_duplicate_runs(
 /// Redis is full, and still has the claim of `running`. It used `used` bytes before the flood.
 async fn assert_claim_is_kept(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     redis: &Redis,
     running: HeldRequest,
     used: u64,
@@ -464,7 +464,7 @@ async fn assert_claim_is_kept(
         ask(envoy, Protocol::Http1, &new).await.kind(),
         refusal(503, "store-unavailable")
     );
-    assert_eq!(origin.executions_of(&new_key), 0);
+    assert_eq!(service.executions_of(&new_key), 0);
 
     // The result finds no room either. It is written once Redis has room again.
     let (key, request, first) = running.finish().await;
@@ -476,7 +476,7 @@ async fn assert_claim_is_kept(
     redis.command("CONFIG SET maxmemory 0").await;
     let (replay, _) = ask_until_decided(envoy, Protocol::Http1, &request).await;
     assert_eq!(
-        (replay.is_replay(), replay.body, origin.executions_of(&key)),
+        (replay.is_replay(), replay.body, service.executions_of(&key)),
         (true, first.body, 1)
     );
 }

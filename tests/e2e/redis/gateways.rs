@@ -1,7 +1,7 @@
 //! HTTP gateways in front of Redis, through the compiled filter: how often the upstream ran, and what a failing gateway does.
 //!
 //! A gateway takes Redis commands over HTTP. Its dialect is that of Webdis, or one of Upstash's
-//! two. `TOKEN` is the one that the test kit's Upstash accepts, and `origin` is the service.
+//! two. `TOKEN` is the one that the test kit's Upstash accepts, and `service` is the service.
 
 use std::net::SocketAddr;
 
@@ -28,11 +28,11 @@ async fn gateway(dialect: &str, redis: &Redis) -> (SocketAddr, Box<dyn Send>) {
     (upstash.addr(), Box::new(upstash))
 }
 
-async fn envoy(gateway: SocketAddr, origin: &Origin, plugin: Value, token: &str) -> Envoy {
+async fn envoy(gateway: SocketAddr, service: &FakeService, plugin: Value, token: &str) -> Envoy {
     let builder = Envoy::builder()
         .plugin(plugin)
         .vm_env("UPSTASH_REDIS_REST_TOKEN", token)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     with_gateway(builder, gateway).start().await
 }
 
@@ -45,15 +45,15 @@ const LATIN_1: &[u8; 2] = b"\xe9b";
 /// Races duplicates over two Envoys on one gateway. One stores its records as Redis hashes, and
 /// the other in the compact format, as Redis strings. The checks share these processes.
 async fn runs_each_key_once(dialect: &str) {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let (gateway, _running) = gateway(dialect, &redis).await;
     // The body has every byte value, and a header is not UTF-8. Both must survive the gateway.
     let body: Vec<u8> = (0..=255).cycle().take(5_000).collect();
     let reply = Reply::status(201)
         .header("x-part", LATIN_1)
         .chunk(body.clone());
-    origin.respond("/pay", reply);
-    let writing = |format| envoy(gateway, &origin, plugin(dialect, format), TOKEN);
+    service.respond("/pay", reply);
+    let writing = |format| envoy(gateway, &service, plugin(dialect, format), TOKEN);
     let (one, two) = tokio::join!(writing("hash"), writing("compact"));
     let keys: Vec<String> = (0..KEYS).map(|_| unique_key()).collect();
 
@@ -63,7 +63,7 @@ async fn runs_each_key_once(dialect: &str) {
         for envoy in [&one, &two] {
             assert_replays_and_refuses_another_body(envoy, key, &body).await;
         }
-        assert_eq!(origin.executions_of(key), 1, "{key}");
+        assert_eq!(service.executions_of(key), 1, "{key}");
     }
 
     // Redis has one record for each key, and nothing else.
@@ -74,7 +74,7 @@ async fn runs_each_key_once(dialect: &str) {
             .starts_with(&format!(":{KEYS}\r"))
     );
     // A failure also reaches the ring, which is Redis's list of records that need a decision.
-    super::ring::assert_first_failure_is_noted(&one, &origin, &redis).await;
+    super::ring::assert_first_failure_is_noted(&one, &service, &redis).await;
     tokio::join!(one.assert_sound(), two.assert_sound());
 }
 
@@ -166,9 +166,9 @@ mod wasm_only {
             ("upstash_base64", TOKEN, "the gateway sent no valid reply in time"),
         ];
         for (dialect, token, says) in cases {
-            let (mut redis, origin) = (Redis::start().await, Origin::start().await);
+            let (mut redis, service) = (Redis::start().await, FakeService::start().await);
             let (gateway, _running) = gateway(dialect, &redis).await;
-            let envoy = envoy(gateway, &origin, plugin(dialect, "compact"), token).await;
+            let envoy = envoy(gateway, &service, plugin(dialect, "compact"), token).await;
 
             redis.kill();
             let key = unique_key();
@@ -178,7 +178,7 @@ mod wasm_only {
                 refusal(503, "store-unavailable"),
                 "{dialect}: {refused:?}"
             );
-            assert_eq!(origin.executions_of(&key), 0);
+            assert_eq!(service.executions_of(&key), 0);
             envoy.wait_log(says, PATIENCE).await;
             assert!(!envoy.log_contains(token));
 
@@ -192,7 +192,7 @@ mod wasm_only {
                         == 200
                 })
                 .await;
-                assert_eq!(origin.executions_of(&key), 1, "{dialect}");
+                assert_eq!(service.executions_of(&key), 1, "{dialect}");
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Envoy follows a failover by health check (Sentinel), by DNS (managed endpoints), or by a new connection to the same address.
 //!
 //! `first_payment` pays with new keys until the store works. A `Relay` is a TCP hop whose target a
-//! test can change, and `origin` is the service.
+//! test can change, and `service` is the service.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -101,11 +101,11 @@ async fn check_failover(wiring: Wiring, old_primary: OldPrimary) {
         Redis::replica_of(old.addr()).await,
         Relay::to(old.addr()).await,
     );
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let builder = Envoy::builder()
         .workers(1)
         .plugin(on_redis(default_plugin(), Pace::STEADY));
-    let builder = builder.origin_addr(origin.addr());
+    let builder = builder.service_addr(service.addr());
     let envoy = if wiring == Wiring::Direct {
         with_direct_link(builder.native(false), "redis-link", address.addr())
             .start()
@@ -116,7 +116,7 @@ async fn check_failover(wiring: Wiring, old_primary: OldPrimary) {
     first_payment(&envoy).await;
 
     // One payment runs during the failover. Its result must reach the new primary.
-    let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
+    let (barrier, (key, request)) = (service.hold("/held"), new_payment("/held"));
     let running = begin(&envoy, Protocol::Http1, &request).await;
     barrier.wait_arrived(1, PATIENCE).await;
 
@@ -139,8 +139,8 @@ async fn check_failover(wiring: Wiring, old_primary: OldPrimary) {
 
     first_payment(&envoy).await;
     envoy.settled().await;
-    assert_replayed(&envoy, &origin, Protocol::Http2, &request, &first).await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_replayed(&envoy, &service, Protocol::Http2, &request, &first).await;
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// `HOST=native` skips these tests. With the native module:
@@ -169,12 +169,12 @@ mod wasm_only {
             .await;
         let _sentinel = redis::Sentinel::watching(&old).await;
 
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
         let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
         let builder = Envoy::builder()
             .workers(1)
             .plugin(plugin)
-            .origin_addr(origin.addr());
+            .service_addr(service.addr());
         let patch = json!({
             "settings": {"op_timeout": Pace::STEADY.op_timeout},
             "redis_cluster": {
@@ -230,22 +230,22 @@ mod wasm_only {
             })
             .await;
             assert_eq!(
-                (replay.is_replay(), &replay.body, origin.executions_of(key)),
+                (replay.is_replay(), &replay.body, service.executions_of(key)),
                 (true, &first.body, 1)
             );
         }
 
-        assert_no_key_ran_twice(&origin);
+        assert_no_key_ran_twice(&service);
     }
 
     /// This also covers the keys with which `first_payment` was refused.
-    fn assert_no_key_ran_twice(origin: &Origin) {
-        let runs = origin
+    fn assert_no_key_ran_twice(service: &FakeService) {
+        let runs = service
             .requests()
             .into_iter()
             .filter(|seen| seen.complete)
             .count();
-        let keys: std::collections::BTreeSet<_> = origin
+        let keys: std::collections::BTreeSet<_> = service
             .requests()
             .into_iter()
             .map(|seen| seen.key().map(<[u8]>::to_vec))
@@ -263,13 +263,13 @@ mod wasm_only {
             let _relay = Relay::at(([127, 0, 0, 2], old.addr().port()).into(), new.addr()).await;
             // The name resolves to 127.0.0.1, the old primary, until this becomes 2.
             let last = Arc::new(AtomicU8::new(1));
-            let (dns, origin) = (dns(Arc::clone(&last)).await, Origin::start().await);
+            let (dns, service) = (dns(Arc::clone(&last)).await, FakeService::start().await);
 
             let plugin = on_redis(plugin_with(json!({"lock_ttl": "5s"})), Pace::STEADY);
             let builder = Envoy::builder()
                 .workers(1)
                 .plugin(plugin)
-                .origin_addr(origin.addr());
+                .service_addr(service.addr());
             let patch = json!({
                 "settings": {"op_timeout": Pace::STEADY.op_timeout},
                 "redis_cluster": {
@@ -306,7 +306,7 @@ mod wasm_only {
                 refusal(503, "store-unavailable"),
                 "{dies}: {answer:?}"
             );
-            assert_eq!(origin.executions_of(&refused), 0);
+            assert_eq!(service.executions_of(&refused), 0);
 
             last.store(2, Ordering::Relaxed);
             first_payment(&envoy).await;
@@ -316,7 +316,7 @@ mod wasm_only {
             );
             assert_replayed(
                 &envoy,
-                &origin,
+                &service,
                 Protocol::Http2,
                 &Request::payment(key),
                 &first,

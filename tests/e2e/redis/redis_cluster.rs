@@ -19,13 +19,13 @@ use testkit::redis_cluster::{SHARDS, SLOTS, Slots};
 use testkit::*;
 
 /// Starts an Envoy on the cluster, and waits until it knows all nodes.
-async fn envoy(cluster: &RedisCluster, origin: &Origin, pace: Pace, workers: usize) -> Envoy {
+async fn envoy(cluster: &RedisCluster, service: &FakeService, pace: Pace, workers: usize) -> Envoy {
     let mut plugin = on_redis(plugin_with(rule(pace)), pace);
     plugin["store"]["redis"]["streams"] = json!(16);
     let builder = Envoy::builder()
         .workers(workers)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = linked_to_cluster(builder, &cluster.addrs(), pace)
         .start()
         .await;
@@ -158,7 +158,7 @@ impl Load {
 }
 
 /// Retries each key until it is replayed. Returns how often the service has run each.
-async fn audit(envoy: &Envoy, origin: &Origin, keys: BTreeSet<String>) -> BTreeMap<String, usize> {
+async fn audit(envoy: &Envoy, service: &FakeService, keys: BTreeSet<String>) -> BTreeMap<String, usize> {
     let all: Vec<String> = keys.into_iter().collect();
     let probes = all.chunks(all.len().div_ceil(16).max(1)).map(async |part| {
         let mut client = Client::connect(envoy.addr(), Protocol::Http2).await;
@@ -172,7 +172,7 @@ async fn audit(envoy: &Envoy, origin: &Origin, keys: BTreeSet<String>) -> BTreeM
     all_at_once(probes).await;
 
     let mut runs: BTreeMap<String, usize> = all.into_iter().map(|key| (key, 0)).collect();
-    for seen in origin.requests().iter().filter(|seen| seen.complete) {
+    for seen in service.requests().iter().filter(|seen| seen.complete) {
         let key = String::from_utf8(seen.key().unwrap_or_default().to_vec()).unwrap();
         if let Some(runs) = runs.get_mut(&key) {
             *runs += 1;
@@ -217,8 +217,8 @@ async fn redirects(envoy: &Envoy) -> u64 {
 async fn a_dead_shard_fails_its_own_keys_only() {
     // A failover could lose acknowledged writes, so this test turns failovers off.
     let cluster = RedisCluster::start(&["--cluster-replica-no-failover", "yes"]).await;
-    let (origin, slots) = (Origin::start().await, slots_of_keys());
-    let envoy = envoy(&cluster, &origin, Pace::CLUSTER, 1).await;
+    let (service, slots) = (FakeService::start().await, slots_of_keys());
+    let envoy = envoy(&cluster, &service, Pace::CLUSTER, 1).await;
 
     // 48 clients send each new key up to twice.
     let load = Load::start(&[&envoy], 48, 2, unique_key);
@@ -276,7 +276,7 @@ async fn a_dead_shard_fails_its_own_keys_only() {
     );
     println!("border      {:?}", summary(of_border.iter()));
 
-    assert_refused_keys_have_not_run(&shots, dead, &slots, &origin);
+    assert_refused_keys_have_not_run(&shots, dead, &slots, &service);
 
     // Keys apart from the dead shard are all served, much faster than its own are refused.
     let of_live: Vec<&Shot> = within(known)
@@ -294,16 +294,16 @@ async fn a_dead_shard_fails_its_own_keys_only() {
         "{live_median:?} beside {dead_median:?}"
     );
 
-    assert_border_keys_wait_little(&of_border, dead_median, &origin);
+    assert_border_keys_wait_little(&of_border, dead_median, &service);
 
     // When the shard is back, every key ends with one execution.
     cluster.nodes[0].resume();
-    let runs = audit(&envoy, &origin, keys_of(&[shots, of_border].concat())).await;
+    let runs = audit(&envoy, &service, keys_of(&[shots, of_border].concat())).await;
     assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
 }
 
 /// A key of shard 0 that was first sent after the shard hung at `dead`, and got 503, has not run.
-fn assert_refused_keys_have_not_run(shots: &[Shot], dead: Instant, slots: &Slots, origin: &Origin) {
+fn assert_refused_keys_have_not_run(shots: &[Shot], dead: Instant, slots: &Slots, service: &FakeService) {
     let failed: BTreeSet<String> = shots
         .iter()
         .filter(|shot| shot.at > dead && shot.status == 503 && slots.shard_of(&shot.key) == 0)
@@ -315,13 +315,13 @@ fn assert_refused_keys_have_not_run(shots: &[Shot], dead: Instant, slots: &Slots
         .map(|shot| shot.key.clone())
         .collect();
     for key in failed.difference(&before) {
-        assert_eq!(origin.executions_of(key), 0, "{key}");
+        assert_eq!(service.executions_of(key), 0, "{key}");
     }
 }
 
 /// Keys at the border are answered in bounded time, and each has run only if it got 200.
 /// `dead_median` is the median time in which a key of the dead shard is refused.
-fn assert_border_keys_wait_little(of_border: &[Shot], dead_median: Duration, origin: &Origin) {
+fn assert_border_keys_wait_little(of_border: &[Shot], dead_median: Duration, service: &FakeService) {
     // A key that runs waits for two operations, its claim and its result, and a refused key for one.
     // The factor 4 allows twice that. docs/dev/flow-control.md limits any wait to 8 timeouts.
     let (kinds, [border_median, _, longest]) = summary(of_border.iter());
@@ -338,7 +338,7 @@ fn assert_border_keys_wait_little(of_border: &[Shot], dead_median: Duration, ori
             "{shot:?}"
         );
         assert_eq!(
-            origin.executions_of(&shot.key),
+            service.executions_of(&shot.key),
             usize::from(has_run),
             "{shot:?}"
         );
@@ -355,10 +355,10 @@ mod wasm_only {
     async fn keys_are_spread_over_the_shards_and_each_runs_once() {
         const LANES: usize = 16;
         const KEYS_OF_A_LANE: usize = 20;
-        let (cluster, origin) = (RedisCluster::start(&[]).await, Origin::start().await);
+        let (cluster, service) = (RedisCluster::start(&[]).await, FakeService::start().await);
         let (one, two) = tokio::join!(
-            envoy(&cluster, &origin, Pace::PATIENT, 2),
-            envoy(&cluster, &origin, Pace::PATIENT, 2)
+            envoy(&cluster, &service, Pace::PATIENT, 2),
+            envoy(&cluster, &service, Pace::PATIENT, 2)
         );
 
         // Send the same keys through both Envoys at once.
@@ -377,7 +377,7 @@ mod wasm_only {
         };
         all_at_once((0..lanes.len()).flat_map(|nth| [race(&one, nth), race(&two, nth)])).await;
 
-        let runs = audit(&two, &origin, lanes.into_iter().flatten().collect()).await;
+        let runs = audit(&two, &service, lanes.into_iter().flatten().collect()).await;
         assert_eq!(runs.len(), LANES * KEYS_OF_A_LANE);
         assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
 
@@ -413,10 +413,10 @@ mod wasm_only {
             "--cluster-preferred-endpoint-type",
             "hostname",
         ];
-        let (cluster, origin) = (RedisCluster::start(&by_name).await, Origin::start().await);
+        let (cluster, service) = (RedisCluster::start(&by_name).await, FakeService::start().await);
         let (one, two) = tokio::join!(
-            envoy(&cluster, &origin, Pace::PATIENT, 2),
-            envoy(&cluster, &origin, Pace::PATIENT, 2)
+            envoy(&cluster, &service, Pace::PATIENT, 2),
+            envoy(&cluster, &service, Pace::PATIENT, 2)
         );
 
         // Half of the keys are in the slots that move.
@@ -459,7 +459,7 @@ mod wasm_only {
             "{:?}",
             summary(shots.iter())
         );
-        let runs = audit(&one, &origin, keys_of(&shots)).await;
+        let runs = audit(&one, &service, keys_of(&shots)).await;
         assert!(runs.values().all(|runs| *runs == 1), "{runs:?}");
 
         assert_redirects_end(&one, &MOVED).await;
@@ -533,14 +533,14 @@ mod storms {
             .and_then(|minutes| minutes.parse().ok());
         // There are two rounds, or as many as fit a third of `CHAOS_MINUTES`.
         let end = Instant::now() + Duration::from_secs(minutes.unwrap_or(0) * 20);
-        let (mut cluster, origin, slots) = (
+        let (mut cluster, service, slots) = (
             RedisCluster::start(&[]).await,
-            Origin::start().await,
+            FakeService::start().await,
             slots_of_keys(),
         );
         let (one, two) = tokio::join!(
-            envoy(&cluster, &origin, Pace::CLUSTER, 2),
-            envoy(&cluster, &origin, Pace::CLUSTER, 2)
+            envoy(&cluster, &service, Pace::CLUSTER, 2),
+            envoy(&cluster, &service, Pace::CLUSTER, 2)
         );
 
         let mut round = 0;
@@ -618,7 +618,7 @@ mod storms {
                 .count();
             assert!(refused > 0, "no request for the failed shard was refused");
 
-            let runs = audit(&one, &origin, keys_of(&shots)).await;
+            let runs = audit(&one, &service, keys_of(&shots)).await;
             let again: Vec<&String> = runs
                 .iter()
                 .filter(|(_, runs)| **runs != 1)

@@ -11,15 +11,15 @@ use testkit::*;
 const EVICTION_WARNING: &str = "Redis: it evicts records when its memory is full";
 
 /// Starts the service and an Envoy on `redis`, with a timeout that only a hung store reaches.
-async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
-    let origin = Origin::start().await;
+async fn world(redis: &Redis, wasm: Wasm) -> (FakeService, Envoy) {
+    let service = FakeService::start().await;
     let mut plugin = plugin_with(json!({}));
     plugin["store"] = json!({"redis": {"cluster": "redis-link", "timeout": "2s"}});
     let builder = Envoy::builder()
         .workers(1)
         .wasm(wasm)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = with_link(
         builder,
         redis.addr(),
@@ -27,23 +27,23 @@ async fn world(redis: &Redis, wasm: Wasm) -> (Origin, Envoy) {
     )
     .start()
     .await;
-    (origin, envoy)
+    (service, envoy)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
     let redis =
         Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
-    let (origin, envoy) = world(&redis, Wasm::Dist).await;
+    let (service, envoy) = world(&redis, Wasm::Dist).await;
 
-    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_runs_once(&envoy, &service, "/pay").await;
     envoy.wait_metric("redis.evicting", 1, PATIENCE).await;
     // This Redis has no append-only file either, which the same check finds.
     envoy.wait_metric("redis.without_aof", 1, PATIENCE).await;
     envoy.wait_log(EVICTION_WARNING, PATIENCE).await;
 
     assert_warning_names_the_policy_to_set(&envoy);
-    assert_next_payment_does_not_repeat_the_check(&envoy, &origin, &redis).await;
+    assert_next_payment_does_not_repeat_the_check(&envoy, &service, &redis).await;
 }
 
 fn assert_warning_names_the_policy_to_set(envoy: &Envoy) {
@@ -59,10 +59,10 @@ fn assert_warning_names_the_policy_to_set(envoy: &Envoy) {
 
 async fn assert_next_payment_does_not_repeat_the_check(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     redis: &Redis,
 ) {
-    assert_runs_once(envoy, origin, "/pay").await;
+    assert_runs_once(envoy, service, "/pay").await;
     // Redis has been sent `INFO` only once.
     assert!(
         redis
@@ -86,7 +86,7 @@ async fn assert_next_payment_does_not_repeat_the_check(
 async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
     // This Redis has no `INFO`.
     let redis = Redis::start_with(&["--rename-command", "INFO", ""]).await;
-    let (origin, envoy) = world(&redis, Wasm::Dist).await;
+    let (service, envoy) = world(&redis, Wasm::Dist).await;
 
     let (key, request) = new_payment("/pay");
     assert!(ask(&envoy, Protocol::Http1, &request).await.ran());
@@ -110,7 +110,7 @@ async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
     envoy
         .wait_log("Redis: it has lost a record", PATIENCE)
         .await;
-    assert_eq!(origin.executions_of(&key), 2);
+    assert_eq!(service.executions_of(&key), 2);
 }
 
 /// `HOST=native` skips these tests. With the native module:
@@ -126,13 +126,13 @@ mod wasm_only {
         // Redis evicts, but its ACL keeps the filter from finding that out.
         let reply = redis.command("ACL SETUSER default -info").await;
         assert!(reply.starts_with("+OK"), "{reply}");
-        let (origin, envoy) = world(&redis, Wasm::TestHooks).await;
+        let (service, envoy) = world(&redis, Wasm::TestHooks).await;
 
-        assert_runs_once(&envoy, &origin, "/pay").await;
+        assert_runs_once(&envoy, &service, "/pay").await;
         envoy
             .wait_log("Redis: whether it evicts records is unknown", PATIENCE)
             .await;
-        assert_runs_once(&envoy, &origin, "/pay").await;
+        assert_runs_once(&envoy, &service, "/pay").await;
         let counts = (
             envoy.metric("redis.evicting").await,
             envoy.metric("store_errors").await,
@@ -147,7 +147,7 @@ mod wasm_only {
         eventually("the gauge redis.evicting is 1", async || {
             let (key, request) = new_payment("/pay");
             let _ = ask(&envoy, Protocol::Http1, &request).await;
-            assert!(origin.executions_of(&key) <= 1);
+            assert!(service.executions_of(&key) <= 1);
             envoy.metric("redis.evicting").await == 1
         })
         .await;

@@ -1,6 +1,6 @@
 //! Checks execution counts, responses and latency bounds when Redis or its link fails.
 //!
-//! A `HeldRequest` waits at the service (`origin`) until it is finished. `redis.restart()` brings
+//! A `HeldRequest` waits at the service (`service`) until it is finished. `redis.restart()` brings
 //! Redis back empty, and `envoy.settled()` waits until no write is pending. A `Relay` is a TCP hop
 //! in front of Redis that can delay or damage what it carries.
 
@@ -27,13 +27,13 @@ impl Wiring {
     const BOTH: [Self; 2] = [Self::Proxied, Self::Direct];
 }
 
-async fn envoy(link: Wiring, redis: SocketAddr, origin: &Origin, rule: Value) -> Envoy {
+async fn envoy(link: Wiring, redis: SocketAddr, service: &FakeService, rule: Value) -> Envoy {
     let mut plugin = plugin_with(rule);
     plugin["store"] = json!({"redis": {"cluster": "redis-link"}});
     let builder = Envoy::builder()
         .workers(4)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     match link {
         Wiring::Proxied => with_link(builder, redis, &json!({})),
         Wiring::Direct => with_direct_link(builder, "redis-link", redis),
@@ -43,10 +43,10 @@ async fn envoy(link: Wiring, redis: SocketAddr, origin: &Origin, rule: Value) ->
 }
 
 /// Redis, the upstream and an Envoy.
-async fn world(link: Wiring, rule: Value) -> (Redis, Origin, Envoy) {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    let envoy = envoy(link, redis.addr(), &origin, rule).await;
-    (redis, origin, envoy)
+async fn world(link: Wiring, rule: Value) -> (Redis, FakeService, Envoy) {
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    let envoy = envoy(link, redis.addr(), &service, rule).await;
+    (redis, service, envoy)
 }
 
 /// Sends a request and asserts a timely response.
@@ -76,7 +76,7 @@ fn assert_unavailable(answer: &Response) {
 /// Asserts that a retry replays the first response without executing.
 async fn assert_kept(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     key: &str,
     request: &Request,
     first: &Response,
@@ -87,7 +87,7 @@ async fn assert_kept(
         (true, &first.body),
         "{retry:?}"
     );
-    assert_eq!(origin.executions_of(key), 1);
+    assert_eq!(service.executions_of(key), 1);
 }
 
 /// Retries until the store recovers. Until then, each response must be a timely 503, or a 409 while an unanswered
@@ -109,14 +109,14 @@ async fn send_until_ok(envoy: &Envoy, request: &Request) -> Response {
 async fn a_dead_redis_refuses_requests_until_it_is_back() {
     const REFUSED_TRIES: u64 = 8;
     for link in Wiring::BOTH {
-        let (mut redis, origin, envoy) = world(link, json!({})).await;
+        let (mut redis, service, envoy) = world(link, json!({})).await;
 
         redis.kill();
         let (key, request) = new_payment("/pay");
         for _ in 0..REFUSED_TRIES {
             assert_unavailable(&send(&envoy, &request).await);
         }
-        assert_eq!(origin.requests().len(), 0);
+        assert_eq!(service.requests().len(), 0);
         envoy
             .wait_metric("store_errors", REFUSED_TRIES, PATIENCE)
             .await;
@@ -124,15 +124,15 @@ async fn a_dead_redis_refuses_requests_until_it_is_back() {
 
         redis.restart().await;
         let first = send_until_ok(&envoy, &request).await;
-        assert_kept(&envoy, &origin, &key, &request, &first).await;
+        assert_kept(&envoy, &service, &key, &request, &first).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_dies_during_an_execution_and_comes_back_empty_gets_its_result() {
     for link in Wiring::BOTH {
-        let (mut redis, origin, envoy) = world(link, json!({})).await;
-        let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
+        let (mut redis, service, envoy) = world(link, json!({})).await;
+        let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/held").await;
 
         redis.kill();
         let (key, request, first) = finish(running).await;
@@ -142,27 +142,27 @@ async fn a_redis_that_dies_during_an_execution_and_comes_back_empty_gets_its_res
         redis.restart().await;
         envoy.settled().await;
         assert!(redis.command("DBSIZE").await.starts_with(":1\r"));
-        assert_kept(&envoy, &origin, &key, &request, &first).await;
+        assert_kept(&envoy, &service, &key, &request, &first).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_usable() {
     for link in Wiring::BOTH {
-        let (redis, origin, envoy) = world(link, json!({})).await;
+        let (redis, service, envoy) = world(link, json!({})).await;
         // With the scripts cached, Redis applies the timed-out claim when it resumes.
         assert_eq!(send(&envoy, &new_payment("/pay").1).await.status, 200);
 
         redis.pause();
         let (key, request) = new_payment("/pay");
         assert_unavailable(&send(&envoy, &request).await);
-        assert_eq!(origin.executions_of(&key), 0);
+        assert_eq!(service.executions_of(&key), 0);
         envoy.wait_metric("store_errors", 1, PATIENCE).await;
         envoy.wait_log("Redis: operations failed: ", PATIENCE).await;
 
         redis.resume();
         let first = send_until_ok(&envoy, &request).await;
-        assert_kept(&envoy, &origin, &key, &request, &first).await;
+        assert_kept(&envoy, &service, &key, &request, &first).await;
         envoy.settled().await;
     }
 }
@@ -172,8 +172,8 @@ async fn a_redis_that_hangs_during_a_claim_costs_a_timeout_and_leaves_the_key_us
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_is_kept() {
     for link in Wiring::BOTH {
-        let (redis, origin, envoy) = world(link, json!({})).await;
-        let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
+        let (redis, service, envoy) = world(link, json!({})).await;
+        let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/held").await;
 
         redis.pause();
         let start = Instant::now();
@@ -188,15 +188,15 @@ async fn a_redis_that_hangs_during_a_completion_costs_a_timeout_and_the_result_i
 
         redis.resume();
         envoy.settled().await;
-        assert_kept(&envoy, &origin, &key, &request, &first).await;
+        assert_kept(&envoy, &service, &key, &request, &first).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     const LEASE: Duration = Duration::from_secs(1);
-    let (redis, origin, envoy) = world(Wiring::Proxied, json!({"lock_ttl": "1s"})).await;
-    let running = HeldRequest::start(&envoy, &origin, Protocol::Http1, "/held").await;
+    let (redis, service, envoy) = world(Wiring::Proxied, json!({"lock_ttl": "1s"})).await;
+    let running = HeldRequest::start(&envoy, &service, Protocol::Http1, "/held").await;
     let claimed = Instant::now();
 
     let record = redis.ask(&["KEYS", "*"]).await;
@@ -225,7 +225,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
     assert!(lease_until().await >= first_lease + 2000);
 
     let (key, request, first) = finish(running).await;
-    assert_kept(&envoy, &origin, &key, &request, &first).await;
+    assert_kept(&envoy, &service, &key, &request, &first).await;
     assert_eq!(envoy.metric("stale_writes").await, 0);
 }
 
@@ -233,22 +233,22 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
 /// them, they would hold a key whose request is not running. Redis must ignore both.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let relay = Relay::to(redis.addr()).await;
     let rule = json!({"lock_ttl": "4800ms", "on_abandoned": "retain"});
-    let envoy = envoy(Wiring::Proxied, relay.addr(), &origin, rule).await;
+    let envoy = envoy(Wiring::Proxied, relay.addr(), &service, rule).await;
 
     let mut late_claims = 0;
     for delay in [3_000, 10_000].map(Duration::from_millis) {
-        let (released, left) = delay_claims_and_renewals(&envoy, &origin, &relay, delay).await;
+        let (released, left) = delay_claims_and_renewals(&envoy, &service, &relay, delay).await;
 
         // A released payment has run once and got 503. Its retry is the second run.
         for (key, request) in released {
-            retry_after_delay(&envoy, &origin, &key, &request, Sent::Released, delay).await;
+            retry_after_delay(&envoy, &service, &key, &request, Sent::Released, delay).await;
         }
         for (key, request) in left {
             let was_free =
-                retry_after_delay(&envoy, &origin, &key, &request, Sent::ClientLeft, delay).await;
+                retry_after_delay(&envoy, &service, &key, &request, Sent::ClientLeft, delay).await;
             late_claims += usize::from(was_free);
         }
     }
@@ -256,7 +256,7 @@ async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
     assert!(late_claims > 0, "no claim of a leaving client was delayed");
     // No execution was a takeover.
     assert!(
-        origin
+        service
             .requests()
             .iter()
             .all(|seen| seen.header("x-idempotency-attempt").is_none())
@@ -270,7 +270,7 @@ type Payments = Vec<(String, Request)>;
 /// late. Returns the four, which the service answers with 503, and the eight, whose clients leave.
 async fn delay_claims_and_renewals(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     relay: &Relay,
     delay: Duration,
 ) -> (Payments, Payments) {
@@ -283,7 +283,7 @@ async fn delay_claims_and_renewals(
 
     let busy = Barrier::new();
     // The first execution is not processed, so its claim is released.
-    origin.on(
+    service.on(
         "/busy",
         Behaviour::first_waits_and_gets(&busy, || Reply::status(503)),
     );
@@ -341,7 +341,7 @@ enum Sent {
 /// forwarded its request before the client left. Returns whether the key was free.
 async fn retry_after_delay(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     key: &str,
     request: &Request,
     sent: Sent,
@@ -352,14 +352,14 @@ async fn retry_after_delay(
         Sent::ClientLeft => 1,
     };
 
-    if origin.executions_of(key) == runs {
+    if service.executions_of(key) == runs {
         // Its claim took a new connection, which has no delay, so it has already run.
         let retry = send(envoy, request).await;
         assert!(
             retry.is_replay() || retry.kind() == refusal(424, "failed"),
             "{retry:?}"
         );
-        assert_eq!(origin.executions_of(key), runs, "{delay:?}");
+        assert_eq!(service.executions_of(key), runs, "{delay:?}");
         return false;
     }
 
@@ -367,12 +367,12 @@ async fn retry_after_delay(
     if sent == Sent::ClientLeft && answer.status == 424 && answer.json()["reason"] == "client_gone"
     {
         // Its client left after the filter had forwarded it, and before the service got it.
-        assert_eq!(origin.executions_of(key), 0, "{delay:?}");
+        assert_eq!(service.executions_of(key), 0, "{delay:?}");
         return false;
     }
 
     assert_eq!(answer.status, 200, "{delay:?}: {answer:?}");
-    assert_eq!(origin.executions_of(key), runs, "{delay:?}");
+    assert_eq!(service.executions_of(key), runs, "{delay:?}");
     assert!(send(envoy, request).await.is_replay());
     true
 }
@@ -380,13 +380,13 @@ async fn retry_after_delay(
 /// After a lost reply, `redis_proxy` pairs each command with the reply of the next, for as long as commands keep coming.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let relay = Relay::to(redis.addr()).await;
     let plugin = on_redis(default_plugin(), Pace::STEADY);
     let builder = Envoy::builder()
         .workers(1)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = linked(builder, relay.addr(), Pace::STEADY).start().await;
     assert_eq!(
         ask(&envoy, Protocol::Http1, &new_payment("/pay").1)
@@ -423,7 +423,7 @@ async fn the_link_recovers_from_a_lost_reply_under_steady_load() {
         while let Some((key, status, is_after_loss)) = payments.try_join_next().map(Result::unwrap)
         {
             assert_eq!(
-                origin.executions_of(&key),
+                service.executions_of(&key),
                 usize::from(status == 200),
                 "{status}"
             );

@@ -1,7 +1,7 @@
 //! Races between two Envoys on one Redis, and the mistakes one can make in the link.
 //!
 //! The link is a cluster, `redis-link`, whose framing filter and TCP upstream lead to a listener
-//! with `redis_proxy`. That listener uses the cluster `redis`. `origin` is the service's cluster.
+//! with `redis_proxy`. That listener uses the cluster `redis`. `service` is the service's cluster.
 
 use serde_json::{Value, json};
 
@@ -17,13 +17,13 @@ const RACERS: usize = 20;
 /// Asserts that a misconfigured link refuses in time, executes nothing, and logs one of `says`. The
 /// filter's store is `cluster`, and `change` edits each part of the link by its name.
 async fn assert_mistake_is_named(cluster: &str, says: &[&str], change: impl Fn(&str, &mut Value)) {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let mut plugin = plugin_with(json!({}));
     plugin["store"] = json!({"redis": {"cluster": cluster, "timeout": "500ms"}});
     let builder = Envoy::builder()
         .workers(1)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = with_changed_link(builder, redis.addr(), change)
         .start()
         .await;
@@ -37,7 +37,7 @@ async fn assert_mistake_is_named(cluster: &str, says: &[&str], change: impl Fn(&
             refusal(503, "store-unavailable"),
             "{says:?}: {answer:?}\n{log}"
         );
-        assert_eq!(origin.executions_of(&key), 0, "{says:?}");
+        assert_eq!(service.executions_of(&key), 0, "{says:?}");
     }
 
     eventually("the log names the mistake", async || {
@@ -120,7 +120,7 @@ mod both_builds {
                 let answers =
                     all_at_once(racers.iter_mut().map(|racer| racer.send(&request))).await;
                 let answers = answers.into_iter().map(Result::unwrap).collect();
-                assert_one_has_run(&world.origin, &key, answers);
+                assert_one_has_run(&world.service, &key, answers);
             }
         });
         all_at_once(lanes).await;
@@ -155,9 +155,9 @@ mod both_builds {
     }
 
     /// Of the answers to one key, one is from the service. Each other is its replay, or a 409.
-    fn assert_one_has_run(origin: &Origin, key: &str, answers: Vec<Response>) {
+    fn assert_one_has_run(service: &FakeService, key: &str, answers: Vec<Response>) {
         let (firsts, others): (Vec<_>, Vec<_>) = answers.into_iter().partition(Response::ran);
-        assert_eq!((origin.executions_of(key), firsts.len()), (1, 1), "{key}");
+        assert_eq!((service.executions_of(key), firsts.len()), (1, 1), "{key}");
         for other in others {
             assert!(
                 other.replays(&firsts[0]) || other.kind() == refusal(409, "in-flight"),

@@ -1,6 +1,6 @@
 //! Requests whose claims are in Redis: what waits for the claim, what is forwarded, and what Redis stores.
 //!
-//! One rule covers each POST, and `origin` is the service. `redis.pause()` stops Redis's process,
+//! One rule covers each POST, and `service` is the service. `redis.pause()` stops Redis's process,
 //! so that a claim waits. `Pace::PATIENT` gives the store 8 s for it.
 
 use serde_json::{Value, json};
@@ -45,11 +45,11 @@ async fn warm(envoy: &Envoy) {
 /// See envoyproxy/envoy#28826.
 #[tokio::test(flavor = "multi_thread")]
 async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let envoy = envoy(&redis, default_plugin(), |builder| {
         builder
             .hcm_patch(json!({"stream_idle_timeout": "0.4s"}))
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
     })
     .await;
     warm(&envoy).await;
@@ -76,7 +76,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
                 == nth
         })
         .await;
-        assert_eq!(origin.executions_of(&key), 0);
+        assert_eq!(service.executions_of(&key), 0);
 
         redis.resume();
         // If the connection is still open, it must be usable.
@@ -93,7 +93,7 @@ async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
         // The late claim is released, so the retry runs.
         let (retry, _) = ask_until_decided(&envoy, proto, &request).await;
         assert!(retry.ran(), "{retry:?}");
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
         assert!(!envoy.has_trapped(), "{}", envoy.log_text());
         assert_eq!(envoy.metric("unexpected_events").await, 0);
     }
@@ -193,11 +193,11 @@ async fn send_in_pieces(
 async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     const LANES: usize = 8;
     const ROUNDS: usize = 125;
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     // The fingerprint leaves out the body, so the claim is sent as soon as the head has come.
     let plugin =
         plugin_with(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
-    let envoy = envoy(&redis, plugin, |builder| builder.origin_addr(origin.addr())).await;
+    let envoy = envoy(&redis, plugin, |builder| builder.service_addr(service.addr())).await;
 
     let pieces: [&[u8]; 4] = [&[b'a'; 1500], b"b", &[b'c'; 9000], b"end"];
     let lanes = (0..LANES).map(async |lane| {
@@ -209,17 +209,17 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
             let answer = send_in_pieces(&mut client, head, &pieces, round).await;
 
             assert!(answer.ran(), "lane {lane}, round {round}: {answer:?}");
-            assert_eq!(origin.executions_of(&key), 1);
+            assert_eq!(service.executions_of(&key), 1);
         }
     });
     tokio::time::timeout(PATIENCE * 2, all_at_once(lanes))
         .await
         .expect("no lane hangs");
 
-    assert_eq!(origin.requests().len(), LANES * ROUNDS);
+    assert_eq!(service.requests().len(), LANES * ROUNDS);
     let body = pieces.concat();
     assert!(
-        origin
+        service
             .requests()
             .iter()
             .all(|seen| seen.complete && seen.body == body)
@@ -240,14 +240,14 @@ async fn records_of_every_size_come_back_from_redis_whole() {
     for length in [0, 1, 4 << 10, 20_000, 64 << 10, 1_100_000] {
         let body = rng.bytes(length);
         let path = format!("/size/{length}/");
-        world.origin.respond(&path, Reply::ok(body.clone()));
+        world.service.respond(&path, Reply::ok(body.clone()));
         for proto in Protocol::BOTH {
             let (_, request) = new_payment(&path);
             let first = ask(world.first(), proto, &request).await;
             assert!(first.ran() && first.body == body, "{proto:?} {length}");
             // A long response reaches its client before its record is written.
             world.settled().await;
-            assert_replayed(world.other(), &world.origin, proto, &request, &first).await;
+            assert_replayed(world.other(), &world.service, proto, &request, &first).await;
         }
     }
 
@@ -271,7 +271,7 @@ mod wasm_only {
     /// See istio/istio#31194.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_way_to_redis_without_hosts_is_a_store_failure() {
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
+        let (redis, service) = (Redis::start().await, FakeService::start().await);
         let cases = [
             ("link_cluster", "deny"),
             ("link_cluster", "allow"),
@@ -284,7 +284,7 @@ mod wasm_only {
             let builder = Envoy::builder()
                 .workers(1)
                 .plugin(plugin)
-                .origin_addr(origin.addr());
+                .service_addr(service.addr());
             let envoy = with_changed_link(builder, redis.addr(), |name, part| {
                 if name == empty {
                     part["load_assignment"]["endpoints"] = json!([]);
@@ -304,7 +304,7 @@ mod wasm_only {
                             refusal(503, "store-unavailable"),
                             "{what}: {answer:?}"
                         );
-                        assert_eq!(origin.executions_of(&key), 0, "{what}");
+                        assert_eq!(service.executions_of(&key), 0, "{what}");
                     } else {
                         let mark = answer.header("idempotency-protection");
                         assert_eq!(
@@ -312,7 +312,7 @@ mod wasm_only {
                             (200, Some("none")),
                             "{what}: {answer:?}"
                         );
-                        assert_eq!(origin.executions_of(&key), runs, "{what}");
+                        assert_eq!(service.executions_of(&key), runs, "{what}");
                     }
                 }
             }
@@ -327,7 +327,7 @@ mod wasm_only {
     /// On an upload that waited for its claim, see Kuadrant/wasm-shim#388 and envoyproxy/envoy#46842.
     #[tokio::test(flavor = "multi_thread")]
     async fn bodies_are_held_while_redis_is_slow_and_go_on_whole_or_not_at_all() {
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
+        let (redis, service) = (Redis::start().await, FakeService::start().await);
         // Behind the filter, an external processor takes the released body piece by piece.
         let processor = json!({
             "name": "ext_proc",
@@ -345,7 +345,7 @@ mod wasm_only {
         let plugin = plugin_with(json!({"max_request_body_bytes": 2 << 20}));
         let envoy = envoy(&redis, plugin, |builder| {
             builder
-                .origin_addr(origin.addr())
+                .service_addr(service.addr())
                 .filters_after(vec![processor])
                 .extra_cluster(processing)
                 .per_connection_buffer_limit_bytes(4 << 20)
@@ -363,7 +363,7 @@ mod wasm_only {
                     .key(&key)
                     .body(&body)
                     .chunked(&[chunk]);
-                check_slow_claims(&envoy, &origin, &redis, proto, &key, &request).await;
+                check_slow_claims(&envoy, &service, &redis, proto, &key, &request).await;
             }
         }
 
@@ -373,7 +373,7 @@ mod wasm_only {
     /// The request, its retry, and its key with another body each wait for a stopped Redis.
     async fn check_slow_claims(
         envoy: &Envoy,
-        origin: &Origin,
+        service: &FakeService,
         redis: &Redis,
         proto: Protocol,
         key: &str,
@@ -384,13 +384,13 @@ mod wasm_only {
         let (first, forwarded) = send_while_redis_is_stopped(envoy, redis, proto, request).await;
         assert_eq!(forwarded, 1, "{what}");
         assert!(first.ran(), "{what}: {first:?}");
-        let seen = origin.requests().pop().unwrap();
+        let seen = service.requests().pop().unwrap();
         assert!(
             seen.complete && seen.body == request.body,
             "{what}: {} bytes",
             seen.body.len()
         );
-        assert_eq!(origin.executions_of(key), 1, "{what}");
+        assert_eq!(service.executions_of(key), 1, "{what}");
 
         let (retry, forwarded) = send_while_redis_is_stopped(envoy, redis, proto, request).await;
         assert_eq!(forwarded, 0, "{what}");
@@ -399,7 +399,7 @@ mod wasm_only {
             (true, &first.body),
             "{what}"
         );
-        assert_eq!(origin.executions_of(key), 1, "{what}");
+        assert_eq!(service.executions_of(key), 1, "{what}");
 
         // The other body differs only in its last bit.
         let mut other = request.clone();
@@ -407,7 +407,7 @@ mod wasm_only {
         let (refused, forwarded) = send_while_redis_is_stopped(envoy, redis, proto, &other).await;
         assert_eq!(forwarded, 0, "{what}");
         assert_eq!(refused.kind(), refusal(422, "mismatch"), "{what}");
-        assert_eq!(origin.executions_of(key), 1, "{what}");
+        assert_eq!(service.executions_of(key), 1, "{what}");
     }
 
     /// Asserts that nothing goes to the service while the request's claim waits for Redis. Returns

@@ -15,25 +15,25 @@ async fn start(
     min_replicas: u32,
     on_abandoned: &str,
     on_store_error: &str,
-) -> (Replicated, Envoy, Origin) {
+) -> (Replicated, Envoy, FakeService) {
     let redis = Replicated::start(&[]).await;
     let mut plugin = plugin_with(json!({"lock_ttl": "4800ms", "on_abandoned": on_abandoned}));
     plugin["on_store_error"] = json!(on_store_error);
     plugin["store"] = json!({"redis": {"url": redis.url(), "timeout": Pace::STEADY.timeout, "min_replicas": min_replicas}});
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .native(true)
         .workers(1)
         .plugin(plugin)
-        .with_origin()
+        .with_service()
         .await;
-    (redis, envoy, origin)
+    (redis, envoy, service)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_min_replicas_a_failover_runs_acknowledged_claims_again() {
-    let (mut redis, envoy, origin) = start(0, "takeover", "deny").await;
+    let (mut redis, envoy, service) = start(0, "takeover", "deny").await;
     assert_eq!(
-        lose_writes_in_a_failover(&mut redis, &envoy, &origin).await,
+        lose_writes_in_a_failover(&mut redis, &envoy, &service).await,
         Losses {
             statuses_while_cut: vec![200; 3],
             runs_begun_while_cut: vec![2; 3],
@@ -44,9 +44,9 @@ async fn without_min_replicas_a_failover_runs_acknowledged_claims_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_min_replicas_the_same_failover_runs_nothing_twice() {
-    let (mut redis, envoy, origin) = start(1, "takeover", "deny").await;
+    let (mut redis, envoy, service) = start(1, "takeover", "deny").await;
     assert_eq!(
-        lose_writes_in_a_failover(&mut redis, &envoy, &origin).await,
+        lose_writes_in_a_failover(&mut redis, &envoy, &service).await,
         Losses {
             statuses_while_cut: vec![503; 3],
             runs_begun_while_cut: vec![1; 3],
@@ -59,7 +59,7 @@ async fn with_min_replicas_the_same_failover_runs_nothing_twice() {
 async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
     // With `retain`, a claim that a refused request left in Redis would block its key to the end of
     // the test. `first_payment` waits until a payment runs.
-    let (redis, envoy, origin) = start(1, "retain", "deny").await;
+    let (redis, envoy, service) = start(1, "retain", "deny").await;
     first_payment(&envoy).await;
     let (_, done) = new_payment("/pay");
     let first = ask(&envoy, Protocol::Http1, &done).await;
@@ -70,14 +70,14 @@ async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
     for (key, request) in &payments {
         let refused = ask(&envoy, Protocol::Http1, request).await;
         assert_eq!(
-            (refused.kind(), origin.executions_of(key)),
+            (refused.kind(), service.executions_of(key)),
             (refusal(503, "store-unavailable"), 0)
         );
     }
     envoy
         .wait_log("too few replicas of 127.0.0.1", PATIENCE)
         .await;
-    assert_replayed(&envoy, &origin, Protocol::Http2, &done, &first).await;
+    assert_replayed(&envoy, &service, Protocol::Http2, &done, &first).await;
 
     // With the replica back, each refused key runs.
     redis.mend_replication().await;
@@ -85,7 +85,7 @@ async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
     for (key, request) in &payments {
         let (answer, _) = ask_until_decided(&envoy, Protocol::Http1, request).await;
         assert_eq!(
-            (answer.ran(), origin.executions_of(key)),
+            (answer.ran(), service.executions_of(key)),
             (true, 1),
             "{answer:?}"
         );
@@ -95,7 +95,7 @@ async fn too_few_replicas_refuse_new_keys_block_none_and_leave_replays_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_too_few_replicas_the_result_of_an_unprotected_request_stops_its_retries() {
-    let (redis, envoy, origin) = start(1, "takeover", "allow").await;
+    let (redis, envoy, service) = start(1, "takeover", "allow").await;
     first_payment(&envoy).await;
     redis.cut_replication().await;
     // Two payments run unprotected, because no replica confirms their claims. The first claim still
@@ -104,6 +104,6 @@ async fn with_too_few_replicas_the_result_of_an_unprotected_request_stops_its_re
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(&envoy, Protocol::Http1, &request).await.status, 200);
         let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
-        assert_eq!((retry.status, origin.executions_of(&key)), (200, 1));
+        assert_eq!((retry.status, service.executions_of(&key)), (200, 1));
     }
 }

@@ -54,8 +54,8 @@ async fn flood(addr: SocketAddr, salt: &str, count: u64) -> (u64, Duration) {
 }
 
 /// Starts an Envoy that routes `/flood` to `answering`, a cheap server that records nothing, and
-/// the rest to the recording `origin`.
-async fn flooded(plugin: Value, answering: &Server) -> (Envoy, Origin) {
+/// the rest to the recording `service`.
+async fn flooded(plugin: Value, answering: &Server) -> (Envoy, FakeService) {
     let flood =
         |prefix: &str| json!({"match": {"prefix": prefix}, "route": {"cluster": "answering"}});
     let rest = json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "900s"}});
@@ -65,7 +65,7 @@ async fn flooded(plugin: Value, answering: &Server) -> (Envoy, Origin) {
         .hcm_patch(json!({"access_log": null, "generate_request_id": false, "stream_idle_timeout": "900s"}))
         .routes(vec![flood("/flood"), rest])
         .extra_cluster(envoy::config::cluster("answering", answering.addr, true))
-        .with_origin()
+        .with_service()
         .await
 }
 
@@ -90,10 +90,10 @@ mod longest {
         plugin["store"]["shared_data"] =
             json!({"max_records": MAX_RECORDS, "when_full": "evict_completed"});
         let answering = frames::start(|stream| frames::ok(stream, BODY.as_bytes()));
-        let (envoy, origin) = flooded(plugin, &answering).await;
+        let (envoy, service) = flooded(plugin, &answering).await;
 
         // Two payments stay in flight at the service throughout.
-        let barrier = origin.hold("/held");
+        let barrier = service.hold("/held");
         let mut live = Vec::new();
         for proto in Protocol::BOTH {
             let (key, request) = new_payment("/held");
@@ -128,7 +128,7 @@ mod longest {
                     refusal(409, "in-flight"),
                     "{name}, {proto:?}: {duplicate:?}"
                 );
-                assert_eq!(origin.executions_of(key), 1);
+                assert_eq!(service.executions_of(key), 1);
             }
         }
 
@@ -161,7 +161,7 @@ mod longest {
                 (200, None),
                 "{proto:?}"
             );
-            assert_replayed(&envoy, &origin, proto, &request, &answer).await;
+            assert_replayed(&envoy, &service, proto, &request, &answer).await;
         }
     }
 }

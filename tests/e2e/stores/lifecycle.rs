@@ -2,7 +2,7 @@
 //!
 //! The geometry is the table's number of buckets and their size, which follow from `max_records`. A
 //! namespace names one table in Envoy's shared data, and that table outlives a configuration.
-//! `origin` is the service, and the metric `conflicts` counts the duplicates that got 409.
+//! `service` is the service, and the metric `conflicts` counts the duplicates that got 409.
 
 use std::collections::BTreeMap;
 
@@ -19,9 +19,9 @@ fn with_store(store: Value) -> Value {
 
 /// Sends each of `keys` new keys `times` times at once, over as many connections. The service holds
 /// the winners until all others were refused.
-async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, times: usize) {
+async fn race(envoy: &Envoy, service: &FakeService, proto: Protocol, keys: usize, times: usize) {
     let path = format!("/race/{proto:?}");
-    let barrier = origin.hold(&path);
+    let barrier = service.hold(&path);
     let keys: Vec<String> = (0..keys).map(|_| unique_key()).collect();
     let mut clients = Vec::new();
     let executed = envoy.metric("executed").await;
@@ -82,7 +82,7 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
 
     assert_eq!((won.len(), refused), (keys.len(), losers), "{proto:?}");
     for key in &keys {
-        assert_eq!(origin.executions_of(key), 1, "{proto:?}");
+        assert_eq!(service.executions_of(key), 1, "{proto:?}");
     }
 
     // Every tenth key is retried, and gets its winner's response.
@@ -104,10 +104,10 @@ async fn race(envoy: &Envoy, origin: &Origin, proto: Protocol, keys: usize, time
 /// See mastodon/mastodon#37879.
 #[tokio::test(flavor = "multi_thread")]
 async fn racing_duplicates_run_once_per_key_on_four_workers() {
-    let (envoy, origin) = Envoy::builder().workers(4).with_origin().await;
-    race(&envoy, &origin, Protocol::Http2, 200, 20).await;
+    let (envoy, service) = Envoy::builder().workers(4).with_service().await;
+    race(&envoy, &service, Protocol::Http2, 200, 20).await;
     // Each HTTP/1.1 request needs a connection of its own, so these are fewer.
-    race(&envoy, &origin, Protocol::Http1, 25, 20).await;
+    race(&envoy, &service, Protocol::Http1, 25, 20).await;
     assert!(envoy.workers_that_served().await >= 2);
     envoy.assert_sound().await;
 }
@@ -124,9 +124,9 @@ mod wasm_only {
         const RUNS: bool = false;
         const REPLAYED: bool = true;
 
-        let (mut envoy, origin) = Envoy::builder()
+        let (mut envoy, service) = Envoy::builder()
             .plugin(with_store(json!({"max_records": 1000})))
-            .with_origin()
+            .with_service()
             .await;
 
         let payments = Protocol::BOTH.map(|proto| (proto, new_payment("/pay")));
@@ -136,7 +136,7 @@ mod wasm_only {
             for (proto, (key, request)) in &payments {
                 let answer = ask(envoy, *proto, request).await;
                 assert_eq!(
-                    (answer.status, answer.is_replay(), origin.executions_of(key)),
+                    (answer.status, answer.is_replay(), service.executions_of(key)),
                     (200, is_replay, runs)
                 );
             }
@@ -185,8 +185,8 @@ mod wasm_only {
     /// root ID: each gets a table of its own. The last two name the same namespace.
     #[tokio::test(flavor = "multi_thread")]
     async fn plugins_of_one_vm_share_records_only_where_they_name_one_namespace() {
-        let origin = Origin::start().await;
-        let builder = || Envoy::builder().workers(4).origin_addr(origin.addr());
+        let service = FakeService::start().await;
+        let builder = || Envoy::builder().workers(4).service_addr(service.addr());
         let active = "wasm.envoy.wasm.runtime.v8.active";
         // An Envoy with the main listener alone shows how many VMs one plugin has.
         let alone = builder().start().await.stat(active).await;
@@ -215,8 +215,8 @@ mod wasm_only {
         );
 
         for proto in Protocol::BOTH {
-            assert_only_one_namespace_shares_a_response(&envoy, &origin, proto).await;
-            assert_a_key_in_flight_is_free_in_other_namespaces(&envoy, &origin, proto).await;
+            assert_only_one_namespace_shares_a_response(&envoy, &service, proto).await;
+            assert_a_key_in_flight_is_free_in_other_namespaces(&envoy, &service, proto).await;
         }
 
         envoy.settled().await;
@@ -225,7 +225,7 @@ mod wasm_only {
     /// One key goes to each listener in turn. Only `joined_too` finds a record, that of `joined`.
     async fn assert_only_one_namespace_shares_a_response(
         envoy: &Envoy,
-        origin: &Origin,
+        service: &FakeService,
         proto: Protocol,
     ) {
         let (key, request) = new_payment("/pay");
@@ -251,17 +251,17 @@ mod wasm_only {
                 .unwrap();
             assert!(retry.replays(&first), "{proto:?} {name}");
             runs += usize::from(!is_replayed);
-            assert_eq!(origin.executions_of(&key), runs, "{proto:?} {name}");
+            assert_eq!(service.executions_of(&key), runs, "{proto:?} {name}");
         }
     }
 
     /// One key runs in all four tables at once. Meanwhile, each of the five listeners refuses it.
     async fn assert_a_key_in_flight_is_free_in_other_namespaces(
         envoy: &Envoy,
-        origin: &Origin,
+        service: &FakeService,
         proto: Protocol,
     ) {
-        let barrier = origin.hold("/held");
+        let barrier = service.hold("/held");
         let (key, request) = new_payment("/held");
         let names = ["main", "by_name", "by_root", "joined"];
         let start = async |name| {
@@ -288,6 +288,6 @@ mod wasm_only {
         for answer in running {
             assert_eq!(answer.unwrap().finish().await.unwrap().status, 200);
         }
-        assert_eq!(origin.executions_of(&key), names.len());
+        assert_eq!(service.executions_of(&key), names.len());
     }
 }

@@ -1,7 +1,7 @@
 //! The limits admit what they say on a real Envoy: `max_records` in Redis and in the embedded
 //! store, and the room for many detached payments at once.
 //!
-//! `origin` is the service. In `pay(…, 0..15)`, fifteen callers pay once each, so no caller's share
+//! `service` is the service. In `pay(…, 0..15)`, fifteen callers pay once each, so no caller's share
 //! limits them.
 
 use std::ops::Range;
@@ -15,7 +15,7 @@ use testkit::*;
 const MAX_RESPONSE: usize = 256 << 10;
 
 /// Sends a payment with a new key for each of these accounts, and returns how many ran.
-async fn pay(envoy: &Envoy, origin: &Origin, path: &str, accounts: Range<usize>) -> usize {
+async fn pay(envoy: &Envoy, service: &FakeService, path: &str, accounts: Range<usize>) -> usize {
     let mut ran = 0;
     for account in accounts {
         let key = unique_key();
@@ -25,7 +25,7 @@ async fn pay(envoy: &Envoy, origin: &Origin, path: &str, accounts: Range<usize>)
             &payment(path, &key, &account.to_string()),
         )
         .await;
-        ran += origin.executions_of(&key);
+        ran += service.executions_of(&key);
     }
     ran
 }
@@ -47,16 +47,16 @@ fn limited(store: Value, rule: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_callers_get_ten_records_in_redis_and_ten_more_when_it_is_empty() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
     let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
     plugin["store"]["redis"]["max_records"] = json!(10);
     let builder = Envoy::builder()
         .workers(2)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
 
-    assert_eq!(pay(&envoy, &origin, "/pay", 0..15).await, 10);
+    assert_eq!(pay(&envoy, &service, "/pay", 0..15).await, 10);
 
     envoy.settled().await;
     redis.command("FLUSHALL").await;
@@ -64,13 +64,13 @@ async fn ten_callers_get_ten_records_in_redis_and_ten_more_when_it_is_empty() {
     // Callers from number 100 on try one at a time, each until it has run.
     let mut ran = 0;
     eventually("ten more payments have run", async || {
-        ran += pay(&envoy, &origin, "/pay", 100 + ran..101 + ran).await;
+        ran += pay(&envoy, &service, "/pay", 100 + ran..101 + ran).await;
         ran == 10
     })
     .await;
 
     // The limit is reached again, so five new callers are all refused.
-    assert_eq!(pay(&envoy, &origin, "/pay", 200..205).await, 0);
+    assert_eq!(pay(&envoy, &service, "/pay", 200..205).await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,23 +80,23 @@ async fn shadow_traffic_leaves_the_whole_table_to_a_shared_scope() {
         {"name": "trial", "match": {"path": {"exact": "/trial"}}, "mode": "shadow", "scope": "shared"},
         {"name": "payments", "scope": "shared"},
     ]);
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .workers(2)
         .plugin(plugin)
-        .with_origin()
+        .with_service()
         .await;
 
     // The shadow rule lets all 30 pass, and takes none of the 20 records from the other rule.
-    assert_eq!(pay(&envoy, &origin, "/trial", 0..30).await, 30);
-    assert_eq!(pay(&envoy, &origin, "/pay", 0..25).await, 20);
+    assert_eq!(pay(&envoy, &service, "/trial", 0..30).await, 30);
+    assert_eq!(pay(&envoy, &service, "/pay", 0..25).await, 20);
 }
 
 /// A client follows a 307 with the same key, and then retries the first path at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_redirect_is_replayed_right_after_it_was_followed() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
-    origin.respond("/from", Reply::status(307).header("location", "/to"));
-    let builder = || Envoy::builder().workers(2).origin_addr(origin.addr());
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
+    service.respond("/from", Reply::status(307).header("location", "/to"));
+    let builder = || Envoy::builder().workers(2).service_addr(service.addr());
     let on_redis = builder().plugin(on_redis(default_plugin(), Pace::PATIENT));
     for builder in [
         builder().plugin(default_plugin()),
@@ -111,7 +111,7 @@ async fn a_redirect_is_replayed_right_after_it_was_followed() {
             }
             // The key runs once for each path, and the second request for `/from` is a replay.
             assert_eq!(
-                (answers, origin.executions_of(&key)),
+                (answers, service.executions_of(&key)),
                 (vec![(307, false), (200, false), (307, true)], 2)
             );
         }
@@ -151,14 +151,14 @@ async fn run_at_once(
 
 /// Runs `count` payments of one caller at once, with responses of `bytes` bytes. Another caller is
 /// served meanwhile. Afterwards, each client and each retry has the whole response.
-async fn assert_all_are_served(envoy: &Envoy, origin: &Origin, count: usize, bytes: usize) {
+async fn assert_all_are_served(envoy: &Envoy, service: &FakeService, count: usize, bytes: usize) {
     let barrier = Barrier::new();
-    origin.respond(
+    service.respond(
         "/detached/held",
         Reply::status(201).wait(&barrier).chunk(vec![b'x'; bytes]),
     );
     let (requests, answers) = run_at_once(envoy, &barrier, count).await;
-    assert_eq!(pay(envoy, origin, "/detached/pay", 0..1).await, 1);
+    assert_eq!(pay(envoy, service, "/detached/pay", 0..1).await, 1);
     barrier.open();
     assert_eq!(answers.await.unwrap(), vec![(201, bytes); count]);
     let client = H2::connect(envoy.addr()).await.unwrap();
@@ -169,7 +169,7 @@ async fn assert_all_are_served(envoy: &Envoy, origin: &Origin, count: usize, byt
             (201, true, bytes)
         );
     }
-    assert_eq!(origin.executions(|_| true), count + 1);
+    assert_eq!(service.executions(|_| true), count + 1);
 }
 
 /// `make test-repeats` also runs these tests with the native module.
@@ -180,12 +180,12 @@ mod also_native {
     async fn detached_payments_that_all_return_the_largest_response_keep_it_in_redis() {
         let count = std::env::var("IDEMPOTENCY_DETACHED_PAYMENTS")
             .map_or(300, |count| count.parse().unwrap());
-        let (origin, redis) = (Origin::start().await, Redis::start().await);
+        let (service, redis) = (FakeService::start().await, Redis::start().await);
         let plugin = on_redis(detached_plugin(json!({})), Pace::PATIENT);
         let builder = Envoy::builder()
             .workers(1)
             .plugin(plugin)
-            .origin_addr(origin.addr());
+            .service_addr(service.addr());
         let envoy = linked(
             with_execution(builder, &default_routes()),
             redis.addr(),
@@ -193,20 +193,20 @@ mod also_native {
         )
         .start()
         .await;
-        assert_all_are_served(&envoy, &origin, count, MAX_RESPONSE).await;
+        assert_all_are_served(&envoy, &service, count, MAX_RESPONSE).await;
     }
 
     /// Envoy's circuit breakers allow 1,024 requests by default, so the configuration must raise them.
     #[tokio::test(flavor = "multi_thread")]
     async fn the_shipped_configuration_runs_over_a_thousand_detached_payments_of_one_caller() {
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
         let envoy = Envoy::shipped(shipped(
             "envoy/detached.yaml",
-            &[("payments", &[origin.addr()])],
+            &[("payments", &[service.addr()])],
         ))
         .start()
         .await;
         let (payments, response_bytes) = (1_050, 200);
-        assert_all_are_served(&envoy, &origin, payments, response_bytes).await;
+        assert_all_are_served(&envoy, &service, payments, response_bytes).await;
     }
 }

@@ -13,7 +13,7 @@ const LANES: usize = 4;
 const KEYS_OF_A_LANE: usize = 40;
 
 /// Starts an Envoy that lists the keys with these IDs, and seals with one of them.
-async fn envoy(redis: &Redis, origin: &Origin, keys: &[&str], seal_with: &str) -> Envoy {
+async fn envoy(redis: &Redis, service: &FakeService, keys: &[&str], seal_with: &str) -> Envoy {
     let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
     let listed: Vec<_> = keys
         .iter()
@@ -23,7 +23,7 @@ async fn envoy(redis: &Redis, origin: &Origin, keys: &[&str], seal_with: &str) -
     let mut builder = Envoy::builder()
         .workers(2)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     // A key is 64 hexadecimal digits. Key 0 is for hashing, and keys 1 and 2 are for sealing.
     for id in ["0", "1", "2"] {
         builder = builder.vm_env(&format!("KEY_{id}"), &id.repeat(64));
@@ -33,7 +33,7 @@ async fn envoy(redis: &Redis, origin: &Origin, keys: &[&str], seal_with: &str) -
 
 /// Sends each payment to both Envoys at once, and then retries it at one of them, in turns. The
 /// retry must be a replay, whichever Envoy has sealed the response.
-async fn assert_each_payment_runs_once(pair: [&Envoy; 2], origin: &Origin) {
+async fn assert_each_payment_runs_once(pair: [&Envoy; 2], service: &FakeService) {
     let lanes = (0..LANES).map(async |lane| {
         for number in 0..KEYS_OF_A_LANE {
             let (key, request) = new_payment("/pay");
@@ -53,7 +53,7 @@ async fn assert_each_payment_runs_once(pair: [&Envoy; 2], origin: &Origin) {
             );
             assert_eq!(retry.header("location"), Some("/cards/7"));
             assert!(retry.is_replay());
-            assert_eq!(origin.executions_of(&key), 1, "{key}");
+            assert_eq!(service.executions_of(&key), 1, "{key}");
         }
     });
     all_at_once(lanes).await;
@@ -61,8 +61,8 @@ async fn assert_each_payment_runs_once(pair: [&Envoy; 2], origin: &Origin) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_change_under_load_and_redis_shows_nothing() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    origin.respond(
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    service.respond(
         "/pay",
         Reply::status(201)
             .header("location", "/cards/7")
@@ -71,14 +71,14 @@ async fn keys_change_under_load_and_redis_shows_nothing() {
 
     // The three Envoys are the steps of a rotation: key 1 alone, key 2 listed, and key 2 in use.
     let (old, changing, new) = tokio::join!(
-        envoy(&redis, &origin, &["1"], "1"),
-        envoy(&redis, &origin, &["1", "2"], "1"),
-        envoy(&redis, &origin, &["1", "2"], "2")
+        envoy(&redis, &service, &["1"], "1"),
+        envoy(&redis, &service, &["1", "2"], "1"),
+        envoy(&redis, &service, &["1", "2"], "2")
     );
 
     // During a rollout, only neighbouring steps run together.
     for pair in [[&old, &changing], [&changing, &new]] {
-        assert_each_payment_runs_once(pair, &origin).await;
+        assert_each_payment_runs_once(pair, &service).await;
     }
 
     // Redis has the completed records of both pairs, and none shows its response.

@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 
 use testkit::cli::Running;
-use testkit::{Barrier, Client, Origin, PATIENCE, Pending, Protocol, Request, Response};
+use testkit::{Barrier, Client, FakeService, PATIENCE, Pending, Protocol, Request, Response};
 
 /// The seconds that `run` gives Envoy to end, after the drain.
 pub const ENVOY_END: u64 = 5;
@@ -18,8 +18,8 @@ pub struct Held {
 
 impl Held {
     /// Sends the request to the address of `run`, and returns once the service holds it.
-    pub async fn begin(origin: &Origin, run: SocketAddr, request: &Request) -> Self {
-        let barrier = origin.hold("/");
+    pub async fn begin(service: &FakeService, run: SocketAddr, request: &Request) -> Self {
+        let barrier = service.hold("/");
         let pending = Client::connect(run, Protocol::Http1)
             .await
             .start(request)

@@ -9,7 +9,7 @@ use std::process::Command;
 use serde_json::Value;
 use testkit::cli::Running;
 use testkit::process::run;
-use testkit::{Origin, Port, Protocol, Redis, Request, documents_of, send_once, unique_key};
+use testkit::{FakeService, Port, Protocol, Redis, Request, documents_of, send_once, unique_key};
 
 use crate::command::{command, replaced, shipped};
 use crate::drain::{ENVOY_END, Held, begin_stop};
@@ -37,8 +37,8 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
     std::fs::write(&file, text).unwrap();
     run(&mut command(folder.path(), &["validate"]));
 
-    let (origin, redis, http, admin) = (
-        Origin::start().await,
+    let (fake_service, redis, http, admin) = (
+        FakeService::start().await,
         Redis::start().await,
         Port::new(),
         Port::new(),
@@ -66,7 +66,7 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
 
     // Start the container's command, with local addresses in its configuration.
     let changes = [
-        ("127.0.0.1:8080", &*origin.addr().to_string()),
+        ("127.0.0.1:8080", &*fake_service.addr().to_string()),
         ("redis://redis:6379", &redis.blocking().url()),
         (
             &address(&service["spec"]["ports"][0]["targetPort"]),
@@ -86,10 +86,10 @@ async fn the_sidecar_answers_its_probes_and_stops_within_its_grace_period() {
         [200; 3]
     );
 
-    assert_a_payment_runs_once(&http, &origin).await;
+    assert_a_payment_runs_once(&http, &fake_service).await;
 
     // While it waits for a payment after SIGTERM, it is alive but no longer ready.
-    let held = Held::begin(&origin, http.addr(), &payment()).await;
+    let held = Held::begin(&fake_service, http.addr(), &payment()).await;
     let drain = begin_stop(&mut sidecar).await;
     assert_eq!(
         [
@@ -155,7 +155,7 @@ fn payment() -> Request {
         .key(unique_key())
 }
 
-async fn assert_a_payment_runs_once(http: &Port, origin: &Origin) {
+async fn assert_a_payment_runs_once(http: &Port, fake_service: &FakeService) {
     let request = payment();
     let first = send_once(http.addr(), Protocol::Http1, &request)
         .await
@@ -166,7 +166,7 @@ async fn assert_a_payment_runs_once(http: &Port, origin: &Origin) {
             .unwrap()
             .replays(&first)
     );
-    assert_eq!(origin.requests().len(), 1);
+    assert_eq!(fake_service.requests().len(), 1);
 }
 
 /// `drain` is the most seconds for which `run` waits for running requests.

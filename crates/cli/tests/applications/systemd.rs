@@ -9,7 +9,7 @@ use std::process::Command;
 use testkit::cli::{Cli, Running};
 use testkit::envoy::binary;
 use testkit::process::run;
-use testkit::{Origin, Port, Protocol, Request, send_once, unique_key};
+use testkit::{FakeService, Port, Protocol, Request, send_once, unique_key};
 
 use crate::command::{command, replaced, shipped};
 use crate::drain::{ENVOY_END, Held, begin_stop};
@@ -85,14 +85,14 @@ fn the_unit_starts_after_the_stores_and_the_service() {
 
 #[tokio::test]
 async fn the_units_command_serves_and_its_stop_loses_no_result() {
-    let (origin, port, folder) = (
-        Origin::start().await,
+    let (fake_service, port, folder) = (
+        FakeService::start().await,
         Port::new(),
         tempfile::tempdir().unwrap(),
     );
     let root = folder.path();
     let unit = install(root);
-    write_configuration(root, &unit, &origin, &port);
+    write_configuration(root, &unit, &fake_service, &port);
 
     let mut service = Running::spawn(exec_start(&unit)).await;
 
@@ -107,7 +107,7 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
     // The test sends SIGTERM during a payment, to `run` and not to its Envoy. systemd does the same
     // under `KillMode=mixed`.
     let request = Request::payment(unique_key());
-    let held = Held::begin(&origin, port.addr(), &request).await;
+    let held = Held::begin(&fake_service, port.addr(), &request).await;
     assert_eq!(values(&unit, "KillMode"), ["mixed"]);
     let drain = begin_stop(&mut service).await;
 
@@ -128,12 +128,12 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
             .unwrap()
             .replays(&first)
     );
-    assert_eq!(origin.requests().len(), 1);
+    assert_eq!(fake_service.requests().len(), 1);
 }
 
 /// Runs `init` for the unit's configuration folder, with the `--store` that the unit's text names.
-fn write_configuration(root: &Path, unit: &str, origin: &Origin, port: &Port) {
-    let (upstream, listen) = (format!("http://{}", origin.addr()), port.addr().to_string());
+fn write_configuration(root: &Path, unit: &str, fake_service: &FakeService, port: &Port) {
+    let (upstream, listen) = (format!("http://{}", fake_service.addr()), port.addr().to_string());
 
     let (_, after_flag) = unit.split_once("--store ").unwrap();
     let store = after_flag.lines().next().unwrap();

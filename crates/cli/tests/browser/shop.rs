@@ -18,7 +18,7 @@ pub const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 pub struct Shop {
     pub envoy: Envoy,
     pub redis: Redis,
-    pub service: Origin,
+    pub service: FakeService,
     config: NamedTempFile,
 }
 
@@ -32,7 +32,7 @@ pub struct Failure {
 
 impl Shop {
     pub async fn start() -> Self {
-        let (redis, service) = (Redis::start().await, Origin::start().await);
+        let (redis, service) = (Redis::start().await, FakeService::start().await);
 
         let names = ["payments", "orders", "refunds"];
         let mut routes = Vec::new();
@@ -62,7 +62,7 @@ impl Shop {
             .workers(1)
             .plugin(plugin)
             .routes(routes)
-            .origin_addr(service.addr());
+            .service_addr(service.addr());
         let envoy = linked(builder, redis.addr(), Pace::PATIENT).start().await;
 
         Self {

@@ -14,7 +14,7 @@ use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::table::{SHORT_TIMES, Table};
 use testkit::{
-    Envoy, Origin, Protocol, Request, Wasm, all_at_once, move_cluster, send_once, unique_key,
+    Envoy, FakeService, Protocol, Request, Wasm, all_at_once, move_cluster, send_once, unique_key,
     unusual,
 };
 
@@ -49,10 +49,10 @@ fn retrying_routes() -> Value {
     ])
 }
 
-async fn assert_table_holds_among_others(proxy: SocketAddr, origin: &Origin) {
+async fn assert_table_holds_among_others(proxy: SocketAddr, service: &FakeService) {
     let table_then_unusual_requests = async {
         Table::new(&[proxy])
-            .assert_rows_without_a_crash(origin)
+            .assert_rows_without_a_crash(service)
             .await;
         unusual::send_requests(proxy).await;
     };
@@ -61,7 +61,7 @@ async fn assert_table_holds_among_others(proxy: SocketAddr, origin: &Origin) {
             unusual::send_requests(proxy).await;
         }
     };
-    let payers = all_at_once((0..PAYERS).map(|payer| keep_paying(proxy, origin.clone(), payer)));
+    let payers = all_at_once((0..PAYERS).map(|payer| keep_paying(proxy, service.clone(), payer)));
 
     // Only the first of these ever ends. The others run beside it, and panic if a check fails.
     tokio::select! {
@@ -71,11 +71,11 @@ async fn assert_table_holds_among_others(proxy: SocketAddr, origin: &Origin) {
     }
 
     // More payments have run than there are payers, so the load went on beside the table.
-    assert!(origin.executions(|seen| seen.path == "/load") > PAYERS);
+    assert!(service.executions(|seen| seen.path == "/load") > PAYERS);
 }
 
 /// Sends payments without end, and checks that each runs once and that its retry is replayed.
-async fn keep_paying(proxy: SocketAddr, origin: Origin, payer: usize) {
+async fn keep_paying(proxy: SocketAddr, service: FakeService, payer: usize) {
     loop {
         let key = unique_key();
         let request = Request::post("/load")
@@ -86,26 +86,26 @@ async fn keep_paying(proxy: SocketAddr, origin: Origin, payer: usize) {
         let first = send_once(proxy, Protocol::Http1, &request).await.unwrap();
         let retry = send_once(proxy, Protocol::Http2, &request).await.unwrap();
         assert!(first.ran() && retry.replays(&first), "{first:?} {retry:?}");
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_through_run() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let scratch = Scratch::new();
     let config = scratch.put("idempotency.yaml", &rules());
 
     let running =
-        Running::start(&format!("http://{}", origin.addr()), &["--config", &config]).await;
-    assert_table_holds_among_others(running.addr, &origin).await;
+        Running::start(&format!("http://{}", service.addr()), &["--config", &config]).await;
+    assert_table_holds_among_others(running.addr, &service).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_in_a_users_file_whose_routes_retry() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let mut shop = value_of(SHOP);
-    move_cluster(&mut shop, "shop", origin.addr());
+    move_cluster(&mut shop, "shop", service.addr());
     // Envoy's defaults would refuse some of the unusual requests before the filter sees them.
     unusual::relax_listener(&mut shop);
     let manager = manager(&mut shop, 0);
@@ -127,5 +127,5 @@ async fn the_table_holds_in_a_users_file_whose_routes_retry() {
     let protected = value_of(&run_in(scratch.path(), &line).expect(0, "").out);
 
     let envoy = Envoy::shipped(protected).native(false).start().await;
-    assert_table_holds_among_others(envoy.addr(), &origin).await;
+    assert_table_holds_among_others(envoy.addr(), &service).await;
 }

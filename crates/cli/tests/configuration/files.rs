@@ -9,7 +9,7 @@ use testkit::cli::{Cli, Ended, run};
 use testkit::files::read;
 use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};
 use testkit::scratch::Scratch;
-use testkit::{Envoy, Origin, Protocol, Request, ask, exit, unique_key};
+use testkit::{Envoy, FakeService, Protocol, Request, ask, exit, unique_key};
 
 /// Runs the command with a file of this name and content as its last argument.
 fn on_file(command: &[&str], name: &str, content: impl AsRef<[u8]>) -> Ended {
@@ -234,13 +234,13 @@ async fn the_filter_loads_these_spellings_from_a_struct_and_its_config_dump_is_r
         route("/", json!({})),
     ];
     let builder = Envoy::builder().plugin(plugin).routes(routes);
-    let (envoy, origin) = builder
+    let (envoy, service) = builder
         .main(|main| main.filter_mut().plugin_as_struct = true)
-        .with_origin()
+        .with_service()
         .await;
 
-    assert_only_payments_are_protected(&envoy, &origin).await;
-    assert_the_body_limit_and_the_mismatch_status_apply(&envoy, &origin).await;
+    assert_only_payments_are_protected(&envoy, &service).await;
+    assert_the_body_limit_and_the_mismatch_status_apply(&envoy, &service).await;
     assert_the_command_reads_the_config_dump(&envoy).await;
 }
 
@@ -250,7 +250,7 @@ async fn post(envoy: &Envoy, path: &str, key: &str, body: &str) -> u16 {
     ask(envoy, Protocol::Http1, &request).await.status
 }
 
-async fn assert_only_payments_are_protected(envoy: &Envoy, origin: &Origin) {
+async fn assert_only_payments_are_protected(envoy: &Envoy, service: &FakeService) {
     // Each payment is sent twice. The filter is off for `/health` by its rule, and for `/open` by
     // its route.
     for (path, runs) in [("/payments", 1), ("/health", 2), ("/open", 2)] {
@@ -263,11 +263,11 @@ async fn assert_only_payments_are_protected(envoy: &Envoy, origin: &Origin) {
             [200; 2],
             "{path}"
         );
-        assert_eq!(origin.executions_of(&key), runs, "{path}");
+        assert_eq!(service.executions_of(&key), runs, "{path}");
     }
 }
 
-async fn assert_the_body_limit_and_the_mismatch_status_apply(envoy: &Envoy, origin: &Origin) {
+async fn assert_the_body_limit_and_the_mismatch_status_apply(envoy: &Envoy, service: &FakeService) {
     // The limit of 1KB is 1,000 bytes.
     let key = unique_key();
     assert_eq!(post(envoy, "/payments", &key, &"a".repeat(1001)).await, 413);
@@ -277,7 +277,7 @@ async fn assert_the_body_limit_and_the_mismatch_status_apply(envoy: &Envoy, orig
     assert_eq!(
         (
             post(envoy, "/payments", &key, "b").await,
-            origin.executions_of(&key)
+            service.executions_of(&key)
         ),
         (412, 1)
     );

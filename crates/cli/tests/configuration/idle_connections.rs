@@ -14,7 +14,7 @@ use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
-    Envoy, Origin, Port, Protocol, Request, Server, ask, eventually, shipped, unique_key,
+    Envoy, FakeService, Port, Protocol, Request, Server, ask, eventually, shipped, unique_key,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -113,8 +113,8 @@ const TYPED: &str = "typed_extension_protocol_options: { envoy.extensions.upstre
                      '@type': type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions,";
 
 /// A bootstrap with the filter, in which `/payments/N/` leads to the cluster `cN` with these settings.
-fn with_clusters(all_settings: &[&str], origin: &Origin) -> Value {
-    let mut bootstrap = shipped("envoy/minimal.yaml", &[("payments", &[origin.addr()])]);
+fn with_clusters(all_settings: &[&str], service: &FakeService) -> Value {
+    let mut bootstrap = shipped("envoy/minimal.yaml", &[("payments", &[service.addr()])]);
     let endpoints = bootstrap["static_resources"]["clusters"][0]["load_assignment"].clone();
 
     let mut clusters = Vec::new();
@@ -183,10 +183,10 @@ fn follow(warning: &Value, bootstrap: &mut Value) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_lines_of_the_warning_close_idle_connections_and_keep_each_protocol() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let mut all_settings = CLUSTERS.map(|(settings, _)| settings).to_vec();
     all_settings.push(NEGOTIATING);
-    let mut bootstrap = with_clusters(&all_settings, &origin);
+    let mut bootstrap = with_clusters(&all_settings, &service);
 
     // Each cluster gets the warning, and none does once its advice is followed.
     let warnings = warnings_of_idle_connections(&bootstrap);

@@ -10,7 +10,7 @@ use testkit::files::read;
 use testkit::scratch::Scratch;
 
 use testkit::{
-    Origin, Port, Process, Protocol, Redis, Request, exit, native, send_once, unique_key,
+    FakeService, Port, Process, Protocol, Redis, Request, exit, native, send_once, unique_key,
 };
 
 /// Returns a configuration with one detached rule, and these settings for Redis.
@@ -125,7 +125,7 @@ fn claims_have_to_be_copied_after_they_are_verified() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_runs_once_through_the_native_snippet() {
-    let (redis, origin, scratch) = (Redis::start().await, Origin::start().await, Scratch::new());
+    let (redis, service, scratch) = (Redis::start().await, FakeService::start().await, Scratch::new());
     let plugin = json!({
         "store": {"redis": {"url": format!("redis://{}", redis.addr()), "timeout": "8s"}},
         "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}],
@@ -138,7 +138,7 @@ async fn a_request_runs_once_through_the_native_snippet() {
         "--host=native",
         "--whole",
         &format!("--module={}/libidempotency.so", native::folder().display()),
-        &format!("--upstream={}", origin.addr()),
+        &format!("--upstream={}", service.addr()),
         &format!("--port={}", port.number()),
         &format!("--admin-port={}", admin.number()),
     ]);
@@ -161,7 +161,7 @@ async fn a_request_runs_once_through_the_native_snippet() {
             (
                 answer.status,
                 answer.is_replay(),
-                origin.executions_of(&key)
+                service.executions_of(&key)
             ),
             (200, is_replay, 1)
         );

@@ -11,7 +11,7 @@ use testkit::scratch::Scratch;
 
 use testkit::envoy::binary;
 use testkit::{
-    Origin, Port, Process, Protocol, Redis, Request, Wasm, exit, new_payment, send_once, unique_key,
+    FakeService, Port, Process, Protocol, Redis, Request, Wasm, exit, new_payment, send_once, unique_key,
 };
 
 /// The values of `detached`.
@@ -226,10 +226,10 @@ fn a_topology_that_contradicts_the_store_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let scratch = Scratch::new();
     let (port, admin) = (Port::new(), Port::new());
-    let (redis_addr, upstream) = (redis.addr().to_string(), origin.addr().to_string());
+    let (redis_addr, upstream) = (redis.addr().to_string(), service.addr().to_string());
     let (port_text, admin_text) = (port.number().to_string(), admin.number().to_string());
     let places = [
         "--redis",
@@ -258,10 +258,10 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
         std::fs::read_to_string(log).unwrap()
     );
     assert_eq!(retry.header("idempotent-replayed"), Some("true"));
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 
     // Describe the same request to `explain`.
-    let seen = &origin.requests()[0];
+    let seen = &service.requests()[0];
     let authority = seen
         .header("host")
         .or(seen.header(":authority"))
@@ -306,7 +306,7 @@ async fn a_request_goes_through_the_snippet_and_its_record_has_the_explained_key
 #[tokio::test(flavor = "multi_thread")]
 async fn localhost_leads_to_servers_that_listen_on_ipv4_alone() {
     let redis = Redis::start().await;
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let scratch = Scratch::new();
     let port = Port::new();
     let admin = Port::new();
@@ -314,7 +314,7 @@ async fn localhost_leads_to_servers_that_listen_on_ipv4_alone() {
         "--redis",
         &format!("localhost:{}", redis.addr().port()),
         "--upstream",
-        &format!("localhost:{}", origin.addr().port()),
+        &format!("localhost:{}", service.addr().port()),
         "--port",
         &port.number().to_string(),
         "--admin-port",
@@ -338,7 +338,7 @@ async fn localhost_leads_to_servers_that_listen_on_ipv4_alone() {
         first.ran() && retry.replays(&first),
         "{first:?}, then {retry:?}"
     );
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 #[test]
@@ -375,11 +375,11 @@ struct PathCase {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
     const MARK: &str = "x-idempotency-attempt";
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let scratch = Scratch::new();
     let (port, admin) = (Port::new(), Port::new());
     let (upstream, port_text, admin_text) = (
-        origin.addr().to_string(),
+        service.addr().to_string(),
         port.number().to_string(),
         admin.number().to_string(),
     );
@@ -436,9 +436,9 @@ async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
         // service with it has skipped the filter.
         let keyless = Request::post(path).header(MARK, path);
         send_once(envoy, Protocol::Http1, &keyless).await.unwrap();
-        let has_skipped = origin.executions(|seen| seen.header(MARK) == Some(path)) == 1;
+        let has_skipped = service.executions(|seen| seen.header(MARK) == Some(path)) == 1;
         assert_eq!(
-            (origin.executions_of(&key), has_skipped),
+            (service.executions_of(&key), has_skipped),
             (executions, skips),
             "{path}"
         );

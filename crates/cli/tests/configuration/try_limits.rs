@@ -7,7 +7,7 @@
 use testkit::files::read;
 use testkit::manifests::edit;
 use testkit::merge::value_of;
-use testkit::{Envoy, Origin, Protocol, ask, move_cluster, new_payment};
+use testkit::{Envoy, FakeService, Protocol, ask, move_cluster, new_payment};
 
 use super::Cases;
 
@@ -25,7 +25,7 @@ fn with_limit(file: &str, limit: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_limit_blocks_the_key_of_a_slow_payment_and_gets_a_warning() {
     let file = with_limit(&read("envoy/embedded.yaml"), "per_try_idle_timeout: 1s");
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let barrier = service.hold("/payments");
     let mut bootstrap = value_of(&file);
     move_cluster(&mut bootstrap, "payments", service.addr());

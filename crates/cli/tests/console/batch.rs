@@ -125,7 +125,7 @@ async fn only_the_records_that_were_shown_are_released_each_with_its_audit_line(
     }
 }
 
-/// A confirmation needs who and why, the CSRF token, and an origin.
+/// A confirmation needs who and why, the CSRF token, and a service.
 async fn assert_incomplete_confirmations_are_refused(operator: &OnCall, preview: &Page) {
     operator
         .submit(&preview.form())

@@ -38,7 +38,7 @@ struct Site<'a> {
     /// The type of its records in Redis.
     kind: &'a str,
     redis: &'a RedisServer,
-    origin: &'a Origin,
+    service: &'a FakeService,
     operator: &'a OnCall,
 }
 
@@ -68,7 +68,7 @@ impl Site<'_> {
     async fn begin(&self, rule: &str, reply: Reply) -> (Payment, Pending) {
         let key = unique_key();
         let path = format!("/{rule}/{key}");
-        self.origin
+        self.service
             .on(&path, Behaviour::Sequence(vec![reply, Reply::echo(200)]));
 
         let request = match rule {
@@ -81,7 +81,7 @@ impl Site<'_> {
             .start(&request)
             .await
             .unwrap();
-        self.origin.wait_executions_of(&key, 1, PATIENCE).await;
+        self.service.wait_executions_of(&key, 1, PATIENCE).await;
 
         let record = self.operator.find(&key).await;
         assert_eq!(self.redis.command(&["TYPE", &record]), self.kind);
@@ -140,7 +140,7 @@ impl Site<'_> {
 
         assert!(foretold.contains(&says), "{foretold:?}, then {response:?}");
         assert_eq!(
-            (response.status, self.origin.executions_of(&payment.key)),
+            (response.status, self.service.executions_of(&payment.key)),
             (status, executions)
         );
         response
@@ -300,7 +300,7 @@ impl Site<'_> {
 /// All steps share one Envoy, one Redis and one console, whose chart counts them at the end.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
-    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let (redis, service) = tokio::join!(Redis::start(), FakeService::start());
     let filter = FilterSpec::new("compact", plugin("compact"));
     let compact = ListenerSpec {
         grpc_lua: true,
@@ -310,7 +310,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     let builder = Envoy::builder()
         .workers(1)
         .plugin(plugin("hash"))
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .grpc();
     let mut envoy = linked(builder.listener(compact), redis.addr(), Pace::PATIENT)
         .start()
@@ -344,7 +344,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
             addr,
             kind,
             redis,
-            origin: &origin,
+            service: &service,
             operator,
         };
         site.assert_changes_decide_whether_a_retry_runs().await;
@@ -377,7 +377,7 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
 
     // Each listener has its first payment, and 23 executions: 5 for the changes, 3 for the calls, 7
     // under `custom` and 8 under `usual`.
-    assert_eq!(origin.executions(|_| true), listeners.len() + 46);
+    assert_eq!(service.executions(|_| true), listeners.len() + 46);
     // Each listener has 9 replays, and 18 refusals beside the conflicts, which vary with the
     // retries that have met the grace.
     let refusals = 36 + envoy.metric("conflicts").await;

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use serde_json::Value;
-use testkit::{Barrier, Behaviour, Origin, Protocol, Reply, Request, Seen, send_once};
+use testkit::{Barrier, Behaviour, FakeService, Protocol, Reply, Request, Seen, send_once};
 use tokio::sync::watch;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,8 +89,8 @@ pub struct Backend {
 pub type Routes = Arc<Mutex<BTreeMap<String, Backend>>>;
 
 /// Forwards each request to the instance of its order. If that crashes, the connection breaks.
-pub async fn load_balancer(gates: Gates, routes: Routes) -> Origin {
-    let origin = Origin::start().await;
+pub async fn load_balancer(gates: Gates, routes: Routes) -> FakeService {
+    let service = FakeService::start().await;
     let behaviour = Behaviour::func(move |seen, _| {
         let body: Value = serde_json::from_slice(&seen.body).unwrap();
         // A payment has the order in its body, and a question among its labels.
@@ -110,8 +110,8 @@ pub async fn load_balancer(gates: Gates, routes: Routes) -> Origin {
             }
         }
     });
-    origin.on("/", behaviour);
-    origin
+    service.on("/", behaviour);
+    service
 }
 
 /// Takes a payment or a question through its gates, to the instance and back.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
-use testkit::{Behaviour, Origin, Reply};
+use testkit::{Behaviour, FakeService, Reply};
 
 use super::network::{Gates, Point};
 
@@ -16,7 +16,7 @@ use super::network::{Gates, Point};
 pub const TOO_MUCH: u32 = 1_000_000;
 
 pub struct Provider {
-    pub origin: Origin,
+    pub service: FakeService,
     books: Arc<Mutex<Books>>,
 }
 
@@ -36,7 +36,7 @@ struct Books {
 
 impl Provider {
     pub async fn start(gates: Gates) -> Self {
-        let (origin, books) = (Origin::start().await, Arc::<Mutex<Books>>::default());
+        let (service, books) = (FakeService::start().await, Arc::<Mutex<Books>>::default());
         let shared = Arc::clone(&books);
         let behaviour = Behaviour::func(move |seen, _| {
             let (books, gates) = (Arc::clone(&shared), gates.clone());
@@ -51,8 +51,8 @@ impl Provider {
             });
             async move { Reply::ok(json!({"state": state.await.unwrap()}).to_string()) }
         });
-        origin.on("/", behaviour);
-        Self { origin, books }
+        service.on("/", behaviour);
+        Self { service, books }
     }
 
     /// The references under which the order was charged.

@@ -15,7 +15,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use testkit::cli::{Running, url};
 use testkit::files::project;
-use testkit::{Origin, Port, Process, Request, Response, poll_until};
+use testkit::{FakeService, Port, Process, Request, Response, poll_until};
 use tokio::sync::{Mutex, watch};
 
 use super::network::{Backend, Gates, Routes, load_balancer};
@@ -32,7 +32,7 @@ pub struct Shop {
     pub provider: Provider,
     pub gates: Gates,
     /// It records each execution and each question.
-    pub balancer: Origin,
+    pub balancer: FakeService,
     routes: Routes,
     instances: Vec<Instance>,
     /// It has `idempotency.yaml` and both databases.
@@ -189,7 +189,7 @@ async fn serve(folder: &Path, addr: SocketAddr, provider: &Provider) -> Process 
         .envs(environment());
     command
         .env("PORT", addr.port().to_string())
-        .env("PROVIDER_URL", url(&provider.origin));
+        .env("PROVIDER_URL", url(&provider.service));
     Process::serving(command, folder.join(format!("{}.log", addr.port())), addr)
         .await
         .unwrap()

@@ -14,7 +14,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use testkit::storm::history::{Got, History, Rule, Scenario, millis};
 use testkit::storm::ledger::{Ledger, TRY_HEADER};
 use testkit::storm::payment::{execute, received};
-use testkit::{Behaviour, Origin, PATIENCE, Protocol, Request, eventually, send_once, unique_key};
+use testkit::{Behaviour, FakeService, PATIENCE, Protocol, Request, eventually, send_once, unique_key};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::proxies::LEASE;
@@ -49,15 +49,15 @@ enum End {
 }
 
 impl Clients {
-    /// Also makes `origin` the service, which enters each execution in the ledger.
-    pub fn new(origin: &Origin, addrs: [SocketAddr; 2]) -> Self {
+    /// Also makes `service` the service, which enters each execution in the ledger.
+    pub fn new(service: &FakeService, addrs: [SocketAddr; 2]) -> Self {
         let ledger = Arc::new(Ledger::default());
         for rule in RULES {
             let ledger = Arc::clone(&ledger);
             let handler = Behaviour::func(move |seen, nth| {
                 std::future::ready(execute(&ledger, &seen, nth).after(HANDLER_TIME))
             });
-            origin.on(&format!("/{}/", rule.name()), handler);
+            service.on(&format!("/{}/", rule.name()), handler);
         }
         Self {
             ledger,

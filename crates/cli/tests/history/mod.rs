@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use testkit::provided::variable;
 use testkit::storm::audit::audit;
-use testkit::{Origin, Rng};
+use testkit::{FakeService, Rng};
 
 use self::clients::Clients;
 use self::proxies::{Proxies, Way};
@@ -46,9 +46,9 @@ fn all_pairs<F: Copy>(faults: &[F], seed: u64) -> Vec<[F; 2]> {
 /// the proxies are instances of `run`, or Envoys with store services. Without `HISTORY_MINUTES`,
 /// only `fixed_pairs` run.
 async fn check<S: Store>(mut store: S, way: Way, fixed_pairs: &[[S::Fault; 2]]) {
-    let origin = Origin::start().await;
-    let mut proxies = Proxies::start(way, &origin, &store).await;
-    let clients = Clients::new(&origin, proxies.addrs());
+    let service = FakeService::start().await;
+    let mut proxies = Proxies::start(way, &service, &store).await;
+    let clients = Clients::new(&service, proxies.addrs());
 
     let minutes = variable("HISTORY_MINUTES");
     let seed = variable("HISTORY_SEED").unwrap_or_else(|| std::process::id().into());

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testkit::cli::{Running, command, has_ended, url};
 use testkit::scratch::Scratch;
 use testkit::store_service::{CLUSTER, service_cluster};
-use testkit::{Envoy, Origin, Relay, StoreService, eventually};
+use testkit::{Envoy, FakeService, Relay, StoreService, eventually};
 
 use super::clients::{Clients, RULES};
 use super::store::Store;
@@ -65,12 +65,12 @@ async fn service(store: &impl Store) -> StoreService {
 }
 
 impl Proxies {
-    pub async fn start<S: Store>(way: Way, origin: &Origin, store: &S) -> Self {
+    pub async fn start<S: Store>(way: Way, fake_service: &FakeService, store: &S) -> Self {
         // `run` needs the other fields, so the instances are filled in below.
         let instances = Instances::Run(Vec::new());
         let mut proxies = Self {
             instances,
-            upstream: url(origin),
+            upstream: url(fake_service),
             reloads: 0,
             scratch: Scratch::new(),
         };
@@ -105,7 +105,7 @@ impl Proxies {
                         .plugin(plugin.clone());
                     let builder = builder
                         .extra_cluster(service_cluster(CLUSTER, &addrs))
-                        .origin_addr(origin.addr());
+                        .service_addr(fake_service.addr());
                     envoys.push(builder.start().await);
                 }
                 Instances::Service { envoys, services }

@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use testkit::Origin;
+use testkit::FakeService;
 use testkit::cli::Cli;
 use testkit::files::read;
 use testkit::process::run;
@@ -70,7 +70,7 @@ async fn the_envoy_of_func_e_protects_a_service() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func_e_in_this_order() {
-    let (machine, origin, pinned) = (with_func_e(), Origin::start().await, pinned());
+    let (machine, service, pinned) = (with_func_e(), FakeService::start().await, pinned());
     let program = installed_as_a_tool(&machine);
 
     // In the order of the test's name. `PATH` may have an older version, and func-e has that of
@@ -88,7 +88,7 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
 
     // Each round removes the Envoy that it has found, so the next finds the one after it.
     for (nth, place) in places.iter().enumerate() {
-        let mut command = machine.run(&program, origin.addr());
+        let mut command = machine.run(&program, service.addr());
         command
             .env("ENVOY_VERSION", "1.39.3")
             .env("ENVOY_PATH", if nth == 0 { "../named/envoy" } else { "" });
@@ -110,11 +110,11 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_path() {
-    let (machine, origin) = (Machine::new(), Origin::start().await);
+    let (machine, service) = (Machine::new(), FakeService::start().await);
     let program = installed_as_a_tool(&machine);
     // Neither has the pinned version.
     let places = ["tool/envoy", "bin/envoy"].map(|place| envoy(machine.path(place), "1.39.3"));
-    machine.run(&program, origin.addr()).output().unwrap();
+    machine.run(&program, service.addr()).output().unwrap();
     let [beside_started, on_path_started] =
         places.map(|place| place.with_extension("started").exists());
     assert_eq!([beside_started, on_path_started], [false, true]);
@@ -124,7 +124,7 @@ async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_pat
 #[tokio::test(flavor = "multi_thread")]
 async fn the_envoy_beside_a_link_to_the_program_is_found() {
     let machine = Machine::new();
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let installed = machine.path("environment/idempotency");
     let on_path = machine.path("bin/idempotency");
     link(Path::new(Cli::path()), &installed);
@@ -133,7 +133,7 @@ async fn the_envoy_beside_a_link_to_the_program_is_found() {
 
     // The program is called by the first link, by the link to it, and through `PATH`.
     for program in [&installed, &on_path, Path::new("idempotency")] {
-        let output = machine.run(program, origin.addr()).output().unwrap();
+        let output = machine.run(program, service.addr()).output().unwrap();
 
         assert!(mark.exists(), "{}: {output:?}", program.display());
         fs::remove_file(&mark).unwrap();
@@ -142,21 +142,21 @@ async fn the_envoy_beside_a_link_to_the_program_is_found() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_usable_envoy_one_sentence_says_what_to_do() {
-    let (machine, origin) = (with_func_e(), Origin::start().await);
+    let (machine, service) = (with_func_e(), FakeService::start().await);
     let old = envoy(machine.path("bin/envoy"), "1.35.9");
 
-    let said = complaint(&machine, &origin, &[]);
+    let said = complaint(&machine, &service, &[]);
     assert_names_each_place_and_the_remedy(&said);
     assert!(!old.with_extension("started").exists());
 
     // The download ignores this proxy, so the message stays the same.
     assert_eq!(
-        complaint(&machine, &origin, &[("ALL_PROXY", "socks5://127.0.0.1:1")]),
+        complaint(&machine, &service, &[("ALL_PROXY", "socks5://127.0.0.1:1")]),
         said,
         "the index is asked directly"
     );
 
-    assert_a_wrong_variable_gets_its_own_message(&machine, &origin);
+    assert_a_wrong_variable_gets_its_own_message(&machine, &service);
 }
 
 /// Each place that was tried is named with the reason why it has no usable Envoy. The last line
@@ -183,26 +183,26 @@ fn assert_names_each_place_and_the_remedy(said: &str) {
     );
 }
 
-fn assert_a_wrong_variable_gets_its_own_message(machine: &Machine, origin: &Origin) {
+fn assert_a_wrong_variable_gets_its_own_message(machine: &Machine, service: &FakeService) {
     assert!(
         complaint(
             machine,
-            origin,
+            service,
             &[("PIP_INDEX_URL", "ann:secret@127.0.0.1")]
         )
         .contains("PIP_INDEX_URL is not an http")
     );
     assert!(
-        complaint(machine, origin, &[("ENVOY_PATH", ".")])
+        complaint(machine, service, &[("ENVOY_PATH", ".")])
             .contains("ENVOY_PATH is ., which is not an executable file")
     );
 }
 
 /// Starts `run`, which must fail, and returns what it printed. That must have neither the password
 /// nor the token from the URL of the package index.
-fn complaint(machine: &Machine, origin: &Origin, variables: &[(&str, &str)]) -> String {
+fn complaint(machine: &Machine, service: &FakeService, variables: &[(&str, &str)]) -> String {
     let output = machine
-        .run(Cli::path(), origin.addr())
+        .run(Cli::path(), service.addr())
         .envs(variables.iter().copied())
         .output()
         .unwrap();

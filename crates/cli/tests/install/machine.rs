@@ -9,7 +9,7 @@ use std::process::Command;
 use tempfile::TempDir;
 use testkit::cli::Running;
 use testkit::process::run;
-use testkit::{Origin, Port, Protocol, new_payment, send_once};
+use testkit::{FakeService, Port, Protocol, new_payment, send_once};
 
 pub struct Machine {
     root: TempDir,
@@ -91,8 +91,8 @@ impl Machine {
 
     /// Asserts that the service behind `program run` executes a request and its retry once.
     pub async fn assert_protects(&self, program: impl AsRef<OsStr>, envoy_path: Option<PathBuf>) {
-        let origin = Origin::start().await;
-        let mut command = self.run(program, origin.addr());
+        let service = FakeService::start().await;
+        let mut command = self.run(program, service.addr());
         command.envs(envoy_path.map(|path| ("ENVOY_PATH", path)));
         let mut running = Running::spawn(command).await;
 
@@ -107,7 +107,7 @@ impl Machine {
             first.ran() && retry.replays(&first),
             "{first:?}, then {retry:?}"
         );
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
 
         // It stops cleanly, and leaves nothing in the working folder.
         running.process.terminate();

@@ -69,7 +69,7 @@ async fn send_twice(site: &Site, pod: &Proxy, request: &Request) -> Outcome {
     ask_until_decided(pod, Protocol::Http1, &request).await;
 
     let runs = site
-        .origin
+        .service
         .executions(|seen| seen.header("x-case") == Some(&id));
     (first.status, runs)
 }

@@ -70,7 +70,7 @@ async fn replays_a_call(role: Role, more: Value) {
         grpc::refusal(3, "mismatch")
     );
 
-    assert_eq!(release.site.origin.executions_of(&key), 1);
+    assert_eq!(release.site.service.executions_of(&key), 1);
 }
 
 /// The service's port speaks gRPC, and Envoy Gateway has a route to it.

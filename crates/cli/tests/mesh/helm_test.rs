@@ -294,7 +294,7 @@ pub async fn assert_passes_only_with_the_filter(site: &Site, pods: [&Proxy; 2]) 
     }
 
     // Without the filter, the service runs the retry a second time, and the test fails.
-    let bypassed = test_against(site, &values, site.origin.addr(), "/payments/bypassed").await;
+    let bypassed = test_against(site, &values, site.service.addr(), "/payments/bypassed").await;
     assert_eq!(
         (bypassed.exit_code, bypassed.repeats),
         (Some(1), 1),
@@ -321,7 +321,7 @@ async fn test_against(site: &Site, values: &Value, addr: SocketAddr, path: &str)
     let ended = tokio::task::spawn_blocking(container).await.unwrap();
     let report: Value =
         serde_json::from_slice(&ended.stdout).unwrap_or_else(|_| panic!("{ended:?}"));
-    let mut executions = site.origin.requests();
+    let mut executions = site.service.requests();
     executions.retain(|seen| seen.complete && seen.path.starts_with(path));
     let operations: BTreeSet<_> = executions
         .iter()

@@ -44,7 +44,7 @@ async fn retrying(role: Role, mut values: Value) -> Release {
     let site = &mut release.site;
     site.cluster
         .apply([resource("EnvoyFilter", namespace, "retries", spec)]);
-    site.origin.respond("/", Reply::status(500));
+    site.service.respond("/", Reply::status(500));
     release
 }
 
@@ -100,14 +100,14 @@ async fn no_loss_repeats_a_payment(role: Role) {
         ),
     ] {
         let pod = release.pod_without(kind, name).await;
-        let origin = &release.site.origin;
+        let service = &release.site.service;
 
         // Control: the route does retry a request that no rule covers.
         let key = unique_key();
         let uncovered = Request::get("/payments").authority(HOST).key(&key);
         ask(&pod, Protocol::Http1, &uncovered).await;
         assert_eq!(
-            origin.executions_of(&key),
+            service.executions_of(&key),
             ALL_ATTEMPTS,
             "without {kind} {name}"
         );
@@ -119,7 +119,7 @@ async fn no_loss_repeats_a_payment(role: Role) {
 
             let outcome = Outcome {
                 status: first.status,
-                executions: origin.executions_of(&key),
+                executions: service.executions_of(&key),
             };
             assert_eq!(outcome, wanted, "without {kind} {name}: {first:?}");
         }
@@ -149,5 +149,5 @@ async fn a_rule_that_trusts_the_retries_of_a_sidecar_keeps_them() {
 
     let key = unique_key();
     ask(&pod, Protocol::Http1, &inline_payment(&key)).await;
-    assert_eq!(release.site.origin.executions_of(&key), ALL_ATTEMPTS);
+    assert_eq!(release.site.service.executions_of(&key), ALL_ATTEMPTS);
 }

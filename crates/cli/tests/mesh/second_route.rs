@@ -48,11 +48,11 @@ async fn a_route_that_has_just_changed_invites_a_retry() {
 
     let key = unique_key();
     assert_eq!(pay_twice(&changing, &key).await, [503, 503]);
-    assert_eq!(site.origin.executions_of(&key), 0);
+    assert_eq!(site.service.executions_of(&key), 0);
 
     // The key was released, so the retry runs on a proxy whose listeners agree.
     assert_eq!(pay_twice(&settled, &key).await, [200, 200]);
-    assert_eq!(site.origin.executions_of(&key), 1);
+    assert_eq!(site.service.executions_of(&key), 1);
 }
 
 /// A 403 of the route's fault filter must not become the 503 of a changed route.
@@ -67,7 +67,7 @@ async fn a_routes_own_403_stays() {
 
     let key = unique_key();
     assert_eq!(pay_twice(&release.pod().await, &key).await, [403, 403]);
-    assert_eq!(release.site.origin.executions_of(&key), 0);
+    assert_eq!(release.site.service.executions_of(&key), 0);
 }
 
 /// The service answers with a redirect, which Envoy follows by itself. The execution listener
@@ -78,7 +78,7 @@ async fn a_redirected_payment_runs_once_under_any_header_prefix() {
     let release = gateway(json!({"route": {"internal_redirect_policy": policy}})).await;
     let site = &release.site;
     let receipt = format!("http://{HOST}/payments/receipt");
-    site.origin
+    site.service
         .respond("/", Reply::status(303).header("location", receipt));
 
     // Envoy's own headers begin with `x-envoy`, unless the bootstrap sets another prefix.
@@ -88,7 +88,7 @@ async fn a_redirected_payment_runs_once_under_any_header_prefix() {
 
         let key = unique_key();
         let statuses = pay_twice(&pod, &key).await;
-        let runs = site.origin.executions_of(&key);
+        let runs = site.service.executions_of(&key);
         // The payment gets the listener's 403, and its retry gets 424 for the failed record.
         assert_eq!((statuses, runs), ([403, 424], 1), "{prefix}");
     }

@@ -15,7 +15,7 @@ use testkit::cli::settle::service::{PAID, SECRET, paid};
 use testkit::mesh::{Cluster, Role};
 use testkit::mesh_site::{secret, workload};
 use testkit::{
-    PATIENCE, Process, Protocol, RawOrigin, Redis, ask, ask_until_decided, deep_merge, eventually,
+    PATIENCE, Process, Protocol, RawService, Redis, ask, ask_until_decided, deep_merge, eventually,
     poll_until,
 };
 
@@ -36,7 +36,7 @@ const URL: &str = "http://127.0.0.1:1/settle";
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_payment_gets_the_answer_of_the_service_and_runs_once() {
     // The endpoint answers each question with 201 and the body `PAID`.
-    let endpoint = RawOrigin::start_with(|_, _| paid()).await;
+    let endpoint = RawService::start_with(|_, _| paid()).await;
     let url = format!("http://{}/settle", endpoint.addr());
     let role = Role::EnvoyGateway;
     let mut release = Release::install(role, values(&json!({"settle": {"url": url}}))).await;
@@ -60,7 +60,7 @@ async fn a_blocked_payment_gets_the_answer_of_the_service_and_runs_once() {
     .await;
 
     assert_eq!((answer.status, answer.text().as_str()), (201, PAID));
-    assert_eq!(release.site.origin.executions_of(&key), 1);
+    assert_eq!(release.site.service.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

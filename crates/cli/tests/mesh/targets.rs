@@ -34,7 +34,7 @@ async fn keeps_the_guarantee(role: Role) {
     let (key, request) = site.running(&first).await.leave();
     let (retry, _) = ask_until_decided(&second, Protocol::Http1, &request).await;
     assert_eq!(
-        (retry.status, site.origin.executions_of(&key)),
+        (retry.status, site.service.executions_of(&key)),
         (424, 1),
         "{retry:?}"
     );
@@ -85,7 +85,7 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
         (
             retry.status,
             retry.is_replay(),
-            site.origin.executions_of(&key)
+            site.service.executions_of(&key)
         ),
         (200, true, 1),
         "{retry:?}"
@@ -93,7 +93,7 @@ async fn with_detached_direct_a_client_that_timed_out_gets_the_response_on_its_r
 
     // The service doesn't take the filter's own request for an internal one.
     assert_eq!(
-        site.origin
+        site.service
             .executions(|seen| seen.header("x-envoy-internal").is_some()),
         0
     );
@@ -114,7 +114,7 @@ async fn a_detached_request_keeps_the_path_that_the_policies_have_seen() {
     request.path = "/payments/../other".to_owned();
     ask(&pod, Protocol::Http1, &request).await;
 
-    let runs = site.origin.runs_of(&key);
+    let runs = site.service.runs_of(&key);
     let paths: Vec<_> = runs.iter().map(|seen| &seen.path).collect();
     assert_eq!(paths, [&request.path]);
 

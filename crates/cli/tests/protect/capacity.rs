@@ -2,7 +2,7 @@
 //!
 //! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy`.
 
-use testkit::{Origin, Port, Redis, RedisServer, assert_runs_once};
+use testkit::{FakeService, Port, Redis, RedisServer, assert_runs_once};
 
 use super::{Folder, POSTGRES, REDIS};
 
@@ -30,7 +30,7 @@ async fn the_module_runs_with_the_largest_quotas() {
     add_quotas(&folder, "max_records: 4000000000, max_bytes: 65536GiB");
     folder.run("protect").expect(0, "");
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = folder.start_envoy(&service).await;
 
     assert_runs_once(&envoy, &service, "/payments").await;

@@ -5,7 +5,7 @@ use std::process::Command;
 use testkit::alerts::Timeline;
 use testkit::files::read;
 use testkit::{
-    Envoy, Origin, PATIENCE, Port, Postgres, Protocol, Redis, Reply, Request, Response, ask,
+    Envoy, FakeService, PATIENCE, Port, Postgres, Protocol, Redis, Reply, Request, Response, ask,
     assert_replayed, eventually, exit, new_payment, poll_until,
 };
 
@@ -16,7 +16,7 @@ const RUNBOOK: &str = "docs/runbooks/store-filling.md";
 
 struct GrowingShop {
     folder: Folder,
-    service: Origin,
+    service: FakeService,
     envoy: Envoy,
     timeline: Timeline,
     payments: Vec<(Request, Response)>,
@@ -24,7 +24,7 @@ struct GrowingShop {
 
 impl GrowingShop {
     async fn start(folder: Folder) -> Self {
-        let service = Origin::start().await;
+        let service = FakeService::start().await;
         let envoy = folder.start_envoy(&service).await;
         envoy
             .wait_metric("capacity.records_limit", 1, PATIENCE)
@@ -172,7 +172,7 @@ mod postgres {
 
 /// Starts an Envoy with the folder's settings, and sends it payments with responses of 20 kB.
 async fn shadow_run(folder: &Folder, payments: u64) -> Envoy {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/payments", Reply::ok(vec![b'x'; 20_000]));
     folder.run("protect").expect(0, "");
     let envoy = folder.start_envoy(&service).await;

@@ -25,7 +25,7 @@ use testkit::envoy::Builder;
 use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-use testkit::{Envoy, Origin, Port, StoreService, move_cluster};
+use testkit::{Envoy, FakeService, Port, StoreService, move_cluster};
 
 /// A user's bootstrap: the listener `ingress`, whose routes retry twice, and the cluster `shop`.
 const SHOP: &str = include_str!("../released/0.5.0/into-source.yaml");
@@ -103,16 +103,16 @@ impl Folder {
     }
 
     /// Starts Envoy with the last output, in front of `service`.
-    async fn start_envoy(&self, service: &Origin) -> Envoy {
+    async fn start_envoy(&self, service: &FakeService) -> Envoy {
         self.envoy(service).start().await
     }
 
     /// The same with a fixed port for the admin interface, where the folder's commands find it.
-    async fn start_envoy_at(&self, admin: &Port, service: &Origin) -> Envoy {
+    async fn start_envoy_at(&self, admin: &Port, service: &FakeService) -> Envoy {
         self.envoy(service).ports(0, admin.number()).start().await
     }
 
-    fn envoy(&self, service: &Origin) -> Builder {
+    fn envoy(&self, service: &FakeService) -> Builder {
         // The test's Envoy doesn't start in this folder.
         let module = self.0.path().join("idempotency.wasm");
         let text = self.text("protected.yaml");

@@ -7,7 +7,7 @@
 
 use testkit::cli::run;
 use testkit::{
-    Envoy, Origin, Protocol, Redis, RedisServer, Reply, ask, eventually, exit, new_payment,
+    Envoy, FakeService, Protocol, Redis, RedisServer, Reply, ask, eventually, exit, new_payment,
 };
 
 use super::{Folder, POSTGRES, REDIS};
@@ -194,7 +194,7 @@ fn validate_checks_the_output_and_the_settings_once_they_differ() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_payment_is_found_and_resolved_without_flags() {
     let redis = Redis::start().await;
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/payments/failing", Reply::status(500));
 
     let folder = Folder::new(&[&format!("store: redis://{}", redis.addr())]);

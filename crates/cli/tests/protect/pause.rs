@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 use testkit::{
-    Origin, Protocol, Redis, Request, ask, assert_runs_once, eventually, move_cluster, new_payment,
+    FakeService, Protocol, Redis, Request, ask, assert_runs_once, eventually, move_cluster, new_payment,
 };
 
 use super::{Folder, REDIS, SHOP};
@@ -66,8 +66,8 @@ fn pausable_clusters(json: &str) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_refuses_only_the_new_payments_of_its_cluster() {
     let redis = Redis::start().await;
-    let shop = Origin::start().await;
-    let bank = Origin::start().await;
+    let shop = FakeService::start().await;
+    let bank = FakeService::start().await;
     let weighted = json!({"weighted_clusters": {"clusters": [{"name": "bank", "weight": 1}]}});
     let mut bootstrap = shop_with_refunds(&weighted);
     move_cluster(&mut bootstrap, "bank", bank.addr());

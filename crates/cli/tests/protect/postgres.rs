@@ -7,7 +7,7 @@
 
 use testkit::cli::Cli;
 use testkit::{
-    Origin, Port, Postgres, Protocol, Redis, StoreService, ask, assert_replayed, eventually, exit,
+    FakeService, Port, Postgres, Protocol, Redis, StoreService, ask, assert_replayed, eventually, exit,
     new_payment,
 };
 
@@ -33,7 +33,7 @@ async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
         .expect(0, "next: idempotency serve-store");
 
     let mut store_service = folder.serve_store().await;
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = folder.start_envoy(&service).await;
     let (_, payment) = new_payment("/payments");
     let first = ask(&envoy, Protocol::Http1, &payment).await;

@@ -8,7 +8,7 @@
 use testkit::cli::Ended;
 use testkit::merge::value_of;
 use testkit::{
-    Envoy, Origin, Port, Postgres, Protocol, Redis, Request, Response, ask, assert_replayed,
+    Envoy, FakeService, Port, Postgres, Protocol, Redis, Request, Response, ask, assert_replayed,
     eventually, exit, new_payment,
 };
 
@@ -21,7 +21,7 @@ const ONLY_THE_OUTPUT: &str = "compared only with protected.yaml, which must be 
 struct Deployment {
     folder: Folder,
     admin: Port,
-    service: Origin,
+    service: FakeService,
     envoy: Envoy,
     payment: Request,
     response: Response,
@@ -35,7 +35,7 @@ impl Deployment {
         let folder = folder_with_admin(&format!("store: redis://{}", redis.addr()), &admin);
         folder.run("protect").expect(0, "this is a first run");
 
-        let service = Origin::start().await;
+        let service = FakeService::start().await;
         let envoy = folder.start_envoy_at(&admin, &service).await;
         let (_, payment) = new_payment("/payments");
         let response = ask(&envoy, Protocol::Http1, &payment).await;
@@ -171,7 +171,7 @@ async fn a_store_service_that_still_serves_the_trial_database_keeps_the_rule_fro
     store_service.stop().await;
     let mut store_service = folder.serve_store().await;
     folder.run("protect").expect(0, "wrote protected.yaml");
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = folder.start_envoy(&service).await;
     let (_, payment) = new_payment("/payments");
     let first = ask(&envoy, Protocol::Http1, &payment).await;
@@ -227,7 +227,7 @@ async fn nothing_of_the_running_configuration_is_printed_or_saved() {
     let scope = format!("scope: [{{ constant: {SECRET} }}]");
     deployed.edit(SETTINGS, "scope: shared", &scope);
     deployed.protect_offline().expect(0, "");
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let _envoy = deployed.start_envoy_at(&admin, &service).await;
     let folder = folder_with_admin("store: embedded", &admin);
 
@@ -271,7 +271,7 @@ async fn shadow_passes_only_with_the_envoy_of_its_own_folder() {
     };
 
     let staging = in_shadow_mode(&store, "shared");
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = staging.start_envoy_at(&admin, &service).await;
     let (_, payment) = new_payment("/payments");
     assert!(ask(&envoy, Protocol::Http1, &payment).await.ran());

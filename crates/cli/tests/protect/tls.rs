@@ -3,7 +3,7 @@
 //! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy`.
 
 use testkit::cli::Cli;
-use testkit::{Origin, Redis, Tls, assert_runs_once, exit};
+use testkit::{FakeService, Redis, Tls, assert_runs_once, exit};
 
 use super::Folder;
 
@@ -22,7 +22,7 @@ async fn envoy_connects_with_only_tls_1_3_and_with_a_p384_key() {
         ]);
         folder.run("protect").expect(0, "wrote protected.yaml");
 
-        let service = Origin::start().await;
+        let service = FakeService::start().await;
         let envoy = folder.start_envoy(&service).await;
 
         assert_runs_once(&envoy, &service, "/payments").await;

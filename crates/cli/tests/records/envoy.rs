@@ -1,6 +1,6 @@
 //! An operator changes a record with the command, and real Envoys answer the retries accordingly.
 //!
-//! The rule is `payments`, and each request comes from the caller alice. `origin` is the service,
+//! The rule is `payments`, and each request comes from the caller alice. `service` is the service,
 //! which counts the executions of each key. `ask` sends a request through an Envoy.
 
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ fn plugin(rule: Value) -> Value {
 }
 
 /// Two Envoys on one Redis. The first writes compact records, and the second hashes.
-async fn envoys(redis: &Redis, origin: &Origin, plugin: &Value) -> (Envoy, Envoy) {
+async fn envoys(redis: &Redis, service: &FakeService, plugin: &Value) -> (Envoy, Envoy) {
     let start = |number| {
         let mut plugin = plugin.clone();
         if number == 0 {
@@ -24,7 +24,7 @@ async fn envoys(redis: &Redis, origin: &Origin, plugin: &Value) -> (Envoy, Envoy
         let builder = Envoy::builder()
             .workers(2)
             .plugin(plugin)
-            .origin_addr(origin.addr());
+            .service_addr(service.addr());
         linked(
             builder.native(native::is_asked_for(number)),
             redis.addr(),
@@ -94,7 +94,7 @@ impl Operator {
 const BODY: &[u8] = b"{\"id\":\"pay-7\"}";
 
 /// Every Envoy and protocol gets the operator's answer, and nothing runs for it.
-async fn assert_resolved(envoys: &[&Envoy], origin: &Origin, key: &str, request: &Request) {
+async fn assert_resolved(envoys: &[&Envoy], service: &FakeService, key: &str, request: &Request) {
     for envoy in envoys {
         for proto in Protocol::BOTH {
             let replay = ask(envoy, proto, request).await;
@@ -112,19 +112,19 @@ async fn assert_resolved(envoys: &[&Envoy], origin: &Origin, key: &str, request:
             );
         }
     }
-    assert_eq!(origin.executions_of(key), 1);
+    assert_eq!(service.executions_of(key), 1);
 }
 
 /// All stages share two Envoys and one Redis.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let plugin = plugin(json!({}));
-    let (one, two) = envoys(&redis, &origin, &plugin).await;
+    let (one, two) = envoys(&redis, &service, &plugin).await;
     let operator = Operator::for_plugin(&redis, &plugin);
 
     // For each key, the service fails the first time, and succeeds afterwards.
-    origin.on(
+    service.on(
         "/fails",
         Behaviour::Sequence(vec![Reply::status(500), Reply::echo(200)]),
     );
@@ -138,8 +138,8 @@ async fn a_failed_request_is_resolved_or_released_by_whoever_knows_what_happened
         assert_eq!(operator.list("failed").len(), 2);
 
         let [done, not_done] = &keys;
-        resolve_and_then_forget(writer, other, &operator, &origin, done).await;
-        release_and_retry(writer, other, &operator, &origin, not_done).await;
+        resolve_and_then_forget(writer, other, &operator, &service, done).await;
+        release_and_retry(writer, other, &operator, &service, not_done).await;
     }
 }
 
@@ -180,12 +180,12 @@ async fn resolve_and_then_forget(
     writer: &Envoy,
     other: &Envoy,
     operator: &Operator,
-    origin: &Origin,
+    service: &FakeService,
     done: &str,
 ) {
     let request = Request::post("/fails").key(done).body("amount=1");
     operator.resolve(done).expect(0, "resolved");
-    assert_resolved(&[writer, other], origin, done, &request).await;
+    assert_resolved(&[writer, other], service, done, &request).await;
 
     // Once that record is forgotten, the same request runs again.
     operator.run("forget", done, &["--yes"]).expect(0, "");
@@ -194,7 +194,7 @@ async fn resolve_and_then_forget(
         !ask(writer, Protocol::Http1, &request).await.is_replay(),
         "a forgotten key must not be replayed"
     );
-    assert_eq!(origin.executions_of(done), 2);
+    assert_eq!(service.executions_of(done), 2);
 }
 
 /// The service has not made this payment, so the operator releases its key, and the retry runs.
@@ -202,7 +202,7 @@ async fn release_and_retry(
     writer: &Envoy,
     other: &Envoy,
     operator: &Operator,
-    origin: &Origin,
+    service: &FakeService,
     not_done: &str,
 ) {
     let request = Request::post("/fails").key(not_done).body("amount=1");
@@ -212,18 +212,18 @@ async fn release_and_retry(
     let second = ask(other, Protocol::Http2, &request).await;
     assert_eq!((second.status, second.is_replay()), (200, false));
     assert!(ask(writer, Protocol::Http1, &request).await.is_replay());
-    assert_eq!(origin.executions_of(not_done), 2);
+    assert_eq!(service.executions_of(not_done), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let plugin = plugin(json!({"lock_ttl": "4800ms", "on_abandoned": "retain"}));
-    let (mut doomed, other) = envoys(&redis, &origin, &plugin).await;
+    let (mut doomed, other) = envoys(&redis, &service, &plugin).await;
     let operator = Operator::for_plugin(&redis, &plugin);
 
     let (key, barrier) = (unique_key(), Barrier::new());
-    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+    service.on("/held", Behaviour::BarrierEcho(barrier.clone()));
     let request = Request::post("/held").key(&key).body("amount=1");
     let pending = Client::connect(doomed.addr(), Protocol::Http1)
         .await
@@ -259,5 +259,5 @@ async fn what_a_killed_envoy_left_behind_is_found_and_resolved() {
     );
     operator.resolve(&key).expect(0, "resolved");
     doomed.restart().await;
-    assert_resolved(&[&doomed, &other], &origin, &key, &request).await;
+    assert_resolved(&[&doomed, &other], &service, &key, &request).await;
 }

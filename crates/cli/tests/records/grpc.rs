@@ -11,7 +11,7 @@ use testkit::cli::{Config, Ended, run};
 use testkit::exit;
 use testkit::grpc::{self, field, frame};
 use testkit::record::{LIFE, claim_ref};
-use testkit::{Envoy, Origin, Pace, Redis, RedisServer, Reply, linked, plugin_with};
+use testkit::{Envoy, FakeService, Pace, Redis, RedisServer, Reply, linked, plugin_with};
 
 fn resolve(redis: &RedisServer, config: &Config, record: &str, answer: &[&str]) -> Ended {
     let place = [
@@ -150,16 +150,16 @@ fn assert_plain_http_is_stored_with_its_trailer(redis: &RedisServer, calls: &Con
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_retry_of_a_resolved_call_gets_the_operators_answer_and_does_not_run() {
-    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let (redis, service) = tokio::join!(Redis::start(), FakeService::start());
     let mut plugin = plugin_with(json!({"grpc": "protect"}));
     plugin["store"] = json!({"redis": {"cluster": "redis-link", "timeout": "5s"}});
     let builder = Envoy::builder()
         .workers(1)
         .plugin(plugin.clone())
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .grpc();
     let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
-    origin.respond("/", Reply::trailers_only(13, "broken"));
+    service.respond("/", Reply::trailers_only(13, "broken"));
     let (config, url) = (Config::whole(plugin), format!("redis://{}", redis.addr()));
 
     // Lets a new call fail, resolves its record with this answer, and returns the replay to its
@@ -184,7 +184,7 @@ async fn the_retry_of_a_resolved_call_gets_the_operators_answer_and_does_not_run
         run(&[&["resolve", "--yes"], &record[..], answer].concat()).expect(0, "Resolved");
         let retry = grpc::call(&envoy, &request).await;
         assert!(
-            retry.is_replay() && origin.executions_of(&key) == 1,
+            retry.is_replay() && service.executions_of(&key) == 1,
             "{retry:?}"
         );
         retry

@@ -17,7 +17,7 @@ use testkit::cli::settle::stock::{Is, Record, Stock, name_of};
 use testkit::cli::{Cli, Config, Ended, Running, command, run, url};
 use testkit::record::{LIFE, claim_ref, response};
 use testkit::scratch::Scratch;
-use testkit::{Origin, Postgres, RedisServer, Reply, eventually, new_payment};
+use testkit::{FakeService, Postgres, RedisServer, Reply, eventually, new_payment};
 
 /// Shorter than `LIFE`, with which the records begin.
 const SHORT: &str = "10m";
@@ -241,15 +241,15 @@ fn a_row_keeps_its_expiry_whatever_life_the_write_names() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resolved_payment_does_not_run_again_after_record_ttl() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.respond("/fails", Reply::status(500));
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    service.respond("/fails", Reply::status(500));
     let config = json!({
         "run": { "store": "records.db" },
         "rules": [{ "name": "pay", "scope": [{ "header": "x-account-id" }], "lock_ttl": "4s", "record_ttl": "8s", "failed_ttl": "14d" }],
         "store": { "redis": { "timeout": "1s" } },
     });
     let file = scratch.put("idempotency.yaml", &config.to_string());
-    let running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
+    let running = Running::start(&url(&service), &["--config", &file, "--json"]).await;
 
     // The failed record lives for 14 days, and the resolved one must keep them.
     let (key, payment) = new_payment("/fails");
@@ -265,10 +265,10 @@ async fn a_resolved_payment_does_not_run_again_after_record_ttl() {
     let (later_key, later) = new_payment("/pay");
     eventually("a later payment runs again", async || {
         running.ask(&later).await;
-        origin.executions_of(&later_key) > 1
+        service.executions_of(&later_key) > 1
     })
     .await;
 
     let retry = running.ask(&payment).await;
-    assert_eq!((retry.status, origin.executions_of(&key)), (201, 1));
+    assert_eq!((retry.status, service.executions_of(&key)), (201, 1));
 }

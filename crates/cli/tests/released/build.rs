@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 use testkit::files::project;
 use testkit::{
-    Envoy, Origin, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text, unique_key,
+    Envoy, FakeService, Pace, Wasm, documents_of, move_cluster, on_redis, replace_text, unique_key,
 };
 
 pub const VERSIONS: [&str; 9] = [
@@ -83,15 +83,15 @@ impl Build {
         }
     }
 
-    /// One of its bootstraps, with the module of `module`, in front of `origin`.
-    pub fn bootstrap(self, file: &str, module: Self, origin: &Origin) -> Value {
+    /// One of its bootstraps, with the module of `module`, in front of `fake_service`.
+    pub fn bootstrap(self, file: &str, module: Self, fake_service: &FakeService) -> Value {
         let mut bootstrap = documents_of(self.source().join(file).to_str().unwrap()).remove(0);
         replace_text(
             &mut bootstrap,
             "dist/idempotency.wasm",
             module.module().to_str().unwrap(),
         );
-        move_cluster(&mut bootstrap, "payments", origin.addr());
+        move_cluster(&mut bootstrap, "payments", fake_service.addr());
         bootstrap
     }
 
@@ -101,10 +101,10 @@ impl Build {
         plugin: &Value,
         pace: Pace,
         redis: SocketAddr,
-        origin: &Origin,
+        fake_service: &FakeService,
     ) -> Envoy {
         start_linked(
-            self.bootstrap("envoy/redis.yaml", self, origin),
+            self.bootstrap("envoy/redis.yaml", self, fake_service),
             plugin,
             pace,
             redis,
@@ -114,9 +114,9 @@ impl Build {
 }
 
 /// A build's `envoy/redis.yaml` with HTTP/2 to the service. Envoy drops the trailers of a service that it reaches by HTTP/1.1.
-pub fn with_http2(build: Build, origin: &Origin) -> Value {
+pub fn with_http2(build: Build, fake_service: &FakeService) -> Value {
     const OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
-    let mut bootstrap = build.bootstrap("envoy/redis.yaml", build, origin);
+    let mut bootstrap = build.bootstrap("envoy/redis.yaml", build, fake_service);
     let clusters = bootstrap["static_resources"]["clusters"]
         .as_array_mut()
         .unwrap();

@@ -1,7 +1,7 @@
 //! A released module and today's share SQLite or PostgreSQL behind today's store service.
 //!
 //! `ON_A_DATABASE` has the releases from 0.3.0 on in compat.rs, and only today's build in main.rs.
-//! *Sealed* means encrypted. `origin` is the service, which counts the executions of each key, and
+//! *Sealed* means encrypted. `fake_service` is the service, which counts the executions of each key, and
 //! `settled` waits until an Envoy has written all its records.
 
 use idempotency_sql_store::{Location, Purpose};
@@ -21,7 +21,7 @@ async fn serve(store: &str) -> StoreService {
 
 /// Starts an Envoy with this build's module. It seals its records, and has a quota of
 /// `MAX_RECORDS`.
-async fn envoy(build: Build, format: &str, service: &StoreService, origin: &Origin) -> Envoy {
+async fn envoy(build: Build, format: &str, service: &StoreService, fake_service: &FakeService) -> Envoy {
     let plugin = plugin_with(json!({"max_response_body_bytes": 1 << 20}));
     let mut plugin = on_service(sealing(plugin), CLUSTER, Pace::PATIENT);
     plugin["store"]["redis"]["format"] = json!(format);
@@ -36,35 +36,35 @@ async fn envoy(build: Build, format: &str, service: &StoreService, origin: &Orig
     });
     builder
         .extra_cluster(service_cluster(CLUSTER, &[service.addr()]))
-        .origin_addr(origin.addr())
+        .service_addr(fake_service.addr())
         .start()
         .await
 }
 
 async fn assert_each_key_runs_once(build: Build, store: &str) {
-    let (service, origin) = tokio::join!(serve(store), Origin::start());
+    let (service, fake_service) = tokio::join!(serve(store), FakeService::start());
     let (one, other) = tokio::join!(
-        envoy(build, "compact", &service, &origin),
-        envoy(Build::Today, "hash", &service, &origin)
+        envoy(build, "compact", &service, &fake_service),
+        envoy(Build::Today, "hash", &service, &fake_service)
     );
-    origin
+    fake_service
         .respond("/large", Reply::ok(Rng::new(1).bytes(700_000)))
         .respond("/fail", Reply::status(500));
 
-    assert_each_replays_the_other(&one, &other, &origin).await;
-    assert_racing_duplicates_run_once(&one, &other, &origin).await;
-    assert_has_shares(&one, &origin).await;
+    assert_each_replays_the_other(&one, &other, &fake_service).await;
+    assert_racing_duplicates_run_once(&one, &other, &fake_service).await;
+    assert_has_shares(&one, &fake_service).await;
 }
 
 /// Each Envoy replays what the other has run, and refuses the same key with another body.
-async fn assert_each_replays_the_other(one: &Envoy, other: &Envoy, origin: &Origin) {
+async fn assert_each_replays_the_other(one: &Envoy, other: &Envoy, fake_service: &FakeService) {
     for (first, second) in [(one, other), (other, one)] {
         for path in ["/pay", "/large"] {
             let (_, request) = new_payment(path);
             let response = ask(first, H1, &request).await;
             assert_eq!(response.status, 200);
             first.settled().await;
-            assert_replayed(second, origin, H1, &request, &response).await;
+            assert_replayed(second, fake_service, H1, &request, &response).await;
             assert_eq!(ask(second, H1, &request.body("amount=2")).await.status, 422);
         }
     }
@@ -72,7 +72,7 @@ async fn assert_each_replays_the_other(one: &Envoy, other: &Envoy, origin: &Orig
 
 /// Eight duplicates race through both Envoys, three times for each path. After a 500, a retry gets
 /// 424.
-async fn assert_racing_duplicates_run_once(one: &Envoy, other: &Envoy, origin: &Origin) {
+async fn assert_racing_duplicates_run_once(one: &Envoy, other: &Envoy, fake_service: &FakeService) {
     for (path, status) in [("/pay", 200), ("/fail", 424)].repeat(3) {
         let (key, request) = new_payment(path);
         all_at_once(
@@ -87,12 +87,12 @@ async fn assert_racing_duplicates_run_once(one: &Envoy, other: &Envoy, origin: &
             status,
             "{path}"
         );
-        assert_eq!(origin.executions_of(&key), 1, "{path}");
+        assert_eq!(fake_service.executions_of(&key), 1, "{path}");
     }
 }
 
 /// A caller that has used up its share of the records is refused, and another is still served.
-async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
+async fn assert_has_shares(envoy: &Envoy, fake_service: &FakeService) {
     let pay = async |account| {
         let (key, request) = new_payment("/pay");
         let response = ask(
@@ -103,7 +103,7 @@ async fn assert_has_shares(envoy: &Envoy, origin: &Origin) {
                 .header("x-account-id", account),
         )
         .await;
-        (response, origin.executions_of(&key))
+        (response, fake_service.executions_of(&key))
     };
 
     for _ in 0..MAX_RECORDS {

@@ -1,6 +1,6 @@
 //! A released Envoy and today's share one Redis. Each in turn runs the request, and the other gets the retries.
 //!
-//! `origin` is the service, which counts the executions of each key. A `HeldRequest` has reached
+//! `service` is the service, which counts the executions of each key. A `HeldRequest` has reached
 //! the service, which holds it until `finish`. `ask_until_decided` retries while the key is in
 //! flight. `sealing` adds encryption, which exists since 0.2.0, and `compact` the record format of
 //! 0.3.0.
@@ -15,7 +15,7 @@ const H1: Protocol = Protocol::Http1;
 
 struct Fleet {
     redis: Redis,
-    origin: Origin,
+    service: FakeService,
     /// The released Envoy, then today's.
     envoys: [Envoy; 2],
 }
@@ -23,12 +23,12 @@ struct Fleet {
 impl Fleet {
     async fn start(version: &'static str, plugin: &Value, pace: Pace) -> Self {
         println!("with version {version}");
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
-        let start = |build: Build| build.envoy(plugin, pace, redis.addr(), &origin);
+        let (redis, service) = (Redis::start().await, FakeService::start().await);
+        let start = |build: Build| build.envoy(plugin, pace, redis.addr(), &service);
         let envoys = tokio::join!(start(Build::Released(version)), start(Build::Today)).into();
         Self {
             redis,
-            origin,
+            service,
             envoys,
         }
     }
@@ -55,7 +55,7 @@ impl Fleet {
 /// `other` until one is replayed.
 async fn pay_while_retrying(fleet: &Fleet, first: &Envoy, other: &Envoy, body: &[u8]) {
     let (path, barrier) = (format!("/{}", unique_key()), Barrier::new());
-    fleet.origin.respond(
+    fleet.service.respond(
         &path,
         Reply::status(201).wait(&barrier).chunk(body.to_vec()),
     );
@@ -89,7 +89,7 @@ async fn pay_while_retrying(fleet: &Fleet, first: &Envoy, other: &Envoy, body: &
             .status,
         422
     );
-    assert_eq!(fleet.origin.executions_of(&key), 1);
+    assert_eq!(fleet.service.executions_of(&key), 1);
 }
 
 /// Runs ten payments at once in each direction, with a small and with a large response.
@@ -124,7 +124,7 @@ async fn duplicates_that_race_on_both_versions_run_once() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
         fleet
-            .origin
+            .service
             .respond("/fail", Reply::status(500))
             .respond("/reset", Reply::hang_up());
 
@@ -148,7 +148,7 @@ async fn duplicates_that_race_on_both_versions_run_once() {
                     "{path}"
                 );
             }
-            assert_eq!(fleet.origin.executions_of(&key), 1, "{path}");
+            assert_eq!(fleet.service.executions_of(&key), 1, "{path}");
         }
     }
 }
@@ -165,11 +165,11 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
     {
         let Fleet {
             redis: _redis,
-            origin,
+            service,
             mut envoys,
         } = Fleet::start(version, &plugin, Pace::STEADY).await;
-        let retained = HeldRequest::start(&envoys[crashing], &origin, H1, "/retain").await;
-        let taken = HeldRequest::start(&envoys[crashing], &origin, H1, "/takeover").await;
+        let retained = HeldRequest::start(&envoys[crashing], &service, H1, "/retain").await;
+        let taken = HeldRequest::start(&envoys[crashing], &service, H1, "/takeover").await;
 
         envoys[crashing].kill9();
         let other = &envoys[1 - crashing];
@@ -186,7 +186,7 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
         let (second, _) = ask_until_decided(other, H1, &taken.request).await;
         assert!(second.ran(), "{second:?}");
         assert_eq!(
-            origin
+            service
                 .requests()
                 .pop()
                 .unwrap()
@@ -206,7 +206,7 @@ async fn after_a_crash_the_other_version_does_what_the_rule_says() {
                 .replays(&second)
         );
         assert_eq!(
-            [&retained.key, &taken.key].map(|key| origin.executions_of(key)),
+            [&retained.key, &taken.key].map(|key| service.executions_of(key)),
             [1, 2]
         );
     }
@@ -225,7 +225,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
         .await;
         let [released, today] = &fleet.envoys;
         fleet
-            .origin
+            .service
             .respond("/pay", Reply::status(201).chunk(vec![b'x'; 1000]));
 
         let (key, request) = new_payment("/pay");
@@ -245,7 +245,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
             assert_eq!(ask(today, H1, &request).await.status, 409);
         }
 
-        assert_eq!(fleet.origin.executions_of(&key), 1);
+        assert_eq!(fleet.service.executions_of(&key), 1);
     }
 }
 
@@ -256,7 +256,7 @@ async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
         let [released, _] = &fleet.envoys;
-        let running = HeldRequest::start(released, &fleet.origin, H1, "/pay").await;
+        let running = HeldRequest::start(released, &fleet.service, H1, "/pay").await;
 
         fleet
             .set(&["grace_lease", "1", "grace_until", "99999999999999"])
@@ -269,7 +269,7 @@ async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
 
         let (_, request, response) = running.finish().await;
         for envoy in &fleet.envoys {
-            assert_replayed(envoy, &fleet.origin, H1, &request, &response).await;
+            assert_replayed(envoy, &fleet.service, H1, &request, &response).await;
         }
     }
 }

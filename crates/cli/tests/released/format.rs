@@ -47,7 +47,7 @@ async fn execute_each(envoy: &Envoy) -> Vec<Executed> {
 }
 
 /// Asserts that this Envoy answers each retry from its record: with a replay, or 424 after a 500.
-async fn assert_read(envoy: &Envoy, origin: &Origin, executed: &[Executed]) {
+async fn assert_read(envoy: &Envoy, service: &FakeService, executed: &[Executed]) {
     for Executed {
         key,
         request,
@@ -61,7 +61,7 @@ async fn assert_read(envoy: &Envoy, origin: &Origin, executed: &[Executed]) {
             retry.replays(response)
         };
         assert_eq!(
-            (is_read, origin.executions_of(key)),
+            (is_read, service.executions_of(key)),
             (true, 1),
             "{}: {}",
             request.path,
@@ -71,7 +71,7 @@ async fn assert_read(envoy: &Envoy, origin: &Origin, executed: &[Executed]) {
 }
 
 /// Asserts that each release refuses the retry, even one with `on_store_error: allow`.
-async fn assert_refused(releases: &[Envoy], origin: &Origin, key: &str, request: &Request) {
+async fn assert_refused(releases: &[Envoy], service: &FakeService, key: &str, request: &Request) {
     for (number, release) in releases.iter().enumerate() {
         let retry = ask(release, H1, request).await;
         assert_eq!(
@@ -81,11 +81,11 @@ async fn assert_refused(releases: &[Envoy], origin: &Origin, key: &str, request:
             request.path
         );
     }
-    assert_eq!(origin.executions_of(key), 1, "{}", request.path);
+    assert_eq!(service.executions_of(key), 1, "{}", request.path);
 }
 
 /// Each version with each `on_store_error`.
-async fn start_releases(redis: &Redis, origin: &Origin) -> Vec<Envoy> {
+async fn start_releases(redis: &Redis, service: &FakeService) -> Vec<Envoy> {
     let variants = BEFORE_0_3_0
         .into_iter()
         .flat_map(|version| [(version, "deny"), (version, "allow")]);
@@ -93,7 +93,7 @@ async fn start_releases(redis: &Redis, origin: &Origin) -> Vec<Envoy> {
         let mut plugin = default_plugin();
         plugin["on_store_error"] = json!(on_store_error);
         Build::Released(version)
-            .envoy(&plugin, Pace::PATIENT, redis.addr(), origin)
+            .envoy(&plugin, Pace::PATIENT, redis.addr(), service)
             .await
     }))
     .await
@@ -107,10 +107,10 @@ fn with_format(format: &str) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    origin.respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]));
-    origin.respond("/fail", Reply::status(500));
-    let releases = start_releases(&redis, &origin).await;
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    service.respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]));
+    service.respond("/fail", Reply::status(500));
+    let releases = start_releases(&redis, &service).await;
     // `hashes` and `compact` collect the requests whose records have that format.
     let mut hashes = Vec::new();
     for release in &releases {
@@ -121,25 +121,25 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     let builder = Envoy::builder()
         .native(false)
         .drain_time_s(30)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let builder = builder.plugin(on_redis(default_plugin(), Pace::PATIENT));
     let mut today = linked(builder, redis.addr(), Pace::PATIENT).start().await;
     hashes.extend(execute_each(&today).await);
     for envoy in releases.iter().chain([&today]) {
-        assert_read(envoy, &origin, &hashes).await;
+        assert_read(envoy, &service, &hashes).await;
     }
 
     println!("step 2: its format changes to compact");
     // A request that is claimed before the change keeps its hash.
-    let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
+    let running = HeldRequest::start(&today, &service, H1, "/pay").await;
     today.reload_listener(with_format("compact")).await.unwrap();
     hashes.push(finish(running).await);
     let mut compact = execute_each(&today).await;
-    assert_read(&today, &origin, &hashes).await;
-    assert_read(&today, &origin, &compact).await;
+    assert_read(&today, &service, &hashes).await;
+    assert_read(&today, &service, &compact).await;
     // The releases can't read a compact record in flight either.
-    let running = HeldRequest::start(&today, &origin, H1, "/pay").await;
-    assert_refused(&releases, &origin, &running.key, &running.request).await;
+    let running = HeldRequest::start(&today, &service, H1, "/pay").await;
+    assert_refused(&releases, &service, &running.key, &running.request).await;
 
     println!("step 3: its format changes back to hashes");
     today.reload_listener(with_format("hash")).await.unwrap();
@@ -151,10 +151,10 @@ async fn new_modules_then_compact_records_and_back_run_nothing_twice() {
     compact.push(finish(running).await);
     hashes.extend(execute_each(&today).await);
     for Executed { key, request, .. } in &compact {
-        assert_refused(&releases, &origin, key, request).await;
+        assert_refused(&releases, &service, key, request).await;
     }
-    assert_read(&today, &origin, &compact).await;
+    assert_read(&today, &service, &compact).await;
     for envoy in releases.iter().chain([&today]) {
-        assert_read(envoy, &origin, &hashes).await;
+        assert_read(envoy, &service, &hashes).await;
     }
 }

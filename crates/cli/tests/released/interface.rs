@@ -7,7 +7,7 @@
 
 use serde_json::{Value, json};
 use testkit::files::{files, make_targets, project, read};
-use testkit::{Origin, Pace, Redis, deep_merge, default_plugin, first_payment};
+use testkit::{FakeService, Pace, Redis, deep_merge, default_plugin, first_payment};
 
 use crate::build::{Build, VERSIONS};
 use crate::fixture::{Facts, assert_kept, command, fixture, report_of};
@@ -243,10 +243,10 @@ fn the_released_flag_socket_is_accepted_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_filter_has_every_released_metric() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let observe = async |build: Build| {
         let envoy = build
-            .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
+            .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &service)
             .await;
         // The payment shows that the filter has started.
         first_payment(&envoy).await;

@@ -53,13 +53,13 @@ fn read_bootstrap(file: &Path) -> Value {
     documents_of(file.to_str().unwrap()).remove(0)
 }
 
-async fn start_with_todays_module(mut bootstrap: Value, origin: &Origin) -> Envoy {
+async fn start_with_todays_module(mut bootstrap: Value, service: &FakeService) -> Envoy {
     replace_text(
         &mut bootstrap,
         MODULE,
         Build::Today.module().to_str().unwrap(),
     );
-    move_cluster(&mut bootstrap, "shop", origin.addr());
+    move_cluster(&mut bootstrap, "shop", service.addr());
     Envoy::shipped(bootstrap).native(false).start().await
 }
 
@@ -69,17 +69,17 @@ async fn a_bootstrap_that_a_release_protected_is_valid_and_runs_a_payment_once()
         let file = protected_bootstrap(version).await;
         assert_valid(&file);
 
-        let origin = Origin::start().await;
-        let envoy = start_with_todays_module(read_bootstrap(&file), &origin).await;
-        assert_runs_once(&envoy, &origin, "/payments").await;
+        let service = FakeService::start().await;
+        let envoy = start_with_todays_module(read_bootstrap(&file), &service).await;
+        assert_runs_once(&envoy, &service, "/payments").await;
 
         // The user's route would try this one three times.
-        origin.respond("/payments/fail", Reply::status(500));
+        service.respond("/payments/fail", Reply::status(500));
         let (key, failing) = new_payment("/payments/fail");
         let first = ask(&envoy, H1, &failing).await;
         let retry = ask(&envoy, H1, &failing).await;
         assert_eq!(
-            (first.status, retry.status, origin.executions_of(&key)),
+            (first.status, retry.status, service.executions_of(&key)),
             (500, 424, 1),
             "{version}"
         );
@@ -121,7 +121,7 @@ fn use_redis_store(part: &mut Value) {
 }
 
 /// Starts a protected bootstrap with its records in Redis, where another Envoy can read them.
-async fn start_on_redis(mut bootstrap: Value, redis: &Redis, origin: &Origin) -> Envoy {
+async fn start_on_redis(mut bootstrap: Value, redis: &Redis, service: &FakeService) -> Envoy {
     use_redis_store(&mut bootstrap);
 
     // The link's listener and clusters come from the shipped file.
@@ -136,20 +136,20 @@ async fn start_on_redis(mut bootstrap: Value, redis: &Redis, origin: &Origin) ->
         own_entries.extend(link_parts.cloned());
     }
 
-    start_with_todays_module(bootstrap, origin).await
+    start_with_todays_module(bootstrap, service).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_regenerated_bootstrap_keeps_the_store_keys_and_fingerprints() {
     for version in &VERSIONS[4..] {
         let redis = Redis::start().await;
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
 
         let released = read_bootstrap(&protected_bootstrap(version).await);
         let regenerated = value_of(&generate(Build::Today, version));
         let (before, after) = tokio::join!(
-            start_on_redis(released, &redis, &origin),
-            start_on_redis(regenerated, &redis, &origin),
+            start_on_redis(released, &redis, &service),
+            start_on_redis(regenerated, &redis, &service),
         );
 
         // The second direction is that of a rolling update, or of a rollback.
@@ -161,11 +161,11 @@ async fn a_regenerated_bootstrap_keeps_the_store_keys_and_fingerprints() {
 
             let first = ask(paying, H1, &payment).await;
             assert!(first.ran(), "{version}: {first:?}");
-            assert_replayed(replaying, &origin, H1, &payment, &first).await;
+            assert_replayed(replaying, &service, H1, &payment, &first).await;
 
             let other = ask(replaying, H1, &payment.body(r#"{"amount":2}"#)).await;
             assert_eq!(other.kind(), refusal(422, "mismatch"), "{version}");
-            assert_eq!(origin.executions_of(&key), 1, "{version}");
+            assert_eq!(service.executions_of(&key), 1, "{version}");
         }
     }
 }

@@ -14,25 +14,25 @@ const H1: Protocol = Protocol::Http1;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release() {
     for (format, versions) in [("hash", &VERSIONS[..]), ("compact", &VERSIONS[2..])] {
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
-        origin.respond("/fail", Reply::status(500).chunk(b"no ledger".to_vec()));
+        let (redis, service) = (Redis::start().await, FakeService::start().await);
+        service.respond("/fail", Reply::status(500).chunk(b"no ledger".to_vec()));
         let mut plugin = on_redis(labelled(default_plugin()), Pace::PATIENT);
         plugin["store"]["redis"]["format"] = json!(format);
         let builder = Envoy::builder()
             .native(false)
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
             .plugin(plugin);
         let today = linked(builder, redis.addr(), Pace::PATIENT).start().await;
 
         for version in versions {
             let release = Build::Released(version)
-                .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
+                .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &service)
                 .await;
 
-            let key = assert_in_flight_and_then_replayed(&today, &release, &origin, version).await;
+            let key = assert_in_flight_and_then_replayed(&today, &release, &service, version).await;
             let failed = assert_a_failure_is_read(&today, &release, version).await;
             assert_eq!(
-                (origin.executions_of(&key), origin.executions_of(&failed)),
+                (service.executions_of(&key), service.executions_of(&failed)),
                 (1, 1),
                 "{version}"
             );
@@ -44,10 +44,10 @@ async fn a_record_with_labels_is_in_flight_failed_or_replayed_for_each_release()
 async fn assert_in_flight_and_then_replayed(
     today: &Envoy,
     release: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     version: &str,
 ) -> String {
-    let running = HeldRequest::start(today, origin, H1, "/pay").await;
+    let running = HeldRequest::start(today, service, H1, "/pay").await;
     assert_eq!(
         ask(release, H1, &running.request).await.kind(),
         refusal(409, "in-flight"),

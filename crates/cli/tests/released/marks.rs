@@ -44,21 +44,21 @@ fn plugin() -> Value {
     ]}))
 }
 
-async fn start_origin() -> Origin {
-    let origin = Origin::start().await;
-    origin.respond("/trial/fail", Reply::status(500));
-    origin.respond("/plain/fail", Reply::status(500));
-    origin
+async fn start_fake_service() -> FakeService {
+    let service = FakeService::start().await;
+    service.respond("/trial/fail", Reply::status(500));
+    service.respond("/plain/fail", Reply::status(500));
+    service
 }
 
 /// Sends each request, and returns what it got and how often the service ran.
-async fn send_each(proxy: SocketAddr, origin: &Origin) -> Facts {
+async fn send_each(proxy: SocketAddr, service: &FakeService) -> Facts {
     let mut facts = Facts::new();
     for (path, key) in CASES {
         let request = Request::post(path).key(key).body("amount=1");
         let response = send_once(proxy, Protocol::Http1, &request).await.unwrap();
 
-        let runs = origin.executions_of(key);
+        let runs = service.executions_of(key);
         facts.insert(format!(
             "{path} gets {:?} and runs {runs} times",
             response.kind()
@@ -101,9 +101,9 @@ async fn count_ring_entries(setup: &Setup) -> u64 {
 
 /// Sends each request to a release, and dumps its records and its ring.
 async fn record_in_redis(setup: &Setup, build: Build) -> String {
-    let origin = start_origin().await;
-    let envoy = setup.envoy(build, &origin).await;
-    send_each(envoy.addr(), &origin).await;
+    let service = start_fake_service().await;
+    let envoy = setup.envoy(build, &service).await;
+    send_each(envoy.addr(), &service).await;
 
     wait_until_stored(build, setup.folder(), &setup.arguments("")).await;
 
@@ -143,9 +143,9 @@ async fn observe_in_redis(setup: &Setup, build: Build, records: &str) -> Facts {
     let released_entries = count_ring_entries(setup).await;
 
     // The build answers retries from the release's records.
-    let origin = start_origin().await;
-    let envoy = setup.envoy(build, &origin).await;
-    facts.extend(send_each(envoy.addr(), &origin).await);
+    let service = start_fake_service().await;
+    let envoy = setup.envoy(build, &service).await;
+    facts.extend(send_each(envoy.addr(), &service).await);
     envoy.wait_metric("shadow.replayed", 1, PATIENCE).await;
     envoy
         .wait_metric("shadow.failed_replies", 1, PATIENCE)
@@ -184,11 +184,11 @@ async fn marked_compact_records_and_their_ring_are_read_as_the_release_read_them
 }
 
 /// Starts `run` on the SQLite file in `folder`. PostgreSQL has the same bytes in its rows.
-async fn start_on_file(build: Build, folder: &Path, origin: &Origin) -> Running {
+async fn start_on_file(build: Build, folder: &Path, service: &FakeService) -> Running {
     std::fs::write(folder.join("plugin.json"), plugin().to_string()).unwrap();
     let line = format!(
         "run --config plugin.json --upstream http://{} --listen 127.0.0.1:0 --store {SQLITE_FILE}",
-        origin.addr()
+        service.addr()
     );
     serving::start_run(build, folder, &line).await
 }
@@ -198,9 +198,9 @@ async fn marked_rows_are_read_as_the_release_read_them() {
     let store = format!("--json --store {SQLITE_FILE}");
     let record = async |build| {
         let folder = tempfile::tempdir().unwrap();
-        let origin = start_origin().await;
-        let mut run = start_on_file(build, folder.path(), &origin).await;
-        send_each(run.addr, &origin).await;
+        let service = start_fake_service().await;
+        let mut run = start_on_file(build, folder.path(), &service).await;
+        send_each(run.addr, &service).await;
         wait_until_stored(build, folder.path(), &store).await;
 
         // An orderly stop moves SQLite's log into the file.
@@ -213,10 +213,10 @@ async fn marked_rows_are_read_as_the_release_read_them() {
         let observe = async |build| {
             let folder = tempfile::tempdir().unwrap();
             dump::restore_sqlite(&released, &folder.path().join(SQLITE_FILE));
-            let origin = start_origin().await;
-            let mut run = start_on_file(build, folder.path(), &origin).await;
+            let service = start_fake_service().await;
+            let mut run = start_on_file(build, folder.path(), &service).await;
 
-            let mut facts = send_each(run.addr, &origin).await;
+            let mut facts = send_each(run.addr, &service).await;
             describe_records(build, folder.path(), &store, &mut facts);
             serving::stop(&mut run.process, "run", &mut facts).await;
             facts

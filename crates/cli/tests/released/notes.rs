@@ -35,7 +35,7 @@ const NOTE_AGE_MS: u64 = 3_600_000;
 
 /// A service, and the folder with its configuration.
 struct Site {
-    origin: Origin,
+    service: FakeService,
     folder: TempDir,
 }
 
@@ -55,7 +55,7 @@ fn digest(text: &str) -> String {
 impl Site {
     async fn new() -> Self {
         Self {
-            origin: Origin::start().await,
+            service: FakeService::start().await,
             folder: tempfile::tempdir().unwrap(),
         }
     }
@@ -70,7 +70,7 @@ impl Site {
         std::fs::write(self.config_file(), config.to_string()).unwrap();
     }
 
-    async fn start(&self, build: Build, store: &str, upstream: &Origin) -> Running {
+    async fn start(&self, build: Build, store: &str, upstream: &FakeService) -> Running {
         let line = format!(
             "run --config {:?} --upstream {} --listen 127.0.0.1:0 --store {store}",
             self.config_file(),
@@ -83,7 +83,7 @@ impl Site {
     async fn record(&self, build: Build, store: &str) {
         for (index, rule) in RULES.into_iter().enumerate() {
             self.configure(rule, &recorded_scope());
-            let mut run = self.start(build, store, &self.origin).await;
+            let mut run = self.start(build, store, &self.service).await;
             assert!(run.ask(&payment(rule)).await.ran());
 
             let line = format!("list --state completed --json --store {store}");
@@ -120,7 +120,7 @@ impl Site {
         let machine = read("/proc/sys/kernel/hostname");
         let file = format!("{machine}{}", self.config_file().display());
         for entry in entries {
-            entry["upstream"] = json!(digest(&url(&self.origin)));
+            entry["upstream"] = json!(digest(&url(&self.service)));
             entry["files"][0] = json!(digest(&file));
 
             for time in ["since", "seen", "expires"] {
@@ -133,7 +133,7 @@ impl Site {
     }
 
     /// Starts with a *slip*, a changed scope. `run` must warn once for each recorded configuration.
-    async fn observe_slip(&self, build: Build, store: &str, upstream: &Origin) -> Facts {
+    async fn observe_slip(&self, build: Build, store: &str, upstream: &FakeService) -> Facts {
         self.configure("slip", &json!([{"header": "x-account-id"}]));
         let mut run = self.start(build, store, upstream).await;
         let mut facts = Facts::new();
@@ -152,11 +152,11 @@ impl Site {
     /// Starts with the last recorded configuration, which gets no warning and finds each payment.
     async fn observe_restart(&self, build: Build, store: &str) -> Facts {
         self.configure("killed", &recorded_scope());
-        let mut run = self.start(build, store, &self.origin).await;
+        let mut run = self.start(build, store, &self.service).await;
         for key in RULES {
             let retry = run.ask(&payment(key)).await;
             assert!(retry.is_replay(), "{key}: {retry:?}");
-            assert_eq!(self.origin.executions_of(key), 0, "{key}");
+            assert_eq!(self.service.executions_of(key), 0, "{key}");
         }
 
         let mut facts = Facts::new();
@@ -170,8 +170,8 @@ impl Site {
         let other = Self::new().await;
 
         // The first start shares only the upstream with the note, and the second only the file.
-        let mut facts = other.observe_slip(build, store, &self.origin).await;
-        facts.extend(self.observe_slip(build, store, &other.origin).await);
+        let mut facts = other.observe_slip(build, store, &self.service).await;
+        facts.extend(self.observe_slip(build, store, &other.service).await);
         facts.extend(self.observe_restart(build, store).await);
         facts
     }
@@ -230,7 +230,7 @@ async fn the_configurations_in_a_file_warn_of_a_change_as_they_did_in_the_releas
             let site = Site::new().await;
             dump::restore_sqlite(&released, &site.folder.path().join(SQLITE_FILE));
 
-            let mut facts = site.observe_slip(build, SQLITE_FILE, &site.origin).await;
+            let mut facts = site.observe_slip(build, SQLITE_FILE, &site.service).await;
             facts.extend(site.observe_restart(build, SQLITE_FILE).await);
             facts
         };

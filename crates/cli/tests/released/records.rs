@@ -102,34 +102,34 @@ impl Setup {
         )
     }
 
-    pub async fn envoy(&self, build: Build, origin: &Origin) -> Envoy {
+    pub async fn envoy(&self, build: Build, service: &FakeService) -> Envoy {
         build
-            .envoy(&self.plugin, Pace::PATIENT, self.redis.addr(), origin)
+            .envoy(&self.plugin, Pace::PATIENT, self.redis.addr(), service)
             .await
     }
 
     /// Sends each request to a release, and dumps its records.
     async fn record(&self, build: Build) -> String {
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
         let created = || Reply::status(201).header("location", "/pay/7");
-        origin.respond(
+        service.respond(
             "/completed",
             created()
                 .header("x-note", "a")
                 .header("x-note", "b")
                 .chunk("paid"),
         );
-        origin.respond("/binary", created().chunk(Vec::from_iter(0..=255_u8)));
-        origin.respond("/empty", Reply::status(204));
-        origin.respond("/redirect", Reply::status(307).header("location", "/other"));
+        service.respond("/binary", created().chunk(Vec::from_iter(0..=255_u8)));
+        service.respond("/empty", Reply::status(204));
+        service.respond("/redirect", Reply::status(307).header("location", "/other"));
         // The body is larger than the rule's `max_response_body_bytes`, 1000.
-        origin.respond("/tombstone", created().chunk(vec![b'x'; 2000]));
-        origin
+        service.respond("/tombstone", created().chunk(vec![b'x'; 2000]));
+        service
             .respond("/status", Reply::status(500))
             .respond("/resolved", Reply::status(500));
-        origin.respond("/reset", Reply::hang_up());
+        service.respond("/reset", Reply::hang_up());
 
-        let envoy = self.envoy(build, &origin).await;
+        let envoy = self.envoy(build, &service).await;
         for case in ENDED {
             ask(&envoy, Protocol::Http1, &request(case)).await;
         }
@@ -141,7 +141,7 @@ impl Setup {
         // Both stay in flight. `restore` ends the lease of the abandoned one.
         let mut running = Vec::new();
         for case in HELD {
-            let barrier = origin.hold(&format!("/{case}"));
+            let barrier = service.hold(&format!("/{case}"));
             running.push(begin(&envoy, Protocol::Http1, &request(case)).await);
             barrier.wait_arrived(1, PATIENCE).await;
         }
@@ -163,8 +163,8 @@ impl Setup {
     /// What a retry and another request with its key get, and how often the service runs.
     async fn responses(&self, build: Build, dump: &str, facts: &mut Facts) {
         self.restore(dump).await;
-        let origin = Origin::start().await;
-        let envoy = self.envoy(build, &origin).await;
+        let service = FakeService::start().await;
+        let envoy = self.envoy(build, &service).await;
 
         for case in cases() {
             let other = ask(&envoy, Protocol::Http1, &request(case).body("amount=2")).await;
@@ -173,7 +173,7 @@ impl Setup {
                 facts.insert(format!("{case}: another request gets {:?}", other.kind()));
             }
 
-            let before = origin.executions_of(case);
+            let before = service.executions_of(case);
             let retry = match case {
                 "abandoned" => {
                     ask_until_decided(&envoy, Protocol::Http1, &request(case))
@@ -182,7 +182,7 @@ impl Setup {
                 }
                 _ => ask(&envoy, Protocol::Http1, &request(case)).await,
             };
-            let runs = origin.executions_of(case) - before;
+            let runs = service.executions_of(case) - before;
 
             // Only the abandoned record is taken over, so only its retry runs.
             assert_eq!(
@@ -219,7 +219,7 @@ impl Setup {
             }
         }
 
-        let takeover = origin.requests().pop().unwrap();
+        let takeover = service.requests().pop().unwrap();
         facts.insert(format!(
             "abandoned: the attempt is {:?}",
             takeover.header("x-idempotency-attempt")
@@ -295,7 +295,7 @@ async fn assert_records_open(version: &'static str, name: &str, change: fn(Value
 /// The list is that of docs/deploy/redis.md in 0.2.0.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_released_rights_of_a_redis_user_are_enough() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let rights = "-@all +eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire +info";
     redis
         .ask(
@@ -305,12 +305,12 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
         )
         .await;
 
-    origin
+    service
         .respond("/large", Reply::ok(vec![b'x'; 200_000]))
         .respond("/fail", Reply::status(500));
-    origin.respond("/release", Reply::status(429));
+    service.respond("/release", Reply::status(429));
     let envoy = Build::Today
-        .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &origin)
+        .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &service)
         .await;
 
     // Each row has a path, the status of its retry, and the runs. A 500 blocks the key, and a 429
@@ -325,7 +325,7 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
         ask(&envoy, Protocol::Http1, &request).await;
         let (retry, _) = ask_until_decided(&envoy, Protocol::Http1, &request).await;
         assert_eq!(
-            (retry.status, origin.executions_of(&key)),
+            (retry.status, service.executions_of(&key)),
             (status, runs),
             "{path}"
         );

@@ -55,10 +55,10 @@ fn cases() -> [(&'static str, Request, Reply); 5] {
 }
 
 /// Starts the build's `envoy/redis.yaml`, with HTTP/2 to the service and the Lua filter for gRPC.
-async fn envoy(setup: &Setup, build: Build, origin: &Origin) -> Envoy {
+async fn envoy(setup: &Setup, build: Build, service: &FakeService) -> Envoy {
     const FILTERS: &str =
         "/static_resources/listeners/0/filter_chains/0/filters/0/typed_config/http_filters";
-    let mut bootstrap = with_http2(build, origin);
+    let mut bootstrap = with_http2(build, service);
     bootstrap
         .pointer_mut(FILTERS)
         .unwrap()
@@ -70,12 +70,12 @@ async fn envoy(setup: &Setup, build: Build, origin: &Origin) -> Envoy {
 
 /// Sends each request to a release, and dumps its records.
 async fn record(setup: &Setup, build: Build) -> String {
-    let origin = Origin::start().await;
-    let envoy = envoy(setup, build, &origin).await;
+    let service = FakeService::start().await;
+    let envoy = envoy(setup, build, &service).await;
     for (case, request, reply) in cases() {
-        origin.respond(&request.path, reply);
+        service.respond(&request.path, reply);
         ask(&envoy, H2, &request).await;
-        assert_eq!(origin.executions_of(case), 1, "{case}");
+        assert_eq!(service.executions_of(case), 1, "{case}");
     }
     envoy.settled().await;
     dump::take(&setup.redis).await
@@ -84,14 +84,14 @@ async fn record(setup: &Setup, build: Build) -> String {
 /// Describes what retries get from the dumped records, and what the command prints of them.
 async fn observe(setup: &Setup, build: Build, records: &str) -> Facts {
     dump::restore(&setup.redis, records, None).await;
-    let (origin, mut facts) = (Origin::start().await, Facts::new());
-    let envoy = envoy(setup, build, &origin).await;
+    let (service, mut facts) = (FakeService::start().await, Facts::new());
+    let envoy = envoy(setup, build, &service).await;
 
     for (case, request, _) in cases() {
         let retry = ask(&envoy, H2, &request).await;
         // INTERNAL leaves a failed record, so that retry is refused. None runs again.
         assert_eq!(
-            (retry.is_replay(), origin.executions_of(case)),
+            (retry.is_replay(), service.executions_of(case)),
             (case != "internal", 0),
             "{case}"
         );

@@ -9,12 +9,12 @@ use crate::build::{Build, start_linked};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_runs_once_and_one_that_the_sidecar_has_refused_is_blocked() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let mut redis = Redis::start().await;
     let sidecar = Build::Released("0.9.0")
         .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &service)
         .await;
-    let gateway = Envoy::builder().origin_addr(sidecar.addr()).start().await;
+    let gateway = Envoy::builder().service_addr(sidecar.addr()).start().await;
     assert_runs_once(&gateway, &service, "/pay").await;
 
     redis.kill();
@@ -30,8 +30,8 @@ async fn a_payment_runs_once_and_one_that_the_sidecar_has_refused_is_blocked() {
 /// Today's refusals keep the headers that the module of 0.9.0 reads.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_of_0_9_0_releases_a_key_that_todays_sidecar_has_refused() {
-    let service = Origin::start().await;
-    let sidecar = Envoy::builder().origin_addr(service.addr()).start().await;
+    let service = FakeService::start().await;
+    let sidecar = Envoy::builder().service_addr(service.addr()).start().await;
     let redis = Redis::start().await;
     let release = Build::Released("0.9.0");
     let mut bootstrap = release.bootstrap("envoy/redis.yaml", release, &service);

@@ -57,10 +57,10 @@ impl Site {
         }
     }
 
-    async fn run(&self, build: Build, origin: &Origin) -> (Running, SocketAddr) {
+    async fn run(&self, build: Build, service: &FakeService) -> (Running, SocketAddr) {
         let line = format!(
             "run --upstream http://{} --listen 127.0.0.1:0 --store {}",
-            origin.addr(),
+            service.addr(),
             self.store
         );
         let run = serving::start_run(build, self.folder.path(), &line).await;
@@ -83,21 +83,21 @@ impl Site {
 
     /// Sends each request to a release, which is killed during the last one.
     async fn record(&self, build: Build) {
-        let origin = Origin::start().await;
-        origin.respond(
+        let service = FakeService::start().await;
+        service.respond(
             "/completed",
             Reply::status(201)
                 .header("location", "/pay/7")
                 .chunk("paid"),
         );
-        origin
+        service
             .respond("/large", Reply::ok(large_body()))
             .respond("/released", Reply::status(503));
-        origin
+        service
             .respond("/status", Reply::status(500).chunk("no ledger"))
             .respond("/resolved", Reply::status(500));
 
-        let (mut run, addr) = self.run(build, &origin).await;
+        let (mut run, addr) = self.run(build, &service).await;
         for case in ENDED {
             send(addr, &request(case)).await;
         }
@@ -113,7 +113,7 @@ impl Site {
         );
 
         // The kill leaves this record in flight.
-        let barrier = origin.hold("/abandoned");
+        let barrier = service.hold("/abandoned");
         let _pending = Client::connect(addr, Protocol::Http1)
             .await
             .start(&request(ABANDONED))
@@ -123,7 +123,7 @@ impl Site {
         run.process.kill();
 
         // The second start waits for the lease to end. Its orderly stop moves SQLite's log into the file.
-        let (mut run, addr) = self.run(build, &origin).await;
+        let (mut run, addr) = self.run(build, &service).await;
         eventually("the lease ends", async || {
             send(addr, &request(ABANDONED)).await.status == 424
         })
@@ -133,10 +133,10 @@ impl Site {
 
     /// Describes what retries get from the records, and what the commands print of them.
     async fn observe(&self, build: Build) -> Facts {
-        let origin = Origin::start().await;
-        let (mut run, addr) = self.run(build, &origin).await;
+        let service = FakeService::start().await;
+        let (mut run, addr) = self.run(build, &service).await;
         let mut facts = Facts::new();
-        describe_retries(addr, &origin, &mut facts).await;
+        describe_retries(addr, &service, &mut facts).await;
 
         // In a file from another boot, the commands' clock may lag a second behind that of `run`.
         eventually("the commands see that the lease has ended", async || {
@@ -165,7 +165,7 @@ impl Site {
 }
 
 /// Adds what a retry of each case gets, and what a request with its key and another body gets.
-async fn describe_retries(addr: SocketAddr, origin: &Origin, facts: &mut Facts) {
+async fn describe_retries(addr: SocketAddr, service: &FakeService, facts: &mut Facts) {
     for case in ENDED.into_iter().chain([ABANDONED]) {
         let retry = poll_until(PATIENCE, "an answer other than 409", async || {
             Some(send(addr, &request(case)).await).filter(|retry| retry.status != 409)
@@ -174,7 +174,7 @@ async fn describe_retries(addr: SocketAddr, origin: &Origin, facts: &mut Facts) 
         let other = send(addr, &request(case).body("amount=2")).await;
         // Only the released key has no record, so only its retry runs.
         assert_eq!(
-            origin.executions_of(case),
+            service.executions_of(case),
             usize::from(case == "released"),
             "{case}: {retry:?}"
         );

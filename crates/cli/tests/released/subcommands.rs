@@ -135,9 +135,9 @@ async fn every_released_code_of_a_finding_can_be_allowed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn run_verify_and_the_console_print_the_released_members() {
     let observe = async |build| {
-        let (redis, origin, folder) = (
+        let (redis, service, folder) = (
             Redis::start().await,
-            Origin::start().await,
+            FakeService::start().await,
             tempfile::tempdir().unwrap(),
         );
         let (folder, mut facts) = (folder.path(), Facts::new());
@@ -148,14 +148,14 @@ async fn run_verify_and_the_console_print_the_released_members() {
         };
         rules(RULES);
         std::fs::write(folder.join("password"), "secret").unwrap();
-        origin
+        service
             .respond("/pay/fail", Reply::status(500))
             .respond("/shop.Payments/Create", Reply::grpc_echo());
 
         let (store, admin) = (format!("--redis redis://{}", redis.addr()), Port::new());
         let places = format!(
             "--upstream http://{} --listen 127.0.0.1:0 --admin {}",
-            origin.addr(),
+            service.addr(),
             admin.addr()
         );
         let mut run = serving::start_run(
@@ -166,7 +166,7 @@ async fn run_verify_and_the_console_print_the_released_members() {
         .await;
         let listening = run.process.wait_event("listening").await;
 
-        resolve_a_failed_payment(&run, &origin, listening["console"].as_str().unwrap()).await;
+        resolve_a_failed_payment(&run, &service, listening["console"].as_str().unwrap()).await;
         send_a_grpc_call(&run).await;
         describe_verify(
             build,
@@ -210,13 +210,13 @@ async fn run_verify_and_the_console_print_the_released_members() {
 }
 
 /// A payment fails, and an operator resolves it in the console, which prints an audit line.
-async fn resolve_a_failed_payment(run: &Running, origin: &Origin, console_url: &str) {
+async fn resolve_a_failed_payment(run: &Running, service: &FakeService, console_url: &str) {
     let addr = run.addr;
     let (key, failing) = new_payment("/pay/fail");
     send_once(addr, Protocol::Http1, &failing).await.unwrap();
     let refused = send_once(addr, Protocol::Http1, &failing).await.unwrap();
     assert_eq!(
-        (refused.kind(), origin.executions_of(&key)),
+        (refused.kind(), service.executions_of(&key)),
         (refusal(424, "failed"), 1)
     );
 
@@ -302,7 +302,7 @@ async fn the_store_service_has_the_released_members_paths_and_metrics() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn settle_has_the_released_members_and_metrics() {
-    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let (redis, service) = tokio::join!(Redis::start(), FakeService::start());
     let observe = async |build| {
         let folder = tempfile::tempdir().unwrap();
         let plugin = on_redis(labelled(default_plugin()), Pace::PATIENT);
@@ -311,7 +311,7 @@ async fn settle_has_the_released_members_and_metrics() {
         let places = format!(
             "--store redis://{} --url http://{}/settle",
             redis.addr(),
-            origin.addr()
+            service.addr()
         );
         let line = format!("settle {places} --config plugin.json --admin-listen 127.0.0.1:0");
         let mut settle = serving::start(build, folder.path(), &line);

@@ -80,12 +80,12 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     // A request runs while V8 compiles today's module, which on a busy machine outlasts a route's usual timeout.
     let routes =
         vec![json!({"match": {"prefix": "/"}, "route": {"cluster": "origin", "timeout": "0s"}})];
-    let (mut envoy, origin) = with_module_of(version)
+    let (mut envoy, service) = with_module_of(version)
         .routes(routes)
         .drain_time_s(30)
-        .with_origin()
+        .with_service()
         .await;
-    origin
+    service
         .respond("/large", Reply::status(201).chunk(vec![b'x'; 200_000]))
         .respond("/fail", Reply::status(500));
 
@@ -97,7 +97,7 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     }
     let (failed_key, failed) = new_payment("/fail");
     assert_eq!(ask(&envoy, H1, &failed).await.status, 500);
-    let in_flight = HeldRequest::start(&envoy, &origin, H1, "/pay").await;
+    let in_flight = HeldRequest::start(&envoy, &service, H1, "/pay").await;
 
     // Today's module finds each of those records in its state.
     swap(&mut envoy).await.unwrap();
@@ -109,28 +109,28 @@ async fn assert_table_survives_the_swap(version: &'static str) {
     let (_, request, response) = in_flight.finish().await;
     completed.push((response, request));
     for (response, request) in &completed {
-        assert_replayed(&envoy, &origin, H1, request, response).await;
+        assert_replayed(&envoy, &service, H1, request, response).await;
     }
 
     assert_eq!(
         (
             ask(&envoy, H1, &failed).await.status,
-            origin.executions_of(&failed_key)
+            service.executions_of(&failed_key)
         ),
         (424, 1)
     );
-    assert_runs_once(&envoy, &origin, "/new").await;
+    assert_runs_once(&envoy, &service, "/new").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_embedded_table_of_0_1_0_stays_in_use_until_the_namespace_changes() {
-    let (mut envoy, origin) = with_module_of("0.1.0").with_origin().await;
+    let (mut envoy, service) = with_module_of("0.1.0").with_service().await;
     let (_, request) = new_payment("/pay");
     let response = ask(&envoy, H1, &request).await;
 
     let why = swap(&mut envoy).await.unwrap_err();
     assert!(why.contains("namespace"), "{why}");
-    assert_replayed(&envoy, &origin, H1, &request, &response).await;
+    assert_replayed(&envoy, &service, H1, &request, &response).await;
 
     // With a new namespace, Envoy takes today's module.
     let with_namespace = |listener: &mut ListenerSpec| {
@@ -138,7 +138,7 @@ async fn the_embedded_table_of_0_1_0_stays_in_use_until_the_namespace_changes() 
         listener.filter_mut().plugin["store"]["shared_data"] = json!({"namespace": "new"});
     };
     envoy.reload(with_namespace).await.unwrap();
-    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_runs_once(&envoy, &service, "/pay").await;
 }
 
 /// Adds the listeners and clusters of the link of 0.1.0, whose filters load the file `module`.
@@ -146,10 +146,10 @@ fn with_old_link(
     mut builder: envoy::Builder,
     module: &Path,
     redis: SocketAddr,
-    origin: &Origin,
+    service: &FakeService,
 ) -> envoy::Builder {
     let mut bootstrap =
-        Build::Released("0.1.0").bootstrap("envoy/redis.yaml", Build::Today, origin);
+        Build::Released("0.1.0").bootstrap("envoy/redis.yaml", Build::Today, service);
     replace_text(
         &mut bootstrap,
         Build::Today.module().to_str().unwrap(),
@@ -189,20 +189,20 @@ async fn a_write_that_a_release_owes_is_made_after_the_swap() {
 
 /// Envoy reaches Redis through a relay, which is cut from before the response until after the swap.
 async fn assert_owed_write_is_made(version: &'static str, body_bytes: usize) {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let relay = Relay::to(redis.addr()).await;
     let link_module = tempfile::NamedTempFile::new().unwrap();
     std::fs::copy(Build::Released(version).module(), &link_module).unwrap();
     let builder = with_module_of(version).plugin(on_redis(default_plugin(), Pace::STEADY));
     let builder = match version {
-        "0.1.0" => with_old_link(builder, link_module.path(), relay.addr(), &origin),
+        "0.1.0" => with_old_link(builder, link_module.path(), relay.addr(), &service),
         _ => linked(builder, relay.addr(), Pace::STEADY),
     };
-    let mut envoy = builder.origin_addr(origin.addr()).start().await;
+    let mut envoy = builder.service_addr(service.addr()).start().await;
 
     // The relay is cut while the service works, so the result stays in the outbox.
     let barrier = Barrier::new();
-    origin.respond(
+    service.respond(
         "/pay",
         Reply::status(201)
             .wait(&barrier)
@@ -231,20 +231,20 @@ async fn assert_owed_write_is_made(version: &'static str, body_bytes: usize) {
         ask(&envoy, H1, &request).await.is_replay()
     })
     .await;
-    assert_replayed(&envoy, &origin, H1, &request, &response).await;
+    assert_replayed(&envoy, &service, H1, &request, &response).await;
 }
 
 /// Each release has shipped example files for Envoy. They must still work with today's module.
 #[tokio::test(flavor = "multi_thread")]
 async fn todays_module_runs_in_the_released_files() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    origin.respond("/large", Reply::ok(vec![b'x'; 200_000]));
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    service.respond("/large", Reply::ok(vec![b'x'; 200_000]));
 
-    assert_files_without_redis_work(&origin).await;
-    assert_files_for_redis_work(&origin, &redis).await;
+    assert_files_without_redis_work(&service).await;
+    assert_files_for_redis_work(&service, &redis).await;
 }
 
-async fn assert_files_without_redis_work(origin: &Origin) {
+async fn assert_files_without_redis_work(service: &FakeService) {
     for (version, file) in [
         ("0.1.0", "envoy/embedded.yaml"),
         ("0.2.0", "envoy/embedded.yaml"),
@@ -274,19 +274,19 @@ async fn assert_files_without_redis_work(origin: &Origin) {
         ("0.9.0", "envoy/detached.yaml"),
     ] {
         println!("{file} of {version}");
-        let bootstrap = Build::Released(version).bootstrap(file, Build::Today, origin);
+        let bootstrap = Build::Released(version).bootstrap(file, Build::Today, service);
         let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
-        assert_runs_once(&envoy, origin, "/pay").await;
+        assert_runs_once(&envoy, service, "/pay").await;
     }
 }
 
-async fn assert_files_for_redis_work(origin: &Origin, redis: &Redis) {
+async fn assert_files_for_redis_work(service: &FakeService, redis: &Redis) {
     for version in VERSIONS {
         println!("envoy/redis.yaml of {version}");
-        let linked = Build::Released(version).bootstrap("envoy/redis.yaml", Build::Today, origin);
+        let linked = Build::Released(version).bootstrap("envoy/redis.yaml", Build::Today, service);
         let envoy = start_linked(linked, &default_plugin(), Pace::PATIENT, redis.addr()).await;
-        assert_runs_once(&envoy, origin, "/pay").await;
+        assert_runs_once(&envoy, service, "/pay").await;
 
         // Redis gets a large response in several writes, which may end after the client has it. So
         // the retry is repeated until the record is complete.
@@ -294,7 +294,7 @@ async fn assert_files_for_redis_work(origin: &Origin, redis: &Redis) {
         let response = ask(&envoy, H1, &request).await;
         let (retry, _) = ask_until_decided(&envoy, H1, &request).await;
         assert_eq!(
-            (retry.replays(&response), origin.executions_of(&key)),
+            (retry.replays(&response), service.executions_of(&key)),
             (true, 1)
         );
     }

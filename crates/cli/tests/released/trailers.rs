@@ -51,17 +51,17 @@ async fn a_release_on_the_same_redis_refuses_the_retry() {
         .into_iter()
         .chain([("0.2.0", sealing(permissive_plugin()))])
     {
-        let (redis, origin) = (Redis::start().await, Origin::start().await);
+        let (redis, service) = (Redis::start().await, FakeService::start().await);
         let start = |build| {
             start_linked(
-                with_http2(build, &origin),
+                with_http2(build, &service),
                 &plugin,
                 Pace::PATIENT,
                 redis.addr(),
             )
         };
         let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
-        origin.respond("/pay", summed());
+        service.respond("/pay", summed());
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(&today, H2, &request).await.status, 201);
         assert_replayed_whole(&today, &request).await;
@@ -70,19 +70,19 @@ async fn a_release_on_the_same_redis_refuses_the_retry() {
             refusal(503, "store-unavailable"),
             "{version}"
         );
-        assert_eq!(origin.executions_of(&key), 1, "{version}");
+        assert_eq!(service.executions_of(&key), 1, "{version}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_rollback_the_embedded_table_keeps_the_record() {
-    let (mut envoy, origin) = Envoy::builder()
+    let (mut envoy, service) = Envoy::builder()
         .native(false)
-        .origin_http2(true)
+        .service_http2(true)
         .plugin(permissive_plugin())
-        .with_origin()
+        .with_service()
         .await;
-    origin.respond("/pay", summed());
+    service.respond("/pay", summed());
     let (key, request) = new_payment("/pay");
     assert_eq!(ask(&envoy, H2, &request).await.status, 201);
     assert_replayed_whole(&envoy, &request).await;
@@ -95,27 +95,27 @@ async fn after_a_rollback_the_embedded_table_keeps_the_record() {
     );
     load(&mut envoy, Build::Today).await;
     assert_replayed_whole(&envoy, &request).await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// A VM that is replaced *spills* its outbox into Envoy's shared data, for the next one to write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_writes_a_spilled_response_whole() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let relay = Relay::to(redis.addr()).await;
     let builder = Envoy::builder()
         .native(false)
-        .origin_http2(true)
+        .service_http2(true)
         .plugin(on_redis(default_plugin(), Pace::STEADY));
     let mut envoy = linked(builder, relay.addr(), Pace::STEADY)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await;
 
     // Redis is cut off while the service works, so the result stays in the outbox of today's
     // module.
     let barrier = Barrier::new();
-    origin.respond(
+    service.respond(
         "/pay",
         Reply::status(201)
             .wait(&barrier)
@@ -151,7 +151,7 @@ async fn a_release_writes_a_spilled_response_whole() {
     })
     .await;
     assert_replayed_whole(&envoy, &request).await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,21 +165,21 @@ async fn each_version_since_0_3_0_replays_the_trailers_of_the_other() {
 
 /// The release and today's build share one Redis. Each replays a payment that the other has run.
 async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let start = |build| {
         start_linked(
-            with_http2(build, &origin),
+            with_http2(build, &service),
             plugin,
             Pace::PATIENT,
             redis.addr(),
         )
     };
     let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
-    origin.respond("/pay", summed());
+    service.respond("/pay", summed());
     for (first, other) in [(&released, &today), (&today, &released)] {
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(first, H2, &request).await.status, 201);
         assert_replayed_whole(other, &request).await;
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 }

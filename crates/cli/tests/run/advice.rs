@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use testkit::cli::{Running, url};
 use testkit::envoy::binary;
 use testkit::scratch::Scratch;
-use testkit::{End, Origin, RawOrigin, RawReply, Redis, Reply, Request, eventually, new_payment};
+use testkit::{End, FakeService, RawService, RawReply, Redis, Reply, Request, eventually, new_payment};
 
 /// How often `text` is in the output.
 fn times_printed(running: &Running, text: &str) -> usize {
@@ -32,7 +32,7 @@ struct ScopeCase {
 }
 
 /// Sends a payment and its retry, and checks the advice and the metric.
-async fn assert_scope_case(running: &Running, origin: &Origin, case: ScopeCase) {
+async fn assert_scope_case(running: &Running, service: &FakeService, case: ScopeCase) {
     let ScopeCase {
         path,
         authorization,
@@ -47,7 +47,7 @@ async fn assert_scope_case(running: &Running, origin: &Origin, case: ScopeCase) 
 
     let first = running.ask(&request).await;
     assert!(
-        running.ask(&request).await.replays(&first) && origin.executions_of(&key) == 1,
+        running.ask(&request).await.replays(&first) && service.executions_of(&key) == 1,
         "{first:?}"
     );
 
@@ -70,14 +70,14 @@ rules:
 - { name: traced, match: { path: { prefix: /traced } }, scope: [{ header: traceparent }] }
 - { name: api, scope: [{ authorization: true }] }
 ";
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
 
     // The scope's cookie gets its own value again at one path, and a new value at the other.
-    origin.respond(
+    service.respond(
         "/form/steady",
         Reply::ok("").header("set-cookie", "session=s3cret; Max-Age=60"),
     );
-    origin.respond(
+    service.respond(
         "/form/laravel",
         Reply::ok("").header("set-cookie", "session=other-s3cret"),
     );
@@ -89,7 +89,7 @@ rules:
         "0",
         "--json",
     ];
-    let running = Running::start(&url(&origin), &options).await;
+    let running = Running::start(&url(&service), &options).await;
 
     #[rustfmt::skip]
     let cases = [
@@ -101,7 +101,7 @@ rules:
         ScopeCase { path: "/traced", authorization: "", advice: "new in each token or request", unstable_so_far: 3 },
     ];
     for case in cases {
-        assert_scope_case(&running, &origin, case).await;
+        assert_scope_case(&running, &service, case).await;
     }
 
     // Two responses have set a cookie, but that advice comes once. No credential is printed.
@@ -118,16 +118,16 @@ rules:
 /// The two checks, both about what a browser sees, share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_services() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.respond("/pay", Reply::ok("").header("server", "gunicorn"));
-    let running = Running::init(scratch.path(), &url(&origin), &[]).await;
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    service.respond("/pay", Reply::ok("").header("server", "gunicorn"));
+    let running = Running::init(scratch.path(), &url(&service), &[]).await;
 
-    assert_server_header_is_the_services(&running, &origin).await;
+    assert_server_header_is_the_services(&running, &service).await;
     assert_cors_advice_comes_once(&running).await;
 }
 
 /// An uncovered request, a payment and its replay all have the service's `server` header.
-async fn assert_server_header_is_the_services(running: &Running, origin: &Origin) {
+async fn assert_server_header_is_the_services(running: &Running, service: &FakeService) {
     let (key, payment) = new_payment("/pay");
     for request in [&Request::get("/pay"), &payment, &payment] {
         assert_eq!(
@@ -136,7 +136,7 @@ async fn assert_server_header_is_the_services(running: &Running, origin: &Origin
             "{request:?}"
         );
     }
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// A page of another origin can't read a refusal without CORS headers, so `run` advises on `cors`.
@@ -174,8 +174,8 @@ async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
         "HTTP/1.1 204 No Content\r\nContent-Length: 2\r\n\r\n{}",
         End::Close,
     );
-    let (origin, scratch) = (RawOrigin::start(reply).await, Scratch::new());
-    let running = Running::init(scratch.path(), &origin.addr().to_string(), &[]).await;
+    let (service, scratch) = (RawService::start(reply).await, Scratch::new());
+    let running = Running::init(scratch.path(), &service.addr().to_string(), &[]).await;
 
     let (key, payment) = new_payment("/pay");
     assert_eq!(running.ask(&payment).await.status, 502);
@@ -185,7 +185,7 @@ async fn a_response_that_envoy_refuses_is_named_with_its_cause() {
     assert_eq!(
         (
             running.ask(&payment).await.status,
-            origin.executions_of(&key)
+            service.executions_of(&key)
         ),
         (424, 1)
     );
@@ -204,8 +204,8 @@ async fn a_service_that_dies_in_its_response_is_not_blamed_for_invalid_http() {
         "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n{",
         End::Close,
     );
-    let (origin, scratch) = (RawOrigin::start(reply).await, Scratch::new());
-    let running = Running::init(scratch.path(), &origin.addr().to_string(), &[]).await;
+    let (service, scratch) = (RawService::start(reply).await, Scratch::new());
+    let running = Running::init(scratch.path(), &service.addr().to_string(), &[]).await;
     let (key, payment) = new_payment("/pay");
 
     assert!(running.ask(&payment).await.status >= 500);
@@ -214,13 +214,13 @@ async fn a_service_that_dies_in_its_response_is_not_blamed_for_invalid_http() {
         .await;
 
     assert!(!running.ask(&payment).await.ran());
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     assert_eq!(times_printed(&running, "invalid HTTP"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proxy_that_is_not_trusted_gets_one_line() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     // By default `run` trusts loopback, the only address of a test. So this wrapper of Envoy
     // replaces loopback with another network in the generated configuration.
     let script = format!(
@@ -230,7 +230,7 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
     let envoy = scratch.put("envoy", &script);
     std::fs::set_permissions(&envoy, std::fs::Permissions::from_mode(0o755)).unwrap();
 
-    let running = Running::start_with(&url(&origin), &["--scope", "shared"], |command| {
+    let running = Running::start_with(&url(&service), &["--scope", "shared"], |command| {
         command.env("ENVOY_PATH", envoy);
     })
     .await;
@@ -256,9 +256,9 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
                 .await
                 .ran()
         );
-        let seen = origin.requests().pop().unwrap();
+        let seen = service.requests().pop().unwrap();
         assert_eq!(
-            (seen.header("x-forwarded-proto"), origin.executions_of(&key)),
+            (seen.header("x-forwarded-proto"), service.executions_of(&key)),
             (Some("http"), 1)
         );
         assert_eq!(seen.header("x-idempotency-forwarded-mark"), None);
@@ -274,10 +274,10 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_statuses_that_has_lost_the_defaults_gets_a_warning() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let file = format!(
         "run: {{ upstream: '{}', listen: 0 }}\nrules: [{{ name: pay, scope: shared, release_statuses: [409] }}]\n",
-        url(&origin)
+        url(&service)
     );
     let scratch = Scratch::with_files(&[("idempotency.yaml", &file)]);
 
@@ -289,13 +289,13 @@ async fn a_release_statuses_that_has_lost_the_defaults_gets_a_warning() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hash_records_above_1_mib_get_a_warning() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let redis = Redis::start().await;
     let file = format!(
         "run: {{ upstream: '{}', listen: 0, redis: '{}' }}\n\
          store: {{ redis: {{ format: hash }} }}\n\
          rules: [{{ name: pay, scope: shared, max_response_body_bytes: 2MiB }}]\n",
-        url(&origin),
+        url(&service),
         redis.addr()
     );
     let scratch = Scratch::with_files(&[("idempotency.yaml", &file)]);

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
 use testkit::{
-    Origin, Port, Protocol, Reply, Request, Response, deep_merge, eventually, new_payment, refusal,
+    FakeService, Port, Protocol, Reply, Request, Response, deep_merge, eventually, new_payment, refusal,
     send_once,
 };
 
@@ -72,7 +72,7 @@ fn authorized(request: &Request, credentials: &str) -> Request {
 /// The checks share one `run`, whose rule covers `/pay/` and lets a request without a key run.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without_a_valid_one() {
-    let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
+    let (service, scratch, issuer) = (FakeService::start().await, Scratch::new(), Issuer::new());
     // The file has a byte order mark and a Windows line break, which must not matter.
     scratch.put("keys.json", &format!("\u{feff}{}\r\n", issuer.key_set()));
     let options = [
@@ -81,12 +81,12 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
         &["--jwks", "keys.json", "--path", "/pay/", "--optional-key"],
     ]
     .concat();
-    let running = Running::init(scratch.path(), &url(&origin), &options).await;
+    let running = Running::init(scratch.path(), &url(&service), &options).await;
 
     let (key, payment) = new_payment("/pay/x");
     let token = issuer.bearer(&json!({}));
     let first = running.ask(&authorized(&payment, &token)).await;
-    assert_eq!(origin.requests()[0].header("authorization"), Some(&*token));
+    assert_eq!(service.requests()[0].header("authorization"), Some(&*token));
 
     assert_a_new_token_gets_the_replay(&running, &issuer, &payment, &first).await;
     assert_only_a_small_clock_skew_is_allowed(&running, &issuer, &payment, &first).await;
@@ -94,7 +94,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     let of_another_signer = Issuer::new().bearer(&json!({}));
     let invalid_tokens = invalid_tokens(&issuer, &token, &of_another_signer);
     assert_no_path_passes_without_a_token(&running, &key, &token, &invalid_tokens).await;
-    assert_eq!(origin.requests().len(), 1);
+    assert_eq!(service.requests().len(), 1);
 
     // Bob's payment runs although it has Alice's key, and so does a request without a key.
     let of_bob = authorized(&payment, &issuer.bearer(&json!({ "sub": "bob" })));
@@ -102,7 +102,7 @@ async fn a_new_token_gets_the_replay_and_nothing_covered_runs_or_replays_without
     let keyless = authorized(&Request::post("/pay/x"), &token);
     assert!(running.ask(&keyless).await.ran());
 
-    assert_uncovered_requests_need_no_token(&running, &origin, &of_another_signer).await;
+    assert_uncovered_requests_need_no_token(&running, &service, &of_another_signer).await;
     assert_output_has_the_reason_but_no_token(&running, &token).await;
 }
 
@@ -198,7 +198,7 @@ async fn assert_unauthorized(running: &Running, request: &Request) {
 /// A request that no rule covers needs no token, and an invalid one reaches the service as it is.
 async fn assert_uncovered_requests_need_no_token(
     running: &Running,
-    origin: &Origin,
+    service: &FakeService,
     invalid_token: &str,
 ) {
     for uncovered in [
@@ -209,7 +209,7 @@ async fn assert_uncovered_requests_need_no_token(
         assert!(running.ask(&uncovered).await.ran(), "{uncovered:?}");
     }
     assert_eq!(
-        origin.requests().last().unwrap().header("authorization"),
+        service.requests().last().unwrap().header("authorization"),
         Some(invalid_token)
     );
 }
@@ -226,7 +226,7 @@ async fn assert_output_has_the_reason_but_no_token(running: &Running, token: &st
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_that_a_server_gives_later_are_used() {
-    let (origin, port, issuer) = (Origin::start().await, Port::new(), Issuer::new());
+    let (service, port, issuer) = (FakeService::start().await, Port::new(), Issuer::new());
     // Nothing listens on this port yet.
     let keys = format!("http://{}/.well-known/jwks.json?v=1", port.addr());
     let options = [
@@ -235,7 +235,7 @@ async fn keys_that_a_server_gives_later_are_used() {
         &["--jwks", &keys, "--admin-listen", "0", "--json"],
     ]
     .concat();
-    let running = Running::start(&url(&origin), &options).await;
+    let running = Running::start(&url(&service), &options).await;
 
     running
         .wait_output("gives no keys, so covered requests get 503")
@@ -251,13 +251,13 @@ async fn keys_that_a_server_gives_later_are_used() {
     );
 
     // The server of the keys comes up.
-    let server = Origin::serve(port.listen());
+    let server = FakeService::serve(port.listen());
     server.respond("/.well-known/jwks.json", Reply::ok(issuer.key_set()));
     eventually("the payment runs", async || {
         running.ask(&payment).await.ran()
     })
     .await;
-    assert!(running.ask(&payment).await.is_replay() && origin.executions_of(&key) == 1);
+    assert!(running.ask(&payment).await.is_replay() && service.executions_of(&key) == 1);
     eventually("it is ready", async || {
         running.probe("/readyz").await.status == 200
     })
@@ -267,7 +267,7 @@ async fn keys_that_a_server_gives_later_are_used() {
 /// The access tokens of Cognito and Clerk have no audience. They name a client, in `client_id` or `azp`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
-    let (origin, scratch, issuer) = (Origin::start().await, Scratch::new(), Issuer::new());
+    let (service, scratch, issuer) = (FakeService::start().await, Scratch::new(), Issuer::new());
     scratch.put("keys.json", &issuer.key_set());
     let quoted_client = "https://\"shop\".test";
     let clients = [
@@ -280,7 +280,7 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
     ];
     let running = Running::init(
         scratch.path(),
-        &url(&origin),
+        &url(&service),
         &[&TOKENS[..], &clients].concat(),
     )
     .await;
@@ -302,7 +302,7 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
         json!({"azp": ["web"]}),
     ] {
         assert_eq!(
-            (ask(claims).await.status, origin.executions_of(&key)),
+            (ask(claims).await.status, service.executions_of(&key)),
             (401, 0)
         );
     }
@@ -319,7 +319,7 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
             ask(json!({"client_id": "web", "iss": "other"}))
                 .await
                 .status,
-            origin.executions_of(&key)
+            service.executions_of(&key)
         ),
         (401, 1)
     );
@@ -327,9 +327,9 @@ async fn a_token_without_an_audience_is_accepted_for_its_client_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let running = Running::start(
-        &url(&origin),
+        &url(&service),
         &["--scope", "cookie:koa:sess", "--max-body", "3MiB"],
     )
     .await;
@@ -362,7 +362,7 @@ async fn a_session_cookie_is_the_caller_whatever_cookies_surround_it() {
             );
         }
     }
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 
     // Another session is another caller.
     assert!(ask(Protocol::Http1, &["koa:sess=other"]).await.ran());

@@ -5,15 +5,15 @@ use std::net::TcpStream;
 
 use testkit::cli::{Running, after_script, url};
 use testkit::scratch::Scratch;
-use testkit::{Origin, PATIENCE, Protocol, Request, Tls, eventually, new_payment, send_once};
+use testkit::{FakeService, PATIENCE, Protocol, Request, Tls, eventually, new_payment, send_once};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let arguments = [
         "run",
         "--upstream",
-        &url(&origin),
+        &url(&service),
         "--listen",
         "0",
         "--scope",
@@ -40,14 +40,14 @@ async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
             .is_ok_and(|answer| answer.status == 200)
     })
     .await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
     // The first instance has TLS, and a client that never begins its handshake. It is checked last,
     // so that its time limit runs meanwhile.
-    let (origin, tls) = (Origin::start().await, Tls::new("DNS:localhost"));
+    let (service, tls) = (FakeService::start().await, Tls::new("DNS:localhost"));
     let options = [
         "--scope",
         "shared",
@@ -56,10 +56,10 @@ async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
         "--tls-key",
         &tls.key(),
     ];
-    let secure = Running::start(&url(&origin), &options).await;
+    let secure = Running::start(&url(&service), &options).await;
     let mut silent = TcpStream::connect(secure.addr).unwrap();
 
-    assert_half_a_head_does_not_hold_up_a_stop(&origin).await;
+    assert_half_a_head_does_not_hold_up_a_stop(&service).await;
 
     // Reading 0 bytes means that the first instance has closed the silent connection.
     silent.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -68,15 +68,15 @@ async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
 
 /// A second `run` has a client that sends half a request line. A stop that waited for that client
 /// would take the 10 minutes of `--timeout`.
-async fn assert_half_a_head_does_not_hold_up_a_stop(origin: &Origin) {
+async fn assert_half_a_head_does_not_hold_up_a_stop(service: &FakeService) {
     let mut running =
-        Running::start(&url(origin), &["--scope", "shared", "--timeout", "10m"]).await;
+        Running::start(&url(service), &["--scope", "shared", "--timeout", "10m"]).await;
     let mut slow = TcpStream::connect(running.addr).unwrap();
     slow.write_all(b"GET / HT").unwrap();
     assert!(running.ask(&Request::get("/")).await.ran());
     running.signal(libc::SIGTERM);
     assert_eq!(
-        (running.exit_code().await, origin.requests().len()),
+        (running.exit_code().await, service.requests().len()),
         (Some(0), 1)
     );
 }

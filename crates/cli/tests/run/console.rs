@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
-use testkit::{Operator, Origin, Redis, Reply, Request, eventually, new_payment, refusal};
+use testkit::{Operator, FakeService, Redis, Reply, Request, eventually, new_payment, refusal};
 
 const FIRST: &str = "\
 store: { redis: { key_prefix: 'shop:', timeout: 8s } }
@@ -15,8 +15,8 @@ rules:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
-    let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
-    origin.respond("/refund", Reply::status(500));
+    let (service, redis, scratch) = (FakeService::start().await, Redis::start().await, Scratch::new());
+    service.respond("/refund", Reply::status(500));
     let (address, file) = (
         format!("redis://{}", redis.addr()),
         scratch.put("idempotency.yaml", FIRST),
@@ -29,7 +29,7 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
         "--console",
         "--json",
     ];
-    let mut running = Running::start(&url(&origin), &arguments).await;
+    let mut running = Running::start(&url(&service), &arguments).await;
     let operator =
         Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
 
@@ -61,7 +61,7 @@ async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
 
     assert_record_lives_for_two_days(&redis, audit["redis_key"].as_str().unwrap()).await;
     assert_retries_are_replayed_and_charted(&running, &operator, &refund).await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 
     running.signal(libc::SIGINT);
     assert_eq!(running.exit_code().await, Some(0));

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use testkit::cli::{Cli, Running, command, url};
 use testkit::envoy::binary;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Postgres, Redis, RedisCluster, new_payment};
+use testkit::{FakeService, Postgres, Redis, RedisCluster, new_payment};
 
 const WARNING: &str = "may have live records of an earlier configuration";
 const NOT_NOTED: &str = "the configuration can't be noted in the store";
@@ -22,7 +22,7 @@ const SECRET: &str = "s3cret";
 
 /// A service, with the folder of its configuration.
 struct Service {
-    origin: Origin,
+    service: FakeService,
     folder: Scratch,
     store: String,
 }
@@ -30,7 +30,7 @@ struct Service {
 impl Service {
     async fn new(store: &str) -> Self {
         Self {
-            origin: Origin::start().await,
+            service: FakeService::start().await,
             folder: Scratch::new(),
             store: store.to_owned(),
         }
@@ -39,7 +39,7 @@ impl Service {
     /// Writes the configuration, with these settings in its rule and in `store.redis`.
     fn write(&self, rule: &Value, redis: &Value) {
         let mut config = json!({
-            "run": { "upstream": url(&self.origin), "listen": "127.0.0.1:0", "store": self.store },
+            "run": { "upstream": url(&self.service), "listen": "127.0.0.1:0", "store": self.store },
             "store": { "redis": redis },
             "defaults": { "scope": [{ "header": "x-account-id" }, { "constant": SECRET }] },
             "rules": [rule],
@@ -113,7 +113,7 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     // With the slip undone, the record is found again.
     let running = shop.start(&json!({})).await;
     assert!(first.ran() && running.ask(&payment).await.replays(&first));
-    assert_eq!(shop.origin.executions_of(&key), 1);
+    assert_eq!(shop.service.executions_of(&key), 1);
     assert_eq!(warnings_at_stop(running).await, "");
     shop
 }
@@ -219,7 +219,7 @@ async fn a_redis_that_refuses_the_note_only_causes_a_warning() {
     let (key, payment) = new_payment("/pay");
     let first = running.ask(&payment).await;
     assert!(first.ran() && running.ask(&payment).await.replays(&first));
-    assert_eq!(shop.origin.executions_of(&key), 1);
+    assert_eq!(shop.service.executions_of(&key), 1);
     assert_eq!(
         warnings_at_stop(running).await.matches(NOT_NOTED).count(),
         1

@@ -10,7 +10,7 @@ use testkit::cli::{Cli, Ended, Running, run_in, url};
 use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Redis, RedisServer, Reply, Request, Tls, new_payment, refusal};
+use testkit::{FakeService, Redis, RedisServer, Reply, Request, Tls, new_payment, refusal};
 
 /// The ID of a user who doesn't run the tests.
 const NOBODY: u32 = 65534;
@@ -29,28 +29,28 @@ fn start(folder: &Path, arguments: &[&str]) -> Ended {
 /// The checks share one `run`, which was started with the file of `init`.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
-    let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
+    let (service, scratch, redis) = (FakeService::start().await, Scratch::new(), Redis::start().await);
     let running = Running::init(
         scratch.path(),
-        &url(&origin),
+        &url(&service),
         &["--redis", &redis.addr().to_string()],
     )
     .await;
 
-    assert_record_commands_need_no_flag(&running, &origin, &scratch).await;
-    assert_boundary_may_differ(&running, &origin).await;
+    assert_record_commands_need_no_flag(&running, &service, &scratch).await;
+    assert_boundary_may_differ(&running, &service).await;
     assert_options_of_run_are_not_reloaded(&running, &scratch).await;
 }
 
 /// Lets a payment fail. Each command then finds the store and the rule in the folder's file.
 async fn assert_record_commands_need_no_flag(
     running: &Running,
-    origin: &Origin,
+    service: &FakeService,
     scratch: &Scratch,
 ) {
     let run = |arguments: &[&str]| run_in(scratch.path(), arguments);
 
-    origin.respond("/pay", Reply::status(500));
+    service.respond("/pay", Reply::status(500));
     let (key, payment) = new_payment("/pay");
     running.ask(&payment).await;
     let failed = running.ask(&payment).await;
@@ -63,7 +63,7 @@ async fn assert_record_commands_need_no_flag(
     assert_eq!(
         (
             running.ask(&payment).await.status,
-            origin.executions_of(&key)
+            service.executions_of(&key)
         ),
         (201, 1)
     );
@@ -83,7 +83,7 @@ async fn assert_options_of_run_are_not_reloaded(running: &Running, scratch: &Scr
 }
 
 /// A retry may have another multipart boundary.
-async fn assert_boundary_may_differ(running: &Running, origin: &Origin) {
+async fn assert_boundary_may_differ(running: &Running, service: &FakeService) {
     let upload = |boundary: &str| {
         let body = format!(
             "--{boundary}\r\nContent-Disposition: form-data; name=\"f\"; filename=\"a\"\r\n\r\nab\r\n--{boundary}--\r\n"
@@ -98,7 +98,7 @@ async fn assert_boundary_may_differ(running: &Running, origin: &Origin) {
     };
     let first = running.ask(&upload("one")).await;
     assert!(
-        running.ask(&upload("other")).await.replays(&first) && origin.executions_of("upload") == 1
+        running.ask(&upload("other")).await.replays(&first) && service.executions_of("upload") == 1
     );
 }
 

@@ -5,7 +5,7 @@ use testkit::cli::{Running, run, run_in, url};
 use testkit::exit;
 use testkit::grpc::new_call;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Protocol, Request, new_payment, send_once, unique_key};
+use testkit::{FakeService, Protocol, Request, new_payment, send_once, unique_key};
 
 const RULES: &str = "\
 defaults: { scope: [{ header: x-account-id }], fingerprint: { authority: host } }
@@ -19,8 +19,8 @@ rules:
 const NAME: &str = "x-operation-key";
 
 /// The last request had the key under `NAME` and no other name, and no earlier request had it.
-fn assert_renamed(origin: &Origin, key: &str) {
-    let seen = origin.requests().pop().unwrap();
+fn assert_renamed(service: &FakeService, key: &str) {
+    let seen = service.requests().pop().unwrap();
     assert_eq!(seen.header_lines(NAME), [key.as_bytes()], "{}", seen.path);
     for name in [
         "idempotency-key",
@@ -30,7 +30,7 @@ fn assert_renamed(origin: &Origin, key: &str) {
     ] {
         assert_eq!(seen.header(name), None, "{} {name}", seen.path);
     }
-    assert_eq!(origin.executions(|seen| seen.header(NAME) == Some(key)), 1);
+    assert_eq!(service.executions(|seen| seen.header(NAME) == Some(key)), 1);
 }
 
 /// Adds headers that a client could use to pass another key to the service.
@@ -44,31 +44,31 @@ fn with_forgeries(request: Request) -> Request {
 /// `run` starts once without the option. All checks share the second start, which has it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_service_gets_the_key_only_under_the_new_name_and_records_stay_the_same() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let file = scratch.put("rules.yaml", RULES);
     let store = scratch.path().join("records.db");
     let options = ["--config", &file, "--store", store.to_str().unwrap()];
 
     // A payment is made without the option, and is still replayed with it.
-    let mut running = Running::start(&url(&origin), &options).await;
+    let mut running = Running::start(&url(&service), &options).await;
     let (earlier_key, earlier) = new_payment("/detached");
     let first = running.ask(&earlier).await;
     running.signal(libc::SIGTERM);
     assert_eq!(running.exit_code().await, Some(0));
 
     let options = [&options[..], &["--forward-key-as", "X-Operation-Key"]].concat();
-    let running = Running::start(&url(&origin), &options).await;
+    let running = Running::start(&url(&service), &options).await;
     assert!(first.ran() && running.ask(&earlier).await.replays(&first));
-    assert_eq!(origin.executions_of(&earlier_key), 1);
+    assert_eq!(service.executions_of(&earlier_key), 1);
 
-    assert_each_way_renames_the_key(&running, &origin).await;
-    assert_keys_from_other_headers_are_renamed(&running, &origin).await;
-    assert_a_forged_header_without_a_key_is_removed(&running, &origin).await;
+    assert_each_way_renames_the_key(&running, &service).await;
+    assert_keys_from_other_headers_are_renamed(&running, &service).await;
+    assert_a_forged_header_without_a_key_is_removed(&running, &service).await;
     assert_a_new_key_header_is_not_reloaded(&running, &scratch).await;
 }
 
 /// The header is renamed under each kind of rule and under none, for HTTP and for gRPC.
-async fn assert_each_way_renames_the_key(running: &Running, origin: &Origin) {
+async fn assert_each_way_renames_the_key(running: &Running, service: &FakeService) {
     for path in ["/inline", "/detached", "/shadow", "/uncovered"] {
         let (key, payment) = new_payment(path);
         let payment = with_forgeries(payment);
@@ -76,17 +76,17 @@ async fn assert_each_way_renames_the_key(running: &Running, origin: &Origin) {
         if ["/inline", "/detached"].contains(&path) {
             assert!(running.ask(&payment).await.replays(&first), "{path}");
         }
-        assert_renamed(origin, &key);
+        assert_renamed(service, &key);
 
         let (key, call) = new_call(&format!("{path}.Payments/Pay"));
         let answer = send_once(running.addr, Protocol::Http2, &with_forgeries(call)).await;
         assert_eq!(answer.unwrap().grpc_status(), Some(0), "{path}");
-        assert_renamed(origin, &key);
+        assert_renamed(service, &key);
     }
 }
 
 /// These rules read the key from another header. An `Idempotency-Key` beside it gets 400.
-async fn assert_keys_from_other_headers_are_renamed(running: &Running, origin: &Origin) {
+async fn assert_keys_from_other_headers_are_renamed(running: &Running, service: &FakeService) {
     for (path, header) in [("/own", "x-order-key"), ("/hook", "webhook-id")] {
         let key = unique_key();
         let request = with_forgeries(Request::post(path).header(header, &key));
@@ -94,19 +94,19 @@ async fn assert_keys_from_other_headers_are_renamed(running: &Running, origin: &
         let ambiguous = running.ask(&request.clone().key("forged")).await;
         assert_eq!(ambiguous.status, 400, "{path}");
         assert_eq!(running.ask(&request).await.status, 200, "{path}");
-        assert_renamed(origin, &key);
+        assert_renamed(service, &key);
     }
 
     // The last request was the webhook. A header under `key.from` is copied, so it arrives too.
-    let hook = origin.requests().pop().unwrap();
+    let hook = service.requests().pop().unwrap();
     assert_eq!(hook.header("webhook-id"), hook.header(NAME));
 }
 
-async fn assert_a_forged_header_without_a_key_is_removed(running: &Running, origin: &Origin) {
+async fn assert_a_forged_header_without_a_key_is_removed(running: &Running, service: &FakeService) {
     running
         .ask(&Request::post("/uncovered").header(NAME, "forged"))
         .await;
-    assert_eq!(origin.requests().pop().unwrap().header(NAME), None);
+    assert_eq!(service.requests().pop().unwrap().header(NAME), None);
 }
 
 async fn assert_a_new_key_header_is_not_reloaded(running: &Running, scratch: &Scratch) {

@@ -5,7 +5,7 @@
 
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
-use testkit::{Origin, Request, Seen, new_payment, unique_key};
+use testkit::{FakeService, Request, Seen, new_payment, unique_key};
 
 /// What a proxy in front of `run` sends.
 const SENT: [(&str, &str); 7] = [
@@ -45,17 +45,17 @@ fn with_headers(mut request: Request, headers: &[(&str, &str)]) -> Request {
 
 /// Sends a payment with `sent` and `STEERING` on each way to the service: uncovered, and with each
 /// kind of execution. Returns the four requests as the service saw them.
-async fn seen_on_each_way(origin: &Origin, running: &Running, sent: &[(&str, &str)]) -> Vec<Seen> {
+async fn seen_on_each_way(service: &FakeService, running: &Running, sent: &[(&str, &str)]) -> Vec<Seen> {
     let mut all = Vec::new();
     for path in ["/uncovered", "/inline", "/detached", "/direct"] {
         let (key, request) = new_payment(path);
         let request = with_headers(with_headers(request, sent), &STEERING);
         assert!(
-            running.ask(&request).await.ran() && origin.executions_of(&key) == 1,
+            running.ask(&request).await.ran() && service.executions_of(&key) == 1,
             "{path}"
         );
 
-        let seen = origin.requests().pop().unwrap();
+        let seen = service.requests().pop().unwrap();
         assert_steering_is_removed(&seen);
         all.push(seen);
     }
@@ -79,24 +79,24 @@ fn assert_client_is_the_peer(seen: &Seen) {
 /// The checks share one `run`. Its `--trusted-proxy` lists other addresses, and loopback stays trusted.
 #[tokio::test(flavor = "multi_thread")]
 async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_that() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let arguments = [
         "--config",
         &scratch.put("rules.yaml", RULES),
         "--trusted-proxy",
         "10.1.2.3/8,2001:db8::1",
     ];
-    let running = Running::start(&url(&origin), &arguments).await;
+    let running = Running::start(&url(&service), &arguments).await;
 
-    assert_headers_of_a_proxy_arrive(&origin, &running).await;
-    assert_without_a_proxy_the_peer_is_the_client(&origin, &running).await;
-    assert_a_retry_through_a_proxy_is_replayed(&origin, &running).await;
+    assert_headers_of_a_proxy_arrive(&service, &running).await;
+    assert_without_a_proxy_the_peer_is_the_client(&service, &running).await;
+    assert_a_retry_through_a_proxy_is_replayed(&service, &running).await;
 }
 
 /// The peer is appended to `x-forwarded-for`, and the other headers arrive unchanged.
-async fn assert_headers_of_a_proxy_arrive(origin: &Origin, running: &Running) {
+async fn assert_headers_of_a_proxy_arrive(service: &FakeService, running: &Running) {
     let [_forwarded_for, unchanged @ ..] = SENT;
-    for seen in seen_on_each_way(origin, running, &SENT).await {
+    for seen in seen_on_each_way(service, running, &SENT).await {
         assert_eq!(
             seen.header_lines("x-forwarded-for"),
             [b"203.0.113.7, 10.0.0.1,127.0.0.1"]
@@ -112,27 +112,27 @@ async fn assert_headers_of_a_proxy_arrive(origin: &Origin, running: &Running) {
     }
 }
 
-async fn assert_without_a_proxy_the_peer_is_the_client(origin: &Origin, running: &Running) {
-    for seen in seen_on_each_way(origin, running, &[]).await {
+async fn assert_without_a_proxy_the_peer_is_the_client(service: &FakeService, running: &Running) {
+    for seen in seen_on_each_way(service, running, &[]).await {
         assert_client_is_the_peer(&seen);
     }
 }
 
 /// The scope of the rule `peer` is the address of Envoy's peer, which `SENT` must not change.
-async fn assert_a_retry_through_a_proxy_is_replayed(origin: &Origin, running: &Running) {
+async fn assert_a_retry_through_a_proxy_is_replayed(service: &FakeService, running: &Running) {
     let key = unique_key();
     let plain = Request::post("/peer").authority("shop.test:443").key(&key);
     let first = running.ask(&plain).await;
 
     let forwarded = with_headers(plain, &SENT);
-    assert!(running.ask(&forwarded).await.replays(&first) && origin.executions_of(&key) == 1);
+    assert!(running.ask(&forwarded).await.replays(&first) && service.executions_of(&key) == 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let running = Running::start(
-        &url(&origin),
+        &url(&service),
         &[
             "--config",
             &scratch.put("rules.yaml", RULES),
@@ -143,7 +143,7 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
     .await;
 
     let sent = [&SENT[..], &[("x_forwarded_for", "10.0.0.1")]].concat();
-    for seen in seen_on_each_way(&origin, &running, &sent).await {
+    for seen in seen_on_each_way(&service, &running, &sent).await {
         // Envoy replaces `x-forwarded-for`, `x-forwarded-proto` and `x-request-id`.
         assert_client_is_the_peer(&seen);
         assert!(
@@ -166,8 +166,8 @@ async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scope_that_would_be_the_address_of_a_proxy_gets_a_warning() {
-    let origin = Origin::start().await;
-    let running = Running::start(&url(&origin), &["--scope", "header:X-Forwarded-For"]).await;
+    let service = FakeService::start().await;
+    let running = Running::start(&url(&service), &["--scope", "header:X-Forwarded-For"]).await;
     running
         .wait_output("all clients behind one proxy are one caller")
         .await;

@@ -4,7 +4,7 @@ use testkit::cli::{Running, run, url};
 use testkit::exit;
 use testkit::grpc::{self, new_call};
 use testkit::{
-    Behaviour, Client, Origin, PATIENCE, Protocol, Reply, Request, Response, new_payment, send_once,
+    Behaviour, Client, FakeService, PATIENCE, Protocol, Reply, Request, Response, new_payment, send_once,
 };
 
 async fn over_http2(running: &Running, request: &Request) -> Response {
@@ -15,20 +15,20 @@ async fn over_http2(running: &Running, request: &Request) -> Response {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let running =
-        Running::start(&url(&origin), &["--scope", "header:x-account-id", "--grpc"]).await;
+        Running::start(&url(&service), &["--scope", "header:x-account-id", "--grpc"]).await;
 
     // The start lines suggest a call to try.
     running
         .wait_output("grpcurl -plaintext -v -H 'Idempotency-Key: order-1' -H 'x-account-id: alice'")
         .await;
 
-    assert_call_is_replayed(&running, &origin).await;
-    assert_call_outlives_its_client(&running, &origin).await;
+    assert_call_is_replayed(&running, &service).await;
+    assert_call_outlives_its_client(&running, &service).await;
     assert_only_a_health_check_needs_no_key(&running).await;
-    assert_response_trailers_are_replayed(&running, &origin).await;
-    assert_request_trailers_are_dropped(&running, &origin).await;
+    assert_response_trailers_are_replayed(&running, &service).await;
+    assert_request_trailers_are_dropped(&running, &service).await;
     assert!(!running.output().contains("warning"));
 }
 
@@ -49,7 +49,7 @@ async fn assert_only_a_health_check_needs_no_key(running: &Running) {
 }
 
 /// A call runs once, and its retry is a replay.
-async fn assert_call_is_replayed(running: &Running, origin: &Origin) {
+async fn assert_call_is_replayed(running: &Running, service: &FakeService) {
     let (key, pay) = new_call("/shop.Payments/Pay");
     let first = over_http2(running, &pay).await;
     assert_eq!(
@@ -58,20 +58,20 @@ async fn assert_call_is_replayed(running: &Running, origin: &Origin) {
         "{first:?}"
     );
     assert!(over_http2(running, &pay).await.replays_call(&first));
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     running.wait_output("POST /shop.Payments/Pay OK ").await;
 }
 
 /// A call whose client leaves runs to its end. The retry gets OK and its one message.
-async fn assert_call_outlives_its_client(running: &Running, origin: &Origin) {
-    let barrier = origin.hold("/shop.Payments/Slow");
+async fn assert_call_outlives_its_client(running: &Running, service: &FakeService) {
+    let barrier = service.hold("/shop.Payments/Slow");
     let (key, slow) = new_call("/shop.Payments/Slow");
     let pending = Client::connect(running.addr, Protocol::Http2)
         .await
         .start(&slow)
         .await
         .unwrap();
-    origin.wait_executions_of(&key, 1, PATIENCE).await;
+    service.wait_executions_of(&key, 1, PATIENCE).await;
     pending.abort();
     running.wait_output("the client left").await;
     barrier.open();
@@ -80,7 +80,7 @@ async fn assert_call_outlives_its_client(running: &Running, origin: &Origin) {
         (
             retry.grpc_status(),
             retry.messages().len(),
-            origin.executions_of(&key)
+            service.executions_of(&key)
         ),
         (Some(0), 1, 1)
     );
@@ -88,13 +88,13 @@ async fn assert_call_outlives_its_client(running: &Running, origin: &Origin) {
 
 /// Plain HTTP keeps its trailers, also in a replay.
 /// The service gets it over HTTP/1.1, whose trailers need an announcement.
-async fn assert_response_trailers_are_replayed(running: &Running, origin: &Origin) {
+async fn assert_response_trailers_are_replayed(running: &Running, service: &FakeService) {
     let reply = Reply::status(200)
         .no_content_length()
         .header("trailer", "x-sum")
         .chunk("paid")
         .trailer("x-sum", "7");
-    origin.on("/orders", Behaviour::Respond(reply));
+    service.on("/orders", Behaviour::Respond(reply));
     let (key, order) = new_payment("/orders");
     let order = order.header("te", "trailers");
     let (first, retry) = (
@@ -107,11 +107,11 @@ async fn assert_response_trailers_are_replayed(running: &Running, origin: &Origi
         "{first:?}, then {retry:?}"
     );
     assert!(running.ask(&order).await.replays(&first));
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// A request's trailers don't reach the service, whether a rule covers it or not.
-async fn assert_request_trailers_are_dropped(running: &Running, origin: &Origin) {
+async fn assert_request_trailers_are_dropped(running: &Running, service: &FakeService) {
     let (key, covered) = new_payment("/signed");
     for request in [covered, Request::new("PUT", "/signed").body("unprotected")] {
         assert_eq!(
@@ -120,13 +120,13 @@ async fn assert_request_trailers_are_dropped(running: &Running, origin: &Origin)
                 .status,
             200
         );
-        let seen = origin.requests().pop().unwrap();
+        let seen = service.requests().pop().unwrap();
         assert_eq!(
             (seen.header("transfer-encoding"), seen.trailers.len()),
             (Some("chunked"), 0)
         );
     }
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 #[test]

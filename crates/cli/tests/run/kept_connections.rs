@@ -15,7 +15,7 @@ use testkit::files::read;
 use testkit::grpc::new_call;
 use testkit::scratch::Scratch;
 use testkit::{
-    Barrier, Origin, PATIENCE, Protocol, Reply, Request, Tls, eventually, new_payment, send_once,
+    Barrier, FakeService, PATIENCE, Protocol, Reply, Request, Tls, eventually, new_payment, send_once,
     unique_key,
 };
 use tokio::task::spawn_blocking;
@@ -72,7 +72,7 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
 
     assert_refused_keys_run_after_a_restart(&shop, &refused).await;
     for key in &keys {
-        assert_eq!(shop.origin.executions_of(key), 1);
+        assert_eq!(shop.service.executions_of(key), 1);
     }
 }
 
@@ -99,12 +99,12 @@ async fn assert_refused_keys_run_after_a_restart(shop: &Shop, refused: &[String]
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_payment_waits_behind_a_call_whose_204_has_not_ended() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let arguments = ["--scope", "shared", "--grpc", "--timeout", "10m"];
-    let running = Running::start(&url(&origin), &arguments).await;
+    let running = Running::start(&url(&service), &arguments).await;
     // The barrier never opens, so the service sends the head and never ends its response.
     let reply = Reply::status(204).no_content_length().wait(&Barrier::new());
-    origin.respond("/shop.Payments/Pay", reply);
+    service.respond("/shop.Payments/Pay", reply);
 
     // Both requests use one connection, so that one worker of Envoy gets both.
     let mut client = testkit::Client::connect(running.addr, Protocol::Http2).await;
@@ -113,14 +113,14 @@ async fn no_payment_waits_behind_a_call_whose_204_has_not_ended() {
     client.send(&call).await.unwrap();
     let response = client.send(&payment).await;
 
-    assert_eq!(origin.executions_of(&call_key), 1);
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&call_key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     assert!(response.unwrap().ran());
 }
 
 /// A service, and the files of a `run` with TLS whose records outlive it.
 struct Shop {
-    origin: Origin,
+    service: FakeService,
     scratch: Scratch,
     certificates: [Tls; 2],
 }
@@ -128,7 +128,7 @@ struct Shop {
 impl Shop {
     async fn new() -> Self {
         let shop = Self {
-            origin: Origin::start().await,
+            service: FakeService::start().await,
             scratch: Scratch::new(),
             certificates: ["DNS:localhost"; 2].map(Tls::new),
         };
@@ -161,7 +161,7 @@ impl Shop {
                          --tls-key key.pem --admin 127.0.0.1:0 --json";
         let arguments: Vec<_> = arguments.split(' ').collect();
 
-        Running::start_with(&url(&self.origin), &arguments, |command| {
+        Running::start_with(&url(&self.service), &arguments, |command| {
             command.current_dir(self.scratch.path());
         })
         .await

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
-use testkit::{Origin, PATIENCE, Redis, Request, Response, poll_until};
+use testkit::{FakeService, PATIENCE, Redis, Request, Response, poll_until};
 
 pub struct Payment {
     key: String,
@@ -35,8 +35,8 @@ impl Payment {
         .await
     }
 
-    pub fn executions(&self, origin: &Origin) -> usize {
-        origin.executions_of(&self.key)
+    pub fn executions(&self, service: &FakeService) -> usize {
+        service.executions_of(&self.key)
     }
 
     /// It gets 424 twice: first for the age of its key, and then from the record of that refusal.
@@ -50,10 +50,10 @@ impl Payment {
 }
 
 /// Starts `run` with these settings of `key`.
-pub async fn start(origin: &Origin, scratch: &Scratch, store: &str, key: Value) -> Running {
+pub async fn start(service: &FakeService, scratch: &Scratch, store: &str, key: Value) -> Running {
     let config = json!({"rules": [{"name": "all", "scope": "shared", "key": key}]});
     let config = scratch.put("idempotency.json", &config.to_string());
-    Running::start(&url(origin), &["--store", store, "--config", &config]).await
+    Running::start(&url(service), &["--store", store, "--config", &config]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,8 +63,8 @@ async fn only_a_key_of_the_present_runs() {
     let file = scratch.path().join("records.db").display().to_string();
 
     for store in [file, format!("redis://{}", redis.addr())] {
-        let origin = Origin::start().await;
-        let running = start(&origin, &scratch, &store, json!({"format": "uuid7"})).await;
+        let service = FakeService::start().await;
+        let running = start(&service, &scratch, &store, json!({"format": "uuid7"})).await;
         let now = SystemTime::now();
         let payments = [now - DAY, now, now + DAY].map(Payment::at);
         let [old, fresh, future] = &payments;
@@ -73,7 +73,7 @@ async fn only_a_key_of_the_present_runs() {
         assert!(fresh.send(&running).await.ran());
         assert_eq!(future.send(&running).await.status, 400);
         assert_eq!(
-            payments.map(|payment| payment.executions(&origin)),
+            payments.map(|payment| payment.executions(&service)),
             [0, 1, 0]
         );
     }

@@ -1,36 +1,36 @@
 //! A request that outlasts its client's time limit, and the id by which it is found.
 //!
 //! After `--timeout`, the client of a detached request gets 504, and the request goes on until
-//! `execute_timeout`. The id is `x-request-id`. `origin.hold` makes the service wait until the
+//! `execute_timeout`. The id is `x-request-id`. `service.hold` makes the service wait until the
 //! barrier opens.
 
 use serde_json::Value;
 use testkit::cli::{Running, run_in, url};
 use testkit::files::read;
 use testkit::scratch::Scratch;
-use testkit::{Origin, PATIENCE, Reply, Request, Response, new_payment, poll_until, refusal};
+use testkit::{FakeService, PATIENCE, Reply, Request, Response, new_payment, poll_until, refusal};
 
 /// The two checks share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_one_id_everywhere() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    let running = Running::init(scratch.path(), &url(&origin), &["--timeout=1s"]).await;
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    let running = Running::init(scratch.path(), &url(&service), &["--timeout=1s"]).await;
 
-    assert_a_slow_payment_is_replayed(&running, &origin, &scratch).await;
-    assert_a_failure_has_one_id(&running, &origin, &scratch).await;
+    assert_a_slow_payment_is_replayed(&running, &service, &scratch).await;
+    assert_a_failure_has_one_id(&running, &service, &scratch).await;
     assert_eq!(running.events("warning"), [] as [Value; 0]);
 }
 
 /// The client gets 504 after the `--timeout` of 1 s. The payment goes on, and a retry gets its result.
-async fn assert_a_slow_payment_is_replayed(running: &Running, origin: &Origin, scratch: &Scratch) {
-    let barrier = origin.hold("/slow");
+async fn assert_a_slow_payment_is_replayed(running: &Running, service: &FakeService, scratch: &Scratch) {
+    let barrier = service.hold("/slow");
     let (key, slow) = new_payment("/slow");
     let late = running.ask(&slow).await;
     assert_eq!(
         (late.kind(), late.header("x-should-retry")),
         (refusal(504, "in-flight"), Some("true"))
     );
-    let seen = origin.requests().remove(0);
+    let seen = service.requests().remove(0);
     let line = line_of(running, seen.header("x-request-id").unwrap()).await;
     assert!(
         line["status"] == 504 && line["outcome"] == "executing",
@@ -49,13 +49,13 @@ async fn assert_a_slow_payment_is_replayed(running: &Running, origin: &Origin, s
 
     barrier.open();
     assert!(final_answer(running, &slow).await.is_replay());
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// The service, the output, the 424 and `inspect` show the same request id. Envoy makes that id,
 /// unless a proxy in front has sent one.
-async fn assert_a_failure_has_one_id(running: &Running, origin: &Origin, scratch: &Scratch) {
-    origin.respond("/fails", Reply::status(500));
+async fn assert_a_failure_has_one_id(running: &Running, service: &FakeService, scratch: &Scratch) {
+    service.respond("/fails", Reply::status(500));
     for of_proxy in [None, Some("proxy-7")] {
         let (key, request) = new_payment("/fails");
         let first = match of_proxy {
@@ -64,7 +64,7 @@ async fn assert_a_failure_has_one_id(running: &Running, origin: &Origin, scratch
         };
         assert_eq!(running.ask(&first).await.status, 500);
 
-        let seen = origin.requests().pop().unwrap();
+        let seen = service.requests().pop().unwrap();
         let id = seen.header("x-request-id").unwrap().to_owned();
         assert!(of_proxy.is_none_or(|sent| sent == id), "{id}");
         assert_eq!(line_of(running, &id).await["status"], 500);
@@ -79,7 +79,7 @@ async fn assert_a_failure_has_one_id(running: &Running, origin: &Origin, scratch
             &["inspect", refused.json()["instance"].as_str().unwrap()],
         )
         .expect(0, &id);
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
         assert!(!running.output().contains(&key));
     }
 }
@@ -90,7 +90,7 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
         - { name: inline, match: { path: { prefix: /held/inline } }, execution: inline }\n\
         - { name: own, match: { path: { prefix: /held/own } }, execute_timeout: 3s }\n\
         - { name: rest }\n";
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let (file, store) = (
         scratch.put("rules.yaml", RULES),
         scratch.path().join("records.db"),
@@ -103,14 +103,14 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
         "--timeout=1s",
         "--execute-timeout=10m",
     ];
-    let mut running = Running::start(&url(&origin), &options).await;
+    let mut running = Running::start(&url(&service), &options).await;
     running
         .wait_output("--execute-timeout doesn't apply to rules that have an execute_timeout")
         .await;
 
     // The service holds four requests, and each client gets 504 after a second. `slow` has the rule
     // `rest`, so it may run for 10 minutes. `own` may run for the 3 s of its own rule.
-    let barrier = origin.hold("/held");
+    let barrier = service.hold("/held");
     let [(key, slow), (own_key, own), (inline_key, inline)] =
         ["/held/slow", "/held/own", "/held/inline"].map(new_payment);
     let uncovered = Request::get("/held/page");
@@ -133,7 +133,7 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
             refusal(424, "failed")
         );
     }
-    wait_for_line_of_slow_request(&running, &origin, &key).await;
+    wait_for_line_of_slow_request(&running, &service, &key).await;
 
     // The stop says that it waits for `slow`, for more than the 600 s of `--execute-timeout`.
     running.signal(libc::SIGTERM);
@@ -144,22 +144,22 @@ async fn only_detached_requests_get_the_longer_limit_and_a_stop_waits_for_them()
     assert_eq!(running.exit_code().await, Some(0));
 
     // The next start finds the result that the stop has waited for.
-    let running = Running::start(&url(&origin), &options).await;
+    let running = Running::start(&url(&service), &options).await;
     assert!(running.ask(&slow).await.is_replay());
     assert_eq!(
-        [key, own_key, inline_key].map(|key| origin.executions_of(&key)),
+        [key, own_key, inline_key].map(|key| service.executions_of(&key)),
         [1; 3]
     );
 }
 
 /// The line says that the request with this key goes on, and has the id that the service saw.
-async fn wait_for_line_of_slow_request(running: &Running, origin: &Origin, key: &str) {
+async fn wait_for_line_of_slow_request(running: &Running, service: &FakeService, key: &str) {
     running
         .wait_output(
             "POST /held/slow 504 executing (the request goes on, and a retry with its key gets the result)",
         )
         .await;
-    let seen = origin
+    let seen = service
         .requests()
         .into_iter()
         .find(|seen| seen.key() == Some(key.as_bytes()))

@@ -8,7 +8,7 @@ use idempotency_sql_store::{Key, Location, execute};
 use testkit::cli::{Cli, Running, run_in, url};
 use testkit::exit;
 use testkit::scratch::Scratch;
-use testkit::{Origin, PATIENCE, Reply, Request, new_payment, refusal};
+use testkit::{FakeService, PATIENCE, Reply, Request, new_payment, refusal};
 
 /// Lets a new payment fail. Returns its key, its request, and the `instance` of its 424.
 async fn failed(running: &Running, path: &str) -> (String, Request, String) {
@@ -26,9 +26,9 @@ async fn failed(running: &Running, path: &str) -> (String, Request, String) {
 /// The checks share one `run`, and the first three share one failed payment.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.respond("/orders", Reply::status(500));
-    let running = Running::init(scratch.path(), &url(&origin), &[]).await;
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    service.respond("/orders", Reply::status(500));
+    let running = Running::init(scratch.path(), &url(&service), &[]).await;
     let (key, payment, instance) = failed(&running, "/orders/A-1042/pay").await;
 
     assert_find_needs_the_whole_order_number(&scratch);
@@ -38,7 +38,7 @@ async fn a_typo_is_corrected_and_an_orders_number_selects_no_record() {
     // The retry gets the corrected body.
     let retry = running.ask(&payment).await;
     assert_eq!(
-        (retry.status, &*retry.text(), origin.executions_of(&key)),
+        (retry.status, &*retry.text(), service.executions_of(&key)),
         (201, r#"{"id": "pay-1"}"#, 1)
     );
 
@@ -118,9 +118,9 @@ struct ListCase {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_list_is_changed_whole_or_not_at_all() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.respond("/pay", Reply::status(500));
-    let running = Running::init(scratch.path(), &url(&origin), &[]).await;
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    service.respond("/pay", Reply::status(500));
+    let running = Running::init(scratch.path(), &url(&service), &[]).await;
 
     #[rustfmt::skip]
     let cases = [
@@ -132,12 +132,12 @@ async fn a_list_is_changed_whole_or_not_at_all() {
         ListCase { before: "", between: ", ", exit_code: 2, executions: 1 },
     ];
     for case in cases {
-        assert_list_case(&running, &origin, &scratch, case).await;
+        assert_list_case(&running, &service, &scratch, case).await;
     }
 }
 
 /// Lets two payments fail, gives their records to `forget -` in one list, and retries both.
-async fn assert_list_case(running: &Running, origin: &Origin, scratch: &Scratch, case: ListCase) {
+async fn assert_list_case(running: &Running, service: &FakeService, scratch: &Scratch, case: ListCase) {
     let ListCase {
         before,
         between,
@@ -158,7 +158,7 @@ async fn assert_list_case(running: &Running, origin: &Origin, scratch: &Scratch,
 
     for (key, payment, _) in &failures {
         running.ask(payment).await;
-        assert_eq!(origin.executions_of(key), executions, "{between:?}");
+        assert_eq!(service.executions_of(key), executions, "{between:?}");
     }
 }
 
@@ -166,8 +166,8 @@ async fn assert_list_case(running: &Running, origin: &Origin, scratch: &Scratch,
 /// reply `Stale` counts as a loss, so the owner of a forgotten record must get `Applied`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    let running = Running::init(scratch.path(), &url(&origin), &[]).await;
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    let running = Running::init(scratch.path(), &url(&service), &[]).await;
     let run = |arguments: &[&str]| run_in(scratch.path(), arguments).expect(0, "");
     let (key, payment) = new_payment("/pay");
     let first = running.ask(&payment).await;
@@ -206,5 +206,5 @@ async fn a_record_that_an_operator_forgets_is_no_loss_of_the_store() {
 
     // For `list` and for a retry, the record is gone.
     assert_eq!(run(&["list", "--json"]).out, "");
-    assert!(running.ask(&payment).await.ran() && origin.executions_of(&key) == 2);
+    assert!(running.ask(&payment).await.ran() && service.executions_of(&key) == 2);
 }

@@ -13,7 +13,7 @@ use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{
-    Client, End, H1, Origin, Protocol, RawOrigin, RawReply, Reply, Request, Tls, eventually,
+    Client, End, H1, FakeService, Protocol, RawService, RawReply, Reply, Request, Tls, eventually,
     new_payment, send_once,
 };
 
@@ -43,7 +43,7 @@ fn handshake(addr: SocketAddr, tls: &Tls) -> Option<Vec<u8>> {
 /// The stages share one `run`, which watches `chain.pem` and `key.pem`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let [old, new] = ["DNS:localhost"; 2].map(Tls::new);
     // The certificate is a plain file, and the key is a link.
     let (chain, key) = (
@@ -53,7 +53,7 @@ async fn a_renewed_certificate_is_served_once_its_key_is_there_too() {
     std::os::unix::fs::symlink(old.key(), &key).unwrap();
     let running = Running::init(
         scratch.path(),
-        &url(&origin),
+        &url(&service),
         &["--tls-cert", "chain.pem", "--tls-key", "key.pem"],
     )
     .await;
@@ -115,7 +115,7 @@ async fn assert_broken_chains_are_not_served(
 /// The four checks share one `run`, and the third one stops it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let arguments = [
         "--scope",
         "shared",
@@ -125,11 +125,11 @@ async fn the_probes_follow_a_stop_that_says_what_it_waits_for() {
         "0",
         "--json",
     ];
-    let mut running = Running::start(&url(&origin), &arguments).await;
+    let mut running = Running::start(&url(&service), &arguments).await;
 
     assert_admin_interface_is_hidden(&running).await;
-    assert_metrics_count_only_covered_requests(&running, &origin).await;
-    assert_alive_but_not_ready_during_a_stop(&mut running, &origin).await;
+    assert_metrics_count_only_covered_requests(&running, &service).await;
+    assert_alive_but_not_ready_during_a_stop(&mut running, &service).await;
     assert_repeated_requests_got_one_note(&running);
 }
 
@@ -153,8 +153,8 @@ async fn assert_admin_interface_is_hidden(running: &Running) {
 
 /// Sends three uncovered requests to `/login`, and three covered ones to `/pay/events`, whose
 /// response is an event stream. The metric counts the covered three.
-async fn assert_metrics_count_only_covered_requests(running: &Running, origin: &Origin) {
-    origin.respond(
+async fn assert_metrics_count_only_covered_requests(running: &Running, service: &FakeService) {
+    service.respond(
         "/pay/events",
         Reply::ok("data: 1\n\n").header("content-type", "text/event-stream; charset=utf-8"),
     );
@@ -178,9 +178,9 @@ async fn assert_metrics_count_only_covered_requests(running: &Running, origin: &
 }
 
 /// The stop waits for an execution whose client has left. Meanwhile only `/readyz` fails.
-async fn assert_alive_but_not_ready_during_a_stop(running: &mut Running, origin: &Origin) {
-    let (barrier, (key, slow)) = (origin.hold("/pay/slow"), new_payment("/pay/slow"));
-    running.begin(origin, &slow).await.abort();
+async fn assert_alive_but_not_ready_during_a_stop(running: &mut Running, service: &FakeService) {
+    let (barrier, (key, slow)) = (service.hold("/pay/slow"), new_payment("/pay/slow"));
+    running.begin(service, &slow).await.abort();
 
     running.signal(libc::SIGTERM);
     eventually("the execution is named", async || {
@@ -195,7 +195,7 @@ async fn assert_alive_but_not_ready_during_a_stop(running: &mut Running, origin:
 
     barrier.open();
     assert_eq!(
-        (running.exit_code().await, origin.executions_of(&key)),
+        (running.exit_code().await, service.executions_of(&key)),
         (Some(0), 1)
     );
 }
@@ -214,7 +214,7 @@ fn assert_repeated_requests_got_one_note(running: &Running) {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
     // Each response stops after one byte, and never ends.
-    let origin = RawOrigin::start_with(|seen, _| {
+    let service = RawService::start_with(|seen, _| {
         let head = match &*seen.path {
             "/socket" => "101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: upgrade",
             "/events" => "200 OK\r\nContent-Type: text/event-stream",
@@ -224,7 +224,7 @@ async fn streams_without_an_end_do_not_hold_up_a_stop_but_a_download_does() {
     })
     .await;
     let mut running = Running::start(
-        &origin.addr().to_string(),
+        &service.addr().to_string(),
         &["--scope", "shared", "--timeout", "1h", "--json"],
     )
     .await;

@@ -3,7 +3,7 @@
 use testkit::cli::{Running, run, url};
 use testkit::grpc::new_call;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Port, Protocol, Request, eventually, new_payment, send_once};
+use testkit::{FakeService, Port, Protocol, Request, eventually, new_payment, send_once};
 
 const RULES: &str = "\
 defaults: { scope: shared, execution: detached }
@@ -36,7 +36,7 @@ async fn grpc_status(running: &Running, call: &Request) -> u32 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_cluster_has_a_pause_until_a_reload_adds_a_shadow_rule() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let admin = Port::new();
     let scratch = Scratch::new();
     let file = scratch.put("idempotency.yaml", RULES);
@@ -59,7 +59,7 @@ async fn each_cluster_has_a_pause_until_a_reload_adds_a_shadow_rule() {
     assert!(!dump.contains("idempotency.pause."));
 }
 
-async fn assert_only_payments_pause(running: &Running, admin: &Port, service: &Origin) {
+async fn assert_only_payments_pause(running: &Running, admin: &Port, service: &FakeService) {
     let (_, completed) = new_payment("/pay");
     let response = running.ask(&completed).await;
 
@@ -81,7 +81,7 @@ async fn assert_only_payments_pause(running: &Running, admin: &Port, service: &O
     assert_eq!(service.executions_of(&key), 1);
 }
 
-async fn assert_only_calls_pause(running: &Running, admin: &Port, service: &Origin) {
+async fn assert_only_calls_pause(running: &Running, admin: &Port, service: &FakeService) {
     set_pause(admin, "payments-grpc", 100).await;
     eventually("the pause", async || {
         grpc_status(running, &new_call(CALL_PATH).1).await == GRPC_UNAVAILABLE

@@ -12,7 +12,7 @@ use testkit::cli::{Running, run, url};
 use testkit::exit;
 use testkit::files::files;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Request};
+use testkit::{FakeService, Request};
 
 /// One caller may fill only this part of the embedded store. The rest is kept for other callers.
 const SHARE_OF_ONE_CALLER: f64 = 0.75;
@@ -209,13 +209,13 @@ fn the_defaults_of_a_payment_api_do_not_change_a_webhook_that_is_copied_under_th
 
 #[tokio::test(flavor = "multi_thread")]
 async fn run_protects_a_webhook_and_an_api_with_the_file() {
-    let (scratch, origin) = (Scratch::new(), Origin::start().await);
+    let (scratch, service) = (Scratch::new(), FakeService::start().await);
     let file = scratch.put("recipes.yaml", "");
     run(&[
         "init", &file, "--force", "--recipe", "stripe", "--recipe", "checkout",
     ])
     .expect(0, "--store records.db");
-    let running = Running::start(&url(&origin), &["--config", &file]).await;
+    let running = Running::start(&url(&service), &["--config", &file]).await;
 
     // The suggested request has its key where the rule reads it.
     running
@@ -239,7 +239,7 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
         running.ask(&checkout).await.json()["code"],
         "idempotency_key_required"
     );
-    assert_eq!(origin.requests().len(), 2);
+    assert_eq!(service.requests().len(), 2);
     assert!(
         !running.output().contains("warning"),
         "the file's own comments should allow each finding, so that `run` warns of none"
@@ -248,14 +248,14 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn run_protects_the_form_that_it_suggests() {
-    let (scratch, origin) = (Scratch::new(), Origin::start().await);
+    let (scratch, service) = (Scratch::new(), FakeService::start().await);
     let file = scratch.put(
         "paypal.yaml",
         &run(&["init", "-", "--recipe", "paypal-ipn"])
             .expect(0, "")
             .out,
     );
-    let running = Running::start(&url(&origin), &["--config", &file]).await;
+    let running = Running::start(&url(&service), &["--config", &file]).await;
 
     running
         .wait_output("-d 'txn_id=order-1' -d 'payment_status=order-1' -d 'verify_sign=order-1'")
@@ -272,7 +272,7 @@ async fn run_protects_the_form_that_it_suggests() {
         .body("txn_id=order-1&payment_status=order-1&verify_sign=order-1");
     let first = running.ask(&message).await;
     assert!(running.ask(&message).await.replays(&first), "{first:?}");
-    assert_eq!(origin.requests().len(), 1);
+    assert_eq!(service.requests().len(), 1);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `run --redis`: its stop, the two formats of records, a Redis Cluster, and its warnings at the
 //! start.
 //!
-//! A record is a Redis *hash*, or a *compact* string, which is the default of `run`. `origin.hold`
+//! A record is a Redis *hash*, or a *compact* string, which is the default of `run`. `service.hold`
 //! makes the service wait at a path until the barrier opens, and `running.begin` returns once the
 //! service has the request. The file of `init` has a detached rule, so a request outlives its
 //! client.
@@ -13,7 +13,7 @@ use testkit::cli::{Running, has_ended, run, url};
 use testkit::redis_cluster::SHARDS;
 use testkit::scratch::Scratch;
 use testkit::{
-    Client, Origin, Protocol, Redis, RedisCluster, Relay, Request, eventually, new_payment,
+    Client, FakeService, Protocol, Redis, RedisCluster, Relay, Request, eventually, new_payment,
 };
 use tokio::net::TcpStream;
 
@@ -27,7 +27,7 @@ fn sustained_keys_per_second(running: &Running) -> f64 {
 /// `run` starts twice on one Redis, and each start ends with Ctrl-C.
 #[tokio::test(flavor = "multi_thread")]
 async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let redis = Redis::start_with(&["--requirepass", "sesame", "--maxmemory", "2gb"]).await;
     let (address, file) = (
         format!("redis://{}", redis.addr()),
@@ -36,7 +36,7 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     run(&["init", &file, "--force"]).expect(0, "wrote");
     let start = async || {
         Running::start_with(
-            &url(&origin),
+            &url(&service),
             &["--config", &file, "--redis", &address, "--json"],
             |command| {
                 command.env("REDIS_PASSWORD", "sesame");
@@ -49,11 +49,11 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     assert_capacity_is_that_of_compact_records(&running);
 
     // At the stop, one running request has a client, one has lost it, and a connection is idle.
-    let (waiting_barrier, left_barrier) = (origin.hold("/waiting"), origin.hold("/left"));
+    let (waiting_barrier, left_barrier) = (service.hold("/waiting"), service.hold("/left"));
     let ((waiting_key, waiting), (left_key, left)) =
         (new_payment("/waiting"), new_payment("/left"));
-    let pending = running.begin(&origin, &waiting).await;
-    running.begin(&origin, &left).await.abort();
+    let pending = running.begin(&service, &waiting).await;
+    running.begin(&service, &left).await.abort();
     let mut idle = Client::connect(running.addr, Protocol::Http1).await;
     assert!(idle.send(&Request::get("/")).await.unwrap().ran());
 
@@ -83,11 +83,11 @@ async fn ctrl_c_lets_running_requests_finish_and_the_next_start_replays_them() {
     assert!(first.ran() && restarted.ask(&waiting).await.replays(&first));
     assert!(restarted.ask(&left).await.is_replay());
     assert_eq!(
-        [&waiting_key, &left_key, &late_key].map(|key| origin.executions_of(key)),
+        [&waiting_key, &left_key, &late_key].map(|key| service.executions_of(key)),
         [1, 1, 0]
     );
 
-    assert_second_ctrl_c_does_not_wait(restarted, &origin).await;
+    assert_second_ctrl_c_does_not_wait(restarted, &service).await;
 }
 
 /// A compact record counts as 1,450 bytes and lives for a day: 2 GiB / 1,450 / 86,400 = 17.1.
@@ -116,9 +116,9 @@ fn assert_records_are_compact(redis: &Redis) {
 }
 
 /// A second Ctrl-C doesn't wait for the request that hangs.
-async fn assert_second_ctrl_c_does_not_wait(mut running: Running, origin: &Origin) {
-    origin.hold("/hangs");
-    let _hanging = running.begin(origin, &new_payment("/hangs").1).await;
+async fn assert_second_ctrl_c_does_not_wait(mut running: Running, service: &FakeService) {
+    service.hold("/hangs");
+    let _hanging = running.begin(service, &new_payment("/hangs").1).await;
     running.signal(libc::SIGINT);
     running.wait_output("stopping").await;
     running.signal(libc::SIGINT);
@@ -130,7 +130,7 @@ async fn assert_second_ctrl_c_does_not_wait(mut running: Running, origin: &Origi
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for_them() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let redis = Redis::start_with(&["--maxmemory", "2gb"]).await;
     // Only compact records need these four commands.
     redis
@@ -154,7 +154,7 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
         write_config("hash", "first"),
     );
     let running = Running::start(
-        &url(&origin),
+        &url(&service),
         &["--config", &file, "--redis", &address, "--json"],
     )
     .await;
@@ -186,16 +186,16 @@ async fn hashes_need_no_further_rights_and_a_change_to_compact_records_waits_for
     write_config("compact", "third");
     running.wait_output("reloaded").await;
     assert!(running.ask(&request).await.replays(&first));
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 /// The checks share one `run` and one cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_node_of_a_cluster_is_enough() {
-    let (origin, cluster) = (Origin::start().await, RedisCluster::start(&[]).await);
+    let (service, cluster) = (FakeService::start().await, RedisCluster::start(&[]).await);
     let address = format!("redis://{}", cluster.addrs()[0]);
     let running = Running::start(
-        &url(&origin),
+        &url(&service),
         &[
             "--scope",
             "header:x-account-id",
@@ -214,7 +214,7 @@ async fn one_node_of_a_cluster_is_enough() {
         .wait_output("or loses the store for longer than lock_ttl")
         .await;
 
-    assert_payments_run_once(&running, &origin).await;
+    assert_payments_run_once(&running, &service).await;
 
     // The console counts the records of all shards.
     running
@@ -232,7 +232,7 @@ async fn one_node_of_a_cluster_is_enough() {
 }
 
 /// Sends twenty payments with their retries, which are enough to reach each shard.
-async fn assert_payments_run_once(running: &Running, origin: &Origin) {
+async fn assert_payments_run_once(running: &Running, service: &FakeService) {
     for number in 0..20 {
         let key = format!("order-{number}");
         let request = Request::payment(&key);
@@ -241,7 +241,7 @@ async fn assert_payments_run_once(running: &Running, origin: &Origin) {
             first.ran() && running.ask(&request).await.replays(&first),
             "{first:?}"
         );
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 }
 
@@ -256,7 +256,7 @@ fn assert_connect_timeout_is_not_that_of_a_local_redis(running: &Running) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() {
-    let (origin, scratch, redis) = (Origin::start().await, Scratch::new(), Redis::start().await);
+    let (service, scratch, redis) = (FakeService::start().await, Scratch::new(), Redis::start().await);
     let write_ttl = |ttl: &str| {
         scratch.put(
             "idempotency.yaml",
@@ -268,7 +268,7 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     let (address, file) = (format!("redis://{}", relay.addr()), write_ttl("24h"));
     let start = async || {
         Running::start(
-            &url(&origin),
+            &url(&service),
             &["--config", &file, "--redis", &address, "--json"],
         )
         .await
@@ -276,8 +276,8 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     let mut running = start().await;
 
     // The request begins under the old configuration.
-    let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
-    let pending = running.begin(&origin, &request).await;
+    let (barrier, (key, request)) = (service.hold("/held"), new_payment("/held"));
+    let pending = running.begin(&service, &request).await;
     write_ttl("25h");
     running.wait_output("reloaded").await;
 
@@ -296,12 +296,12 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     relay.lead_to(redis.addr());
     assert_eq!(running.exit_code().await, Some(0));
     assert!(start().await.ask(&request).await.replays(&first));
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_start_lines_say_how_redis_can_lose_records() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     // Each row has the arguments of Redis, and all warnings that it must cause.
     for (arguments, warnings) in [
@@ -318,7 +318,7 @@ async fn the_start_lines_say_how_redis_can_lose_records() {
         let redis = Redis::start_with(&arguments.split(' ').collect::<Vec<_>>()).await;
         let address = format!("redis://{}", redis.addr());
         let running = Running::start(
-            &url(&origin),
+            &url(&service),
             &["--scope", "shared", "--redis", &address, "--json"],
         )
         .await;

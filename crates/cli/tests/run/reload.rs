@@ -6,7 +6,7 @@
 use serde_json::Value;
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
-use testkit::{Client, Origin, PATIENCE, Protocol, Request, new_payment, poll_until, refusal};
+use testkit::{Client, FakeService, PATIENCE, Protocol, Request, new_payment, poll_until, refusal};
 
 /// The file at the start. The command adds `store`, `execute_cluster` and `execute_timeout`.
 const FIRST: &str = "\
@@ -38,9 +38,9 @@ async fn assert_reload_fails(running: &Running, reason: &str, change: impl FnOnc
 /// survive them all.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothing() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);
-    let mut running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
+    let mut running = Running::start(&url(&service), &["--config", &file, "--json"]).await;
     // An atomic change of the file, by a rename.
     let replace = |text: &str| std::fs::rename(scratch.put("draft", text), &file).unwrap();
 
@@ -56,11 +56,11 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     // The rule `refund` is added, removed and added again. Before each reload a payment begins,
     // which the service holds and whose client leaves.
     let second = format!("{FIRST}- {{ name: refund, execute_timeout: 45s }}\n");
-    let barrier = origin.hold("/pay/slow");
+    let barrier = service.hold("/pay/slow");
     let mut left = Vec::new();
     for text in [&second, FIRST, &second] {
         let (key, slow) = new_payment("/pay/slow");
-        running.begin(&origin, &slow).await.abort();
+        running.begin(&service, &slow).await.abort();
         left.push((key, slow));
         event_after(&running, "reloaded", || replace(text)).await;
     }
@@ -71,7 +71,7 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
         "an open connection has the new rule"
     );
 
-    assert_refund_has_its_time_limit(&running, &origin).await;
+    assert_refund_has_its_time_limit(&running, &service).await;
 
     // The second reload, which removed the rule `refund`, has printed a warning.
     running
@@ -85,10 +85,10 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
     barrier.open();
     for (key, slow) in &left {
         assert!(running.ask(slow).await.is_replay());
-        assert_eq!(origin.executions_of(key), 1);
+        assert_eq!(service.executions_of(key), 1);
     }
     assert!(running.ask(&done).await.replays(&first));
-    assert_eq!(origin.executions_of(&done_key), 1);
+    assert_eq!(service.executions_of(&done_key), 1);
 
     assert_all_warnings_are_about_rules(&running);
 
@@ -101,9 +101,9 @@ async fn a_change_loses_no_record_and_no_execution_and_a_wrong_one_changes_nothi
 }
 
 /// Envoy's route has the `execute_timeout` of the rule `refund`: 45 s, less 100 ms.
-async fn assert_refund_has_its_time_limit(running: &Running, origin: &Origin) {
+async fn assert_refund_has_its_time_limit(running: &Running, service: &FakeService) {
     assert!(running.ask(&new_payment("/refund").1).await.ran());
-    let seen = origin.requests().pop().unwrap();
+    let seen = service.requests().pop().unwrap();
     assert_eq!(seen.header("x-envoy-expected-rq-timeout-ms"), Some("44900"));
 }
 
@@ -155,9 +155,9 @@ fn assert_all_warnings_are_about_rules(running: &Running) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let file = scratch.put("idempotency.yaml", FIRST);
-    let running = Running::start(&url(&origin), &["--config", &file, "--json"]).await;
+    let running = Running::start(&url(&service), &["--config", &file, "--json"]).await;
     let write = |text: &str| std::fs::write(&file, text).unwrap();
     let (key, payment) = new_payment("/pay");
     let first = running.ask(&payment).await;
@@ -184,5 +184,5 @@ async fn a_rule_that_was_off_comes_back_only_with_its_store_keys() {
     // With its original settings, the rule finds its record again.
     event_after(&running, "reloaded", || write(FIRST)).await;
     assert!(running.ask(&payment).await.replays(&first));
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }

@@ -11,7 +11,7 @@ use testkit::exit;
 use testkit::files::project;
 use testkit::scratch::Scratch;
 use testkit::{
-    Barrier, Client, H1, Origin, PATIENCE, Port, Protocol, Reply, Request, eventually, new_payment,
+    Barrier, Client, H1, FakeService, PATIENCE, Port, Protocol, Reply, Request, eventually, new_payment,
     process, refusal,
 };
 use tokio::io::AsyncReadExt as _;
@@ -21,11 +21,11 @@ use tokio::net::TcpListener;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
     let sdk = testkit::provided::tool("stripe");
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let charge = Reply::ok(r#"{"id": "ch_1", "object": "charge"}"#)
         .header("content-type", "application/json");
-    origin.respond("/v1/charges", charge.after(Duration::from_secs(3)));
-    let running = Running::start(&url(&origin), &["--scope", "authorization", "--json"]).await;
+    service.respond("/v1/charges", charge.after(Duration::from_secs(3)));
+    let running = Running::start(&url(&service), &["--scope", "authorization", "--json"]).await;
 
     // The SDK gives up before the service's 3 s are over, and retries by itself.
     let mut client = Command::new("python3");
@@ -37,7 +37,7 @@ async fn the_stripe_sdk_times_out_and_gets_the_result_of_the_one_execution() {
         .await
         .unwrap();
     assert_eq!(
-        (said.lines().next(), origin.requests().len()),
+        (said.lines().next(), service.requests().len()),
         (Some("ch_1"), 1)
     );
 
@@ -79,8 +79,8 @@ fn assert_output_is_json_without_the_api_key(running: &Running) {
 /// The checks share one `run`, and the last one kills it.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
-    let origin = Origin::start().await;
-    let upstream = format!("http://localhost:{}", origin.addr().port());
+    let service = FakeService::start().await;
+    let upstream = format!("http://localhost:{}", service.addr().port());
     let mut running = Running::start(&upstream, &["--scope", "header:x-account-id"]).await;
     running.wait_output("curl").await;
     let start_lines = running.output();
@@ -92,9 +92,9 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
         assert!(start_lines.contains(note), "{note}");
     }
 
-    assert_suggested_request_works(&start_lines, &running, &origin).await;
-    let key = assert_a_request_outlives_its_client(&running, &origin).await;
-    assert_uncovered_requests_and_upgrades_pass(&running, &origin).await;
+    assert_suggested_request_works(&start_lines, &running, &service).await;
+    let key = assert_a_request_outlives_its_client(&running, &service).await;
+    assert_uncovered_requests_and_upgrades_pass(&running, &service).await;
     assert_a_covered_request_needs_a_key(&running).await;
     assert_request_lines_hide_private_data(&running, &start_lines, &key).await;
     assert_files_are_private_and_valid(&running);
@@ -103,18 +103,18 @@ async fn one_line_protects_a_service_and_no_envoy_outlives_the_command() {
 }
 
 /// A payment whose client leaves runs to its end, and is replayed. Returns its key.
-async fn assert_a_request_outlives_its_client(running: &Running, origin: &Origin) -> String {
-    let barrier = origin.hold("/slow");
+async fn assert_a_request_outlives_its_client(running: &Running, service: &FakeService) -> String {
+    let barrier = service.hold("/slow");
     let (key, slow) = new_payment("/slow?card=4242");
-    running.begin(origin, &slow).await.abort();
+    running.begin(service, &slow).await.abort();
     running.wait_output("the client left").await;
     barrier.open();
     assert!(running.ask(&slow).await.is_replay());
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     key
 }
 
-async fn assert_uncovered_requests_and_upgrades_pass(running: &Running, origin: &Origin) {
+async fn assert_uncovered_requests_and_upgrades_pass(running: &Running, service: &FakeService) {
     assert!(running.ask(&Request::get("/uncovered")).await.ran());
 
     let socket = Request::get("/socket")
@@ -122,7 +122,7 @@ async fn assert_uncovered_requests_and_upgrades_pass(running: &Running, origin: 
         .header("upgrade", "websocket");
     running.ask(&socket).await;
     assert_eq!(
-        origin.requests().last().unwrap().header("upgrade"),
+        service.requests().last().unwrap().header("upgrade"),
         Some("websocket")
     );
 }
@@ -171,7 +171,7 @@ async fn assert_envoy_ends_with_a_killed_command(running: &mut Running) {
 }
 
 /// The start lines suggest a curl command, with the key `order-1`. Its request must work.
-async fn assert_suggested_request_works(start_lines: &str, running: &Running, origin: &Origin) {
+async fn assert_suggested_request_works(start_lines: &str, running: &Running, service: &FakeService) {
     let curl = start_lines
         .lines()
         .find(|line| line.trim_start().starts_with("curl"))
@@ -185,7 +185,7 @@ async fn assert_suggested_request_works(start_lines: &str, running: &Running, or
     assert!(words.contains(&format!("http://{}/", running.addr)));
     let first = running.ask(&shown).await;
     assert!(first.ran() && running.ask(&shown).await.replays(&first));
-    assert_eq!(origin.executions_of("order-1"), 1);
+    assert_eq!(service.executions_of("order-1"), 1);
 }
 
 /// Only its owner can open the folder of Envoy's files, and `validate` accepts `envoy.yaml`.
@@ -231,9 +231,9 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
     assert_eq!(running.ask(&stream).await.status, 503);
 
     // It starts, and sends the first half of a response.
-    let origin = Origin::serve(port.listen());
+    let service = FakeService::serve(port.listen());
     let rest = Barrier::new();
-    origin.respond(
+    service.respond(
         "/stream",
         Reply::ok("begin")
             .no_content_length()
@@ -249,7 +249,7 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
     assert_eq!(streaming.read_exactly(5).await.unwrap(), b"begin");
 
     // Another request times out, which shows that the 2 s are over. The stream still goes on.
-    origin.hold("/hangs");
+    service.hold("/hangs");
     let (hanging_key, hanging) = new_payment("/hangs");
     assert_eq!(running.ask(&hanging).await.status, 504);
     assert_eq!(running.ask(&hanging).await.kind(), refusal(424, "failed"));
@@ -257,8 +257,8 @@ async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_tim
     assert_eq!(streaming.finish().await.unwrap().text(), "beginend");
     assert_eq!(
         (
-            origin.executions_of(&key),
-            origin.executions_of(&hanging_key)
+            service.executions_of(&key),
+            service.executions_of(&hanging_key)
         ),
         (1, 1)
     );

@@ -5,7 +5,7 @@ use std::process::Command;
 use testkit::cli::{Running, run, url};
 use testkit::exit;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Port, RedisServer, Tls, process};
+use testkit::{FakeService, Port, RedisServer, Tls, process};
 
 struct Files {
     certificate: String,
@@ -34,7 +34,7 @@ fn self_signed(scratch: &Scratch) -> Files {
 async fn verify_sends_requests_only_under_the_name_of_the_certificate() {
     let scratch = Scratch::new();
     let Files { certificate, key } = self_signed(&scratch);
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let options = [
         "--scope",
         "shared",
@@ -43,7 +43,7 @@ async fn verify_sends_requests_only_under_the_name_of_the_certificate() {
         "--tls-key",
         &key,
     ];
-    let running = Running::start(&url(&origin), &options).await;
+    let running = Running::start(&url(&service), &options).await;
     let port = running.addr.port();
 
     // Without `--cacert`, or under another name, nothing is sent.
@@ -64,14 +64,14 @@ async fn verify_sends_requests_only_under_the_name_of_the_certificate() {
         ])
         .expect(exit::UNREACHABLE, says);
     }
-    assert_eq!(origin.requests().len(), 0);
+    assert_eq!(service.requests().len(), 0);
 
     let curl = format!("curl https://127.0.0.1:{port}/ --cacert {certificate} -d a=1");
     run(&["verify", "--yes", "--curl", &curl]).expect(0, "");
 
-    let first = &origin.requests()[0];
+    let first = &service.requests()[0];
     assert_eq!(
-        origin.executions_of(first.header("idempotency-key").unwrap()),
+        service.executions_of(first.header("idempotency-key").unwrap()),
         1
     );
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use testkit::cli::{Running, run, url};
 use testkit::exit;
 use testkit::scratch::Scratch;
-use testkit::{Behaviour, Operator, Origin, Redis, Reply, eventually, new_payment};
+use testkit::{Behaviour, Operator, FakeService, Redis, Reply, eventually, new_payment};
 
 const RULES: &str = "\
 defaults: { scope: [{ header: x-account-id }], labels: [key] }
@@ -18,11 +18,11 @@ rules:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let scratch = Scratch::new();
     let options = format!(
         "run: {{ upstream: '{}', listen: 0, timeout: 1s, transparent: true }}\n",
-        url(&origin)
+        url(&service)
     );
     scratch.put("idempotency.yaml", &(options + RULES));
     let running = Running::start_in(scratch.path()).await;
@@ -31,7 +31,7 @@ async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added
     // `timeout` of 1 s, which must not apply in shadow mode.
     let conflict = Reply::status(409).after(Duration::from_millis(1500));
     let success = Reply::status(201).after(Duration::from_millis(300));
-    origin.on("/pay", Behaviour::Sequence(vec![conflict, success]));
+    service.on("/pay", Behaviour::Sequence(vec![conflict, success]));
     let (key, payment) = new_payment("/pay");
     assert_eq!(running.ask(&payment).await.status, 409);
 
@@ -44,7 +44,7 @@ async fn the_log_names_a_status_whose_retry_succeeded_and_no_time_limit_is_added
         running.output().contains("shadow.other_status")
     })
     .await;
-    assert_eq!(origin.executions_of(&key), tries);
+    assert_eq!(service.executions_of(&key), tries);
 
     assert_log_names_the_first_status(&running).await;
 }
@@ -81,12 +81,12 @@ async fn a_failure_needs_no_decision_in_a_database() {
 
 /// Lets a request fail in shadow mode, enforces the rule, and tries to decide on its record.
 async fn assert_needs_no_decision(store: &str, rules: &str) {
-    let origin = Origin::start().await;
-    origin.respond("/pay", Reply::status(500));
+    let service = FakeService::start().await;
+    service.respond("/pay", Reply::status(500));
     let scratch = Scratch::new();
     let file = scratch.put("idempotency.yaml", rules);
     let place = ["--config", &file, "--store", store, "--json"];
-    let running = Running::start(&url(&origin), &[&place[..], &["--console"]].concat()).await;
+    let running = Running::start(&url(&service), &[&place[..], &["--console"]].concat()).await;
 
     let (key, payment) = new_payment("/pay");
     assert_eq!(running.ask(&payment).await.status, 500);
@@ -104,7 +104,7 @@ async fn assert_needs_no_decision(store: &str, rules: &str) {
 
     // The record doesn't block its key either: the retry runs again.
     assert_eq!(running.ask(&payment).await.status, 500);
-    assert_eq!(origin.executions_of(&key), 2);
+    assert_eq!(service.executions_of(&key), 2);
     run(&[&["forget", name.as_str(), "--yes"], &place[..]].concat()).expect(0, "forgotten");
 }
 

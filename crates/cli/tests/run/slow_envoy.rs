@@ -12,7 +12,7 @@ use std::process::Command;
 use testkit::cli::{Running, command, url};
 use testkit::envoy::binary;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Port, Process, Protocol, Request, eventually, new_payment, send_once};
+use testkit::{FakeService, Port, Process, Protocol, Request, eventually, new_payment, send_once};
 
 const RULES: &str = "rules: [{ name: pay, scope: shared, match: { path: { prefix: /pay } } }]";
 /// A shell script that uses the CPU until the file `busy` is removed, at the latest with the folder.
@@ -21,7 +21,7 @@ const DAY: u64 = 86_400;
 
 /// The folder in which the command runs, with its configuration, its clock and its `ENVOY_PATH`.
 struct Site {
-    origin: Origin,
+    service: FakeService,
     scratch: Scratch,
 }
 
@@ -45,13 +45,13 @@ impl Site {
         let envoy = scratch.put("envoy", &script);
         fs::set_permissions(envoy, Permissions::from_mode(0o755)).unwrap();
 
-        let origin = Origin::start().await;
-        Self { origin, scratch }
+        let service = FakeService::start().await;
+        Self { service, scratch }
     }
 
     fn command(&self, options: &[&str]) -> Command {
         let folder = self.scratch.path();
-        let mut command = command(&["run", "--upstream", &url(&self.origin)]);
+        let mut command = command(&["run", "--upstream", &url(&self.service)]);
         command
             .args(["--config", "idempotency.yaml"])
             .args(options)
@@ -145,7 +145,7 @@ async fn assert_start_outlasts_a_day_of_work(script: &str) {
     let (key, payment) = new_payment("/pay");
     let first = ask(&clients, &payment).await;
     assert!(ask(&clients, &payment).await.replays(&first));
-    assert_eq!(site.origin.executions_of(&key), 1);
+    assert_eq!(site.service.executions_of(&key), 1);
 
     process.terminate();
     assert_eq!(process.exit_code().await, Some(0));
@@ -235,5 +235,5 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     // The previous rule still covers `/refund`.
     unmute();
     assert!(running.ask(&refund).await.replays(&first));
-    assert_eq!(site.origin.executions_of(&key), 1);
+    assert_eq!(site.service.executions_of(&key), 1);
 }

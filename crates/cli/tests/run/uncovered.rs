@@ -12,7 +12,7 @@ use testkit::cli::{Running, send_raw, url};
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{
-    End, Origin, RawOrigin, RawReply, Reply, Request, Response, Seen, new_payment, refusal,
+    End, FakeService, RawService, RawReply, Reply, Request, Response, Seen, new_payment, refusal,
     unique_key,
 };
 
@@ -118,10 +118,10 @@ fn unlisted(headers: &[(Vec<u8>, Vec<u8>)]) -> Lines {
 
 /// Sends a request once directly to the service and once through `run`, and compares what the
 /// service and the client see.
-async fn assert_same(origin: &RawOrigin, running: &Running, start: &str, rest: &str) {
+async fn assert_same(service: &RawService, running: &Running, start: &str, rest: &str) {
     let bytes = format!("{start}\r\nHost: shop.test\r\n{rest}");
     let result = |response: Response| {
-        let seen = origin.requests().pop().unwrap();
+        let seen = service.requests().pop().unwrap();
         let request = (seen.method, seen.path, unlisted(&seen.headers), seen.body);
         (
             request,
@@ -131,19 +131,19 @@ async fn assert_same(origin: &RawOrigin, running: &Running, start: &str, rest: &
         )
     };
 
-    let before = origin.requests().len();
-    let without = result(send_raw(origin.addr(), bytes.as_bytes()).await);
+    let before = service.requests().len();
+    let without = result(send_raw(service.addr(), bytes.as_bytes()).await);
     assert_eq!(
         result(running.ask_raw(bytes.as_bytes()).await),
         without,
         "{start}"
     );
-    assert_eq!(origin.requests().len(), before + 2, "{start}");
+    assert_eq!(service.requests().len(), before + 2, "{start}");
 }
 
 /// Sends spellings of `POST /pay/x`. Without a key each gets 400. With a key each either runs once
 /// and is replayed, or never runs.
-async fn assert_covered(origin: &RawOrigin, running: &Running) {
+async fn assert_covered(service: &RawService, running: &Running) {
     let paths = [
         "/pay/x",
         "//pay//x",
@@ -169,12 +169,12 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
 
     let mut replayed = 0;
     for start in starts.iter().map(String::as_str).chain(others) {
-        let (key, before) = (unique_key(), origin.requests().len());
+        let (key, before) = (unique_key(), service.requests().len());
         let keyless = running
             .ask_raw(format!("{start}\r\nContent-Length: 0\r\n\r\n").as_bytes())
             .await;
         assert_eq!(
-            (keyless.status, origin.requests().len()),
+            (keyless.status, service.requests().len()),
             (400, before),
             "{start}"
         );
@@ -185,7 +185,7 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
             running.ask_raw(bytes.as_bytes()).await,
         );
         assert_eq!(
-            (origin.executions_of(&key), retry.is_replay()),
+            (service.executions_of(&key), retry.is_replay()),
             (usize::from(first.ran()), first.ran()),
             "{start}"
         );
@@ -200,7 +200,7 @@ async fn assert_covered(origin: &RawOrigin, running: &Running) {
 }
 
 /// A client can't send the service the headers that are the filter's own.
-async fn assert_own_headers_are_removed(origin: &RawOrigin, running: &Running) {
+async fn assert_own_headers_are_removed(service: &RawService, running: &Running) {
     for method in SAFE_METHODS.into_iter().chain(["PUT"]) {
         let key = unique_key();
         let request = Request::new(method, "/response/old").key(&key);
@@ -210,7 +210,7 @@ async fn assert_own_headers_are_removed(origin: &RawOrigin, running: &Running) {
 
         assert_eq!(running.ask(&forged).await.status, 200, "{method}");
 
-        let runs = origin.runs_of(&key);
+        let runs = service.runs_of(&key);
         assert_eq!(runs.len(), 1, "{method}");
         for name in REMOVED {
             assert_eq!(runs[0].header(name), None, "{method}");
@@ -219,8 +219,8 @@ async fn assert_own_headers_are_removed(origin: &RawOrigin, running: &Running) {
 }
 
 /// A request whose length is ambiguous or malformed never reaches the service.
-async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
-    let before = origin.requests().len();
+async fn assert_framing_is_checked(service: &RawService, running: &Running) {
+    let before = service.requests().len();
     for rest in [
         "HTTP/1.1\r\nContent-Length: 4\r\nTransfer-Encoding: chunked",
         "HTTP/1.0\r\nContent-Length: 4\r\nTransfer-Encoding: chunked",
@@ -236,17 +236,17 @@ async fn assert_framing_is_checked(origin: &RawOrigin, running: &Running) {
             "{rest}: {response:?}"
         );
     }
-    assert_eq!(origin.requests().len(), before);
+    assert_eq!(service.requests().len(), before);
 }
 
 /// All checks share two processes of `run`: one started with flags alone, and one with the file
 /// that `init` writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_service_and_the_client_see_the_same_with_and_without_run() {
-    let (origin, scratch) = (RawOrigin::start_with(answer).await, Scratch::new());
+    let (service, scratch) = (RawService::start_with(answer).await, Scratch::new());
     // The one rule covers `/pay/`.
     let (upstream, options) = (
-        origin.addr().to_string(),
+        service.addr().to_string(),
         ["--scope", "shared", "--path", "/pay/"],
     );
     let from_flags = Running::start(&upstream, &options).await;
@@ -261,20 +261,20 @@ async fn the_service_and_the_client_see_the_same_with_and_without_run() {
             .iter()
             .chain(&[("GET /many HTTP/1.1", &*many_headers)])
         {
-            assert_same(&origin, running, start, rest).await;
+            assert_same(&service, running, start, rest).await;
         }
 
-        assert_missing_host_becomes_the_services(&origin, running, &upstream).await;
-        assert_covered(&origin, running).await;
-        assert_own_headers_are_removed(&origin, running).await;
-        assert_framing_is_checked(&origin, running).await;
+        assert_missing_host_becomes_the_services(&service, running, &upstream).await;
+        assert_covered(&service, running).await;
+        assert_own_headers_are_removed(&service, running).await;
+        assert_framing_is_checked(&service, running).await;
     }
 
-    assert_only_flags_normalize_paths(&origin, &from_flags, &from_file).await;
+    assert_only_flags_normalize_paths(&service, &from_flags, &from_file).await;
 }
 
 async fn assert_missing_host_becomes_the_services(
-    origin: &RawOrigin,
+    service: &RawService,
     running: &Running,
     upstream: &str,
 ) {
@@ -282,32 +282,32 @@ async fn assert_missing_host_becomes_the_services(
         running.ask_raw(b"OPTIONS / HTTP/1.0\r\n\r\n").await.status,
         200
     );
-    assert_eq!(origin.requests().pop().unwrap().authority, upstream);
+    assert_eq!(service.requests().pop().unwrap().authority, upstream);
 }
 
 /// With the file from `init`, `run` passes a path on as it is. With flags alone it normalizes it.
 async fn assert_only_flags_normalize_paths(
-    origin: &RawOrigin,
+    service: &RawService,
     from_flags: &Running,
     from_file: &Running,
 ) {
     for (sent, normalized) in SPELLINGS {
         assert_same(
-            origin,
+            service,
             from_file,
             &format!("POST {sent} HTTP/1.1"),
             "Content-Length: 0\r\n\r\n",
         )
         .await;
         from_flags.ask(&Request::get(sent)).await;
-        assert_eq!(origin.requests().pop().unwrap().path, *normalized);
+        assert_eq!(service.requests().pop().unwrap().path, *normalized);
     }
 }
 
 /// The two checks share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn only_covered_requests_have_the_time_limit_and_one_without_a_host_stays_in_its_rule() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let rules = "\
 defaults: { scope: shared }
 rules:
@@ -317,19 +317,19 @@ rules:
 ";
     let run = format!(
         "run: {{ upstream: '{}', listen: 0, timeout: 1s, transparent: true }}\n",
-        url(&origin)
+        url(&service)
     );
     scratch.put("idempotency.yaml", &(run + rules));
     let running = Running::start_in(scratch.path()).await;
 
-    assert_only_covered_requests_time_out(&origin, &running).await;
-    assert_request_without_host_is_refused(&origin, &running).await;
+    assert_only_covered_requests_time_out(&service, &running).await;
+    assert_request_without_host_is_refused(&service, &running).await;
 }
 
 /// The service takes 2 s, and the limit is 1 s. Only the covered request gets 504, and its retry
 /// 424.
-async fn assert_only_covered_requests_time_out(origin: &Origin, running: &Running) {
-    origin.respond("/", Reply::ok("late").after(Duration::from_secs(2)));
+async fn assert_only_covered_requests_time_out(service: &FakeService, running: &Running) {
+    service.respond("/", Reply::ok("late").after(Duration::from_secs(2)));
     let (key, covered) = new_payment("/pay");
     // Uncovered are a GET, a path without a rule, an exempt path, and another host than `shop.test`.
     let uncovered = [
@@ -356,7 +356,7 @@ async fn assert_only_covered_requests_time_out(origin: &Origin, running: &Runnin
     assert_eq!(
         (
             running.ask(&covered).await.kind(),
-            origin.executions_of(&key)
+            service.executions_of(&key)
         ),
         (refusal(424, "failed"), 1)
     );
@@ -364,7 +364,7 @@ async fn assert_only_covered_requests_time_out(origin: &Origin, running: &Runnin
 
 /// A request to `/shop` with a missing or empty host gets 400, so it can't avoid the rule for
 /// `shop.test`.
-async fn assert_request_without_host_is_refused(origin: &Origin, running: &Running) {
+async fn assert_request_without_host_is_refused(service: &FakeService, running: &Running) {
     for host in [
         "HTTP/1.0",
         "HTTP/1.1\r\nHost: .",
@@ -375,7 +375,7 @@ async fn assert_request_without_host_is_refused(origin: &Origin, running: &Runni
         assert_eq!(
             (
                 running.ask_raw(bytes.as_bytes()).await.status,
-                origin.executions_of("k")
+                service.executions_of("k")
             ),
             (400, 0),
             "{host}"

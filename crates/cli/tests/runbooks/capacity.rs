@@ -6,7 +6,7 @@ use testkit::alerts::{Scrape, Timeline};
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
 use testkit::{
-    Envoy, Origin, PATIENCE, Postgres, Protocol, Redis, Reply, Response, Rng, burst, new_payment,
+    Envoy, FakeService, PATIENCE, Postgres, Protocol, Redis, Reply, Response, Rng, burst, new_payment,
     plugin_with, poll_until, refusal,
 };
 
@@ -53,14 +53,14 @@ impl Store {
 /// `run` in front of a service with one caller, whose share is three quarters of each quota.
 struct MonitoredProxy {
     proxy: Running,
-    service: Origin,
+    service: FakeService,
     timeline: Timeline,
     _folder: Scratch,
 }
 
 impl MonitoredProxy {
     async fn start(store: &Store, mut settings: Value, response_bytes: usize) -> Self {
-        let service = Origin::start().await;
+        let service = FakeService::start().await;
         service.respond("/pay", Reply::ok(Rng::new(1).bytes(response_bytes)));
 
         settings["metrics"] = json!({"per_rule": true});
@@ -256,7 +256,7 @@ async fn the_memory_for_detached_executions_alerts_before_it_refuses() {
     let (envoy, service) = Envoy::builder()
         .workers(1)
         .plugin(plugin)
-        .with_origin()
+        .with_service()
         .await;
     let mut timeline = Timeline::starting_with(&envoy.scrape().await);
 

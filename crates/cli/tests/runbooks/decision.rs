@@ -22,13 +22,13 @@ pub const ALERT: Played = (
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_failure_before_the_first_scrape_fires() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
-    origin.respond("/fails", Reply::status(500));
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    service.respond("/fails", Reply::status(500));
     let builder = |plugin| {
         Envoy::builder()
             .workers(1)
             .plugin(plugin)
-            .origin_addr(origin.addr())
+            .service_addr(service.addr())
     };
     let shared = builder(on_redis(default_plugin(), Pace::STEADY));
     let (embedded, shared) = tokio::join!(
@@ -39,7 +39,7 @@ async fn one_failure_before_the_first_scrape_fires() {
     for envoy in [&embedded, &shared] {
         let key = unique_key();
         let answer = ask(envoy, Protocol::Http1, &pay("/fails", &key)).await;
-        assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
+        assert_eq!((answer.status, service.executions_of(&key)), (500, 1));
 
         // This Prometheus starts after the failure, so it never sees the counter rise.
         let prometheus = Prometheus::start(&History::default(), &[envoy.admin_addr()]).await;
@@ -49,14 +49,14 @@ async fn one_failure_before_the_first_scrape_fires() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_record_fires_with_its_first_424() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     let barrier = Barrier::new();
-    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+    service.on("/held", Behaviour::BarrierEcho(barrier.clone()));
     let plugin = on_redis(plugin_with(json!({"on_abandoned": "retain"})), Pace::STEADY);
     let builder = Envoy::builder()
         .workers(1)
         .plugin(plugin)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
     let prometheus = watch(&[&envoy]).await;
 
@@ -86,16 +86,16 @@ async fn an_abandoned_record_fires_with_its_first_424() {
 
     barrier.open();
     running.await.unwrap();
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_failure_fires_under_run_on_sqlite() {
-    let (origin, folder) = (Origin::start().await, tempfile::tempdir().unwrap());
-    origin.respond("/fails", Reply::status(500));
+    let (service, folder) = (FakeService::start().await, tempfile::tempdir().unwrap());
+    service.respond("/fails", Reply::status(500));
     let store = folder.path().join("records.db").display().to_string();
     let running = Running::start(
-        &url(&origin),
+        &url(&service),
         &[
             "--store",
             &store,
@@ -110,14 +110,14 @@ async fn one_failure_fires_under_run_on_sqlite() {
 
     let key = unique_key();
     let answer = running.ask(&pay("/fails", &key)).await;
-    assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
+    assert_eq!((answer.status, service.executions_of(&key)), (500, 1));
 
     // The test's Prometheus scrapes only Envoy's path, not `/metrics`, so a mock serves it a copy
     // of the page.
     let metrics = running.probe("/metrics").await.text();
     assert!(metrics.contains("\nenvoy_server_uptime{"));
     let text = [("content-type", idempotency_settle::PROMETHEUS.as_bytes())];
-    let copy = RawOrigin::start(RawReply::whole(200, &text, metrics.as_bytes())).await;
+    let copy = RawService::start(RawReply::whole(200, &text, metrics.as_bytes())).await;
     let prometheus = Prometheus::start(&History::default(), &[copy.addr()]).await;
     all_fire(&prometheus, &[ALERT]).await;
 }

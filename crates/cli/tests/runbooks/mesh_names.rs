@@ -31,10 +31,10 @@ fn istio_stats() -> Value {
 /// Starts two Envoys with this plugin name and `stats_config`. In one a payment fails and the VM
 /// crashes, and the other can't fetch its module. All three alerts must fire.
 async fn alerts_fire(plugin_name: &str, stats: Value) {
-    let origin = Origin::start().await;
-    origin.respond("/fails", Reply::status(500));
+    let service = FakeService::start().await;
+    service.respond("/fails", Reply::status(500));
     let named = || {
-        faulty(&origin, default_plugin())
+        faulty(&service, default_plugin())
             .native(false)
             .bootstrap_patch(json!({"stats_config": stats}))
             .main(|main| main.filter_mut().plugin_name = Some(plugin_name.to_owned()))
@@ -50,7 +50,7 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
 
     let key = unique_key();
     let answer = ask(&crashing, Protocol::Http1, &pay("/fails", &key)).await;
-    assert_eq!((answer.status, origin.executions_of(&key)), (500, 1));
+    assert_eq!((answer.status, service.executions_of(&key)), (500, 1));
     all_fire(&prometheus, &[decision::ALERT]).await;
 
     crash_vm(&crashing).await;

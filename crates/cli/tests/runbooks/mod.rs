@@ -236,7 +236,7 @@ async fn all_end(prometheus: &Prometheus, alerts: &[Played], traffic: impl Async
 }
 
 /// Sends a request with a new key, and its retry.
-async fn runs_once(envoy: &Envoy, origin: &Origin, method: &str, path: &str) {
+async fn runs_once(envoy: &Envoy, service: &FakeService, method: &str, path: &str) {
     let key = unique_key();
     let request = Request::new(method, path)
         .key(&key)
@@ -250,7 +250,7 @@ async fn runs_once(envoy: &Envoy, origin: &Origin, method: &str, path: &str) {
             "{method} {path}: {answer:?}"
         );
     }
-    assert_eq!(origin.executions_of(&key), 1, "{method} {path}");
+    assert_eq!(service.executions_of(&key), 1, "{method} {path}");
 }
 
 /// Puts a copy of the first rule in front of it, for this path and with these settings.
@@ -276,7 +276,7 @@ fn pay(path: &str, key: &str) -> Request {
 /// Plays `REQUESTS` and then `OUTAGE`, on the same Envoy, Redis and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its_fault() {
-    let (mut redis, origin) = (Redis::start().await, Origin::start().await);
+    let (mut redis, service) = (Redis::start().await, FakeService::start().await);
     let mut plugin = on_redis(plugin_with(json!({})), Pace::STEADY);
     plugin["on_store_error"] = json!("allow");
     plugin["store"]["redis"]["format"] = json!("compact");
@@ -292,7 +292,7 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     let builder = Envoy::builder()
         .workers(2)
         .plugin(plugin)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .routes(routes);
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
 
@@ -302,13 +302,13 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
         .workers(1)
         .plugin(plugin_with(json!({"body_timeout": "200ms"})))
         .main(|main| main.filter_mut().headers_stop_iteration = false)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .start()
         .await;
     let prometheus = watch(&[&envoy, &deaf]).await;
 
-    origin.respond("/fails", Reply::status(500));
-    let running = take_over_a_running_payment(&envoy, &redis, &origin).await;
+    service.respond("/fails", Reply::status(500));
+    let running = take_over_a_running_payment(&envoy, &redis, &service).await;
 
     // Further faults, often enough for the alerts on rates: failures, a reused key, and no caller.
     let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
@@ -355,10 +355,10 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
     }
 
     release_the_failed_records(&redis);
-    origin.respond("/fails", Reply::ok("repaired"));
+    service.respond("/fails", Reply::ok("repaired"));
     for key in &failed {
         assert_eq!(
-            (ask(pay("/fails", key)).await, origin.executions_of(key)),
+            (ask(pay("/fails", key)).await, service.executions_of(key)),
             (200, 2)
         );
     }
@@ -372,13 +372,13 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
             ("POST", "/renamed"),
             ("PUT", "/pay"),
         ] {
-            runs_once(&envoy, &origin, method, path).await;
+            runs_once(&envoy, &service, method, path).await;
         }
-        runs_once(&deaf, &origin, "POST", "/pay").await;
+        runs_once(&deaf, &service, "POST", "/pay").await;
     })
     .await;
 
-    play_outage(&mut redis, &envoy, &origin, &prometheus).await;
+    play_outage(&mut redis, &envoy, &service, &prometheus).await;
 }
 
 /// Ends the lease of a running payment, so that its record looks abandoned and a retry takes it
@@ -386,10 +386,10 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
 async fn take_over_a_running_payment(
     envoy: &Envoy,
     redis: &Redis,
-    origin: &Origin,
+    service: &FakeService,
 ) -> Vec<tokio::task::JoinHandle<Response>> {
     let (lost, barrier) = (unique_key(), Barrier::new());
-    origin.on("/held", Behaviour::BarrierEcho(barrier.clone()));
+    service.on("/held", Behaviour::BarrierEcho(barrier.clone()));
     let addr = envoy.addr();
     // An Envoy that has just started takes nothing over yet: its client gets 409 and tries again.
     let start = |key: &str| {
@@ -455,7 +455,7 @@ fn release_the_failed_records(redis: &Redis) {
 }
 
 /// Kills and restarts Redis. Under `on_store_error: allow`, payments run unprotected meanwhile.
-async fn play_outage(redis: &mut Redis, envoy: &Envoy, origin: &Origin, prometheus: &Prometheus) {
+async fn play_outage(redis: &mut Redis, envoy: &Envoy, service: &FakeService, prometheus: &Prometheus) {
     let new_payment = async || {
         assert_eq!(
             testkit::ask(envoy, Protocol::Http1, &pay("/pay", &unique_key()))
@@ -477,13 +477,13 @@ async fn play_outage(redis: &mut Redis, envoy: &Envoy, origin: &Origin, promethe
     }
     redis.restart().await;
     all_end(prometheus, &OUTAGE, new_payment).await;
-    runs_once(envoy, origin, "POST", "/pay").await;
+    runs_once(envoy, service, "POST", "/pay").await;
     run_first_command("store-unreachable", envoy, redis, 0, "RECORDS");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_alert_fires_for_the_native_module() {
-    let (envoy, _origin) = Envoy::builder().native(true).workers(1).with_origin().await;
+    let (envoy, _service) = Envoy::builder().native(true).workers(1).with_service().await;
     let prometheus = watch(&[&envoy]).await;
     assert_eq!(
         ask(
@@ -502,20 +502,20 @@ async fn an_alert_fires_for_the_native_module() {
 }
 
 /// An Envoy whose filter lets tests cause faults.
-fn faulty(origin: &Origin, plugin: Value) -> testkit::envoy::Builder {
+fn faulty(service: &FakeService, plugin: Value) -> testkit::envoy::Builder {
     // Histograms show what was recorded before the last flush.
     let flush = json!({"stats_flush_interval": "0.2s"});
     let builder = Envoy::builder()
         .workers(1)
         .wasm(Wasm::TestHooks)
         .plugin(plugin);
-    builder.origin_addr(origin.addr()).bootstrap_patch(flush)
+    builder.service_addr(service.addr()).bootstrap_patch(flush)
 }
 
 /// Plays `PROCESS`. Four Envoys with different faults share one Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     // Four Envoys: `full` has a small table that rejects and a misspelt `execute_cluster`,
     // `evicting` a small table that evicts, `shared` a small quota in Redis, and `absent` a module
     // that can't be fetched.
@@ -539,12 +539,12 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let absent = Envoy::builder()
         .workers(1)
         .plugin(plugin_with(json!({})))
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     let absent = absent.main(|main| main.filter_mut().patch = json!({"vm_config": nowhere}));
     let (mut full, mut evicting, mut shared, mut absent) = tokio::join!(
-        with_execution(faulty(&origin, full), &default_routes()).start(),
-        faulty(&origin, evicting).start(),
-        linked(faulty(&origin, shared), redis.addr(), Pace::STEADY).start(),
+        with_execution(faulty(&service, full), &default_routes()).start(),
+        faulty(&service, evicting).start(),
+        linked(faulty(&service, shared), redis.addr(), Pace::STEADY).start(),
         absent.start()
     );
     let prometheus = watch(&[&full, &evicting, &shared, &absent]).await;
@@ -600,9 +600,9 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     // The trap and the internal error were injected by a header, which no request has any more.
     all_end(&prometheus, &PROCESS, async || {
         for envoy in [&full, &evicting, &shared, &absent] {
-            runs_once(envoy, &origin, "POST", "/pay").await;
+            runs_once(envoy, &service, "POST", "/pay").await;
         }
-        runs_once(&full, &origin, "POST", "/detached").await;
+        runs_once(&full, &service, "POST", "/detached").await;
     })
     .await;
 }
@@ -638,7 +638,7 @@ async fn cause_internal_error_and_crash(evicting: &Envoy, full: &Envoy) {
 /// Plays `REDIS`, `WRITES` and `LOSSES`, on the same Envoy, Redis and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_redis_lead_to_their_commands() {
-    let (redis, origin) = (Redis::start().await, Origin::start().await);
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
     // A configuration that encrypts with this key, and knows no other.
     let protected = |key: &str| {
         let mut plugin = on_redis(default_plugin(), Pace::STEADY);
@@ -653,7 +653,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     };
     let builder = ["0", "1", "2"]
         .into_iter()
-        .fold(faulty(&origin, protected("1")), |builder, id| {
+        .fold(faulty(&service, protected("1")), |builder, id| {
             builder.vm_env(&format!("KEY_{id}"), &id.repeat(64))
         });
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
@@ -667,7 +667,7 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     all_fire(&prometheus, &[slow_store]).await;
 
     // Two hundred duplicates of a running payment are a storm of conflicts.
-    let barrier = origin.hold("/held");
+    let barrier = service.hold("/held");
     let held = pay("/held", &unique_key());
     let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, vec![held.clone()]));
     barrier.wait_arrived(1, PATIENCE).await;
@@ -712,12 +712,12 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
                 .await
                 .is_replay()
         );
-        runs_once(&envoy, &origin, "POST", "/held").await;
+        runs_once(&envoy, &service, "POST", "/held").await;
     };
     all_end(&prometheus, &REDIS, &traffic).await;
 
-    play_lost_writes(&envoy, &redis, &origin, &prometheus, &sealed, &traffic).await;
-    play_lost_records(&envoy, &redis, &origin, &prometheus).await;
+    play_lost_writes(&envoy, &redis, &service, &prometheus, &sealed, &traffic).await;
+    play_lost_records(&envoy, &redis, &service, &prometheus).await;
 }
 
 /// Sets Redis to evict, and pauses it for 200 ms again and again while payments run. All must
@@ -748,12 +748,12 @@ async fn pay_while_redis_pauses_and_may_evict(envoy: &Envoy, redis: &Redis) {
 async fn play_lost_writes(
     envoy: &Envoy,
     redis: &Redis,
-    origin: &Origin,
+    service: &FakeService,
     prometheus: &Prometheus,
     sealed: &Request,
     traffic: impl AsyncFn(),
 ) {
-    let barrier = origin.hold("/held");
+    let barrier = service.hold("/held");
     let held = (0..60).map(|_| pay("/held", &unique_key())).collect();
     let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, held));
     barrier.wait_arrived(60, PATIENCE).await;
@@ -786,9 +786,9 @@ async fn play_lost_writes(
 }
 
 /// Empties Redis, which has had no append-only file from its start, and then turns that file on.
-async fn play_lost_records(envoy: &Envoy, redis: &Redis, origin: &Origin, prometheus: &Prometheus) {
+async fn play_lost_records(envoy: &Envoy, redis: &Redis, service: &FakeService, prometheus: &Prometheus) {
     poll_until(PATIENCE, "the loss is noticed", async || {
-        runs_once(envoy, origin, "POST", "/pay").await;
+        runs_once(envoy, service, "POST", "/pay").await;
         redis.ask(&["FLUSHALL"]).await;
         (envoy.metric("redis.losses").await > 0).then_some(())
     })
@@ -799,7 +799,7 @@ async fn play_lost_records(envoy: &Envoy, redis: &Redis, origin: &Origin, promet
     }
     redis.ask(&["CONFIG", "SET", "appendonly", "yes"]).await;
     all_end(prometheus, &LOSSES, async || {
-        runs_once(envoy, origin, "POST", "/pay").await
+        runs_once(envoy, service, "POST", "/pay").await
     })
     .await;
 }

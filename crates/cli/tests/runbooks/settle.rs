@@ -12,7 +12,7 @@ use testkit::cli::settle::settling::Settling;
 use testkit::cli::settle::stock::Record;
 use testkit::cli::{Config, run};
 use testkit::prometheus::{History, Prometheus};
-use testkit::{RawOrigin, RawReply, Redis, eventually};
+use testkit::{RawService, RawReply, Redis, eventually};
 
 use super::{Played, first_command, hasty_rules};
 
@@ -51,7 +51,7 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
 
     // The test's Prometheus scrapes only Envoy's path, so a mock serves it a copy of the metrics.
     // `until_firing` refreshes that copy until exactly these alerts fire.
-    let copy = RawOrigin::start(RawReply::whole(503, &[], b"")).await;
+    let copy = RawService::start(RawReply::whole(503, &[], b"")).await;
     let prometheus = Prometheus::with_rules(
         &History::default(),
         &[copy.addr()],

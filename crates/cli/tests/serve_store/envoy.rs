@@ -1,6 +1,6 @@
 //! The filter in a real Envoy, in front of `serve-store` and a real Redis.
 //!
-//! Here the *service* is `serve-store`, and `origin` is the protected application. The filter sends
+//! Here the *service* is `serve-store`, and `fake_service` is the protected application. The filter sends
 //! its commands on long-lived *streams*, four in these tests. A `Relay` is a TCP proxy that the
 //! test can cut or redirect.
 
@@ -21,7 +21,7 @@ const REPLIES: &str = "commands_total{outcome=\"reply\"}";
 /// Starts an Envoy whose cluster `name` leads to these instances of the service. The cluster keeps
 /// the default, round robin: it has no health check, so a random choice could pick a dead instance
 /// again and again.
-async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
+async fn envoy(fake_service: &FakeService, name: &str, instances: &[SocketAddr]) -> Envoy {
     let mut plugin = on_service(
         plugin_with(json!({"max_response_body_bytes": 4 << 20})),
         name,
@@ -33,7 +33,7 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
         .workers(1)
         .plugin(plugin)
         .extra_cluster(service_cluster(name, instances))
-        .origin_addr(origin.addr())
+        .service_addr(fake_service.addr())
         .start()
         .await
 }
@@ -41,7 +41,7 @@ async fn envoy(origin: &Origin, name: &str, instances: &[SocketAddr]) -> Envoy {
 /// The checks share a Redis Cluster, one service, and two Envoys.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_sidecar() {
-    let (redis, origin) = tokio::join!(RedisCluster::start(&[]), Origin::start());
+    let (redis, fake_service) = tokio::join!(RedisCluster::start(&[]), FakeService::start());
     let service = StoreService::start(redis.addrs()[0]).await;
 
     // The clusters have names as the meshes give them. One Envoy reaches the service through a
@@ -55,8 +55,8 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
     let sidecar = Envoy::builder()
         .workers(1)
         .without_filter()
-        .origin_addr(service.addr())
-        .origin_http2(true);
+        .service_addr(service.addr())
+        .service_http2(true);
     let sidecar = sidecar
         .hcm_patch(json!({"stream_idle_timeout": "2s"}))
         .start()
@@ -64,30 +64,30 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
 
     let (direct, proxied) = ([service.addr()], [sidecar.addr()]);
     let (one, two) = tokio::join!(
-        envoy(&origin, &istio, &direct),
-        envoy(&origin, gateway, &proxied)
+        envoy(&fake_service, &istio, &direct),
+        envoy(&fake_service, gateway, &proxied)
     );
 
-    assert_second_replays_what_first_stores(&one, &two, &origin).await;
+    assert_second_replays_what_first_stores(&one, &two, &fake_service).await;
 
     // The records are spread: at least three of the six nodes have some.
     assert!(redis.keys().await.iter().filter(|keys| **keys > 0).count() >= 3);
 
-    assert_second_refuses_duplicates_while_first_runs(&one, &two, &origin).await;
+    assert_second_refuses_duplicates_while_first_runs(&one, &two, &fake_service).await;
     wait_until_sidecar_closes_idle_streams(&service, &sidecar).await;
-    assert_runs_once(&two, &origin, "/pay").await;
+    assert_runs_once(&two, &fake_service, "/pay").await;
 }
 
 /// Sends 30 small payments, enough to reach several nodes of Redis, and one with a response of 3
 /// MiB. `two` replays each, and refuses its key with another body.
-async fn assert_second_replays_what_first_stores(one: &Envoy, two: &Envoy, origin: &Origin) {
-    origin.respond("/large", Reply::ok(Rng::new(1).bytes(3 << 20)));
+async fn assert_second_replays_what_first_stores(one: &Envoy, two: &Envoy, fake_service: &FakeService) {
+    fake_service.respond("/large", Reply::ok(Rng::new(1).bytes(3 << 20)));
     for path in ["/pay"; 30].into_iter().chain(["/large"]) {
         let (_, request) = new_payment(path);
         let first = ask(one, Protocol::Http1, &request).await;
         assert_eq!(first.status, 200);
         one.settled().await;
-        assert_replayed(two, origin, Protocol::Http2, &request, &first).await;
+        assert_replayed(two, fake_service, Protocol::Http2, &request, &first).await;
         assert_eq!(
             ask(two, Protocol::Http1, &request.body("amount=2"))
                 .await
@@ -100,9 +100,9 @@ async fn assert_second_replays_what_first_stores(one: &Envoy, two: &Envoy, origi
 async fn assert_second_refuses_duplicates_while_first_runs(
     one: &Envoy,
     two: &Envoy,
-    origin: &Origin,
+    fake_service: &FakeService,
 ) {
-    let (barrier, (key, request)) = (origin.hold("/held"), new_payment("/held"));
+    let (barrier, (key, request)) = (fake_service.hold("/held"), new_payment("/held"));
     let first = begin(one, Protocol::Http1, &request).await;
     barrier.wait_arrived(1, PATIENCE).await;
     for answer in burst(two.addr(), Protocol::Http1, vec![request; 8]).await {
@@ -112,7 +112,7 @@ async fn assert_second_refuses_duplicates_while_first_runs(
     assert_eq!(
         (
             first.finish().await.unwrap().status,
-            origin.executions_of(&key)
+            fake_service.executions_of(&key)
         ),
         (200, 1)
     );
@@ -135,7 +135,7 @@ async fn wait_until_sidecar_closes_idle_streams(service: &StoreService, sidecar:
 }
 
 /// Sends new keys from several clients before, during and after `event`. Each must get 200 and its replay, and run once.
-async fn under_load(envoy: &Envoy, origin: &Origin, event: impl Future<Output = ()>) {
+async fn under_load(envoy: &Envoy, fake_service: &FakeService, event: impl Future<Output = ()>) {
     let (keys, is_over) = (RefCell::new(Vec::new()), Cell::new(false));
     let client = async |_| {
         let mut client = Client::connect(envoy.addr(), Protocol::Http1).await;
@@ -162,13 +162,13 @@ async fn under_load(envoy: &Envoy, origin: &Origin, event: impl Future<Output = 
     });
 
     for key in keys.take() {
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(fake_service.executions_of(&key), 1);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_nothing() {
-    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let (redis, fake_service) = tokio::join!(Redis::start(), FakeService::start());
     let start =
         async |arguments| StoreService::start_with(Cli::path(), redis.addr(), arguments, &[]).await;
     let mut drained = start(&["--drain-time", "100ms"]).await;
@@ -177,7 +177,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     let restless = start(&["--max-connection-age", "300ms"]).await;
     // The relay lets a new instance take the address of `drained` later.
     let relay = Relay::to(drained.addr()).await;
-    let envoy = envoy(&origin, CLUSTER, &[relay.addr(), restless.addr()]).await;
+    let envoy = envoy(&fake_service, CLUSTER, &[relay.addr(), restless.addr()]).await;
 
     let carries_load = async |service: &StoreService| {
         eventually("all streams move here", async || {
@@ -187,7 +187,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     };
 
     // During an orderly stop, no store operation fails.
-    under_load(&envoy, &origin, async {
+    under_load(&envoy, &fake_service, async {
         carries_load(&drained).await;
         assert_eq!(drained.stop().await.code(), Some(0));
     })
@@ -201,9 +201,9 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
     // During a kill, store operations fail, but each payment still succeeds.
     let mut killed = start(&[]).await;
     relay.lead_to(killed.addr());
-    under_load(&envoy, &origin, async {
+    under_load(&envoy, &fake_service, async {
         carries_load(&killed).await;
-        kill_with_a_lost_reply(&mut killed, &relay, &envoy, &origin).await;
+        kill_with_a_lost_reply(&mut killed, &relay, &envoy, &fake_service).await;
     })
     .await;
 
@@ -217,7 +217,7 @@ async fn kill_with_a_lost_reply(
     killed: &mut StoreService,
     relay: &Relay,
     envoy: &Envoy,
-    origin: &Origin,
+    fake_service: &FakeService,
 ) {
     relay.mute(killed.addr());
     let (before, (key, request)) = (killed.metric(REPLIES).await, new_payment("/pay"));
@@ -231,7 +231,7 @@ async fn kill_with_a_lost_reply(
     assert_eq!(
         (
             pending.finish().await.unwrap().status,
-            origin.executions_of(&key)
+            fake_service.executions_of(&key)
         ),
         (200, 1)
     );
@@ -243,7 +243,7 @@ async fn kill_with_a_lost_reply(
 #[tokio::test(flavor = "multi_thread")]
 async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_results_through_another()
 {
-    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let (redis, fake_service) = tokio::join!(Redis::start(), FakeService::start());
     // Only one of the two instances reaches Redis through the relay.
     let relay = Relay::to(redis.addr()).await;
     let (cut_off, healthy) = tokio::join!(
@@ -259,11 +259,11 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
         .workers(1)
         .plugin(plugin)
         .extra_cluster(cluster);
-    let envoy = builder.origin_addr(origin.addr()).start().await;
+    let envoy = builder.service_addr(fake_service.addr()).start().await;
     first_payment(&envoy).await;
 
-    // At least 16 payments are held at the origin, and more until all four streams are open.
-    let (barrier, mut payments) = (origin.hold("/held"), Vec::new());
+    // At least 16 payments are held at the service, and more until all four streams are open.
+    let (barrier, mut payments) = (fake_service.hold("/held"), Vec::new());
     while payments.len() < 16
         || cut_off.metric("streams").await + healthy.metric("streams").await < 4
     {
@@ -285,7 +285,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
             ask(&envoy, Protocol::Http1, &request).await.replays(&first)
         })
         .await;
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(fake_service.executions_of(&key), 1);
     }
 
     // `cut_off` reports the loss, and stays ready.
@@ -300,7 +300,7 @@ async fn the_filter_leaves_an_instance_that_has_lost_redis_and_stores_its_result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
-    let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+    let (redis, fake_service) = tokio::join!(Redis::start(), FakeService::start());
     let service =
         StoreService::start_with(Cli::path(), redis.addr(), &[], &[(TOKEN, "s3cret")]).await;
     // A filter with the right token, after this change of `store.redis`.
@@ -338,7 +338,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
     let mut builder = Envoy::builder()
         .native(false)
         .workers(1)
-        .origin_addr(origin.addr())
+        .service_addr(fake_service.addr())
         .main(|main| main.filter = Some(filter("idempotency", Pace::PATIENT, &no_change)))
         .extra_cluster(service_cluster(CLUSTER, &[service.addr()]))
         .extra_cluster(cluster("http1", service.addr(), false))
@@ -364,7 +364,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
 
     assert_eq!(
         (
-            origin.requests().len(),
+            fake_service.requests().len(),
             redis.ask(&["DBSIZE"]).await.as_str()
         ),
         (0, "0")
@@ -372,7 +372,7 @@ async fn a_misconfigured_filter_runs_nothing_and_its_log_names_the_cause() {
     assert!(service.log_text().contains("not_http2"));
 
     // The listener with the right settings works, and no token is in the log.
-    assert_runs_once(&envoy, &origin, "/pay").await;
+    assert_runs_once(&envoy, &fake_service, "/pay").await;
     assert!(
         !envoy.log_contains("s3cret") && !envoy.log_contains("redis_proxy"),
         "{}",
@@ -400,14 +400,14 @@ async fn a_token_that_the_vm_does_not_have_is_a_load_error() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_response_is_replayed_while_the_replica_is_down() {
-    let (redis, origin) =
-        tokio::join!(testkit::replicated::Replicated::start(&[]), Origin::start());
+    let (redis, fake_service) =
+        tokio::join!(testkit::replicated::Replicated::start(&[]), FakeService::start());
     let service =
         StoreService::start_with(Cli::path(), redis.addr(), &["--min-replicas", "1"], &[]).await;
-    let envoy = envoy(&origin, CLUSTER, &[service.addr()]).await;
+    let envoy = envoy(&fake_service, CLUSTER, &[service.addr()]).await;
 
     let (barrier, (key, request)) = (Barrier::new(), new_payment("/large"));
-    origin.respond(
+    fake_service.respond(
         "/large",
         Reply::status(200)
             .wait(&barrier)
@@ -425,5 +425,5 @@ async fn a_large_response_is_replayed_while_the_replica_is_down() {
         ask(&envoy, Protocol::Http1, &request).await.replays(&first)
     })
     .await;
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(fake_service.executions_of(&key), 1);
 }

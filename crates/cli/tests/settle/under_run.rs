@@ -10,12 +10,12 @@ use testkit::envoy::binary;
 use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
-use testkit::{Origin, RawReply, Reply, Request, eventually, new_payment, refusal};
+use testkit::{FakeService, RawReply, Reply, Request, eventually, new_payment, refusal};
 
 /// An origin that fails each payment, the service that settles them, and the file of `init`, whose
 /// labels lack `caller`.
 struct Site {
-    origin: Origin,
+    fake_service: FakeService,
     /// It says that each payment is complete, but never answers about `/hangs`.
     service: Service,
     scratch: Scratch,
@@ -23,9 +23,9 @@ struct Site {
 
 impl Site {
     async fn init() -> Self {
-        let origin = Origin::start().await;
-        origin.respond("/pay", Reply::status(500));
-        origin.respond("/hangs", Reply::status(500));
+        let fake_service = FakeService::start().await;
+        fake_service.respond("/pay", Reply::status(500));
+        fake_service.respond("/hangs", Reply::status(500));
 
         let service = Service::start(|question, _| {
             if question.body["data"]["labels"]["path"] == "/hangs" {
@@ -44,7 +44,7 @@ impl Site {
         let init = [
             "init",
             "--upstream",
-            &url(&origin),
+            &url(&fake_service),
             "--listen",
             "0",
             "--scope",
@@ -59,7 +59,7 @@ impl Site {
         run_in(scratch.path(), &init).expect(0, "wrote");
 
         Self {
-            origin,
+            fake_service,
             service,
             scratch,
         }
@@ -72,7 +72,7 @@ impl Site {
 
     async fn run(&self) -> Running {
         let arguments = ["--config", &self.file(), "--json"];
-        let running = Running::start_with(&url(&self.origin), &arguments, |command| {
+        let running = Running::start_with(&url(&self.fake_service), &arguments, |command| {
             command.env("IDEMPOTENCY_SETTLE_SECRET", SECRET);
         })
         .await;
@@ -175,7 +175,7 @@ async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
         ["location", "set-cookie", CONTROL].map(|name| retry.header(name)),
         [Some("/pay/1"), None, None]
     );
-    assert_eq!(site.origin.executions_of(&key), 1);
+    assert_eq!(site.fake_service.executions_of(&key), 1);
     assert_eq!(running.events("audit")[0]["rule"], "added");
 
     // The record from before the reload still lacks its caller, and stays failed.

@@ -51,10 +51,10 @@ fn in_shadow() -> Value {
 }
 
 /// Sends a new payment, and returns its status and how often it ran.
-async fn pay(envoy: &Envoy, origin: &Origin, path: &str) -> (u16, usize) {
+async fn pay(envoy: &Envoy, service: &FakeService, path: &str) -> (u16, usize) {
     let (key, request) = new_payment(path);
     let response = ask(envoy, H1, &request).await;
-    (response.status, origin.executions_of(&key))
+    (response.status, service.executions_of(&key))
 }
 
 /// Sends the header at which the module `Wasm::TestHooks` crashes.
@@ -73,38 +73,38 @@ mod also_native {
             "route": {"cluster": "origin", "retry_policy": {"retry_on": "5xx"}},
         });
         let builder = Envoy::builder().plugin(in_shadow()).routes(vec![retrying]);
-        let (envoy, origin) = builder.with_origin().await;
+        let (envoy, service) = builder.with_service().await;
         assert_check_prints(&envoy, NO_EVIDENCE).await;
 
-        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        assert_eq!(pay(&envoy, &service, "/pay").await, (200, 1));
         assert_check_prints(&envoy, "PASS: 1 claimed\n").await;
 
         // Envoy's retry policy runs this payment twice.
         let replies = vec![Reply::status(500), Reply::status(201)];
-        origin.on("/flaky", Behaviour::Sequence(replies));
-        assert_eq!(pay(&envoy, &origin, "/flaky").await, (201, 2));
+        service.on("/flaky", Behaviour::Sequence(replies));
+        assert_eq!(pay(&envoy, &service, "/flaky").await, (201, 2));
         assert_check_prints(&envoy, "shadow_several_attempts 1\nNOT YET: 2 claimed\n").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_redis_that_refuses_the_filter_or_has_gone_fails_the_check() {
-        let (redis, origin) = tokio::join!(Redis::start(), Origin::start());
+        let (redis, service) = tokio::join!(Redis::start(), FakeService::start());
         redis.command("ACL SETUSER default -eval -evalsha").await;
         let relay = Relay::to(redis.addr()).await;
         let builder = Envoy::builder()
             .workers(1)
             .plugin(on_redis(in_shadow(), Pace::STEADY))
-            .origin_addr(origin.addr());
+            .service_addr(service.addr());
         let envoy = linked(builder, relay.addr(), Pace::STEADY).start().await;
 
         // Redis refuses the filter's scripts, so the payment runs unchecked.
-        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        assert_eq!(pay(&envoy, &service, "/pay").await, (200, 1));
         let refused = format!("store_errors 1\nshadow_unchecked 1\n{NO_EVIDENCE}");
         assert_check_prints(&envoy, &refused).await;
 
         redis.command("ACL SETUSER default +eval +evalsha").await;
         eventually("a claim", async || {
-            pay(&envoy, &origin, "/pay").await;
+            pay(&envoy, &service, "/pay").await;
             envoy.metric("shadow.executed").await > 0
         })
         .await;
@@ -113,7 +113,7 @@ mod also_native {
         // Redis is gone.
         let unchecked = envoy.metric("shadow.unchecked").await;
         relay.cut();
-        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        assert_eq!(pay(&envoy, &service, "/pay").await, (200, 1));
         envoy
             .wait_metric("shadow.unchecked", unchecked + 1, PATIENCE)
             .await;
@@ -125,14 +125,14 @@ mod also_native {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_hidden_counter_and_a_key_that_no_rule_covers_fail_the_check() {
         let hidden = json!({"exclusion_list": {"patterns": [{"suffix": ".store_errors"}]}});
-        let (envoy, origin) = Envoy::builder()
+        let (envoy, service) = Envoy::builder()
             .plugin(json!({"store": in_shadow()["store"], "rules": [rule_for("pay", json!({"mode": "shadow"}))]}))
             .bootstrap_patch(json!({"stats_config": {"stats_matcher": hidden}}))
-            .with_origin()
+            .with_service()
             .await;
 
         for path in ["/pay", "/other"] {
-            assert_eq!(pay(&envoy, &origin, path).await, (200, 1));
+            assert_eq!(pay(&envoy, &service, path).await, (200, 1));
         }
         let expected = "store_errors is missing\nbypassed_key_ignored 1\nNOT YET: 1 claimed\n";
         assert_check_prints(&envoy, expected).await;
@@ -145,8 +145,8 @@ mod wasm_only {
     #[tokio::test(flavor = "multi_thread")]
     async fn a_crashed_vm_fails_the_check() {
         let builder = Envoy::builder().workers(1).wasm(Wasm::TestHooks);
-        let (envoy, origin) = builder.plugin(in_shadow()).with_origin().await;
-        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        let (envoy, service) = builder.plugin(in_shadow()).with_service().await;
+        assert_eq!(pay(&envoy, &service, "/pay").await, (200, 1));
 
         crash_vm(&envoy).await;
         // Envoy notices the crash with the next request.
@@ -162,21 +162,21 @@ mod wasm_only {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_crash_under_fail_closed_shows_only_where_the_runbook_says() {
-        let (envoy, origin) = Envoy::builder()
+        let (envoy, service) = Envoy::builder()
             .workers(1)
             .wasm(Wasm::TestHooks)
             .plugin(in_shadow())
             .main(|main| main.filter_mut().patch = json!({"failure_policy": "FAIL_CLOSED"}))
             .access_log_format("%RESPONSE_CODE_DETAILS%\n")
-            .with_origin()
+            .with_service()
             .await;
-        assert_eq!(pay(&envoy, &origin, "/pay").await, (200, 1));
+        assert_eq!(pay(&envoy, &service, "/pay").await, (200, 1));
 
         crash_vm(&envoy).await;
 
         // The Envoy refuses payments, but its counters still pass. Only its access log has the
         // crash.
-        assert_eq!(pay(&envoy, &origin, "/pay").await, (503, 0));
+        assert_eq!(pay(&envoy, &service, "/pay").await, (503, 0));
         shadow(&envoy, "").expect(0, "PASS");
         eventually("the access log names the crash", async || {
             envoy

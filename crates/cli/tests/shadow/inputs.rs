@@ -8,7 +8,7 @@ use serde_json::json;
 use testkit::cli::{self, Cli, Ended};
 use testkit::exit;
 use testkit::files::read;
-use testkit::{Origin, Port, Reply};
+use testkit::{FakeService, Port, Reply};
 
 /// The counters that 0.9.0 has added.
 const NEW_COUNTERS: [&str; 2] = ["shadow.no_key", "shadow.over_limits"];
@@ -240,12 +240,12 @@ fn an_input_that_is_not_the_metrics_of_one_filter_never_passes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_proxy_must_pass() {
-    let origin = Origin::start().await;
-    origin.respond("/stats", Reply::status(404));
-    origin.respond("/metrics", Reply::ok(passing()));
+    let service = FakeService::start().await;
+    service.respond("/stats", Reply::status(404));
+    service.respond("/metrics", Reply::ok(passing()));
     // This proxy has claimed nothing.
-    origin.respond("/idle", Reply::ok(without_claims()));
-    let good = format!("http://{}", origin.addr());
+    service.respond("/idle", Reply::ok(without_claims()));
+    let good = format!("http://{}", service.addr());
     let closed = Port::new();
 
     cli::run(&["shadow", &good]).expect(0, "PASS: 7 claimed");

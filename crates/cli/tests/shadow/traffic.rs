@@ -33,31 +33,31 @@ pub enum Traffic {
 
 pub struct Site {
     pub envoy: Envoy,
-    origin: Origin,
+    service: FakeService,
 }
 
 impl Site {
     pub async fn start(mode: &str, execution: &str) -> Self {
         let builder = Envoy::builder().workers(1).plugin(plugin(mode, execution));
-        let (envoy, origin) = with_execution(builder, &default_routes())
-            .with_origin()
+        let (envoy, service) = with_execution(builder, &default_routes())
+            .with_service()
             .await;
 
         let then_created = |first| Behaviour::Sequence(vec![first, Reply::status(201)]);
         let asks_for_retry = Reply::status(409).header("retry-after", "1");
-        origin
+        service
             .on("/pay/busy", then_created(Reply::status(429)))
             .on("/pay/locked", then_created(asks_for_retry))
             .respond("/pay/broken", Reply::status(500))
             .respond("/pay/large", Reply::ok(vec![b'x'; MAX_RESPONSE_BYTES + 1]))
             .respond("/pay/huge", Reply::ok(vec![b'x'; HUGE_RESPONSE_BYTES]));
 
-        Self { envoy, origin }
+        Self { envoy, service }
     }
 
     /// How many requests the service has got.
     pub fn runs(&self) -> usize {
-        self.origin.executions(|_| true)
+        self.service.executions(|_| true)
     }
 
     /// Returns the responses that the client has waited for.
@@ -143,7 +143,7 @@ impl Site {
     fn slow_payment(&self) -> (Request, Barrier) {
         let path = format!("/pay/slow/{}", unique_key());
         let barrier = Barrier::new();
-        self.origin.on(&path, Behaviour::first_waits(&barrier));
+        self.service.on(&path, Behaviour::first_waits(&barrier));
         (new_payment(&path).1, barrier)
     }
 }

@@ -15,7 +15,7 @@ use testkit::cli;
 use testkit::exit;
 use testkit::files::read;
 use testkit::merge::value_of;
-use testkit::{Client, Origin, PATIENCE, Port, Protocol, Reply, Request, unique_key};
+use testkit::{Client, FakeService, PATIENCE, Port, Protocol, Reply, Request, unique_key};
 
 use super::design::Design;
 use super::drain::{kept_connection, payment};
@@ -247,15 +247,15 @@ async fn an_envoy_without_the_filter_is_drained_if_its_listener_is_marked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_is_not_envoy_gets_no_post() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let drain = |address: &str| cli::run(&["drain", address, "--stop"]);
 
     for (status, says) in [(200, "is not Envoy's"), (302, "302"), (404, "404")] {
-        origin.respond("/", Reply::status(status));
-        drain(&origin.addr().to_string()).expect(exit::UNREACHABLE, says);
+        service.respond("/", Reply::status(status));
+        drain(&service.addr().to_string()).expect(exit::UNREACHABLE, says);
     }
     // Each of the three drains has given up after its first request, and so has sent no POST.
-    assert_eq!(origin.executions(|_| true), 3);
+    assert_eq!(service.executions(|_| true), 3);
 }
 
 #[test]

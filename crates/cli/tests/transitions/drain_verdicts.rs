@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use testkit::exit;
 use testkit::manifests::edit;
 use testkit::{
-    Barrier, Behaviour, End, PATIENCE, Protocol, RawOrigin, RawReply, Reply, Request, all_at_once,
+    Barrier, Behaviour, End, PATIENCE, Protocol, RawService, RawReply, Reply, Request, all_at_once,
     move_cluster, send_once, unique_key,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -184,7 +184,7 @@ async fn is_ready_during_drain(shop: &Shop, says: &str) -> bool {
 #[tokio::test]
 async fn a_websocket_counts_as_idle_and_a_request_beside_it_does_not() {
     let accepted = format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}");
-    let chat = RawOrigin::start(RawReply::new(accepted, End::HangForever)).await;
+    let chat = RawService::start(RawReply::new(accepted, End::HangForever)).await;
     let mut shop = Shop::start(|file| {
         move_cluster(file, "members", chat.addr());
         let manager = manager(&mut list(file, "listeners")[0]);

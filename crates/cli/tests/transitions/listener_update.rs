@@ -11,7 +11,7 @@ use testkit::cli::run_in;
 use testkit::envoy::config::cluster;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-use testkit::{Client, Envoy, Origin, Protocol, Wasm, ask, new_payment, refusal, replace_text};
+use testkit::{Client, Envoy, FakeService, Protocol, Wasm, ask, new_payment, refusal, replace_text};
 
 use super::proxy::{Proxy, Resources};
 
@@ -23,15 +23,15 @@ rules:
 const DENY: &str = "type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBACPerRoute";
 
 struct Services {
-    payments: Origin,
-    refunds: Origin,
+    payments: FakeService,
+    refunds: FakeService,
 }
 
 impl Services {
     async fn start() -> Self {
         Self {
-            payments: Origin::start().await,
-            refunds: Origin::start().await,
+            payments: FakeService::start().await,
+            refunds: FakeService::start().await,
         }
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use testkit::cli::run_in;
 use testkit::scratch::Scratch;
-use testkit::{Behaviour, Origin, Redis, Reply, Seen, Wasm};
+use testkit::{Behaviour, FakeService, Redis, Reply, Seen, Wasm};
 
 use super::audit::Run;
 use super::design::{Design, Mode, Service};
@@ -31,7 +31,7 @@ pub const MILLISECONDS: &str = "x-milliseconds";
 
 pub struct Workplace {
     folder: Scratch,
-    services: Vec<Origin>,
+    services: Vec<FakeService>,
     redis: Redis,
 }
 
@@ -72,7 +72,7 @@ impl Workplace {
     }
 
     /// The service that takes the payments of the default design.
-    pub fn ledger(&self) -> &Origin {
+    pub fn ledger(&self) -> &FakeService {
         &self.services[0]
     }
 
@@ -188,7 +188,7 @@ pub fn old_module() -> Option<PathBuf> {
 }
 
 /// A service that records each request, and answers 200 after the time in `MILLISECONDS`.
-async fn start_service(service: Service, recording: Recording) -> Origin {
+async fn start_service(service: Service, recording: Recording) -> FakeService {
     let answer = move |seen: Seen, _| {
         recording.add_run(Run {
             key: seen.header("idempotency-key").unwrap().to_owned(),
@@ -203,7 +203,7 @@ async fn start_service(service: Service, recording: Recording) -> Origin {
         std::future::ready(Reply::echo(200).after(Duration::from_millis(milliseconds)))
     };
 
-    let origin = Origin::start().await;
-    origin.on("/", Behaviour::func(answer));
-    origin
+    let fake_service = FakeService::start().await;
+    fake_service.on("/", Behaviour::func(answer));
+    fake_service
 }

@@ -51,7 +51,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         let builder = Envoy::builder()
             .workers(1)
             .plugin(plugin.clone())
-            .origin_addr(service.origin.addr());
+            .service_addr(service.service.addr());
         with_execution(
             builder.routes([vec![retrying.clone()], default_routes()].concat()),
             &default_routes(),
@@ -64,7 +64,7 @@ async fn a_good_set_up_passes_and_each_bad_one_fails_its_check() {
         service.slow(path);
     }
     service
-        .origin
+        .service
         .respond("/good/fail", Reply::status(500))
         .respond("/retrying/fail", Reply::status(500));
 
@@ -192,7 +192,7 @@ async fn an_unchanged_recipe_passes_with_its_configuration() {
     let (service, scratch) = (Service::start(command).await, Scratch::new());
     service.slow("/webhooks");
     let file = recipe(&scratch, "stripe");
-    let running = Running::start(&url(&service.origin), &["--config", &file]).await;
+    let running = Running::start(&url(&service.service), &["--config", &file]).await;
     let event = format!(
         "curl http://{}/webhooks/stripe --json '{{\"id\":\"evt_1\"}}'",
         running.addr

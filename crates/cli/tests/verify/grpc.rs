@@ -13,7 +13,7 @@ use testkit::cli::{Config, run};
 use testkit::exit;
 use testkit::grpc::{field, frame};
 use testkit::verify::{Service, WORK};
-use testkit::{Behaviour, Envoy, Origin, Reply, rule_for, unique_key};
+use testkit::{Behaviour, Envoy, FakeService, Reply, rule_for, unique_key};
 
 use super::command;
 
@@ -54,16 +54,16 @@ async fn a_protected_call_passes_and_an_unprotected_one_does_not() {
     let envoy = Envoy::builder()
         .workers(1)
         .plugin(plugin)
-        .origin_addr(service.origin.addr())
+        .service_addr(service.service.addr())
         .grpc()
         .start()
         .await;
-    service.origin.on(
+    service.service.on(
         "/good/Slow",
         Behaviour::func(async |_, _| Reply::grpc_echo().after(WORK)),
     );
     service
-        .origin
+        .service
         .respond("/good/Fail", Reply::trailers_only(13, "broken"));
     let call = Call::decode(&frame(field(1, "amount=1")));
 
@@ -95,7 +95,7 @@ fn assert_protected_call_passes(service: &Service, call: &Call, addr: SocketAddr
     // gRPC demands this header of each call.
     assert!(
         service
-            .origin
+            .service
             .requests()
             .iter()
             .all(|seen| seen.header("te") == Some("trailers"))
@@ -115,8 +115,8 @@ fn assert_unprotected_calls_do_not_pass(service: &Service, call: &Call, addr: So
 }
 
 /// A server that replays the message of a known key. The path selects how its replay ends.
-async fn lossy_server() -> Origin {
-    let (server, messages) = (Origin::start().await, Mutex::new(HashMap::new()));
+async fn lossy_server() -> FakeService {
+    let (server, messages) = (FakeService::start().await, Mutex::new(HashMap::new()));
     let respond = move |seen: testkit::Seen, nth| {
         let key = seen.key().map(<[u8]>::to_vec);
         let message = messages
@@ -146,7 +146,7 @@ async fn lossy_server() -> Origin {
 async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
     let (service, server) = tokio::join!(Service::start(command), lossy_server());
     let call = Call::decode(&frame(field(1, "card 4111")));
-    let also = format!("--also=http://{}", service.origin.addr());
+    let also = format!("--also=http://{}", service.service.addr());
     let verify = |path| service.verify(&call.curl(server.addr(), path), &[UNTIMED, &also]);
 
     let failing = verify("/failing");
@@ -166,7 +166,7 @@ async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_unary_call_is_not_sent() {
-    let server = Origin::start().await;
+    let server = FakeService::start().await;
     // One message behind its prefix, one without the prefix, and two messages.
     let calls =
         [frame("a"), field(1, "no prefix"), frame("a").repeat(2)].map(|body| Call::decode(&body));

@@ -1,6 +1,6 @@
 //! What `idempotency verify` sends, when it sends it, and what it shows of it.
 //!
-//! The origin is a service without protection, so a run ends after two requests: the first, and a
+//! The service is a service without protection, so a run ends after two requests: the first, and a
 //! retry that runs again. `curl` makes the command of a payment by `x-account-id: alice`. `expect`
 //! takes the exit code, and words of the output.
 
@@ -8,12 +8,12 @@ use testkit::cli::{Cli, run};
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::verify::curl;
-use testkit::{Behaviour, Origin, Port, Reply, Seen, exit};
+use testkit::{Behaviour, FakeService, Port, Reply, Seen, exit};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
-    let origin = Origin::start().await;
-    let request = curl(origin.addr(), "/");
+    let service = FakeService::start().await;
+    let request = curl(service.addr(), "/");
 
     // Nobody confirms, the user declines, or it is a dry run. The output states upper
     // bounds on what the default checks would cause.
@@ -24,7 +24,7 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         .expect(exit::UNCONFIRMED, "not confirmed");
     run(&["verify", "--curl", &request, "--dry-run"]).expect(0, "up to 20 times");
 
-    assert_eq!(origin.requests().len(), 0);
+    assert_eq!(service.requests().len(), 0);
 
     // Each row has an addition that makes the curl command doubtful, and words of the error.
     for (more, says) in [
@@ -40,13 +40,13 @@ async fn nothing_is_sent_without_consent_or_with_a_doubtful_command() {
         run(&["verify", "--yes", "--curl", &format!("{request} {more}")]).expect(exit::USAGE, says);
     }
 
-    assert_eq!(origin.requests().len(), 0);
+    assert_eq!(service.requests().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_sent_with_a_wrong_flag_and_the_error_names_it() {
-    let origin = Origin::start().await;
-    let request = curl(origin.addr(), "/");
+    let service = FakeService::start().await;
+    let request = curl(service.addr(), "/");
 
     // `--other-caller` is wrong because alice is the request's own caller.
     for wrong in [
@@ -60,13 +60,13 @@ async fn nothing_is_sent_with_a_wrong_flag_and_the_error_names_it() {
         run(&["verify", "--yes", "--curl", &request, wrong]).expect(exit::USAGE, flag);
     }
 
-    assert_eq!(origin.requests().len(), 0);
+    assert_eq!(service.requests().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_sent_if_the_counter_of_executions_is_unreachable() {
-    let origin = Origin::start().await;
-    let request = curl(origin.addr(), "/");
+    let service = FakeService::start().await;
+    let request = curl(service.addr(), "/");
 
     let closed = Port::new();
     run(&[
@@ -77,55 +77,55 @@ async fn nothing_is_sent_if_the_counter_of_executions_is_unreachable() {
         &format!("--count=http://{}", closed.addr()),
     ])
     .expect(exit::UNREACHABLE, "Nothing was sent");
-    assert_eq!(origin.requests().len(), 0);
+    assert_eq!(service.requests().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn consent_sends_the_request_and_its_retry() {
-    let origin = Origin::start().await;
-    let request = curl(origin.addr(), "/");
+    let service = FakeService::start().await;
+    let request = curl(service.addr(), "/");
 
     Cli::new(&["verify", "--curl", &request])
         .ask()
         .answer("yes")
         .expect(exit::FINDINGS, "Likely cause");
-    assert_eq!(origin.requests().len(), 2);
+    assert_eq!(service.requests().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_run_ends_if_the_service_is_down_silent_or_answers_with_too_much() {
-    let (origin, closed) = (Origin::start().await, Port::new());
+    let (service, closed) = (FakeService::start().await, Port::new());
 
     run(&["verify", "--yes", "--curl", &curl(closed.addr(), "/")])
         .expect(exit::UNREACHABLE, "refused");
 
-    origin.hold("/held");
+    service.hold("/held");
     Cli::new(&[
         "verify",
         "--yes",
         "--timeout=1s",
         "--curl",
-        &curl(origin.addr(), "/held"),
+        &curl(service.addr(), "/held"),
     ])
     .run_watched()
     .expect(exit::UNREACHABLE, "checking retry")
     .expect(exit::UNREACHABLE, "--timeout");
 
     let nine_mib = vec![b'a'; 9 << 20];
-    origin.respond("/huge", Reply::ok(nine_mib));
-    run(&["verify", "--yes", "--curl", &curl(origin.addr(), "/huge")])
+    service.respond("/huge", Reply::ok(nine_mib));
+    run(&["verify", "--yes", "--curl", &curl(service.addr(), "/huge")])
         .expect(exit::UNREACHABLE, "larger than 8 MiB");
 }
 
 /// Verifies a curl command whose URL ends in `path_and_options`, and returns the last request that
-/// the origin saw. Asserts that this lacks the user's own key, which the tests write as `REAL`.
+/// the service saw. Asserts that this lacks the user's own key, which the tests write as `REAL`.
 async fn last_sent(path_and_options: &str, flags: &[&str]) -> Seen {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let file = scratch.put(
         "request",
         &format!(
             "curl -sSL \\\n http://{}{path_and_options}\n",
-            origin.addr()
+            service.addr()
         ),
     );
     Cli::new(&[&["verify", "--yes"], flags].concat())
@@ -133,7 +133,7 @@ async fn last_sent(path_and_options: &str, flags: &[&str]) -> Seen {
         .run()
         .expect(exit::FINDINGS, "ran again");
 
-    let seen = origin.requests().pop().unwrap();
+    let seen = service.requests().pop().unwrap();
     let whole_request = format!(
         "{seen:?}{:?}{}",
         seen.header("idempotency-key"),
@@ -208,8 +208,8 @@ async fn a_key_in_the_query_is_replaced_there() {
 /// `/pay` answers with secrets of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_credential_is_shown_even_if_the_server_repeats_it() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.on(
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    service.on(
         "/echo",
         Behaviour::func(async |seen, _| {
             let headers =
@@ -217,7 +217,7 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
             Reply::status(401).chunk(format!("<wrong> {headers:?} {} sesame1 sesame5", seen.path))
         }),
     );
-    origin.on(
+    service.on(
         "/pay",
         Behaviour::func(async |_, nth| {
             Reply::ok(format!("sesame-new{nth}"))
@@ -232,7 +232,7 @@ async fn no_credential_is_shown_even_if_the_server_repeats_it() {
     for (path, element) in [("echo", "&lt;wrong&gt;"), ("pay", "<failure")] {
         let request = format!(
             "curl 'http://user:sesame1@{}/{path}?t=sesame2' -b s=sesame3 -H 'x-custom: sesame4' -d password=sesame5",
-            origin.addr()
+            service.addr()
         );
         for form in [
             &["--yes"][..],

@@ -1,6 +1,6 @@
 //! Where a run of `verify` must stop, refuse or hold back, because its requests are real.
 //!
-//! `service.origin` is unprotected. The mock in front of it takes keys, and words in the path
+//! `service.service` is unprotected. The mock in front of it takes keys, and words in the path
 //! select its faults. `COUNT` stands for the flags that let `verify` read the service's number of
 //! executions. `has` takes a check, its verdict and words of its report, and `fails` asserts that
 //! this check alone fails. `ended` takes the exit code and the number of executions, of which the
@@ -8,7 +8,7 @@
 
 use testkit::cli::run;
 use testkit::verify::{Run, Service, curl, mock};
-use testkit::{Behaviour, Origin, Reply, exit};
+use testkit::{Behaviour, FakeService, Reply, exit};
 
 use super::command;
 
@@ -49,12 +49,12 @@ async fn a_run_stops_at_each_sign_of_a_second_execution() {
     let service = Service::start(command).await;
 
     // Only the counter shows that the 409 was a second execution.
-    service.origin.on(
+    service.service.on(
         "/conflict",
         Behaviour::Sequence(vec![Reply::ok("paid"), Reply::status(409)]),
     );
     service
-        .verify(&curl(service.origin.addr(), "/conflict"), &["COUNT"])
+        .verify(&curl(service.service.addr(), "/conflict"), &["COUNT"])
         .fails("retry", "ran again")
         .ended(exit::FINDINGS, 2);
 }
@@ -250,26 +250,26 @@ enum Outcome {
 
 /// Runs `verify` with `flags` on a curl command with `options`, in which `REAL` marks the user's
 /// own key. Asserts the outcome, and that the output contains `says`.
-fn assert_run(origin: &Origin, options: &str, flags: &[&str], outcome: Outcome, says: &str) {
+fn assert_run(service: &FakeService, options: &str, flags: &[&str], outcome: Outcome, says: &str) {
     let (exit_code, executions) = match outcome {
         Outcome::Sent => (exit::FINDINGS, 2),
         Outcome::Planned => (0, 0),
         Outcome::Refused => (exit::USAGE, 0),
     };
-    let request = format!("curl http://{}/ {options}", origin.addr());
-    let before = origin.requests().len();
+    let request = format!("curl http://{}/ {options}", service.addr());
+    let before = service.requests().len();
 
     run(&[&["verify", "--yes", "--curl", &request], flags].concat()).expect(exit_code, says);
 
-    assert_eq!(origin.requests().len() - before, executions, "{options}");
+    assert_eq!(service.requests().len() - before, executions, "{options}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_key_is_replaced_and_its_place_is_stated() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     assert_run(
-        &origin,
+        &service,
         "-d a=1 -H 'Idempotency-Token: REAL'",
         &[],
         Outcome::Sent,
@@ -277,34 +277,34 @@ async fn only_the_key_is_replaced_and_its_place_is_stated() {
     );
 
     // A fresh key has 20 characters, and no `Idempotency-Key` is added.
-    let seen = origin.requests().pop().unwrap();
+    let seen = service.requests().pop().unwrap();
     assert_eq!(seen.header("idempotency-token").unwrap().len(), 20);
     assert!(seen.key().is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_field_whose_name_only_resembles_that_of_a_key_stays() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     assert_run(
-        &origin,
+        &service,
         "-d idempotency_ttl=60",
         &[],
         Outcome::Sent,
         "The header idempotency-key is added",
     );
 
-    let seen = origin.requests().pop().unwrap();
+    let seen = service.requests().pop().unwrap();
     assert_eq!(&seen.body[..], &b"idempotency_ttl=60"[..]);
     assert!(seen.key().is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dry_run_names_the_field_that_it_would_replace() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     assert_run(
-        &origin,
+        &service,
         "-d idempotency_key=REAL",
         &["--dry-run"],
         Outcome::Planned,
@@ -314,7 +314,7 @@ async fn a_dry_run_names_the_field_that_it_would_replace() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_possible_key_is_sent_with_a_warning_unless_the_user_names_the_keys_header() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     for options in [
         "-d a=1 -H 'PayPal-Request-Id: REAL'",
@@ -324,9 +324,9 @@ async fn a_possible_key_is_sent_with_a_warning_unless_the_user_names_the_keys_he
         r#"--json '{"event_id":"REAL"}'"#,
         "-H 'content-type: text/xml' -d '<IdempotencyKey>REAL</IdempotencyKey>'",
     ] {
-        assert_run(&origin, options, &[], Outcome::Sent, "is sent as it is");
+        assert_run(&service, options, &[], Outcome::Sent, "is sent as it is");
         assert_run(
-            &origin,
+            &service,
             options,
             &["--dry-run", "--key-header=Idempotency-Key"],
             Outcome::Planned,
@@ -337,24 +337,24 @@ async fn a_possible_key_is_sent_with_a_warning_unless_the_user_names_the_keys_he
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_warning_names_the_possible_key() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     assert_run(
-        &origin,
+        &service,
         "-d a=1 -H 'Request-Id: REAL'",
         &["--key-header=request"],
         Outcome::Sent,
         "such as the header request-id,",
     );
     assert_run(
-        &origin,
+        &service,
         r#"--json '{"id":7}'"#,
         &[],
         Outcome::Sent,
         "such as the field \"id\", is sent as it is",
     );
     assert_run(
-        &origin,
+        &service,
         "-d a=1 -H 'X-Request-Id: trace'",
         &[],
         Outcome::Sent,
@@ -364,10 +364,10 @@ async fn the_warning_names_the_possible_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_nested_id_and_an_order_id_are_not_taken_for_keys() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     assert_run(
-        &origin,
+        &service,
         r#"--json '{"payee":{"id":"acct_9"},"order_id":1}'"#,
         &["--dry-run"],
         Outcome::Planned,
@@ -377,31 +377,31 @@ async fn a_nested_id_and_an_order_id_are_not_taken_for_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_is_refused_if_the_place_of_its_key_is_ambiguous() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
 
     assert_run(
-        &origin,
+        &service,
         "-d a=1 -H 'Idempotency-Ref: REAL'",
         &[],
         Outcome::Refused,
         "may be a key",
     );
     assert_run(
-        &origin,
+        &service,
         "-d idempotency_key=a -d token=REAL",
         &["--key-field=tok"],
         Outcome::Refused,
         "--key-field",
     );
     assert_run(
-        &origin,
+        &service,
         r#"--json '{"id":"k1","payee":{"id":"acct_9"}}'"#,
         &["--key-field=id"],
         Outcome::Refused,
         "several fields",
     );
     assert_run(
-        &origin,
+        &service,
         r#"--json '[{"idempotencyKey":"a"},{"idempotencyKey":"b"}]'"#,
         &[],
         Outcome::Refused,
@@ -415,7 +415,7 @@ async fn an_error_that_repeats_the_body_shows_none_of_its_values() {
     let repeat = Behaviour::func(async |seen, _| {
         Reply::status(422).chunk(format!("wrong: {}", String::from_utf8_lossy(&seen.body)))
     });
-    service.origin.on("/", repeat);
+    service.service.on("/", repeat);
 
     // Every secret begins with `ses`. Each row has a body, and what is shown of the error.
     for (body, shown) in [
@@ -430,7 +430,7 @@ async fn an_error_that_repeats_the_body_shows_none_of_its_values() {
         ),
     ] {
         let run = service.verify(
-            &format!("curl http://{}/ {body}", service.origin.addr()),
+            &format!("curl http://{}/ {body}", service.service.addr()),
             &[],
         );
         let body = run.check("retry")["exchanges"][0]["response"]["body"]

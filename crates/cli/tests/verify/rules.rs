@@ -1,8 +1,8 @@
 //! With `--config`, the checks expect what the request's rule promises.
 //!
-//! The origin is an unprotected service unless a test scripts its replies. `has` takes a check, its
+//! The service is an unprotected service unless a test scripts its replies. `has` takes a check, its
 //! verdict and words of its report, and `fails` asserts that this check alone fails. `ended` takes
-//! the exit code and the number of requests that reached the origin.
+//! the exit code and the number of requests that reached the service.
 
 use serde_json::json;
 use testkit::cli::run;
@@ -43,14 +43,14 @@ async fn only_the_place_that_the_rule_reads_gets_a_fresh_key() {
     ] {
         let request = format!(
             "curl http://{}/webhooks/{name} {rest}",
-            service.origin.addr()
+            service.service.addr()
         );
         service
             .verify(&request, &["--config", &recipe(&scratch, name)])
             .fails("retry", "ran again")
             .ended(exit::FINDINGS, 2);
 
-        let seen = service.origin.requests().pop().unwrap();
+        let seen = service.service.requests().pop().unwrap();
         let sent = format!(
             "{:?}{}",
             ["ce-source", "ce-id"].map(|header| seen.header(header)),
@@ -82,12 +82,12 @@ async fn nothing_is_sent_without_a_rule_or_without_the_key_that_it_reads() {
             &stripe,
             more,
             "--curl",
-            &curl(service.origin.addr(), path),
+            &curl(service.service.addr(), path),
         ])
         .expect(exit::USAGE, says);
     }
 
-    assert_eq!(service.origin.requests().len(), 0);
+    assert_eq!(service.service.requests().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,7 +97,7 @@ async fn nothing_is_sent_if_key_header_names_a_place_that_the_rule_does_not_read
 
     let event = format!(
         "curl http://{}/webhooks/stripe --json '{{\"id\":\"a\"}}'",
-        service.origin.addr()
+        service.service.addr()
     );
     run(&[
         "verify",
@@ -110,7 +110,7 @@ async fn nothing_is_sent_if_key_header_names_a_place_that_the_rule_does_not_read
     ])
     .expect(exit::USAGE, "would not get a fresh key");
 
-    assert_eq!(service.origin.requests().len(), 0);
+    assert_eq!(service.service.requests().len(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,11 +134,11 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         Reply::ok("b"),
         mismatch,
     ];
-    service.origin.on("/", Behaviour::Sequence(replies));
+    service.service.on("/", Behaviour::Sequence(replies));
 
     service
         .verify(
-            &curl(service.origin.addr(), "/"),
+            &curl(service.service.addr(), "/"),
             &[
                 "--config",
                 &file,
@@ -155,7 +155,7 @@ async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails()
         .ended(exit::FINDINGS, 4);
 
     // The rule's `key` asks for a UUID, which has 36 characters, between two quotes.
-    let seen = service.origin.requests().pop().unwrap();
+    let seen = service.service.requests().pop().unwrap();
     let key = seen.header("x-op").unwrap();
     assert_eq!((key.len(), key.trim_matches('"').len()), (38, 36));
 }

@@ -6,7 +6,7 @@
 use serde_json::json;
 use testkit::cli::Cli;
 use testkit::verify::{Service, curl};
-use testkit::{Envoy, Origin, Reply, Tls, exit};
+use testkit::{Envoy, FakeService, Reply, Tls, exit};
 
 use super::command;
 
@@ -29,10 +29,10 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
     // An Envoy ends TLS, and tells the service each request's connection in `x-connection`.
     let builder = Envoy::builder()
         .without_filter()
-        .origin_addr(service.origin.addr())
+        .service_addr(service.service.addr())
         .main(|listener| {
             let mut chains =
-                listener.to_json(service.origin.addr(), "/dev/null".as_ref())["filter_chains"]
+                listener.to_json(service.service.addr(), "/dev/null".as_ref())["filter_chains"]
                     .take();
             chains[0]["transport_socket"] = socket;
             chains[0]["filters"][0]["typed_config"]["route_config"]["request_headers_to_add"] =
@@ -54,7 +54,7 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
     verify(&format!("--cacert {certificate}"))
         .fails("retry", "HTTP/2")
         .ended(exit::FINDINGS, 2);
-    let seen = service.origin.requests();
+    let seen = service.service.requests();
     assert_ne!(
         seen[0].header("x-connection"),
         seen[1].header("x-connection")
@@ -74,9 +74,9 @@ async fn tls_is_verified_and_each_request_has_its_own_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
-    let (origin, elsewhere) = (Origin::start().await, Origin::start().await);
+    let (service, elsewhere) = (FakeService::start().await, FakeService::start().await);
     let url = format!("http://{}/", elsewhere.addr());
-    origin.respond("/", Reply::status(307).header("location", &url));
+    service.respond("/", Reply::status(307).header("location", &url));
 
     // `elsewhere` is both the target of the redirect and the environment's proxy.
     let verify = |options: &str| {
@@ -84,7 +84,7 @@ async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
             "verify",
             "--yes",
             "--curl",
-            &format!("{} {options}", curl(origin.addr(), "/")),
+            &format!("{} {options}", curl(service.addr(), "/")),
         ])
         .env("http_proxy", &url)
         .env("ALL_PROXY", &url)
@@ -95,14 +95,14 @@ async fn neither_a_redirect_nor_the_environment_sends_the_request_elsewhere() {
 
     verify("-L --retry 3").expect(exit::FINDINGS, "No redirect is followed");
     assert_eq!(
-        (origin.requests().len(), elsewhere.requests().len()),
+        (service.requests().len(), elsewhere.requests().len()),
         (1, 0)
     );
 
     // Only a proxy that the command names gets the requests.
     verify(&format!("-x {url}")).expect(exit::FINDINGS, "ran again");
     assert_eq!(
-        (origin.requests().len(), elsewhere.requests().len()),
+        (service.requests().len(), elsewhere.requests().len()),
         (1, 2)
     );
 }

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use testkit::verify::{Service, curl, mock};
-use testkit::{Behaviour, Origin, Reply};
+use testkit::{Behaviour, FakeService, Reply};
 
 use super::in_process;
 
@@ -140,12 +140,12 @@ fn assert_strict_fails_if_the_body_cannot_be_changed(service: &Service, front: S
 
 /// A retry that gets 409 after the first request has ended fails without any evidence.
 fn assert_a_lasting_conflict_fails(service: &Service) {
-    service.origin.on(
+    service.service.on(
         "/conflict",
         Behaviour::Sequence(vec![Reply::ok("paid"), Reply::status(409)]),
     );
     service
-        .verify(&curl(service.origin.addr(), "/conflict"), &[])
+        .verify(&curl(service.service.addr(), "/conflict"), &[])
         .fails("retry", "got 409")
         .ended(1, 3);
 }
@@ -153,8 +153,8 @@ fn assert_a_lasting_conflict_fails(service: &Service) {
 /// Nothing can be tested if the first request fails.
 fn assert_a_failed_first_request_tests_nothing(service: &Service) {
     for status in [401, 404, 500] {
-        service.origin.respond("/error", Reply::status(status));
-        let run = service.verify(&curl(service.origin.addr(), "/error"), &[]);
+        service.service.respond("/error", Reply::status(status));
+        let run = service.verify(&curl(service.service.addr(), "/error"), &[]);
         run.has("retry", "not-testable", &status.to_string())
             .has("race", "not-testable", "")
             .ended(1, 1);
@@ -163,7 +163,7 @@ fn assert_a_failed_first_request_tests_nothing(service: &Service) {
 
 /// A counter that grows with each reading, or never, is no evidence.
 async fn assert_bad_counters_are_no_evidence(service: &Service, command: &str) {
-    let (counter, reads) = (Origin::start().await, AtomicUsize::new(0));
+    let (counter, reads) = (FakeService::start().await, AtomicUsize::new(0));
     counter.on(
         "/noisy",
         Behaviour::func(move |_, _| {
@@ -196,9 +196,9 @@ async fn a_refusal_of_the_filter_is_known_by_its_header_whatever_its_status() {
     // `retry`.
     let after = |path: &str, retry| {
         service
-            .origin
+            .service
             .on(path, Behaviour::Sequence(vec![Reply::ok("paid"), retry]));
-        service.verify(&curl(service.origin.addr(), path), &[])
+        service.verify(&curl(service.service.addr(), path), &[])
     };
 
     after("/hook", refusal(200, "response-not-kept")).fails("retry", "not stored");
@@ -215,11 +215,11 @@ async fn a_race_without_overlap_and_a_late_hang_up_are_not_testable() {
         .header("idempotent-replayed", "true")
         .after(std::time::Duration::from_secs(2));
     service
-        .origin
+        .service
         .on("/", Behaviour::Sequence(vec![Reply::ok("paid"), replay]));
 
     let run = service.verify(
-        &curl(service.origin.addr(), "/"),
+        &curl(service.service.addr(), "/"),
         &["--skip=other-body,other-query,missing-key,malformed-key"],
     );
     run.has("race", "not-testable", "overlap")

@@ -163,7 +163,7 @@ fn builder(workers: u32, around: Around, variants: &[Variant]) -> Builder {
     let mut builder = Envoy::builder()
         .without_filter()
         .workers(workers as usize)
-        .origin_addr(around.upstream)
+        .service_addr(around.upstream)
         .cluster_patch(
             json!({"circuit_breakers": {"thresholds": [many]}, "connect_timeout": "10s"}),
         );

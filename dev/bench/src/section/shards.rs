@@ -33,7 +33,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         let mut builder = Envoy::builder()
             .without_filter()
             .workers(1)
-            .origin_addr(bench.upstream);
+            .service_addr(bench.upstream);
         for variant in &variants {
             builder = builder.listener(listener(variant, cluster.nodes[0].addr()));
         }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::{Cli, command, run_in};
 use crate::envoy::binary;
 use crate::{
-    Client, H1, Operator, Origin, PATIENCE, Pending, Process, Protocol, Request, Response,
+    Client, H1, Operator, FakeService, PATIENCE, Pending, Process, Protocol, Request, Response,
     START_PATIENCE, eventually, poll_until, send_once,
 };
 
@@ -131,13 +131,13 @@ impl Running {
     }
 
     /// Sends a request, and returns once the service is executing it.
-    pub async fn begin(&self, origin: &Origin, request: &Request) -> Pending {
+    pub async fn begin(&self, service: &FakeService, request: &Request) -> Pending {
         let pending = Client::connect(self.addr, Protocol::Http1)
             .await
             .start(request)
             .await
             .unwrap();
-        origin
+        service
             .wait_executions_of(request.value("idempotency-key").unwrap(), 1, PATIENCE)
             .await;
         pending
@@ -212,8 +212,8 @@ pub fn after_script(folder: &Path, script: &str, arguments: &[&str]) -> Command 
     command
 }
 
-pub fn url(origin: &Origin) -> String {
-    format!("http://{}", origin.addr())
+pub fn url(service: &FakeService) -> String {
+    format!("http://{}", service.addr())
 }
 
 /// Whether the process of a folder in /proc has ended. An orphan may stay a zombie.

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
 
 use crate::client::message::first_value;
-use crate::{Envoy, Origin, PATIENCE, Protocol, Reply, Request, Response, poll_until, unique_key};
+use crate::{Envoy, FakeService, PATIENCE, Protocol, Reply, Request, Response, poll_until, unique_key};
 
 pub const CONTENT_TYPE: &str = "application/grpc";
 /// The length of a message's prefix.
@@ -157,7 +157,7 @@ pub async fn call_until_decided(envoy: &Envoy, request: &Request) -> Response {
 }
 
 /// Asserts that a retry immediately replays `first`, and that the key executed once.
-pub async fn assert_replayed(envoy: &Envoy, origin: &Origin, request: &Request, first: &Response) {
+pub async fn assert_replayed(envoy: &Envoy, service: &FakeService, request: &Request, first: &Response) {
     let retry = call(envoy, request).await;
     assert!(
         !first.is_replay() && retry.replays_call(first),
@@ -165,7 +165,7 @@ pub async fn assert_replayed(envoy: &Envoy, origin: &Origin, request: &Request, 
         request.path
     );
     assert_eq!(
-        origin.executions_of(request.value("idempotency-key").expect("a key")),
+        service.executions_of(request.value("idempotency-key").expect("a key")),
         1,
         "{}",
         request.path

@@ -174,7 +174,7 @@ impl Response {
             .unwrap_or_else(|e| panic!("not JSON ({e}): {:?}", self.text()))
     }
 
-    /// The origin's `execution` number of its default echo.
+    /// The service's `execution` number of its default echo.
     pub fn execution(&self) -> u64 {
         self.json()["execution"]
             .as_u64()

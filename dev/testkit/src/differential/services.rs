@@ -6,23 +6,23 @@ use serde_json::json;
 
 use super::transport::terminate_tls;
 use crate::grpc::field;
-use crate::origin::Recorder;
-use crate::{Behaviour, End, Origin, Port, RawOrigin, RawReply, Reply, Seen, Server, Tls};
+use crate::fake_service::Recorder;
+use crate::{Behaviour, End, FakeService, Port, RawService, RawReply, Reply, Seen, Server, Tls};
 
 /// Long enough for the compressor.
 const RECEIPT: &str = "paid, with many thanks for your custom, and see you again";
 
 pub struct Services {
-    a: Origin,
-    b: Origin,
+    a: FakeService,
+    b: FakeService,
     /// Sees the case of header names, and accepts WebSockets.
-    raw: RawOrigin,
+    raw: RawService,
     /// Leads to `a`.
     tls: Server,
     dead: Port,
-    pub mirror: Origin,
-    pub collector: Origin,
-    helper: Origin,
+    pub mirror: FakeService,
+    pub collector: FakeService,
+    helper: FakeService,
 }
 
 impl Services {
@@ -33,10 +33,10 @@ impl Services {
             tls: terminate_tls(tls, a.addr()),
             a,
             b: start_host("b").await,
-            raw: RawOrigin::start_with(|request, _| raw_reply(request)).await,
+            raw: RawService::start_with(|request, _| raw_reply(request)).await,
             dead: Port::new(),
-            mirror: Origin::start().await,
-            collector: Origin::start().await,
+            mirror: FakeService::start().await,
+            collector: FakeService::start().await,
             helper: start_helper().await,
         }
     }
@@ -66,13 +66,13 @@ impl Services {
     }
 }
 
-async fn start_host(name: &'static str) -> Origin {
-    let origin = Origin::start().await;
-    origin.on(
+async fn start_host(name: &'static str) -> FakeService {
+    let service = FakeService::start().await;
+    service.on(
         "/",
         Behaviour::func(move |request, _| std::future::ready(reply(name, &request))),
     );
-    origin
+    service
 }
 
 /// A request can ask for a status, or for a failure, by `x-reply`.
@@ -104,8 +104,8 @@ fn raw_reply(request: &Seen) -> RawReply {
 }
 
 /// Answers `ext_authz`, `ext_proc`, `ratelimit` and Lua. Each answer adds a header to the request.
-async fn start_helper() -> Origin {
-    let helper = Origin::start().await;
+async fn start_helper() -> FakeService {
+    let helper = FakeService::start().await;
 
     helper.respond("/allow", Reply::ok("yes").header("x-user", "alice"));
     helper.respond("/allow/payments/denied", Reply::status(403));

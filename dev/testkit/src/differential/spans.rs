@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::Origin;
+use crate::FakeService;
 
 /// `SPAN_KIND_SERVER` of OpenTelemetry.
 const SERVER_KIND: u8 = 2;
@@ -20,7 +20,7 @@ pub struct Span {
     pub tags: BTreeMap<String, String>,
 }
 
-pub fn collected(collector: &Origin) -> Vec<Span> {
+pub fn collected(collector: &FakeService) -> Vec<Span> {
     let mut spans = Vec::new();
 
     for report in collector.requests() {

@@ -9,7 +9,7 @@ use super::{BodyWay, Envoy, FilterSpec, ListenerSpec, MAIN, Wasm, binary_version
 use crate::merge::deep_merge;
 use crate::port::Port;
 use crate::process::tail;
-use crate::{Origin, default_plugin, native};
+use crate::{FakeService, default_plugin, native};
 
 const FILTER: &str = "idempotency";
 
@@ -46,8 +46,8 @@ pub struct Builder {
     pub(super) main: ListenerSpec,
     pub(super) listeners: Vec<ListenerSpec>,
     pub(super) extra_listeners: Vec<Value>,
-    pub(super) origin: SocketAddr,
-    pub(super) origin_http2: bool,
+    pub(super) service: SocketAddr,
+    pub(super) service_http2: bool,
     pub(super) cluster_patch: Value,
     pub(super) clusters: Vec<Value>,
     pub(super) bootstrap_patch: Value,
@@ -66,8 +66,8 @@ impl Builder {
             main: ListenerSpec::new(MAIN, Some(FilterSpec::new(FILTER, default_plugin()))),
             listeners: vec![],
             extra_listeners: vec![],
-            origin: ([127, 0, 0, 1], 1).into(),
-            origin_http2: false,
+            service: ([127, 0, 0, 1], 1).into(),
+            service_http2: false,
             cluster_patch: json!({}),
             clusters: vec![],
             bootstrap_patch: json!({}),
@@ -178,23 +178,23 @@ impl Builder {
         self
     }
 
-    pub fn origin_addr(mut self, addr: SocketAddr) -> Builder {
-        self.origin = addr;
+    pub fn service_addr(mut self, addr: SocketAddr) -> Builder {
+        self.service = addr;
         self
     }
 
-    pub fn origin_http2(mut self, on: bool) -> Builder {
-        self.origin_http2 = on;
+    pub fn service_http2(mut self, on: bool) -> Builder {
+        self.service_http2 = on;
         self
     }
 
-    /// HTTP/2 to the origin, and the Lua filter that the Wasm module needs for gRPC.
+    /// HTTP/2 to the service, and the Lua filter that the Wasm module needs for gRPC.
     pub fn grpc(mut self) -> Builder {
         self.main.grpc_lua = true;
-        self.origin_http2(true)
+        self.service_http2(true)
     }
 
-    /// Merged into the cluster `origin`.
+    /// Merged into the cluster `service`.
     pub fn cluster_patch(mut self, patch: Value) -> Builder {
         deep_merge(&mut self.cluster_patch, &patch);
         self
@@ -245,9 +245,9 @@ impl Builder {
     }
 
     /// Starts Envoy in front of a new origin.
-    pub async fn with_origin(self) -> (Envoy, Origin) {
-        let origin = Origin::start().await;
-        (self.origin_addr(origin.addr()).start().await, origin)
+    pub async fn with_service(self) -> (Envoy, FakeService) {
+        let service = FakeService::start().await;
+        (self.service_addr(service.addr()).start().await, service)
     }
 
     /// Like `start`, but returns the log if Envoy rejects the configuration.

@@ -9,7 +9,7 @@ use crate::link::Pace;
 use crate::native;
 use crate::wait::eventually;
 use crate::{
-    Barrier, Behaviour, Client, Origin, PATIENCE, Pending, Protocol, Redis, Request, Response,
+    Barrier, Behaviour, Client, FakeService, PATIENCE, Pending, Protocol, Redis, Request, Response,
     poll_until, send_once, unique_key, with_link,
 };
 
@@ -40,7 +40,7 @@ pub fn linked(builder: Builder, redis: SocketAddr, pace: Pace) -> Builder {
 
 pub struct Deployment {
     pub redis: Option<Redis>,
-    pub origin: Origin,
+    pub service: FakeService,
     pub envoys: Vec<Envoy>,
 }
 
@@ -51,13 +51,13 @@ impl Deployment {
         plugin: Value,
         change: impl Fn(Builder) -> Builder,
     ) -> Deployment {
-        let origin = Origin::start().await;
+        let service = FakeService::start().await;
         let builder = |plugin| {
             change(
                 Envoy::builder()
                     .workers(2)
                     .plugin(plugin)
-                    .origin_addr(origin.addr()),
+                    .service_addr(service.addr()),
             )
         };
 
@@ -66,7 +66,7 @@ impl Deployment {
                 let envoy = builder(plugin).start().await;
                 Deployment {
                     redis: None,
-                    origin,
+                    service,
                     envoys: vec![envoy],
                 }
             }
@@ -84,7 +84,7 @@ impl Deployment {
                 let (one, two) = tokio::join!(start(0), start(1));
                 Deployment {
                     redis: Some(redis),
-                    origin,
+                    service,
                     envoys: vec![one, two],
                 }
             }
@@ -161,7 +161,7 @@ pub async fn first_payment(envoy: &Envoy) -> (String, Response) {
 /// Asserts that a retry immediately replays `first`, and that the key executed once.
 pub async fn assert_replayed(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     request: &Request,
     first: &Response,
@@ -173,18 +173,18 @@ pub async fn assert_replayed(
         "{what}: {first:?}, then {retry:?}"
     );
     assert_eq!(
-        origin.executions_of(request.value("idempotency-key").expect("a key")),
+        service.executions_of(request.value("idempotency-key").expect("a key")),
         1,
         "{what}"
     );
 }
 
 /// Asserts that a new payment runs, and that its retry is replayed.
-pub async fn assert_runs_once(envoy: &Envoy, origin: &Origin, path: &str) {
+pub async fn assert_runs_once(envoy: &Envoy, service: &FakeService, path: &str) {
     let (_, request) = new_payment(path);
     let first = ask(envoy, Protocol::Http1, &request).await;
     assert!(first.ran(), "{first:?}");
-    assert_replayed(envoy, origin, Protocol::Http1, &request, &first).await;
+    assert_replayed(envoy, service, Protocol::Http1, &request, &first).await;
 }
 
 /// Retries while the key is in flight. Returns the final response and the refusal count.
@@ -215,10 +215,10 @@ pub struct HeldRequest {
 }
 
 impl HeldRequest {
-    pub async fn start(envoy: &Envoy, origin: &Origin, proto: Protocol, path: &str) -> HeldRequest {
+    pub async fn start(envoy: &Envoy, service: &FakeService, proto: Protocol, path: &str) -> HeldRequest {
         let (key, barrier) = (unique_key(), Barrier::new());
         let path = format!("{path}/{key}");
-        origin.on(&path, Behaviour::first_waits(&barrier));
+        service.on(&path, Behaviour::first_waits(&barrier));
         let request = Request::post(&path).key(&key).body("amount=1");
         let pending = begin(envoy, proto, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;

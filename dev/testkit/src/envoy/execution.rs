@@ -16,7 +16,7 @@ pub fn with_execution(builder: Builder, routes: &[Value]) -> Builder {
     with_changed_execution(builder, routes, |_, _| {})
 }
 
-/// Lets the cluster `origin` remove `x-envoy-internal`, as a direct rule needs it.
+/// Lets the cluster `service` remove `x-envoy-internal`, as a direct rule needs it.
 pub fn with_direct_execution(builder: Builder) -> Builder {
     let mut service = Service::new(Socket::local(0));
     service.removes_internal_mark = true;

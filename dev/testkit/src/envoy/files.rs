@@ -70,9 +70,9 @@ impl Envoy {
         if let Some(bootstrap) = &options.shipped {
             return self.write_shipped(bootstrap.clone());
         }
-        let mut origin = config::cluster("origin", options.origin, options.origin_http2);
-        deep_merge(&mut origin, &options.cluster_patch);
-        let mut clusters = vec![origin];
+        let mut service = config::cluster("origin", options.service, options.service_http2);
+        deep_merge(&mut service, &options.cluster_patch);
+        let mut clusters = vec![service];
         clusters.extend(options.clusters.iter().cloned());
         let bootstrap = config::bootstrap(&clusters, &self.lds_file(), &options.bootstrap_patch);
         self.write(bootstrap);

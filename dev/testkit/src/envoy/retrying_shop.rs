@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::envoy::config::endpoints;
 use crate::{
-    Behaviour, Envoy, Origin, Port, Protocol, Reply, Response, Server, ask, frames, new_payment,
+    Behaviour, Envoy, FakeService, Port, Protocol, Reply, Response, Server, ask, frames, new_payment,
 };
 
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
@@ -57,8 +57,8 @@ pub enum Guards {
 
 /// The services behind the routes.
 pub struct RetryingShop {
-    origin: Origin,
-    mirror: Origin,
+    service: FakeService,
+    mirror: FakeService,
     dead: Port,
     refusing: RefusingService,
     guards: Guards,
@@ -73,15 +73,15 @@ pub struct RefusingService {
 
 impl RetryingShop {
     pub async fn start(guards: Guards) -> Self {
-        let origin = Origin::start().await;
-        origin.on(
+        let service = FakeService::start().await;
+        service.on(
             "/",
             Behaviour::func(|seen, nth| async move { reply_by_path(&seen.path, nth) }),
         );
 
-        let mirror = Origin::start().await;
+        let mirror = FakeService::start().await;
         Self {
-            origin,
+            service,
             mirror,
             dead: Port::new(),
             refusing: RefusingService::start(),
@@ -184,7 +184,7 @@ impl RetryingShop {
     }
 
     fn clusters(&self) -> Vec<Value> {
-        let service = self.origin.addr();
+        let service = self.service.addr();
         let dead = self.dead.addr();
         let codec = json!({
             "name": "envoy.filters.http.upstream_codec",
@@ -392,12 +392,12 @@ impl RetryingShop {
                 assert_has_no_trace_of_the_guard(&ask(envoy, Protocol::Http1, &request).await);
 
                 let runs = if self.trusts_retries() { 1 } else { 3 };
-                assert_eq!(self.origin.executions_of(&key), runs, "{route} {behaviour}");
+                assert_eq!(self.service.executions_of(&key), runs, "{route} {behaviour}");
             }
         }
 
         let has_guards_header = self
-            .origin
+            .service
             .requests()
             .iter()
             .any(|seen| seen.header("x-idempotency-sent").is_some());
@@ -419,7 +419,7 @@ impl RetryingShop {
             *status = response.status;
         }
 
-        (statuses, self.origin.executions_of(&key))
+        (statuses, self.service.executions_of(&key))
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::{
-    Behaviour, Client, Origin, PATIENCE, Pending, Protocol, Reply, Request, Response, new_payment,
+    Behaviour, Client, FakeService, PATIENCE, Pending, Protocol, Reply, Request, Response, new_payment,
     poll_until, refusal, send_once,
 };
 
@@ -39,19 +39,19 @@ impl Table {
     }
 
     /// Starts the service, after a request that could not reach it.
-    pub async fn start_service(&self, service: SocketAddr) -> Origin {
+    pub async fn start_service(&self, service: SocketAddr) -> FakeService {
         let (key, request) = new_payment("/waits/for-service");
         assert_eq!(self.ask(&request).await.status, 503);
-        let origin = Origin::start_at(service).await;
+        let fake_service = FakeService::start_at(service).await;
         assert!(self.ask_while(&request, &[409, 503]).await.ran());
-        assert_eq!(origin.executions_of(&key), 1);
-        origin
+        assert_eq!(fake_service.executions_of(&key), 1);
+        fake_service
     }
 
-    pub async fn assert_rows_without_a_crash(&self, origin: &Origin) {
+    pub async fn assert_rows_without_a_crash(&self, fake_service: &FakeService) {
         let (key, request) = new_payment("/gives-up");
-        let barrier = origin.hold("/gives-up");
-        self.begin(origin, &request).await.abort();
+        let barrier = fake_service.hold("/gives-up");
+        self.begin(fake_service, &request).await.abort();
         barrier.open();
         let replay = self.ask(&request).await;
         assert!(replay.is_replay() && replay.status == 200, "{replay:?}");
@@ -66,13 +66,13 @@ impl Table {
                 refusal(422, "mismatch")
             );
         }
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(fake_service.executions_of(&key), 1);
 
         let (key, request) = new_payment("/waits");
-        let barrier = origin.hold("/waits");
-        let first = self.begin(origin, &request).await;
+        let barrier = fake_service.hold("/waits");
+        let first = self.begin(fake_service, &request).await;
         assert_eq!(self.ask(&request).await.kind(), refusal(409, "in-flight"));
-        let duplicate = self.begin(origin, &request).await;
+        let duplicate = self.begin(fake_service, &request).await;
         barrier.open();
         assert!(
             duplicate
@@ -81,21 +81,21 @@ impl Table {
                 .unwrap()
                 .replays(&first.finish().await.unwrap())
         );
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(fake_service.executions_of(&key), 1);
 
         for status in [429, 503] {
             let path = format!("/busy/{status}");
-            origin.on(
+            fake_service.on(
                 &path,
                 Behaviour::Sequence(vec![Reply::status(status), Reply::echo(200)]),
             );
             let (key, request) = new_payment(&path);
             assert_eq!(self.ask(&request).await.status, status);
             assert!(self.ask(&request).await.ran() && self.ask(&request).await.is_replay());
-            assert_eq!(origin.executions_of(&key), 2);
+            assert_eq!(fake_service.executions_of(&key), 2);
         }
 
-        origin
+        fake_service
             .respond("/fails", Reply::status(500))
             .respond("/resets", Reply::hang_up())
             .hold("/hangs");
@@ -105,7 +105,7 @@ impl Table {
             assert_eq!(
                 (
                     self.ask_while(&request, &[409]).await.status,
-                    origin.executions_of(&key)
+                    fake_service.executions_of(&key)
                 ),
                 (424, 1),
                 "{path}"
@@ -116,18 +116,18 @@ impl Table {
     /// `crash` kills every proxy, and starts it again.
     pub async fn assert_crash_runs_nothing_again(
         &self,
-        origin: &Origin,
+        fake_service: &FakeService,
         crash: impl AsyncFnOnce(),
     ) {
         let ((paid_key, paid), (key, running)) = (new_payment("/pay"), new_payment("/crash"));
         let first = self.ask(&paid).await;
-        origin.hold("/crash");
-        let _pending = self.begin(origin, &running).await;
+        fake_service.hold("/crash");
+        let _pending = self.begin(fake_service, &running).await;
         crash().await;
         assert!(self.ask_while(&paid, &[503]).await.replays(&first));
         assert_eq!(self.ask_while(&running, &[409, 503]).await.status, 424);
         assert_eq!(
-            (origin.executions_of(&paid_key), origin.executions_of(&key)),
+            (fake_service.executions_of(&paid_key), fake_service.executions_of(&key)),
             (1, 1)
         );
     }
@@ -148,13 +148,13 @@ impl Table {
     }
 
     /// Sends a request, and returns once the service is executing its key.
-    async fn begin(&self, origin: &Origin, request: &Request) -> Pending {
+    async fn begin(&self, fake_service: &FakeService, request: &Request) -> Pending {
         let pending = Client::connect(self.next_proxy(), Protocol::Http1)
             .await
             .start(&self.signed(request))
             .await
             .unwrap();
-        origin
+        fake_service
             .wait_executions_of(request.value("idempotency-key").unwrap(), 1, PATIENCE)
             .await;
         pending

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::mesh::{self, Cluster, Proxy, REVOKED, Role, Workload};
 use crate::{
-    Barrier, Behaviour, HeldRequest, Origin, PATIENCE, Protocol, Request, Response, all_at_once,
+    Barrier, Behaviour, HeldRequest, FakeService, PATIENCE, Protocol, Request, Response, all_at_once,
     ask, ask_until_decided, begin, documents_of, refusal, unique_key,
 };
 
@@ -21,7 +21,7 @@ const AFTERWARDS: usize = 6;
 
 pub struct Site {
     pub cluster: Cluster,
-    pub origin: Origin,
+    pub service: FakeService,
 }
 
 /// The pods in front of the service, with the names of the guides.
@@ -57,7 +57,7 @@ pub fn payment(key: &str) -> Request {
 impl Site {
     /// The service with its routes on both kinds of gateway, and nothing of the filter.
     pub async fn start() -> Site {
-        let (mut cluster, origin) = (Cluster::default(), Origin::start().await);
+        let (mut cluster, service) = (Cluster::default(), FakeService::start().await);
         let gateway = json!({
             "listeners": [{"name": "http", "protocol": "HTTP", "port": 80}],
             "infrastructure": {"parametersRef": {"group": "gateway.envoyproxy.io", "kind": "EnvoyProxy", "name": "idempotency"}},
@@ -81,8 +81,8 @@ impl Site {
                 .filter(|document| document["kind"] == "VirtualService"),
         );
 
-        cluster.set_endpoints(SERVICE, &[origin.addr()]);
-        Site { cluster, origin }
+        cluster.set_endpoints(SERVICE, &[service.addr()]);
+        Site { cluster, service }
     }
 
     pub async fn pod(&self, workload: &Workload) -> Proxy {
@@ -117,9 +117,9 @@ impl Site {
                 "{what}"
             );
 
-            assert_eq!(self.origin.executions_of(&key), 1, "{what}");
+            assert_eq!(self.service.executions_of(&key), 1, "{what}");
             assert_eq!(
-                self.origin
+                self.service
                     .executions(|seen| seen.path == request.path && seen.body == request.body),
                 1,
                 "{what}"
@@ -142,7 +142,7 @@ impl Site {
     pub async fn assert_race_runs_once(&self, pods: [&Proxy; 2]) {
         let key = unique_key();
         let request = payment(&key);
-        let barrier = self.origin.hold(&request.path);
+        let barrier = self.service.hold(&request.path);
 
         let mut answers: FuturesUnordered<_> = (0..CLIENTS)
             .map(|client| ask(pods[client % 2], Protocol::Http1, &request))
@@ -167,14 +167,14 @@ impl Site {
             first.ran() && retry.replays(first),
             "{first:?}, then {retry:?}"
         );
-        assert_eq!(self.origin.executions_of(key), 1);
+        assert_eq!(self.service.executions_of(key), 1);
     }
 
     /// A payment that has reached the service, which holds it.
     pub async fn running(&self, pod: &Proxy) -> HeldRequest {
         let (key, barrier) = (unique_key(), Barrier::new());
         let request = payment(&key);
-        self.origin
+        self.service
             .on(&request.path, Behaviour::first_waits(&barrier));
         let pending = begin(pod, Protocol::Http1, &request).await;
         barrier.wait_arrived(1, PATIENCE).await;
@@ -201,10 +201,10 @@ impl Site {
             }
         };
 
-        let before = self.origin.executions(|_| true);
+        let before = self.service.executions(|_| true);
         let disturb = async {
             crate::eventually("the load", async || {
-                self.origin.executions(|_| true) >= before + CLIENTS
+                self.service.executions(|_| true) >= before + CLIENTS
             })
             .await;
             disturbance.await;

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::{
-    Envoy, HeldRequest, Origin, Protocol, Redis, Relay, Request, Server, ask, ask_until_decided,
+    Envoy, HeldRequest, FakeService, Protocol, Redis, Relay, Request, Server, ask, ask_until_decided,
     first_payment, new_payment, refusal,
 };
 
@@ -144,10 +144,10 @@ pub struct Losses {
 pub async fn lose_writes_in_a_failover(
     redis: &mut Replicated,
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
 ) -> Losses {
     first_payment(envoy).await;
-    let running = HeldRequest::start(envoy, origin, Protocol::Http1, "/held").await;
+    let running = HeldRequest::start(envoy, service, Protocol::Http1, "/held").await;
     redis.catch_up().await;
     redis.cut_replication().await;
 
@@ -160,7 +160,7 @@ pub async fn lose_writes_in_a_failover(
             answer.ran() || answer.kind() == refusal(503, "store-unavailable"),
             "{answer:?}"
         );
-        assert_eq!(origin.executions_of(key), usize::from(answer.ran()));
+        assert_eq!(service.executions_of(key), usize::from(answer.ran()));
         statuses_while_cut.push(answer.status);
     }
 
@@ -174,8 +174,8 @@ pub async fn lose_writes_in_a_failover(
         statuses_while_cut,
         runs_begun_while_cut: payments
             .iter()
-            .map(|(key, _)| origin.executions_of(key))
+            .map(|(key, _)| service.executions_of(key))
             .collect(),
-        runs_ended_while_cut: origin.executions_of(&held_key),
+        runs_ended_while_cut: service.executions_of(&held_key),
     }
 }

@@ -132,7 +132,7 @@ impl Answer {
     }
 }
 
-/// The origin of a response body.
+/// The service of a response body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// The upstream produced it in this run.

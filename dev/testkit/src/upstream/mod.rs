@@ -1,5 +1,5 @@
 //! The services behind Envoy, which count their executions.
 
 pub mod frames;
-pub mod origin;
-pub mod raw_origin;
+pub mod fake_service;
+pub mod raw_service;

@@ -5,7 +5,7 @@
 //! with what the control plane would give it. `site.assert_protects` checks that a payment runs
 //! once and is replayed.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ async fn assert_protects_behind_the_firewall(site: &mut Site) -> mesh::Proxy {
     )
     .await;
     assert_eq!(
-        (blocked.text().as_str(), site.origin.executions_of(&key)),
+        (blocked.text().as_str(), site.service.executions_of(&key)),
         ("firewall", 0)
     );
 
@@ -106,7 +106,7 @@ async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
     let pod = renamed.pod(&workload(Role::EnvoyGateway)).await;
     let refused = ask(&pod, Protocol::Http1, &payment(&key)).await;
     assert_eq!(
-        (refused.kind(), renamed.origin.executions_of(&key)),
+        (refused.kind(), renamed.service.executions_of(&key)),
         (refusal(503, "store-unavailable"), 0)
     );
 }

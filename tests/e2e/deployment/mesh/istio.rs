@@ -4,7 +4,7 @@
 //! configuration that Istio would make, and `site.pod` starts an Envoy with it.
 //! `site.assert_protects` checks that a payment runs once and is replayed.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use std::time::Duration;
@@ -73,16 +73,16 @@ async fn assert_retries_repeat_nothing_that_reached_the_service(site: &Site, pod
         Reply::hang_up(),
     ] {
         let key = unique_key();
-        site.origin.respond(&payment(&key).path, reply);
+        site.service.respond(&payment(&key).path, reply);
         ask(pod, Protocol::Http1, &payment(&key)).await;
-        assert_eq!(site.origin.executions_of(&key), 1);
+        assert_eq!(site.service.executions_of(&key), 1);
     }
 }
 
 /// Nothing listens at one of the service's two endpoints. The gateway retries at the other one.
 async fn assert_retries_avoid_an_endpoint_that_has_ended(site: &Site, pod: &mesh::Proxy) {
     let ended = Port::new();
-    pod.set_endpoints(SERVICE, &[ended.addr(), site.origin.addr()])
+    pod.set_endpoints(SERVICE, &[ended.addr(), site.service.addr()])
         .await;
     let retries = format!("cluster.outbound|8080||{SERVICE}.upstream_rq_retry_success");
     eventually("a retry that hides the ended pod", async || {
@@ -114,7 +114,7 @@ async fn a_rollout_of_gateways_on_redis_refuses_nothing_and_runs_nothing_twice()
     let mut other_site = linked_site(in_mesh, &redis).await;
     other_site
         .cluster
-        .set_endpoints(SERVICE, &[site.origin.addr()]);
+        .set_endpoints(SERVICE, &[site.service.addr()]);
 
     let (first, second, third) = tokio::join!(
         site.pod(&gateway),
@@ -166,7 +166,7 @@ async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
     for _ in 0..2 {
         assert!(ask(&pod, Protocol::Http1, &payment(&key)).await.ran());
     }
-    assert_eq!(site.origin.executions_of(&key), 2);
+    assert_eq!(site.service.executions_of(&key), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,7 +182,7 @@ async fn a_new_pod_that_cannot_download_the_module_runs_nothing() {
         let (pod, key) = (site.pod(&workload(Role::Gateway)).await, unique_key());
         let answer = ask(&pod, Protocol::Http1, &payment(&key)).await;
         assert_eq!(
-            (answer.status, site.origin.executions_of(&key)),
+            (answer.status, site.service.executions_of(&key)),
             (status, 0),
             "{name}"
         );

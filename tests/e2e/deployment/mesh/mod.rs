@@ -91,7 +91,7 @@ async fn assert_cut_off_payment_runs_once(site: &Site, redis: &Redis, old: Proxy
 
     let (retry, _) = ask_until_decided(other, Protocol::Http1, &running.request).await;
     assert_eq!(
-        (retry.status, site.origin.executions_of(&running.key)),
+        (retry.status, site.service.executions_of(&running.key)),
         (424, 1)
     );
 }

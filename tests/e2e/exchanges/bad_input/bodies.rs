@@ -5,7 +5,7 @@
 //!
 //! The *canary* is a payment from before the bad input, which must still be replayed after it.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::json;
 
@@ -46,7 +46,7 @@ fn cases() -> [Case; 10] {
 }
 
 /// The request runs, its retry is replayed, and the body with the suffix is a mismatch.
-async fn assert_runs_once(envoy: &Envoy, origin: &Origin, case: &Case) {
+async fn assert_runs_once(envoy: &Envoy, service: &FakeService, case: &Case) {
     let (name, key) = (case.name, unique_key());
     let request = Request::post("/pay")
         .key(&key)
@@ -66,7 +66,7 @@ async fn assert_runs_once(envoy: &Envoy, origin: &Origin, case: &Case) {
     let changed = request.body(format!("{}{}", case.body, case.suffix));
     let refused = ask(envoy, Protocol::Http1, &changed).await;
     assert_eq!(refused.kind(), refusal(422, "mismatch"), "{name}");
-    assert_eq!(origin.executions_of(&key), 1, "{name}");
+    assert_eq!(service.executions_of(&key), 1, "{name}");
 }
 
 async fn assert_fallbacks_are_counted(envoy: &Envoy, cases: &[Case]) {
@@ -79,7 +79,7 @@ async fn assert_fallbacks_are_counted(envoy: &Envoy, cases: &[Case]) {
     );
 }
 
-async fn assert_body_above_the_limit_is_refused(envoy: &Envoy, origin: &Origin) {
+async fn assert_body_above_the_limit_is_refused(envoy: &Envoy, service: &FakeService) {
     let key = unique_key();
     let request = Request::post("/pay")
         .key(&key)
@@ -90,7 +90,7 @@ async fn assert_body_above_the_limit_is_refused(envoy: &Envoy, origin: &Origin) 
         .await
         .unwrap();
     assert_eq!(refused.kind(), refusal(413, "payload-too-large"));
-    assert_eq!(origin.executions_of(&key), 0);
+    assert_eq!(service.executions_of(&key), 0);
 }
 
 /// The checks share one Envoy.
@@ -104,15 +104,15 @@ async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
         .workers(1)
         .plugin(plugin)
         .per_connection_buffer_limit_bytes(24 << 20);
-    let (envoy, origin) = builder.with_origin().await;
+    let (envoy, service) = builder.with_service().await;
     let canary = Canary::new(&envoy).await;
 
     let cases = cases();
     for case in &cases {
-        assert_runs_once(&envoy, &origin, case).await;
+        assert_runs_once(&envoy, &service, case).await;
     }
     assert_fallbacks_are_counted(&envoy, &cases).await;
-    assert_body_above_the_limit_is_refused(&envoy, &origin).await;
+    assert_body_above_the_limit_is_refused(&envoy, &service).await;
 
     canary.check_at_the_end(&envoy).await;
 }

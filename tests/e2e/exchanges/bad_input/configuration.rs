@@ -3,7 +3,7 @@
 //! The *canary* is a payment from before the bad input, which must still be replayed after it.
 //! Envoy logs `Function: proxy_on_` when a VM crashes.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -80,7 +80,7 @@ async fn assert_other_message_types_are_refused(envoy: &mut Envoy) {
 /// Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
-    let (mut envoy, _origin, canary) = one_worker(default_plugin()).await;
+    let (mut envoy, _service, canary) = one_worker(default_plugin()).await;
 
     assert_malformed_settings_are_refused(&mut envoy).await;
     canary.check_at_the_end(&envoy).await;
@@ -105,10 +105,10 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
         "release_statuses": [503], "lock_ttl": "2s", "key": {"max_length": 40}
     }));
     plugin["statuses"] = json!({"mismatch": 409});
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .plugin(plugin)
         .main(|main| main.filter_mut().plugin_as_struct = true)
-        .with_origin()
+        .with_service()
         .await;
 
     for proto in Protocol::BOTH {
@@ -134,6 +134,6 @@ async fn a_struct_configures_the_filter_as_the_text_does() {
             let answer = ask(&envoy, proto, &request).await;
             assert_eq!(answer.kind(), refusal(status, kind), "{answer:?}");
         }
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 }

@@ -3,7 +3,7 @@
 //! None may *trap*, that is crash, the filter's VM. The *canary* is a payment from before the bad
 //! input, which must still be replayed after it.
 //!
-//! `origin` is the service, and counts how often each key has reached it. A response `ran()` if it
+//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
 //! is a 200 and no replay.
 
 use serde_json::{Value, json};
@@ -33,7 +33,7 @@ async fn send_raw(envoy: &Envoy, bytes: &[u8]) {
 /// With `value` in any of these headers, a request runs once and is replayed.
 async fn assert_ordinary_headers_pass(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     value: &[u8],
 ) {
@@ -62,9 +62,9 @@ async fn assert_ordinary_headers_pass(
 
         let first = ask(envoy, proto, &request).await;
         assert!(first.ran(), "{what}: {first:?}");
-        assert_replayed(envoy, origin, proto, &request, &first).await;
+        assert_replayed(envoy, service, proto, &request, &first).await;
         if name == "x-any" {
-            let seen = origin.requests().pop().unwrap();
+            let seen = service.requests().pop().unwrap();
             assert_eq!(seen.header_lines(name), [value], "{what}");
         }
     }
@@ -74,7 +74,7 @@ async fn assert_ordinary_headers_pass(
 /// and the paths choose among the rules of `plugin_with_three_scopes`.
 async fn assert_callers_stay_distinct(
     envoy: &Envoy,
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     value: &[u8],
 ) {
@@ -92,7 +92,7 @@ async fn assert_callers_stay_distinct(
         );
         let request = request.key(&key).body("b");
 
-        let before = origin.executions_of(&key);
+        let before = service.executions_of(&key);
         let first = ask(envoy, proto, &request).await;
         let again = ask(envoy, proto, &request).await;
         // A comma makes a header a list, which names no caller. A property may contain one.
@@ -105,12 +105,12 @@ async fn assert_callers_stay_distinct(
             (first.status, first.body),
             "{what}"
         );
-        assert_eq!(origin.executions_of(&key) - before, ran, "{what}");
+        assert_eq!(service.executions_of(&key) - before, ran, "{what}");
     }
 }
 
 /// A key is invalid with `value` in it, whether alone, in quotes or after a letter.
-async fn assert_keys_are_refused(envoy: &Envoy, origin: &Origin, proto: Protocol, value: &[u8]) {
+async fn assert_keys_are_refused(envoy: &Envoy, service: &FakeService, proto: Protocol, value: &[u8]) {
     for key in [
         value.to_vec(),
         [b"\"", value, b"\""].concat(),
@@ -124,7 +124,7 @@ async fn assert_keys_are_refused(envoy: &Envoy, origin: &Origin, proto: Protocol
             "{proto:?} {}",
             key.escape_ascii()
         );
-        assert_eq!(origin.executions(|seen| seen.key() == Some(&key)), 0);
+        assert_eq!(service.executions(|seen| seen.key() == Some(&key)), 0);
     }
 }
 
@@ -158,7 +158,7 @@ async fn send_in_framing_headers(envoy: &Envoy, proto: Protocol, value: &[u8]) {
 
 /// Envoy itself refuses a header whose name is not UTF-8. The filter then sees a response without
 /// having seen its request.
-async fn assert_header_names_are_refused(envoy: &Envoy, origin: &Origin) {
+async fn assert_header_names_are_refused(envoy: &Envoy, service: &FakeService) {
     let start =
         b"POST /pay HTTP/1.1\r\nhost: a\r\nx-account-id: alice\r\nidempotency-key: odd-name\r\nx-";
     for name in NOT_UTF8 {
@@ -168,7 +168,7 @@ async fn assert_header_names_are_refused(envoy: &Envoy, origin: &Origin) {
         )
         .await;
     }
-    assert_eq!(origin.executions_of("odd-name"), 0);
+    assert_eq!(service.executions_of("odd-name"), 0);
 }
 
 /// The caller is `x-account-id` by default, `authorization` below `/auth`, and `x-tenant`, read as a
@@ -195,13 +195,13 @@ fn plugin_with_three_scopes() -> Value {
 /// avoid them for every header. The checks share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
-    let (envoy, origin, canary) = one_worker(plugin_with_three_scopes()).await;
+    let (envoy, service, canary) = one_worker(plugin_with_three_scopes()).await;
 
     for proto in Protocol::BOTH {
         for value in NOT_UTF8 {
-            assert_ordinary_headers_pass(&envoy, &origin, proto, value).await;
-            assert_callers_stay_distinct(&envoy, &origin, proto, value).await;
-            assert_keys_are_refused(&envoy, &origin, proto, value).await;
+            assert_ordinary_headers_pass(&envoy, &service, proto, value).await;
+            assert_callers_stay_distinct(&envoy, &service, proto, value).await;
+            assert_keys_are_refused(&envoy, &service, proto, value).await;
             send_in_framing_headers(&envoy, proto, value).await;
 
             canary
@@ -210,12 +210,12 @@ async fn bytes_beyond_utf8_in_any_request_header_never_trap() {
         }
     }
 
-    assert_header_names_are_refused(&envoy, &origin).await;
+    assert_header_names_are_refused(&envoy, &service).await;
     canary.check_at_the_end(&envoy).await;
 }
 
 /// Each request runs once, and its retry is replayed.
-async fn assert_many_headers_are_protected(envoy: &Envoy, origin: &RawOrigin, proto: Protocol) {
+async fn assert_many_headers_are_protected(envoy: &Envoy, service: &RawService, proto: Protocol) {
     // Each row has a path, a number of headers, and the length of each value.
     for (path, lines, length) in [
         ("/pay", 1500, 10),
@@ -237,14 +237,14 @@ async fn assert_many_headers_are_protected(envoy: &Envoy, origin: &RawOrigin, pr
             let answer = ask(envoy, proto, &request).await;
             let found = (answer.status, answer.header("idempotent-replayed"));
             assert_eq!(found, (200, replayed), "{what}: {answer:?}");
-            assert_eq!(origin.executions_of(&key), 1, "{what}");
+            assert_eq!(service.executions_of(&key), 1, "{what}");
         }
     }
 }
 
 async fn assert_huge_keys_and_callers_are_refused(
     envoy: &Envoy,
-    origin: &RawOrigin,
+    service: &RawService,
     proto: Protocol,
 ) {
     #[rustfmt::skip]
@@ -255,31 +255,31 @@ async fn assert_huge_keys_and_callers_are_refused(
         (Request::post("/pay").key(unique_key()).account("a".repeat(60_000)), "invalid-scope"),
     ];
     for (request, kind) in cases {
-        let before = origin.requests().len();
+        let before = service.requests().len();
         let answer = ask(envoy, proto, &request.body("b")).await;
         assert_eq!(answer.kind(), refusal(400, kind), "{answer:?}");
         // The refusal is short, so it doesn't quote the value.
         assert!(answer.body.len() < 1000, "{answer:?}");
-        assert_eq!(origin.requests().len(), before);
+        assert_eq!(service.requests().len(), before);
     }
 }
 
 /// The checks share one Envoy, whose own limits for headers are raised.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_with_thousands_of_headers_are_protected_like_any_other() {
-    let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
+    let service = RawService::start(RawReply::whole(200, &[], b"fine")).await;
     let mut plugin = plugin_with(json!({}));
     // This rule covers `/pass`. If the filter missed the key, a request there would run twice.
     let pass = rule_for("pass", json!({"scope": "shared", "missing_key": "pass"}));
     plugin["rules"].as_array_mut().unwrap().insert(0, pass);
     let limits = json!({"max_request_headers_kb": 4096, "common_http_protocol_options": {"max_headers_count": 5000}});
     let options = Envoy::builder().workers(1).plugin(plugin).hcm_patch(limits);
-    let envoy = options.origin_addr(origin.addr()).start().await;
+    let envoy = options.service_addr(service.addr()).start().await;
     let canary = Canary::new(&envoy).await;
 
     for proto in Protocol::BOTH {
-        assert_many_headers_are_protected(&envoy, &origin, proto).await;
-        assert_huge_keys_and_callers_are_refused(&envoy, &origin, proto).await;
+        assert_many_headers_are_protected(&envoy, &service, proto).await;
+        assert_huge_keys_and_callers_are_refused(&envoy, &service, proto).await;
         canary.check(&envoy, "headers in thousands").await;
     }
     canary.check_at_the_end(&envoy).await;

@@ -76,12 +76,12 @@ impl Canary {
 }
 
 /// Starts Envoy with one worker in front of a new origin.
-async fn one_worker(plugin: Value) -> (Envoy, Origin, Canary) {
-    let (envoy, origin) = Envoy::builder()
+async fn one_worker(plugin: Value) -> (Envoy, FakeService, Canary) {
+    let (envoy, service) = Envoy::builder()
         .workers(1)
         .plugin(plugin)
-        .with_origin()
+        .with_service()
         .await;
     let canary = Canary::new(&envoy).await;
-    (envoy, origin, canary)
+    (envoy, service, canary)
 }

@@ -173,7 +173,7 @@ fn random_http1_request(rng: &mut Rng) -> (Vec<u8>, bool) {
 /// The VM survives a few hundred seeded HTTP/1.1 mutations and still protects requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_http1_requests_never_trap_the_filter() {
-    let (envoy, _origin, canary) = one_worker(fuzzed_plugin()).await;
+    let (envoy, _service, canary) = one_worker(fuzzed_plugin()).await;
 
     let mut rng = Rng::new(0x1d_e2e1);
     let mut answered = 0;
@@ -269,7 +269,7 @@ fn random_http2_request(rng: &mut Rng) -> Request {
 /// Mutates HTTP/2 requests, with random frame sizes, resets and trailers.
 #[tokio::test(flavor = "multi_thread")]
 async fn random_http2_requests_never_trap_the_filter() {
-    let (envoy, _origin, canary) = one_worker(fuzzed_plugin()).await;
+    let (envoy, _service, canary) = one_worker(fuzzed_plugin()).await;
 
     let mut rng = Rng::new(0x2d_e2e2);
     let (mut answered, mut reset) = (0, 0);

@@ -3,7 +3,7 @@
 //! The default rule covers every POST. The *canary* is a payment from before the bad input, which
 //! must still be replayed after it. To *trap* is to crash the filter's VM.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::json;
 
@@ -89,13 +89,13 @@ fn assert_is_exact_replay(replay: &Response, first: &Response, name: &str) {
 /// Sends a request that the service answers with the row `name`, and retries it.
 async fn assert_runs_once(
     envoy: &Envoy,
-    origin: &RawOrigin,
+    service: &RawService,
     proto: Protocol,
     name: &str,
     retry: Retry,
 ) {
     let key = unique_key();
-    // The request's `origin` header has the value that the row "cors" allows.
+    // The request's `service` header has the value that the row "cors" allows.
     let request = Request::post(&format!("/{name}"))
         .key(&key)
         .header("origin", b"\xff")
@@ -103,7 +103,7 @@ async fn assert_runs_once(
 
     // This is an error if the response breaks off.
     let first = send_once(envoy.addr(), proto, &request).await;
-    assert_eq!(origin.executions_of(&key), 1, "{name}");
+    assert_eq!(service.executions_of(&key), 1, "{name}");
 
     for _ in 0..2 {
         let again = ask(envoy, proto, &request).await;
@@ -136,12 +136,12 @@ async fn assert_runs_once(
         assert_eq!(again.json()["original_status"], 200, "{name}: {again:?}");
     }
 
-    assert_eq!(origin.executions_of(&key), 1, "{proto:?} {name} ran again");
+    assert_eq!(service.executions_of(&key), 1, "{proto:?} {name} ran again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn strange_responses_never_trap_and_never_run_twice() {
-    let origin = RawOrigin::start(RawReply::whole(200, &[], b"fine")).await;
+    let service = RawService::start(RawReply::whole(200, &[], b"fine")).await;
     // Envoy itself must accept more and larger headers than a replay may have.
     let cluster = json!({"typed_extension_protocol_options": {
         "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
@@ -152,7 +152,7 @@ async fn strange_responses_never_trap_and_never_run_twice() {
     }});
     let envoy = Envoy::builder()
         .workers(1)
-        .origin_addr(origin.addr())
+        .service_addr(service.addr())
         .cluster_patch(cluster)
         .start()
         .await;
@@ -165,15 +165,15 @@ async fn strange_responses_never_trap_and_never_run_twice() {
         } else {
             End::KeepOpen
         };
-        origin.set(RawReply::new(&bytes, end));
+        service.set(RawReply::new(&bytes, end));
 
         for proto in Protocol::BOTH {
-            assert_runs_once(&envoy, &origin, proto, name, retry).await;
+            assert_runs_once(&envoy, &service, proto, name, retry).await;
         }
         assert!(!envoy.has_trapped(), "{name}\n{}", envoy.log_text());
     }
 
     // The canary's check sends new payments, which need an ordinary response.
-    origin.set(RawReply::whole(200, &[], b"fine"));
+    service.set(RawReply::whole(200, &[], b"fine"));
     canary.check_at_the_end(&envoy).await;
 }

@@ -6,7 +6,7 @@
 //! The build with test hooks provokes what Envoy hardly does by itself. To *trap* is to crash the
 //! VM.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::json;
 
@@ -16,10 +16,10 @@ use testkit::*;
 /// read them in a way that doesn't.
 #[tokio::test(flavor = "multi_thread")]
 async fn header_maps_that_are_not_there_never_trap() {
-    let (envoy, origin) = Envoy::builder()
+    let (envoy, service) = Envoy::builder()
         .workers(1)
         .wasm(Wasm::TestHooks)
-        .with_origin()
+        .with_service()
         .await;
     for proto in Protocol::BOTH {
         let key = unique_key();
@@ -36,7 +36,7 @@ async fn header_maps_that_are_not_there_never_trap() {
                 "{proto:?}: {answer:?}"
             );
         }
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
     }
 
     // The log shows that the hook has run, and that nothing has panicked.
@@ -52,10 +52,10 @@ async fn header_maps_that_are_not_there_never_trap() {
 /// configuration must still create one, which refuses the request.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plugin_without_a_configuration_refuses_every_request() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let builder = Envoy::builder()
         .wasm(Wasm::TestHooks)
-        .origin_addr(origin.addr());
+        .service_addr(service.addr());
     // The role makes the plugin act as if it had got no configuration.
     let envoy = builder
         .plugin(json!("{\"test_role\":\"unconfigured\"}"))
@@ -70,6 +70,6 @@ async fn a_plugin_without_a_configuration_refuses_every_request() {
             assert_eq!(answer.status, 503, "{proto:?}: {answer:?}");
         }
     }
-    assert_eq!(origin.requests().len(), 0);
+    assert_eq!(service.requests().len(), 0);
     assert!(!envoy.log_contains("panicked"), "{}", envoy.log_text());
 }

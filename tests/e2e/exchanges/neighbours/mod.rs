@@ -4,7 +4,7 @@
 //! module, and one without. Through both, a client must get the same response, and with the module
 //! its retry must get the replay.
 //!
-//! `origin` is the service, and counts how often each key has reached it.
+//! `service` is the service, and counts how often each key has reached it.
 
 mod filters;
 mod processor;
@@ -240,7 +240,7 @@ enum Verdict {
 /// says what the module did wrong.
 async fn compare(
     [with, without]: [SocketAddr; 2],
-    origin: &Origin,
+    service: &FakeService,
     proto: Protocol,
     path: &str,
 ) -> Result<Verdict, String> {
@@ -260,7 +260,7 @@ async fn compare(
     let first = send(with, proto, &request).await;
     let retry = retry_while_in_flight(with, proto, &request).await;
 
-    let runs = origin.executions_of(&key);
+    let runs = service.executions_of(&key);
     if runs != 1 {
         return Err(format!("it ran {runs} times"));
     }
@@ -301,12 +301,12 @@ async fn compare(
 }
 
 /// Returns a path for each kind of execution and of response, and lets the service answer it. Each kind meets both protocols.
-fn cases(origin: &Origin) -> Vec<(Protocol, String)> {
+fn cases(service: &FakeService) -> Vec<(Protocol, String)> {
     let mut cases = Vec::new();
     for (row, execution) in EXECUTIONS.iter().enumerate() {
         for (column, (name, reply)) in responses().into_iter().enumerate() {
             let path = format!("/{execution}/{name}");
-            origin.respond(&path, reply);
+            service.respond(&path, reply);
             // The protocol alternates from one response to the next, and from one execution to the
             // next. gRPC needs HTTP/2.
             let is_http2 = name.ends_with("grpc") || (row + column) % 2 == 0;
@@ -325,15 +325,15 @@ fn cases(origin: &Origin) -> Vec<(Protocol, String)> {
 
 /// Runs all cases through each chain, in one Envoy.
 async fn check(chains: Vec<Chain>) {
-    let (origin, authorizer, redis) =
-        tokio::join!(Origin::start(), Origin::start(), Redis::start());
-    let (processor, cases) = (processor::start(), cases(&origin));
+    let (service, authorizer, redis) =
+        tokio::join!(FakeService::start(), FakeService::start(), Redis::start());
+    let (processor, cases) = (processor::start(), cases(&service));
 
     let builder = linked(Envoy::builder(), redis.addr(), Pace::PATIENT)
         .workers(1)
         .without_filter()
-        .origin_addr(origin.addr())
-        .origin_http2(true)
+        .service_addr(service.addr())
+        .service_http2(true)
         .extra_cluster(cluster(AUTHORIZER, authorizer.addr(), false))
         .extra_cluster(cluster(PROCESSOR, processor.addr, true));
     let listeners = chains
@@ -354,14 +354,14 @@ async fn check(chains: Vec<Chain>) {
     } in chains
     {
         let addrs = [&with, &without].map(|listener| envoy.addr_of(&listener.name));
-        let (origin, cases) = (origin.clone(), cases.clone());
+        let (service, cases) = (service.clone(), cases.clone());
         tasks.spawn(async move {
             let mut faults = Vec::new();
             for (proto, path) in cases {
                 // Only a large response in small buffers may fail without the module.
                 let may_overflow =
                     path.contains("large") && with.per_connection_buffer_limit_bytes.is_some();
-                let fault = match compare(addrs, &origin, proto, &path).await {
+                let fault = match compare(addrs, &service, proto, &path).await {
                     Ok(Verdict::SameWithTheModule) => continue,
                     Ok(Verdict::FailsWithoutTheModule) if may_overflow => continue,
                     Ok(Verdict::FailsWithoutTheModule) => "it fails without the module".to_owned(),

@@ -130,7 +130,7 @@ async fn envoy(service: SocketAddr, redis: &Redis) -> Envoy {
         .workers(1)
         .plugin(plugin)
         .grpc()
-        .origin_addr(service)
+        .service_addr(service)
         .access_log_format(LOG);
     // The native module reads the environment of Envoy.
     let builder = secrets

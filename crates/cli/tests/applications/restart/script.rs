@@ -7,7 +7,7 @@
 //! service's cluster is named `payments`, and in the guide's own Envoy `shop`.
 
 use serde_json::json;
-use testkit::{Origin, Port, Reply, Request, eventually, unique_key};
+use testkit::{FakeService, Port, Reply, Request, eventually, unique_key};
 
 use crate::command::replaced;
 use crate::restart::front::{Front, guides_file, pausable_file, payment, shop_cluster};
@@ -42,7 +42,7 @@ async fn a_failed_restart_ends_the_pause() {
     let mut site = Site::behind_run().await;
     let closed = Port::new();
     let never_ready = format!("--timeout 1 --ready 'http://{}' -- true", closed.addr());
-    let login = Origin::start().await;
+    let login = FakeService::start().await;
     login.respond("/", Reply::status(302));
     let redirected = format!("--timeout 1 --ready 'http://{}' -- true", login.addr());
 

@@ -7,7 +7,7 @@ use testkit::cli::Cli;
 use testkit::envoy::config::cluster;
 use testkit::manifests::edit;
 use testkit::merge::value_of;
-use testkit::{Envoy, Origin, Port, Protocol, Redis, exit, new_payment, replace_text, send_once};
+use testkit::{Envoy, FakeService, Port, Protocol, Redis, exit, new_payment, replace_text, send_once};
 
 use super::{Folder, PAYMENTS, REDIS, SHOP};
 
@@ -39,7 +39,7 @@ fn the_label_caller_is_written_for_a_claim_and_suggested_for_a_header() {
 }
 
 /// A bootstrap with a listener for each service, which has its name.
-fn two_listeners(services: &[(&str, Origin); 2], ports: [u16; 2]) -> String {
+fn two_listeners(services: &[(&str, FakeService); 2], ports: [u16; 2]) -> String {
     let source = value_of(include_str!("../../released/0.5.0/into-source.yaml"));
 
     let (mut listeners, mut clusters) = (Vec::new(), Vec::new());
@@ -60,8 +60,8 @@ fn two_listeners(services: &[(&str, Origin); 2], ports: [u16; 2]) -> String {
 async fn two_listeners_that_are_separated_as_advised_each_run_a_payment_once() {
     let redis = Redis::start().await;
     let services = [
-        ("ingress", Origin::start().await),
-        ("sandbox", Origin::start().await),
+        ("ingress", FakeService::start().await),
+        ("sandbox", FakeService::start().await),
     ];
     // The test's Envoy chooses the port of `ingress` itself.
     let sandbox = Port::new();

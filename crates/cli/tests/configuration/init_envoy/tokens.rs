@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use ring::hmac;
 use serde_json::json;
 use testkit::manifests::edit;
-use testkit::{Envoy, Origin, Protocol, Redis, ask, exit, move_cluster, new_payment};
+use testkit::{Envoy, FakeService, Protocol, Redis, ask, exit, move_cluster, new_payment};
 
 use super::{Folder, PAYMENTS, REDIS, SHOP};
 
@@ -54,7 +54,7 @@ fn with_metadata_key(key: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token() {
-    let (origin, redis) = (Origin::start().await, Redis::start().await);
+    let (service, redis) = (FakeService::start().await, Redis::start().await);
 
     // `jwt_authn` lets any request pass, so the filter itself must refuse those without a caller.
     let lenient = "{ requires_any: { requirements: [{ provider_name: login }, { provider_name: partner }, { allow_missing_or_failed: {} }] } }";
@@ -66,7 +66,7 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
     let mut bootstrap = folder.protect();
     let module = folder.0.path().join("idempotency.wasm");
     testkit::replace_text(&mut bootstrap, "idempotency.wasm", module.to_str().unwrap());
-    move_cluster(&mut bootstrap, "shop", origin.addr());
+    move_cluster(&mut bootstrap, "shop", service.addr());
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
     let (key, payment) = new_payment("/payments");
@@ -85,7 +85,7 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
         let retry = ask(&envoy, Protocol::Http1, &request).await;
 
         assert!(retry.replays(&first), "{first:?} {retry:?}");
-        assert_eq!(origin.executions_of(&key), executions_so_far);
+        assert_eq!(service.executions_of(&key), executions_so_far);
     }
 
     // One request has no token, and the other a false signature. Neither adds an execution.
@@ -94,7 +94,7 @@ async fn each_caller_runs_once_with_one_key_and_nobody_without_a_verified_token(
     for request in [payment.clone(), payment.header("authorization", unsigned)] {
         let refusal = ask(&envoy, Protocol::Http1, &request).await;
 
-        assert_eq!((refusal.status, origin.executions_of(&key)), (400, 3));
+        assert_eq!((refusal.status, service.executions_of(&key)), (400, 3));
     }
 }
 

@@ -9,7 +9,7 @@
 use testkit::manifests::edit;
 use testkit::scratch::Scratch;
 use testkit::{
-    Barrier, Behaviour, Envoy, Origin, PATIENCE, Port, Protocol, Reply, Request, ask, new_payment,
+    Barrier, Behaviour, Envoy, FakeService, PATIENCE, Port, Protocol, Reply, Request, ask, new_payment,
     unique_key,
 };
 
@@ -43,7 +43,7 @@ async fn lines_of(envoy: &Envoy, request: &Request) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_has_one_line_with_its_host_and_flags() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/payments/created", Reply::echo(201));
     service.respond("/payments/failing", Reply::status(500));
     service.respond("/payments/reset", Reply::hang_up());
@@ -73,7 +73,7 @@ async fn a_payment_has_one_line_with_its_host_and_flags() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_is_not_detached_keeps_its_line() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protect(&shop("logging.yaml")).start(&service).await;
 
     assert_a_replay_and_a_refusal_have_no_host(&envoy, &service).await;
@@ -83,7 +83,7 @@ async fn a_request_that_is_not_detached_keeps_its_line() {
     assert_eq!(detached_requests(&envoy).await, 1);
 }
 
-async fn assert_a_replay_and_a_refusal_have_no_host(envoy: &Envoy, service: &Origin) {
+async fn assert_a_replay_and_a_refusal_have_no_host(envoy: &Envoy, service: &FakeService) {
     let (key, payment) = new_payment("/payments");
     assert!(send(envoy, &payment).await.ran());
 
@@ -94,7 +94,7 @@ async fn assert_a_replay_and_a_refusal_have_no_host(envoy: &Envoy, service: &Ori
 }
 
 /// Sends a GET, which no rule covers, and two payments that run inline.
-async fn assert_forwarded_requests_have_the_services_host(envoy: &Envoy, service: &Origin) {
+async fn assert_forwarded_requests_have_the_services_host(envoy: &Envoy, service: &FakeService) {
     let forwarded = [format!("200 - {}", service.addr())];
 
     let read = Request::get("/payments");
@@ -113,7 +113,7 @@ async fn assert_forwarded_requests_have_the_services_host(envoy: &Envoy, service
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_result_has_a_line_after_its_client_has_left() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protect(&shop("logging.yaml")).start(&service).await;
 
     let (key, payment) = labelled_payment("/payments");
@@ -128,7 +128,7 @@ async fn the_result_has_a_line_after_its_client_has_left() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_result_has_a_line_after_respond_timeout() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let barrier = Barrier::new();
     service.on(
         "/payments",
@@ -152,7 +152,7 @@ async fn the_result_has_a_line_after_respond_timeout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_has_a_line_if_the_execution_listener_is_unreachable() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let closed = Port::new();
     let mut protected = protect(&shop("logging.yaml"));
     protected.redirect("idempotency-execute", closed.addr());
@@ -173,7 +173,7 @@ async fn a_format_that_needs_the_clients_connection_keeps_both_lines() {
     protected.assert_says(TWO_LINES);
     protected.assert_says("may lack %PROTOCOL%");
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
     let (key, payment) = new_payment("/payments");
 
@@ -196,7 +196,7 @@ async fn the_native_module_keeps_both_lines() {
     let protected = Protected::native(&scratch, DETACHED_RULE, &source);
     protected.assert_says(TWO_LINES);
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
     let (key, payment) = new_payment("/payments");
 
@@ -215,7 +215,7 @@ async fn the_users_filter_applies_on_both_listeners() {
               status_code_filter:
                 comparison: { op: GE, value: { default_value: 400, runtime_key: logged_status } }";
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/", Reply::status(404));
     service.respond("/payments", Reply::echo(201));
     service.respond("/payments/failing", Reply::status(500));

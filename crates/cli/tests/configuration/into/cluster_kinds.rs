@@ -13,7 +13,7 @@ use testkit::envoy::config;
 use testkit::merge::value_of;
 use testkit::retrying_shop::RefusingService;
 use testkit::shipped::manager;
-use testkit::{Envoy, Origin, Reply, Tls, deep_merge, move_cluster, new_payment};
+use testkit::{Envoy, FakeService, Reply, Tls, deep_merge, move_cluster, new_payment};
 
 use super::protected::{Protected, detached_requests, first_host, send};
 
@@ -41,7 +41,7 @@ const MAX_RESPONSE_HEADERS: usize = 20;
 
 /// A service behind an Envoy of its own, which accepts HTTP/3 and retries nothing.
 struct Http3Service {
-    origin: Origin,
+    service: FakeService,
     address: SocketAddr,
     tls: Tls,
     _envoy: Envoy,
@@ -55,11 +55,11 @@ impl Http3Service {
         for index in 0..=MAX_RESPONSE_HEADERS {
             oversized = oversized.header(&format!("x-padding-{index}"), "1");
         }
-        let origin = start_service(oversized).await;
+        let service = start_service(oversized).await;
 
         let tls = Tls::new("DNS:shop.test");
         let mut bootstrap = value_of(PLAIN_SHOP);
-        move_cluster(&mut bootstrap, "shop", origin.addr());
+        move_cluster(&mut bootstrap, "shop", service.addr());
         let listeners = bootstrap["static_resources"]["listeners"].as_array_mut();
         listeners.unwrap().push(quic_listener(&tls));
         let envoy = Envoy::shipped(bootstrap).native(false).start().await;
@@ -68,7 +68,7 @@ impl Http3Service {
         let address = listing.lines().find_map(|line| line.strip_prefix("quic::"));
 
         Self {
-            origin,
+            service,
             address: address.expect("the QUIC listener").parse().unwrap(),
             tls,
             _envoy: envoy,
@@ -122,8 +122,8 @@ fn quic_listener(tls: &Tls) -> Value {
 }
 
 /// Starts a service that answers the fault `reset` with this reply, and `busy` with 503.
-async fn start_service(reset: Reply) -> Origin {
-    let service = Origin::start().await;
+async fn start_service(reset: Reply) -> FakeService {
+    let service = FakeService::start().await;
 
     for rule in ["inline", "Inline", "detached", "uncovered"] {
         for route in ROUTES {
@@ -196,7 +196,7 @@ async fn start_shop(clusters: &[Value], flags: &[&str]) -> Envoy {
 }
 
 /// Checks that a payment which fails runs once under a rule, and three times without one.
-async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &Origin) {
+async fn assert_only_uncovered_requests_run_again(envoy: &Envoy, service: &FakeService) {
     for route in ROUTES {
         for fault in ["busy", "reset"] {
             assert_payment(
@@ -242,7 +242,7 @@ struct Outcome {
 }
 
 /// Sends one payment, and asserts its status and how often the service has run it.
-async fn assert_payment(envoy: &Envoy, service: &Origin, path: &str, expected: Outcome) {
+async fn assert_payment(envoy: &Envoy, service: &FakeService, path: &str, expected: Outcome) {
     let (key, request) = new_payment(path);
     let response = send(envoy, &request).await;
 
@@ -253,7 +253,7 @@ async fn assert_payment(envoy: &Envoy, service: &Origin, path: &str, expected: O
     );
 }
 
-async fn assert_reset_blocks_the_key(envoy: &Envoy, service: &Origin, path: &str) {
+async fn assert_reset_blocks_the_key(envoy: &Envoy, service: &FakeService, path: &str) {
     let (key, request) = new_payment(path);
     let first = send(envoy, &request).await;
     let retry = send(envoy, &request).await;
@@ -268,7 +268,7 @@ async fn assert_reset_blocks_the_key(envoy: &Envoy, service: &Origin, path: &str
 }
 
 /// Checks that the guard itself stops the router's retry of a reset, on both listeners.
-async fn assert_guard_stops_the_retry(envoy: &Envoy, service: &Origin) {
+async fn assert_guard_stops_the_retry(envoy: &Envoy, service: &FakeService) {
     for path in ["/inline/policy/reset", "/detached/header/reset"] {
         assert_payment(
             envoy,
@@ -337,7 +337,7 @@ async fn an_http3_cluster_runs_a_payment_once() {
     let service = Http3Service::start().await;
     let envoy = start_shop(&[service.cluster("shop")], &VOUCH_FOR_HTTP3).await;
 
-    assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
+    assert_only_uncovered_requests_run_again(&envoy, &service.service).await;
 }
 
 /// The cluster is an aggregate whose member speaks HTTP/3.
@@ -347,13 +347,13 @@ async fn an_http3_member_runs_a_payment_once() {
     let clusters = aggregate_of(service.cluster("member"));
     let envoy = start_shop(&clusters, &VOUCH_FOR_MEMBERS).await;
 
-    assert_only_uncovered_requests_run_again(&envoy, &service.origin).await;
+    assert_only_uncovered_requests_run_again(&envoy, &service.service).await;
 
     // The rule covers `/Inline/` too, but the routes that `--into` adds don't match that spelling.
     // So the router tries again, and the guard must stop it with 502.
     assert_payment(
         &envoy,
-        &service.origin,
+        &service.service,
         "/Inline/policy/reset",
         Outcome {
             status: 502,
@@ -366,7 +366,7 @@ async fn an_http3_member_runs_a_payment_once() {
     for path in ["/inline/policy/reset", "/detached/header/reset"] {
         assert_payment(
             &envoy,
-            &service.origin,
+            &service.service,
             path,
             Outcome {
                 status: 503,

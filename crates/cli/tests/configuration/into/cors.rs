@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 use testkit::shipped::manager;
-use testkit::{Origin, Reply, Request, unique_key};
+use testkit::{FakeService, Reply, Request, unique_key};
 
 use super::protected::{Protected, send};
 use super::{SHOP, insert};
@@ -100,7 +100,7 @@ async fn assert_the_filters_headers_are_appended(routes: &Value) {
         protected.messages
     );
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
 
     let preflight = Request::new("OPTIONS", "/payments")
@@ -132,7 +132,7 @@ async fn the_service_keeps_exposing_its_own_headers() {
     let routes = table(json!({}), json!({"route": {"cors": policy}}));
     let source = shop(filter("cors.v3.Cors", json!({})), &routes);
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond(
         "/",
         Reply::status(201).header("access-control-expose-headers", "location"),

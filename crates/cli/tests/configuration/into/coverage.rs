@@ -10,7 +10,7 @@ use testkit::cli::run_in;
 use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Request, exit, unique_key};
+use testkit::{FakeService, Request, exit, unique_key};
 
 use super::insert;
 use super::protected::{DETACHED_RULE, Protected, send, shop};
@@ -75,7 +75,7 @@ fn rule_for(prefix: &str) -> String {
 
 /// Sends a payment to `/api/payments` and retries it. Returns how often the service ran.
 async fn executions(protected: Protected) -> usize {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
 
     let key = unique_key();

@@ -8,14 +8,14 @@
 use serde_json::Value;
 use testkit::manifests::edit;
 use testkit::scratch::Scratch;
-use testkit::{Envoy, Origin, Reply, Request, assert_runs_once, new_payment, unique_key};
+use testkit::{Envoy, FakeService, Reply, Request, assert_runs_once, new_payment, unique_key};
 
 use super::protected::{
     DETACHED_RULE, Protected, RUNS_INLINE, detached_requests, retry, send, send_and_leave, shop,
 };
 
 /// Asserts that a payment's result is replayed after its client has left.
-async fn assert_outlives_client(envoy: &Envoy, service: &Origin, path: &str) {
+async fn assert_outlives_client(envoy: &Envoy, service: &FakeService, path: &str) {
     let (key, payment) = new_payment(path);
     send_and_leave(envoy, service, &payment).await;
 
@@ -26,7 +26,7 @@ async fn assert_outlives_client(envoy: &Envoy, service: &Origin, path: &str) {
 
 /// Asserts that a payment runs inline: if its client leaves, the outcome is unknown, and the retry
 /// gets 424.
-async fn assert_ends_with_client(envoy: &Envoy, service: &Origin, path: &str) {
+async fn assert_ends_with_client(envoy: &Envoy, service: &FakeService, path: &str) {
     let (key, payment) = new_payment(path);
     send_and_leave(envoy, service, &payment).await;
 
@@ -36,7 +36,7 @@ async fn assert_ends_with_client(envoy: &Envoy, service: &Origin, path: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_inline_route_keeps_its_timeout_and_the_retry_guard() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/payments/inline/failing", Reply::status(500));
     service.respond("/payments/inline/reset", Reply::hang_up());
     service.hold("/payments/inline/hurried");
@@ -74,7 +74,7 @@ async fn the_sibling_of_an_inline_route_stays_detached() {
     // The inline routes share one warning.
     assert_eq!(protected.messages.matches(RUNS_INLINE).count(), 1);
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
 
     assert_ends_with_client(&envoy, &service, "/payments/inline").await;
@@ -100,7 +100,7 @@ fn protect_discovering(scratch: &Scratch, routes: &str, flags: &[&str]) -> Prote
 
 /// Pays with a client's own `x-user`, and returns the one that the service gets. The route from RDS
 /// overwrites it with `alice`, from the metadata of an earlier filter.
-async fn user_of_payment(envoy: &Envoy, service: &Origin) -> String {
+async fn user_of_payment(envoy: &Envoy, service: &FakeService) -> String {
     let (key, payment) = new_payment("/payments");
     let payment = payment.header("x-user", "mallory");
 
@@ -119,7 +119,7 @@ async fn a_table_from_rds_runs_inline() {
     protected.assert_says("every route of this listener runs inline");
     protected.assert_says("--vouch-for 'shop'");
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
 
     assert_eq!(user_of_payment(&envoy, &service).await, "alice");
@@ -137,7 +137,7 @@ async fn a_table_from_rds_is_detached_if_the_user_vouches_for_it() {
     let protected = protect_discovering(&scratch, &routes, &["--vouch-for", "shop"]);
     protected.assert_no_fallback();
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
 
     assert_eq!(user_of_payment(&envoy, &service).await, "guest");
@@ -155,7 +155,7 @@ async fn the_native_module_stays_detached_and_envoys_own_answers_stay() {
     let protected = Protected::native(&scratch, DETACHED_RULE, &shop("answering.yaml"));
     protected.assert_no_fallback();
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
 
     assert_outlives_client(&envoy, &service, "/payments/cards").await;
@@ -191,7 +191,7 @@ async fn the_native_module_runs_a_whole_rule_inline_for_an_unknown_setting() {
     assert_eq!(plugin["rules"][0]["execution"], "inline");
     assert_eq!(plugin["rules"][0]["on_abandoned"], "retain");
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let envoy = protected.start(&service).await;
 
     assert_runs_once(&envoy, &service, "/payments/cards").await;

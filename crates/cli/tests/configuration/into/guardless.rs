@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
 use testkit::merge::value_of;
-use testkit::{Envoy, Origin, Port, Reply, exit, new_payment};
+use testkit::{Envoy, FakeService, Port, Reply, exit, new_payment};
 
 use super::insert;
 use super::protected::{DETACHED_RULE, Protected, first_host, logged_lines, send, shop};
@@ -28,9 +28,9 @@ fn protect(source: &Value) -> Protected {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_names_the_host_that_crashed_and_each_host_gets_its_share() {
-    let crashing = Origin::start().await;
+    let crashing = FakeService::start().await;
     crashing.respond("/payments", Reply::hang_up());
-    let healthy = Origin::start().await;
+    let healthy = FakeService::start().await;
 
     let mut source = retrying_shop();
     source["static_resources"]["clusters"][0]["load_assignment"]["endpoints"] =
@@ -57,7 +57,7 @@ async fn the_log_names_the_host_that_crashed_and_each_host_gets_its_share() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_timeout_blocks_the_key_only_if_the_request_was_sent() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let barrier = service.hold("/payments");
     let closed = Port::new();
 
@@ -100,7 +100,7 @@ struct Timeout {
     runs: usize,
 }
 
-async fn assert_first_times_out(envoy: &Envoy, service: &Origin, case: Timeout) {
+async fn assert_first_times_out(envoy: &Envoy, service: &FakeService, case: Timeout) {
     let (key, request) = new_payment(case.path);
     let first = send(envoy, &request).await;
     let retry = send(envoy, &request).await;
@@ -136,7 +136,7 @@ const ONCE_EACH: Runs = Runs {
 
 /// Starts Envoy, and sends one failing payment that runs detached, and one that runs inline.
 async fn runs_of_failures(protected: Protected) -> Runs {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/", Reply::status(500));
     let envoy = protected.start(&service).await;
 

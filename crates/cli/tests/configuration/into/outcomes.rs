@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 use testkit::merge::{deep_merge, value_of};
 use testkit::shipped::manager;
-use testkit::{Envoy, Origin, Request, unique_key};
+use testkit::{Envoy, FakeService, Request, unique_key};
 
 use super::protected::{Protected, send};
 
@@ -74,7 +74,7 @@ fn protect(rules: &str, settings: &[&str]) -> Protected {
 }
 
 /// Sends a payment and its retry, and returns how often the service ran.
-async fn runs_of(envoy: &Envoy, service: &Origin, path: &str) -> usize {
+async fn runs_of(envoy: &Envoy, service: &FakeService, path: &str) -> usize {
     let key = unique_key();
     let request = Request::post(path).key(&key).body("amount=1");
 
@@ -87,7 +87,7 @@ async fn runs_of(envoy: &Envoy, service: &Origin, path: &str) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_note_on_normalization_each_spelling_runs_once_and_a_word_class_misses_what_its_note_says()
  {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let protected = protect(RULES, &[]);
     protected
         .validate()
@@ -112,7 +112,7 @@ async fn with_a_note_on_normalization_each_spelling_runs_once_and_a_word_class_m
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_warning_on_normalization_another_spelling_runs_twice() {
     // The detour takes the route on which the filter is off.
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let protected = protect(RULES, &[EXEMPT_SEARCH]);
     protected.assert_says("[path-normalization]");
     let envoy = protected.start(&service).await;
@@ -123,7 +123,7 @@ async fn with_a_warning_on_normalization_another_spelling_runs_twice() {
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_an_internal_balancer_a_second_client_gets_the_response_unless_the_header_goes_early()
  {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
 
     for (settings, is_exposed) in [
         (&[BEHIND_BALANCER][..], true),

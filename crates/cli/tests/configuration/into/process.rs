@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use testkit::merge::{deep_merge, value_of};
 use testkit::scratch::Scratch;
 use testkit::{
-    Envoy, HeldRequest, Origin, Protocol, Request, assert_replayed, assert_runs_once, eventually,
+    Envoy, HeldRequest, FakeService, Protocol, Request, assert_replayed, assert_runs_once, eventually,
 };
 
 use super::protected::{Protected, retry, send, wait_until_idle};
@@ -72,7 +72,7 @@ async fn the_overload_manager_blocks_no_key_with_the_native_module() {
 /// Here a payment is abandoned when its client has left, and the service still runs it.
 #[tokio::test(flavor = "multi_thread")]
 async fn abandoned_payments_take_no_connection_from_other_callers() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let mut protected = Protected::new(RULE, &format!("{FEW_CONNECTIONS}{PLAIN_SHOP}"), &[]);
 
     // The cluster's circuit breaker allows 10 requests, so that the test need not reach Envoy's
@@ -144,7 +144,7 @@ fn only_a_cluster_without_limits_or_priorities_of_the_user_gets_a_breaker() {
 }
 
 async fn assert_overload_blocks_no_key(is_native: bool) {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let scratch = Scratch::new();
     let pressure = scratch.put("pressure", "0");
     let mut shop = shop_with(&OVERLOAD.replace("$PRESSURE", &pressure));

@@ -12,7 +12,7 @@ use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
-    Barrier, Behaviour, Envoy, Origin, PATIENCE, Protocol, Reply, Request, Response, ask,
+    Barrier, Behaviour, Envoy, FakeService, PATIENCE, Protocol, Reply, Request, Response, ask,
     ask_until_decided, begin, eventually, files, native, unique_key,
 };
 
@@ -115,7 +115,7 @@ impl Protected {
     }
 
     /// Starts an Envoy with one worker, in front of this service.
-    pub async fn start(mut self, service: &Origin) -> Envoy {
+    pub async fn start(mut self, service: &FakeService) -> Envoy {
         self.redirect("shop", service.addr());
 
         Envoy::shipped(self.bootstrap).native(false).start().await
@@ -140,7 +140,7 @@ pub async fn wait_until_idle(envoy: &Envoy, stat_prefix: &str) {
 }
 
 /// Sends a request, and leaves while the service runs it. The service answers 201 once Envoy has noticed.
-pub async fn send_and_leave(envoy: &Envoy, service: &Origin, request: &Request) {
+pub async fn send_and_leave(envoy: &Envoy, service: &FakeService, request: &Request) {
     let barrier = Barrier::new();
     let created = Behaviour::Barrier(barrier.clone(), Reply::echo(201));
     service.on(&request.path, created);

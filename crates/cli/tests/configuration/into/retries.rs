@@ -12,7 +12,7 @@ use testkit::retrying_shop::{Guards, Module, RetryingShop};
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
-    Envoy, Origin, Port, Protocol, Reply, Request, ask, move_cluster, new_payment, unique_key,
+    Envoy, FakeService, Port, Protocol, Reply, Request, ask, move_cluster, new_payment, unique_key,
 };
 
 use super::insert;
@@ -50,9 +50,9 @@ async fn assert_shop_is_protected(guards: Guards, is_native: bool) {
 }
 
 /// Runs `--into`, and starts Envoy on the result, in front of this service.
-async fn start(rules: &str, bootstrap: &str, flags: &[&str], origin: &Origin) -> Envoy {
+async fn start(rules: &str, bootstrap: &str, flags: &[&str], service: &FakeService) -> Envoy {
     let mut protected: Value = value_of(&insert(rules, bootstrap, flags).expect(0, "").out);
-    move_cluster(&mut protected, "shop", origin.addr());
+    move_cluster(&mut protected, "shop", service.addr());
 
     Envoy::shipped(protected).native(false).start().await
 }
@@ -81,28 +81,28 @@ async fn no_retry_runs_a_payment_twice_with_the_native_module() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_that_runs_without_its_store_is_not_retried() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let closed_redis = Port::new();
     let rules = format!("on_store_error: allow\n{INLINE_RULE}");
     let envoy = start(
         &rules,
         PLAIN_SHOP,
         &["--redis", &closed_redis.addr().to_string()],
-        &origin,
+        &service,
     )
     .await;
 
-    origin.respond("/payments", Reply::status(500));
+    service.respond("/payments", Reply::status(500));
     let (key, request) = new_payment("/payments");
     let response = ask(&envoy, Protocol::Http1, &request).await;
 
     assert_eq!(response.header("idempotency-protection"), Some("none"));
-    assert_eq!((response.status, origin.executions_of(&key)), (500, 1));
+    assert_eq!((response.status, service.executions_of(&key)), (500, 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let rules = edit(INLINE_RULE, "scope:", "mode: shadow, scope:");
 
     // With a time limit for each try, an enforced rule would have its route split in two.
@@ -116,17 +116,17 @@ async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
         insert(&rules, &shop, &[]).expect(0, "generate the file again when you change the mode");
     assert!(!inserted.err.contains("split"), "{}", inserted.err);
 
-    let envoy = start(&rules, &shop, &[], &origin).await;
-    origin.respond("/payments", Reply::status(500));
+    let envoy = start(&rules, &shop, &[], &service).await;
+    service.respond("/payments", Reply::status(500));
     let (key, request) = new_payment("/payments");
     let response = ask(&envoy, Protocol::Http1, &request).await;
 
-    assert_eq!((response.status, origin.executions_of(&key)), (500, 3));
+    assert_eq!((response.status, service.executions_of(&key)), (500, 3));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_target_of_an_internal_redirect_is_not_retried() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let mut shop = value_of(PLAIN_SHOP);
     let manager = manager(&mut shop, 0);
     for route in manager["route_config"]["virtual_hosts"][0]["routes"]
@@ -135,13 +135,13 @@ async fn the_target_of_an_internal_redirect_is_not_retried() {
     {
         route["route"]["internal_redirect_policy"] = json!({"redirect_response_codes": [307]});
     }
-    let envoy = start(INLINE_RULE, &shop.to_string(), &[], &origin).await;
+    let envoy = start(INLINE_RULE, &shop.to_string(), &[], &service).await;
 
-    origin.respond(
+    service.respond(
         "/payments/old",
         Reply::status(307).header("location", "http://shop.test/payments/new"),
     );
-    origin.respond("/payments/new", Reply::status(500));
+    service.respond("/payments/new", Reply::status(500));
     let request = Request::post("/payments/old")
         .key(unique_key())
         .body("amount=1");
@@ -150,7 +150,7 @@ async fn the_target_of_an_internal_redirect_is_not_retried() {
     assert_eq!(
         (
             response.status,
-            origin.executions(|seen| seen.path == "/payments/new")
+            service.executions(|seen| seen.path == "/payments/new")
         ),
         (500, 1)
     );
@@ -158,10 +158,10 @@ async fn the_target_of_an_internal_redirect_is_not_retried() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
-    let origin = Origin::start().await;
-    let envoy = start(INLINE_RULE, PLAIN_SHOP, &[], &origin).await;
+    let service = FakeService::start().await;
+    let envoy = start(INLINE_RULE, PLAIN_SHOP, &[], &service).await;
 
-    origin.respond("/payments", Reply::hang_up());
+    service.respond("/payments", Reply::hang_up());
     let (key, request) = new_payment("/payments");
 
     // This header tells the guard how many bytes were sent. The client claims that none were.
@@ -172,7 +172,7 @@ async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
     let retry = ask(&envoy, Protocol::Http1, &request).await;
 
     assert_eq!(
-        (first.status, retry.status, origin.executions_of(&key)),
+        (first.status, retry.status, service.executions_of(&key)),
         (502, 424, 1)
     );
 }
@@ -181,10 +181,10 @@ async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
 /// for retries of any reset must not get those through too.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
-    let origin = Origin::start().await;
+    let service = FakeService::start().await;
     let mut shop = value_of(&PLAIN_SHOP.replace("retry_on: 5xx", "retry_on: refused-stream"));
     shop["static_resources"]["clusters"][0]["http2_protocol_options"] = json!({});
-    move_cluster(&mut shop, "shop", origin.addr());
+    move_cluster(&mut shop, "shop", service.addr());
     let inserted = insert(INLINE_RULE, &shop.to_string(), &[])
         .expect(0, "pass the retry of a refused HTTP/2 stream");
 
@@ -203,9 +203,9 @@ async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
         .insert(1, asking);
     let envoy = Envoy::shipped(protected).native(false).start().await;
 
-    origin.respond("/payments", Reply::hang_up());
+    service.respond("/payments", Reply::hang_up());
     let (key, request) = new_payment("/payments");
     let response = ask(&envoy, Protocol::Http1, &request).await;
 
-    assert_eq!((response.status, origin.executions_of(&key)), (502, 1));
+    assert_eq!((response.status, service.executions_of(&key)), (502, 1));
 }

@@ -11,7 +11,7 @@ use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::table::{SHORT_TIMES, Table};
 use testkit::{
-    Envoy, Origin, Port, Protocol, Redis, Reply, Request, Response, eventually, move_cluster,
+    Envoy, FakeService, Port, Protocol, Redis, Reply, Request, Response, eventually, move_cluster,
     new_payment, send_once,
 };
 
@@ -50,15 +50,15 @@ pub fn table_rules() -> String {
 /// `service` yet.
 pub async fn assert_table(mut one: Envoy, mut other: Envoy, service: SocketAddr) {
     let table = Table::new(&[one.addr(), other.addr()]).authorization(ALICE);
-    let origin = table.start_service(service).await;
-    table.assert_rows_without_a_crash(&origin).await;
+    let fake_service = table.start_service(service).await;
+    table.assert_rows_without_a_crash(&fake_service).await;
 
     let crash = async || {
         one.kill9();
         other.kill9();
         tokio::join!(one.restart(), other.restart());
     };
-    table.assert_crash_runs_nothing_again(&origin, crash).await;
+    table.assert_crash_runs_nothing_again(&fake_service, crash).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,7 +83,7 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
 /// The five checks at the end share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_before() {
-    let (origin, mirror, public) = (Origin::start().await, Origin::start().await, Port::new());
+    let (fake_service, mirror, public) = (FakeService::start().await, FakeService::start().await, Port::new());
 
     // The shop also gets a listener that denies payments, and a cluster that mirrors all requests.
     let shop = with_public_listener(public.number());
@@ -98,21 +98,21 @@ async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_befo
         RULES,
         &shop,
         &["--listener", "ingress", "--listener", "public"],
-        origin.addr(),
+        fake_service.addr(),
     );
     move_cluster(&mut bootstrap, "mirror", mirror.addr());
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
-    assert_each_spelling_runs_once(&envoy, &origin).await;
-    assert_others_are_retried_and_mirrored(&envoy, &origin, &mirror).await;
-    assert_replays_have_the_shops_headers(&envoy, &origin, &public).await;
+    assert_each_spelling_runs_once(&envoy, &fake_service).await;
+    assert_others_are_retried_and_mirrored(&envoy, &fake_service, &mirror).await;
+    assert_replays_have_the_shops_headers(&envoy, &fake_service, &public).await;
     assert_browsers_may_send_the_key(&envoy).await;
     assert_own_refusal_keeps_its_format(&envoy).await;
 }
 
-async fn assert_each_spelling_runs_once(envoy: &Envoy, origin: &Origin) {
+async fn assert_each_spelling_runs_once(envoy: &Envoy, fake_service: &FakeService) {
     // In any spelling of its path, a failing payment runs once, and its retry is blocked.
-    origin.respond("/", Reply::status(500));
+    fake_service.respond("/", Reply::status(500));
     for path in [
         "/payments",
         "/Payments",
@@ -137,7 +137,7 @@ async fn assert_each_spelling_runs_once(envoy: &Envoy, origin: &Origin) {
             assert_eq!(
                 (
                     responses.map(|response| response.status),
-                    origin.executions_of(&key)
+                    fake_service.executions_of(&key)
                 ),
                 ([500, 424], 1),
                 "{path}"
@@ -147,7 +147,7 @@ async fn assert_each_spelling_runs_once(envoy: &Envoy, origin: &Origin) {
 }
 
 /// Sends requests that no rule covers. The service still answers 500, as the previous check set it.
-async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, origin: &Origin, mirror: &Origin) {
+async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, fake_service: &FakeService, mirror: &FakeService) {
     // The GET and the search keep their two retries. Another POST shares its route with the
     // payments, and loses them.
     for (request, runs) in [
@@ -162,7 +162,7 @@ async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, origin: &Origin, 
                 .status,
             500
         );
-        assert_eq!(origin.executions_of(&key), runs);
+        assert_eq!(fake_service.executions_of(&key), runs);
     }
 
     eventually("the mirror has the GET and the search", async || {
@@ -175,7 +175,7 @@ async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, origin: &Origin, 
 }
 
 /// `public` is the port of the listener that denies payments.
-async fn assert_replays_have_the_shops_headers(envoy: &Envoy, origin: &Origin, public: &Port) {
+async fn assert_replays_have_the_shops_headers(envoy: &Envoy, fake_service: &FakeService, public: &Port) {
     // A binary and an empty response are replayed with the headers that the shop adds.
     let binary: &[u8] = &[0xff, b'%', 0];
     let empty: &[u8] = &[];
@@ -183,27 +183,27 @@ async fn assert_replays_have_the_shops_headers(envoy: &Envoy, origin: &Origin, p
         ("/payments/made", Reply::ok(binary.to_vec()), binary),
         ("/payments/empty", Reply::status(204), empty),
     ] {
-        origin.respond(path, reply);
+        fake_service.respond(path, reply);
         let (key, request) = new_payment(path);
         let request = request
             .header("x-user", "mallory")
             .header("origin", "https://shop.test");
 
         let denied = ask(public.addr(), Protocol::Http1, &request).await;
-        assert_eq!((denied.status, origin.executions_of(&key)), (403, 0));
+        assert_eq!((denied.status, fake_service.executions_of(&key)), (403, 0));
 
         let (first, retry) = (
             ask(envoy.addr(), Protocol::Http1, &request).await,
             ask(envoy.addr(), Protocol::Http1, &request).await,
         );
         assert!(
-            retry.replays(&first) && origin.executions_of(&key) == 1,
+            retry.replays(&first) && fake_service.executions_of(&key) == 1,
             "{first:?} {retry:?}"
         );
 
         // The service gets the token's subject, and not the client's own `x-user`.
         assert_eq!(
-            origin.requests().last().unwrap().header_lines("x-user"),
+            fake_service.requests().last().unwrap().header_lines("x-user"),
             [b"alice"]
         );
         for response in [first, retry] {

@@ -15,7 +15,7 @@ use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
-    Envoy, Origin, PATIENCE, Redis, Request, Response, Tls, Wasm, exit, move_cluster, poll_until,
+    Envoy, FakeService, PATIENCE, Redis, Request, Response, Tls, Wasm, exit, move_cluster, poll_until,
 };
 
 use super::SHOP;
@@ -37,7 +37,7 @@ struct Shop {
     /// The flags that lead to Redis.
     link: String,
     folder: Scratch,
-    service: Origin,
+    service: FakeService,
     redis: Redis,
 }
 
@@ -47,7 +47,7 @@ impl Shop {
     }
 
     async fn on(redis: Redis, rules: &str) -> Self {
-        let service = Origin::start().await;
+        let service = FakeService::start().await;
         let mut source = value_of(SHOP);
         move_cluster(&mut source, "shop", service.addr());
 

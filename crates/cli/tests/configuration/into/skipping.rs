@@ -8,7 +8,7 @@
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 use testkit::shipped::manager;
-use testkit::{Envoy, Origin, Reply, Request, exit, new_payment};
+use testkit::{Envoy, FakeService, Reply, Request, exit, new_payment};
 
 use super::protected::{DETACHED_RULE, Protected, first_host, send, shop};
 
@@ -48,7 +48,7 @@ fn payment(path: &str) -> Request {
 async fn send_twice(
     envoy: &Envoy,
     request: &Request,
-    service: &Origin,
+    service: &FakeService,
     path: &str,
 ) -> ([u16; 2], usize) {
     let runs = || service.executions(|seen| seen.path == path);
@@ -79,7 +79,7 @@ async fn an_uncovered_request_runs_none_of_our_filters_and_loses_our_headers() {
         .insert(0, marking);
 
     for rules in [DETACHED_RULE, inline_rule] {
-        let service = Origin::start().await;
+        let service = FakeService::start().await;
         let protected = Protected::new(rules, &source.to_string(), &[]);
         let envoy = protected.start(&service).await;
 
@@ -101,11 +101,11 @@ async fn runs_of_our_other_filters(envoy: &Envoy) -> u64 {
 }
 
 /// How many requests still had the header that `marking` adds and the module removes.
-fn requests_that_skipped(service: &Origin) -> usize {
+fn requests_that_skipped(service: &FakeService) -> usize {
     service.executions(|seen| seen.header("idempotency-protection").is_some())
 }
 
-async fn assert_uncovered_requests_skip(envoy: &Envoy, service: &Origin) {
+async fn assert_uncovered_requests_skip(envoy: &Envoy, service: &FakeService) {
     // No rule covers the method of the first request, or the path of the second.
     for request in [
         Request::get("/payments").key("a"),
@@ -127,7 +127,7 @@ async fn assert_uncovered_requests_skip(envoy: &Envoy, service: &Origin) {
     );
 }
 
-async fn assert_a_post_with_a_key_reaches_the_module(envoy: &Envoy, service: &Origin) {
+async fn assert_a_post_with_a_key_reaches_the_module(envoy: &Envoy, service: &FakeService) {
     // A POST with a key reaches the module on any path, which counts the key as ignored.
     send(envoy, &new_payment("/search").1).await;
     let ignored = envoy
@@ -138,7 +138,7 @@ async fn assert_a_post_with_a_key_reaches_the_module(envoy: &Envoy, service: &Or
     assert_eq!((ignored, requests_that_skipped(service)), (1, 2));
 }
 
-async fn assert_each_spelling_reaches_the_module(envoy: &Envoy, service: &Origin) {
+async fn assert_each_spelling_reaches_the_module(envoy: &Envoy, service: &FakeService) {
     // The 400 comes from the module, because the request has no key.
     for path in ["/PAYMENTS", "//payments", "/x/../payments", "/%70ayments"] {
         let keyless = Request::post(path).account("alice");
@@ -155,7 +155,7 @@ async fn a_claim_survives_an_internal_redirect_to_an_uncovered_request() {
     redirecting["route"]["internal_redirect_policy"] =
         json!({"redirect_response_codes": [303, 307]});
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let redirect =
         |status, path| Reply::status(status).header("location", format!("http://shop.test{path}"));
     service.respond("/payments/moved", redirect(307, "/v2/pay"));
@@ -185,7 +185,7 @@ async fn under_a_header_prefix_a_redirected_payment_keeps_its_claim() {
     first_host(&mut source, 0)["retry_policy"] = json!({});
     source["header_prefix"] = json!("x-shop");
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let to_receipt = Reply::status(303).header("location", "http://shop.test/receipt");
     service.respond("/payments", to_receipt);
     service.respond("/receipt", Reply::status(503));
@@ -215,7 +215,7 @@ async fn no_path_is_skipped_if_a_route_names_a_rule() {
         .expect(exit::FINDINGS, "this route names a rule");
 
     // If the source has it, the refund is protected.
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/refunds", Reply::ok("refunded"));
     let envoy = protect(&shop_with(&[naming]), &["--skip-uncovered"])
         .start(&service)
@@ -283,7 +283,7 @@ end";
         "xds_matcher": {"on_no_match": {"action": other_action}},
     }});
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/", Reply::status(500));
     let envoy = protected.start(&service).await;
 

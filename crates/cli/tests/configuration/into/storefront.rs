@@ -13,7 +13,7 @@ use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::{
-    End, Envoy, H1, Origin, Port, RawOrigin, RawReply, Redis, Reply, Request, Tls, new_payment,
+    End, Envoy, H1, FakeService, Port, RawService, RawReply, Redis, Reply, Request, Tls, new_payment,
     unique_key,
 };
 
@@ -29,7 +29,7 @@ struct Storefront {
     rules: String,
     tls: Tls,
     redis: Redis,
-    collector: Origin,
+    collector: FakeService,
 }
 
 /// Where the storefront's clusters lead.
@@ -46,7 +46,7 @@ impl Storefront {
             rules: rules.to_owned(),
             tls: Tls::new("IP:127.0.0.1"),
             redis: Redis::start().await,
-            collector: Origin::start().await,
+            collector: FakeService::start().await,
         }
     }
 
@@ -128,8 +128,8 @@ async fn a_payment_keeps_its_caller_its_address_its_trace_and_its_line() {
     const PAYMENTS: u64 = 30;
 
     let storefront = Storefront::new(RULES).await;
-    let stable = Origin::start().await;
-    let canary = Origin::start().await;
+    let stable = FakeService::start().await;
+    let canary = FakeService::start().await;
     let services = Services {
         shop: stable.addr(),
         canary: canary.addr(),
@@ -183,7 +183,7 @@ async fn a_payment_keeps_its_caller_its_address_its_trace_and_its_line() {
 
 /// Asserts that the service got the user and the address that the proxy has found out, and not the
 /// `x-real-ip` that the client has sent.
-fn assert_caller_is_the_verified_one(service: &Origin, key: &str) {
+fn assert_caller_is_the_verified_one(service: &FakeService, key: &str) {
     let seen = service.runs_of(key).remove(0);
     assert_eq!(seen.header_lines("x-user"), [b"alice"]);
     assert_eq!(seen.header_lines("x-channel"), [b"web"]);
@@ -198,8 +198,8 @@ async fn other_requests_keep_their_retries_and_their_websockets() {
         "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
 
     let storefront = Storefront::new(RULES).await;
-    let service = Origin::start().await;
-    let updates = RawOrigin::start(RawReply::new(UPGRADED, End::HangForever)).await;
+    let service = FakeService::start().await;
+    let updates = RawService::start(RawReply::new(UPGRADED, End::HangForever)).await;
     let services = Services {
         shop: service.addr(),
         canary: service.addr(),

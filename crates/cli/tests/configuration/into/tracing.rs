@@ -7,7 +7,7 @@
 //! span.
 
 use testkit::manifests::edit;
-use testkit::{Envoy, Origin, Port, Reply, Request, Seen, eventually, new_payment, unique_key};
+use testkit::{Envoy, FakeService, Port, Reply, Request, Seen, eventually, new_payment, unique_key};
 
 use super::protected::{
     DETACHED_RULE, Protected, detached_requests, logged_lines, retry, send, send_and_leave, shop,
@@ -123,14 +123,14 @@ fn only_value<'s>(seen: &'s Seen, name: &str) -> &'s str {
 struct TracedShop {
     tracer: Tracer,
     envoy: Envoy,
-    service: Origin,
-    collector: Origin,
+    service: FakeService,
+    collector: FakeService,
 }
 
 impl TracedShop {
     async fn start(tracer: Tracer, mut protected: Protected) -> Self {
-        let service = Origin::start().await;
-        let collector = Origin::start().await;
+        let service = FakeService::start().await;
+        let collector = FakeService::start().await;
         collector.respond("/", Reply::status(200));
         protected.redirect("collector", collector.addr());
 
@@ -296,7 +296,7 @@ async fn a_failing_echo_does_not_fail_the_payment() {
 
     assert_runs_with_clients_header(&shop, "the echo refuses connections").await;
 
-    let echo = Origin::serve(echo_port.listen());
+    let echo = FakeService::serve(echo_port.listen());
     echo.respond("/", Reply::status(500));
     assert_runs_with_clients_header(&shop, "the echo fails").await;
 

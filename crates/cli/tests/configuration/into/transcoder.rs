@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use testkit::grpc::{field, frame};
 use testkit::manifests::edit;
-use testkit::{Barrier, Behaviour, Origin, PATIENCE, Protocol, Reply, Request, begin, unique_key};
+use testkit::{Barrier, Behaviour, FakeService, PATIENCE, Protocol, Reply, Request, begin, unique_key};
 
 use super::protected::{DETACHED_RULE, Protected, detached_requests, retry, shop, wait_until_idle};
 
@@ -58,7 +58,7 @@ async fn assert_call_outlives_client(source: &str) {
     let protected = Protected::new(DETACHED_RULE, &source, &[]);
     protected.assert_no_fallback();
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let barrier = Barrier::new();
     let paid = Reply::grpc_ok(field(1, "paid"));
     service.on(METHOD_PATH, Behaviour::Barrier(barrier.clone(), paid));

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
 use testkit::merge::value_of;
-use testkit::{Envoy, Origin, PATIENCE, Port, Reply, Request, new_payment};
+use testkit::{Envoy, FakeService, PATIENCE, Port, Reply, Request, new_payment};
 
 use super::protected::{DETACHED_RULE, Protected, first_host, send, shop};
 
@@ -31,7 +31,7 @@ fn protect(source: &Value) -> Protected {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_payment_runs_once_while_one_of_two_hosts_is_down() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let down = Port::new();
     let mut source = limited_shop("10s");
     source["static_resources"]["clusters"][0]["load_assignment"]["endpoints"] =
@@ -53,7 +53,7 @@ async fn each_payment_runs_once_while_one_of_two_hosts_is_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_outlasts_both_limits_and_runs_once() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let barrier = service.hold("/");
     let envoy = protect(&limited_shop("0.2s")).start(&service).await;
     let (key, payment) = new_payment("/payments");
@@ -72,7 +72,7 @@ async fn a_payment_outlasts_both_limits_and_runs_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn uncovered_posts_lose_their_retries_with_a_warning_unless_they_have_a_route() {
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     service.respond("/", Reply::status(500));
     let mut source = limited_shop("10s");
     first_host(&mut source, 0)["routes"] = json!([

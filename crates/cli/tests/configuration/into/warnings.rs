@@ -9,7 +9,7 @@ use testkit::envoy::config::cluster;
 use testkit::files::{payment_rules, sample_bootstrap};
 use testkit::manifests::edit;
 use testkit::merge::value_of;
-use testkit::{Origin, new_payment};
+use testkit::{FakeService, new_payment};
 
 use super::insert;
 use super::protected::{DETACHED_RULE, Protected, detached_requests, send};
@@ -185,7 +185,7 @@ async fn a_rate_limit_that_the_user_vouches_for_counts_new_keys_and_no_replays()
     let source = edit(PREPARED, ROUTER, &format!("{limit}\n{ROUTER}"));
     Protected::new(DETACHED_RULE, &source, &[]).assert_says("--vouch-for 'limit'");
 
-    let service = Origin::start().await;
+    let service = FakeService::start().await;
     let protected = Protected::new(DETACHED_RULE, &source, &["--vouch-for", "limit"]);
     let envoy = protected.start(&service).await;
 

@@ -17,7 +17,7 @@ use testkit::cli::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
 use testkit::cli::{Cli, Config, Ended, Running, command, run, run_in, seal, url};
 use testkit::record::{LEASE, LIFE, claim_ref, name, response};
 use testkit::scratch::Scratch;
-use testkit::{Operator, Origin, RedisServer, exit, new_payment, refusal};
+use testkit::{Operator, FakeService, RedisServer, exit, new_payment, refusal};
 
 use crate::records::search;
 
@@ -420,8 +420,8 @@ async fn the_console_changes_records_and_audits_that(
 pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
     // The command stores the same body as the console's form does.
     let (_, body_of_form) = RESOLVE[3];
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.respond("/pay", testkit::Reply::status(500));
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    service.respond("/pay", testkit::Reply::status(500));
     let config = json!({
         "run": { "store": address },
         "rules": [{ "name": "pay", "scope": [{ "header": "x-account-id" }], "execution": "detached",
@@ -429,7 +429,7 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
     });
     let file = scratch.put("idempotency.yaml", &config.to_string());
     let folder = std::path::Path::new(&file).parent().unwrap();
-    let running = Running::start(&url(&origin), &["--config", &file, "--console", "--json"]).await;
+    let running = Running::start(&url(&service), &["--config", &file, "--console", "--json"]).await;
     let operator =
         Operator::sign_in(running.events("listening")[0]["console"].as_str().unwrap()).await;
 
@@ -484,7 +484,7 @@ pub async fn failed_payments_are_resolved_and_replayed(address: &str) {
 
         let retry = running.ask(&payment).await;
         assert_eq!((retry.status, retry.text().as_str()), (201, body_of_form));
-        assert_eq!(origin.executions_of(&key), 1);
+        assert_eq!(service.executions_of(&key), 1);
 
         // The completed record has no labels, but its key and its caller still lead to it.
         let completed = run_in(

@@ -2,12 +2,12 @@
 //!
 //! The shop is one `run`, which has one payment already. `assert_refuses_new_keys` expects 503 and
 //! no execution. `assert_resumes` expects that the refused keys run once, and that all earlier
-//! payments are replayed. `origin.hold` makes the service wait, and `postgres.hold` keeps a
+//! payments are replayed. `service.hold` makes the service wait, and `postgres.hold` keeps a
 //! transaction open until `release`.
 
 use testkit::cli::{Running, url};
 use testkit::postgres::PgBouncer;
-use testkit::{Client, Origin, Postgres, Protocol, Reply, Rng, all_at_once, new_payment};
+use testkit::{Client, FakeService, Postgres, Protocol, Reply, Rng, all_at_once, new_payment};
 
 use super::shop::Shop;
 
@@ -67,8 +67,8 @@ async fn crash(postgres: &mut Postgres, shop: &mut Shop) {
 }
 
 async fn crash_in_the_commit_of_a_result(postgres: &mut Postgres, shop: &mut Shop) {
-    let (handler, (_, request)) = (shop.origin.hold("/slow"), new_payment("/slow"));
-    let pending = shop.running.begin(&shop.origin, &request).await;
+    let (handler, (_, request)) = (shop.service.hold("/slow"), new_payment("/slow"));
+    let pending = shop.running.begin(&shop.service, &request).await;
 
     // The commit of the result sleeps until the server restarts.
     let start = postgres.sql("SELECT pg_postmaster_start_time()");
@@ -94,8 +94,8 @@ async fn stall(postgres: &Postgres, shop: &mut Shop) {
 }
 
 async fn locked_row(postgres: &Postgres, shop: &mut Shop) {
-    let (handler, (_, request)) = (shop.origin.hold("/locked"), new_payment("/locked"));
-    let pending = shop.running.begin(&shop.origin, &request).await;
+    let (handler, (_, request)) = (shop.service.hold("/locked"), new_payment("/locked"));
+    let pending = shop.running.begin(&shop.service, &request).await;
 
     let _holder =
         postgres.hold("SELECT FROM idempotency_v1.records WHERE open_since IS NOT NULL FOR UPDATE");
@@ -138,8 +138,8 @@ async fn read_only(postgres: &Postgres, shop: &mut Shop) {
 
 /// A result that can't be committed is stored once there is room again.
 async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
-    let (handler, (_, request)) = (shop.origin.hold("/full"), new_payment("/full"));
-    let pending = shop.running.begin(&shop.origin, &request).await;
+    let (handler, (_, request)) = (shop.service.hold("/full"), new_payment("/full"));
+    let pending = shop.running.begin(&shop.service, &request).await;
 
     at_each_commit(
         postgres,
@@ -164,8 +164,8 @@ async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
     );
     for days in [40, -40] {
         let path = format!("/jump/{days}");
-        let (handler, (_, request)) = (shop.origin.hold(&path), new_payment(&path));
-        let pending = shop.running.begin(&shop.origin, &request).await;
+        let (handler, (_, request)) = (shop.service.hold(&path), new_payment(&path));
+        let pending = shop.running.begin(&shop.service, &request).await;
 
         postgres.sql(&format!(
             "UPDATE fake.jump SET length = '{} hours'",
@@ -209,7 +209,7 @@ async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
 /// The two checks share one PostgreSQL and one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead_store() {
-    let (mut postgres, origin) = (Postgres::start(), Origin::start().await);
+    let (mut postgres, service) = (Postgres::start(), FakeService::start().await);
     let options = [
         "--store",
         &postgres.url(),
@@ -220,13 +220,13 @@ async fn risks_that_come_later_get_a_warning_and_a_stop_does_not_wait_for_a_dead
         "--timeout",
         "10m",
     ];
-    let mut running = Running::start(&url(&origin), &options).await;
+    let mut running = Running::start(&url(&service), &options).await;
 
     // The table loses its log and its autovacuum, and an open transaction keeps an old snapshot.
     postgres.sql("ALTER TABLE idempotency_v1.records SET UNLOGGED, SET (autovacuum_enabled = off)");
     let _snapshot = postgres.hold("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT 1");
     assert_risks_get_warnings(&running, &postgres).await;
-    assert_a_stop_does_not_wait_for_a_dead_store(&mut running, &mut postgres, &origin).await;
+    assert_a_stop_does_not_wait_for_a_dead_store(&mut running, &mut postgres, &service).await;
 }
 
 /// The table is unlogged and has no autovacuum already. Now it gets 2 MB, under a limit of 1 MiB.
@@ -245,14 +245,14 @@ async fn assert_risks_get_warnings(running: &Running, postgres: &Postgres) {
 async fn assert_a_stop_does_not_wait_for_a_dead_store(
     running: &mut Running,
     postgres: &mut Postgres,
-    origin: &Origin,
+    service: &FakeService,
 ) {
     postgres.pause();
     assert_eq!(running.ask(&new_payment("/pay").1).await.status, 503);
     postgres.kill();
     running.signal(libc::SIGTERM);
     assert_eq!(
-        (running.exit_code().await, origin.requests().len()),
+        (running.exit_code().await, service.requests().len()),
         (Some(0), 0)
     );
     assert!(!running.output().contains("may have run"));
@@ -275,7 +275,7 @@ async fn it_works_through_pgbouncer_in_transaction_mode() {
 }
 
 async fn assert_a_large_response_is_replayed(shop: &mut Shop) {
-    shop.origin
+    shop.service
         .respond("/large", Reply::ok(Rng::new(1).bytes(250_000)));
     shop.pay(new_payment("/large").1).await;
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use testkit::cli::{Running, url};
 use testkit::{
-    Client, Origin, PATIENCE, Postgres, Protocol, Request, Response, all_at_once, new_payment,
+    Client, FakeService, PATIENCE, Postgres, Protocol, Request, Response, all_at_once, new_payment,
     poll_until,
 };
 
@@ -32,9 +32,9 @@ async fn decided(client: &mut Client, request: &Request, refusals: &Cell<usize>)
 }
 
 /// How often the service has run each key.
-fn executions_by_key(origin: &Origin) -> HashMap<Vec<u8>, usize> {
+fn executions_by_key(service: &FakeService) -> HashMap<Vec<u8>, usize> {
     let mut runs = HashMap::<Vec<u8>, usize>::new();
-    for seen in origin.requests() {
+    for seen in service.requests() {
         *runs.entry(seen.key().unwrap().to_vec()).or_default() += 1;
     }
     runs
@@ -42,8 +42,8 @@ fn executions_by_key(origin: &Origin) -> HashMap<Vec<u8>, usize> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
-    let (origin, mut postgres) = (Origin::start().await, Postgres::start());
-    let (upstream, store) = (url(&origin), postgres.url());
+    let (service, mut postgres) = (FakeService::start().await, Postgres::start());
+    let (upstream, store) = (url(&service), postgres.url());
     let arguments = ["--store", &store, "--scope", "shared"];
     let instances = all_at_once([(); 2].map(|()| Running::start(&upstream, &arguments))).await;
 
@@ -83,7 +83,7 @@ async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
     };
     let (_, _postgres) = tokio::join!(all_at_once((0..CLIENT_PAIRS).map(|_| race())), crashes);
 
-    let runs = executions_by_key(&origin);
+    let runs = executions_by_key(&service);
     println!(
         "{} keys, {} executions, {} answers with 503",
         runs.len(),

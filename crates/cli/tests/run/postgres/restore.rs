@@ -11,7 +11,7 @@ use serde_json::json;
 use testkit::files::read;
 use testkit::postgres::program;
 use testkit::scratch::Scratch;
-use testkit::{Origin, Postgres, eventually, process};
+use testkit::{FakeService, Postgres, eventually, process};
 
 use super::shop::Shop;
 use crate::run::key_age::{Payment, start};
@@ -142,7 +142,7 @@ async fn a_clock_without_its_row_is_named_with_a_remedy_that_works() {
 /// record gets 424.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
-    let (postgres, scratch, origin) = (Postgres::start(), Scratch::new(), Origin::start().await);
+    let (postgres, scratch, service) = (Postgres::start(), Scratch::new(), FakeService::start().await);
     let dump = dump_in(&scratch);
     let now = SystemTime::now();
     // The backup has `saved`, and lacks `lost` and `unguarded`. The numbers are the keys' ages in
@@ -151,7 +151,7 @@ async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
     let [saved, lost, unguarded, fresh] = &payments;
 
     let running = start(
-        &origin,
+        &service,
         &scratch,
         &postgres.url(),
         json!({"format": "uuid7"}),
@@ -173,12 +173,12 @@ async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
     // With `not_before`, the other key that the backup lacks gets 424.
     let not_before = humantime::format_rfc3339_seconds(now).to_string();
     let key = json!({"format": "uuid7", "not_before": not_before});
-    let running = start(&origin, &scratch, &postgres.url(), key).await;
+    let running = start(&service, &scratch, &postgres.url(), key).await;
     assert!(saved.send(&running).await.replays(&first));
     lost.assert_forgotten(&running).await;
     assert!(fresh.send(&running).await.ran());
-    assert_eq!(saved.executions(&origin), 1);
-    assert_eq!(lost.executions(&origin), 1);
-    assert_eq!(unguarded.executions(&origin), 2);
-    assert_eq!(fresh.executions(&origin), 1);
+    assert_eq!(saved.executions(&service), 1);
+    assert_eq!(lost.executions(&service), 1);
+    assert_eq!(unguarded.executions(&service), 2);
+    assert_eq!(fresh.executions(&service), 1);
 }

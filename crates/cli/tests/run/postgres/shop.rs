@@ -1,10 +1,10 @@
 //! One instance of `run`, and the payments that went through it.
 
 use testkit::cli::{Running, url};
-use testkit::{Origin, PATIENCE, Request, Response, new_payment, poll_until};
+use testkit::{FakeService, PATIENCE, Request, Response, new_payment, poll_until};
 
 pub struct Shop {
-    pub origin: Origin,
+    pub service: FakeService,
     pub running: Running,
     /// Each was replayed, so the store has acknowledged its result.
     paid: Vec<(Request, Response)>,
@@ -15,10 +15,10 @@ pub struct Shop {
 impl Shop {
     /// It has one payment already.
     pub async fn open(store: &str) -> Self {
-        let origin = Origin::start().await;
-        let running = Running::start(&url(&origin), &["--store", store, "--scope", "shared"]).await;
+        let service = FakeService::start().await;
+        let running = Running::start(&url(&service), &["--store", store, "--scope", "shared"]).await;
         let mut shop = Self {
-            origin,
+            service,
             running,
             paid: Vec::new(),
             refused: Vec::new(),
@@ -51,7 +51,7 @@ impl Shop {
     }
 
     pub fn executions(&self, request: &Request) -> usize {
-        self.origin
+        self.service
             .executions_of(request.value("idempotency-key").unwrap())
     }
 

@@ -3,7 +3,7 @@
 //! For a while, the `run` of the old store has that of the new store as its upstream. So earlier
 //! payments are still replayed, and new ones get a record in both.
 
-use testkit::Origin;
+use testkit::FakeService;
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
 
@@ -11,28 +11,28 @@ use super::{Paid, stop};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_payment_runs_again_on_the_way_through_chained_stores() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let start = async |upstream: &str, file: &str| {
         let store = format!("--store={}", scratch.path().join(file).display());
         Running::start(upstream, &["--scope=shared", &store]).await
     };
 
-    let old = start(&url(&origin), "old.db").await;
+    let old = start(&url(&service), "old.db").await;
     let before = Paid::at(&old, "/pay").await;
 
     // The chain is client, old, new, service.
-    let new = start(&url(&origin), "new.db").await;
+    let new = start(&url(&service), "new.db").await;
     stop(old).await;
     let old = start(&format!("http://{}", new.addr), "old.db").await;
     let meanwhile = Paid::at(&old, "/pay").await;
-    before.assert_kept(&old, &origin).await;
-    meanwhile.assert_kept(&old, &origin).await;
+    before.assert_kept(&old, &service).await;
+    meanwhile.assert_kept(&old, &service).await;
 
     // Without the old one, only the payment that went through both is known.
     stop(old).await;
-    meanwhile.assert_kept(&new, &origin).await;
+    meanwhile.assert_kept(&new, &service).await;
 
     // This is why the chain must stay until the earlier records have expired.
     new.ask(&before.request).await;
-    assert_eq!(origin.executions_of(&before.key), 2);
+    assert_eq!(service.executions_of(&before.key), 2);
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use testkit::cli::disk::{DAY, Disk, Knob, STALL};
 use testkit::cli::{Running, url};
-use testkit::{Origin, PATIENCE, eventually, new_payment, poll_until};
+use testkit::{FakeService, PATIENCE, eventually, new_payment, poll_until};
 use tokio::time::timeout;
 
 use super::{Paid, kill};
@@ -23,19 +23,19 @@ const PAGE_BYTES: usize = 4096;
 /// A `run` on a disk that can fail, and the payments whose records it must keep.
 struct Site {
     running: Running,
-    origin: Origin,
+    service: FakeService,
     disk: Disk,
     paid: Vec<Paid>,
 }
 
 impl Site {
-    async fn start(origin: Origin, disk: Disk) -> Self {
+    async fn start(service: FakeService, disk: Disk) -> Self {
         let options = [
             "--scope=shared",
             "--json",
             &format!("--store={}", disk.file().display()),
         ];
-        let running = Running::start_with(&url(&origin), &options, |command| {
+        let running = Running::start_with(&url(&service), &options, |command| {
             command.envs(disk.environment());
         })
         .await;
@@ -43,7 +43,7 @@ impl Site {
         let paid = vec![Paid::at(&running, "/pay").await];
         Self {
             running,
-            origin,
+            service,
             disk,
             paid,
         }
@@ -51,14 +51,14 @@ impl Site {
 
     async fn assert_all_kept(&self) {
         for paid in &self.paid {
-            paid.assert_kept(&self.running, &self.origin).await;
+            paid.assert_kept(&self.running, &self.service).await;
         }
     }
 
     /// Kills `run`, starts it again on the same disk, and retries each payment.
     async fn assert_all_survive_a_kill(self) {
         kill(self.running).await;
-        let mut restarted = Self::start(self.origin, self.disk).await;
+        let mut restarted = Self::start(self.service, self.disk).await;
         restarted.paid = self.paid;
         restarted.assert_all_kept().await;
     }
@@ -69,7 +69,7 @@ impl Site {
     async fn outage(&mut self, says: &str, end: impl FnOnce(&Disk)) {
         let Self {
             running,
-            origin,
+            service,
             disk,
             paid,
         } = self;
@@ -105,7 +105,7 @@ impl Site {
             "{says}: {:#?}",
             warnings()
         );
-        assert_eq!(origin.executions_of(&key), 0, "{says}");
+        assert_eq!(service.executions_of(&key), 0, "{says}");
 
         end(disk);
         let response = poll_until(PATIENCE, "the refused key runs", async || {
@@ -131,11 +131,11 @@ impl Site {
     async fn assert_replies_follow_the_flush(&mut self) {
         let Self {
             running,
-            origin,
+            service,
             disk,
             paid,
         } = self;
-        let ((key, request), barrier) = (new_payment("/held"), origin.hold("/held"));
+        let ((key, request), barrier) = (new_payment("/held"), service.hold("/held"));
 
         disk.stall(Knob::Flush);
         let response = {
@@ -147,7 +147,7 @@ impl Site {
 
             // While the flush of the claim stalls, the service doesn't run.
             tokio::select! { early = &mut answer => panic!("{early:?}"), () = stalled() => {} }
-            assert_eq!(origin.executions_of(&key), 0);
+            assert_eq!(service.executions_of(&key), 0);
             disk.set(Knob::Flush, 0);
 
             // While the flush of the result stalls, the client gets no response.
@@ -175,7 +175,7 @@ impl Site {
 /// The faults share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
-    let mut site = Site::start(Origin::start().await, Disk::new()).await;
+    let mut site = Site::start(FakeService::start().await, Disk::new()).await;
     site.assert_replies_follow_the_flush().await;
 
     for (knob, value, says) in [
@@ -197,8 +197,8 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
 /// The fault begins while a payment runs. Its result must be stored once the fault has ended.
 async fn assert_disk_fault_loses_nothing(site: &mut Site, knob: Knob, value: i32, says: &str) {
     let path = format!("/running/{value}/");
-    let ((key, request), barrier) = (new_payment(&path), site.origin.hold(&path));
-    let pending = site.running.begin(&site.origin, &request).await;
+    let ((key, request), barrier) = (new_payment(&path), site.service.hold(&path));
+    let pending = site.running.begin(&site.service, &request).await;
 
     site.disk.set(knob, value);
     barrier.open();
@@ -228,7 +228,7 @@ async fn assert_jumps_of_the_clock_lose_nothing(site: &mut Site) {
 /// The faults share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_in_trouble_gives_503_and_loses_nothing() {
-    let mut site = Site::start(Origin::start().await, Disk::new()).await;
+    let mut site = Site::start(FakeService::start().await, Disk::new()).await;
     // This backup lacks all payments but the first.
     let backup = site.disk.path("backup.db");
     site.disk

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use testkit::cli::{Running, has_ended};
-use testkit::{Origin, Request, Response, eventually, new_payment};
+use testkit::{FakeService, Request, Response, eventually, new_payment};
 
 /// A payment that was answered.
 struct Paid {
@@ -33,10 +33,10 @@ impl Paid {
     }
 
     /// Its retry is a replay, and the service has run it once.
-    async fn assert_kept(&self, running: &Running, origin: &Origin) {
+    async fn assert_kept(&self, running: &Running, service: &FakeService) {
         let retry = running.ask(&self.request).await;
         assert!(retry.replays(&self.response), "{:?}", retry.kind());
-        assert_eq!(origin.executions_of(&self.key), 1);
+        assert_eq!(service.executions_of(&self.key), 1);
     }
 }
 

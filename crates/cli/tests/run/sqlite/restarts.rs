@@ -10,7 +10,7 @@ use testkit::cli::disk::{DAY, Disk, Knob};
 use testkit::cli::{Running, run_in, url};
 use testkit::files::read;
 use testkit::scratch::Scratch;
-use testkit::{Origin, PATIENCE, Redis, Reply, Rng, eventually, new_payment, poll_until};
+use testkit::{FakeService, PATIENCE, Redis, Reply, Rng, eventually, new_payment, poll_until};
 
 use super::refusals::{RUN, refused};
 use super::{Paid, contents, kill, stop};
@@ -22,12 +22,12 @@ fn file_names(folder: &Path) -> Vec<String> {
 /// The checks after the replay share the restarted process.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let folder = scratch.path().canonicalize().unwrap();
     // `age` is how the output must describe the file.
     let start = async |age: &str| {
         let running = Running::start_with(
-            &url(&origin),
+            &url(&service),
             &["--scope=shared", "--store=records.db"],
             |command| {
                 command.current_dir(&folder);
@@ -47,7 +47,7 @@ async fn a_payment_is_replayed_after_a_kill_and_only_one_process_has_the_file() 
     kill(running).await;
 
     let running = start("an existing").await;
-    paid.assert_kept(&running, &origin).await;
+    paid.assert_kept(&running, &service).await;
 
     assert_files_are_private(&folder);
     assert_second_process_is_refused(&folder);
@@ -115,10 +115,10 @@ async fn assert_stop_leaves_an_intact_file(running: Running, folder: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_again() {
     const SECRET: &str = "the number of a card";
-    let (origin, disk) = (Origin::start().await, Disk::new());
+    let (service, disk) = (FakeService::start().await, Disk::new());
     run_in(
         &disk.path(""),
-        &["init", "--upstream", &url(&origin), "--scope=shared"],
+        &["init", "--upstream", &url(&service), "--scope=shared"],
     )
     .expect(0, "wrote");
     let config = disk.path("idempotency.yaml");
@@ -129,7 +129,7 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
     std::fs::write(&config, read(&config).replace("\ndefaults:\n", &changes)).unwrap();
     let start = async || {
         Running::start_with(
-            &url(&origin),
+            &url(&service),
             &["--config", config.to_str().unwrap()],
             |command| {
                 command
@@ -140,10 +140,10 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
         )
         .await
     };
-    origin
+    service
         .respond("/large", Reply::ok(Rng::new(1).bytes(1_500_000)))
         .respond("/secret", Reply::ok(SECRET));
-    origin.hold("/slow");
+    service.hold("/slow");
     let running = start().await;
     let paid = [
         Paid::at(&running, "/large").await,
@@ -151,9 +151,9 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
     ];
     // A client can have all of a large response before it is stored. This replay shows that it is
     // stored before the kill.
-    paid[0].assert_kept(&running, &origin).await;
+    paid[0].assert_kept(&running, &service).await;
     let (key, slow) = new_payment("/slow");
-    let _pending = running.begin(&origin, &slow).await;
+    let _pending = running.begin(&service, &slow).await;
     kill(running).await;
 
     assert_no_file_contains(&disk.path(""), SECRET, &paid[1].key);
@@ -169,9 +169,9 @@ async fn with_the_file_of_init_a_payment_that_was_running_at_a_kill_never_runs_a
         (after_the_lease.await, running.ask(&slow).await.status),
         (424, 424)
     );
-    assert_eq!(origin.executions_of(&key), 1);
+    assert_eq!(service.executions_of(&key), 1);
     for paid in paid {
-        paid.assert_kept(&running, &origin).await;
+        paid.assert_kept(&running, &service).await;
     }
 }
 
@@ -186,7 +186,7 @@ fn assert_no_file_contains(folder: &Path, response: &str, key: &str) {
 /// The check of the limit uses the process that has started on the restored backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit() {
-    let (origin, disk, scratch) = (Origin::start().await, Disk::new(), Scratch::new());
+    let (service, disk, scratch) = (FakeService::start().await, Disk::new(), Scratch::new());
     // The quota of 1 GiB is far above `--store-limit`, so the file's limit is reached first.
     let config = json!({"store": {"redis": {"max_bytes": 1 << 30}}, "rules": [{"name": "all", "scope": "shared"}]});
     let (config, file) = (
@@ -194,7 +194,7 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
         disk.file().display().to_string(),
     );
     let options = ["--config", &config, "--store", &file, "--store-limit=1MiB"];
-    let running = Running::start(&url(&origin), &options).await;
+    let running = Running::start(&url(&service), &options).await;
     let before = Paid::at(&running, "/pay").await;
     disk.connect()
         .execute("VACUUM INTO ?", [disk.path("backup.db").to_str()])
@@ -213,11 +213,11 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
     );
     assert!(contents(&disk.path("")) == untouched);
     std::fs::remove_file(disk.path("records.db-wal")).unwrap();
-    let running = Running::start(&url(&origin), &options).await;
-    before.assert_kept(&running, &origin).await;
+    let running = Running::start(&url(&service), &options).await;
+    before.assert_kept(&running, &service).await;
     assert!(running.ask(&after.request).await.ran());
     assert_eq!(
-        origin.executions_of(&after.key),
+        service.executions_of(&after.key),
         2,
         "a restored file has forgotten what came after the backup"
     );
@@ -226,23 +226,23 @@ async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit(
         "it has a log again"
     );
 
-    assert_full_file_refuses_only_new_keys(running, &origin, &disk, &before).await;
+    assert_full_file_refuses_only_new_keys(running, &service, &disk, &before).await;
 }
 
 /// Fills the file up to its limit of 1 MiB. A new key then gets 503 and doesn't run, while
 /// `earlier` is still replayed.
 async fn assert_full_file_refuses_only_new_keys(
     running: Running,
-    origin: &Origin,
+    service: &FakeService,
     disk: &Disk,
     earlier: &Paid,
 ) {
-    origin.respond("/large", Reply::ok(Rng::new(1).bytes(200_000)));
+    service.respond("/large", Reply::ok(Rng::new(1).bytes(200_000)));
     eventually("a new key is refused", async || {
         let (key, request) = new_payment("/large");
         let status = running.ask(&request).await.status;
         assert!(
-            matches!((status, origin.executions_of(&key)), (200, 1) | (503, 0)),
+            matches!((status, service.executions_of(&key)), (200, 1) | (503, 0)),
             "{status}"
         );
         status == 503
@@ -251,7 +251,7 @@ async fn assert_full_file_refuses_only_new_keys(
     running
         .wait_output("has reached its limit of 1048576 bytes: raise --store-limit")
         .await;
-    earlier.assert_kept(&running, origin).await;
+    earlier.assert_kept(&running, service).await;
     stop(running).await;
     // The file may exceed the limit, but stays below 2.5 MiB.
     assert!(disk.file().metadata().unwrap().len() < 2560 * 1024);
@@ -260,9 +260,9 @@ async fn assert_full_file_refuses_only_new_keys(
 /// `IDEMPOTENCY_STORE_URL` names a file, but `--store` overrides it, so no file is created.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_option_also_takes_the_url_of_redis() {
-    let (origin, redis, scratch) = (Origin::start().await, Redis::start().await, Scratch::new());
+    let (service, redis, scratch) = (FakeService::start().await, Redis::start().await, Scratch::new());
     let store = format!("--store=redis://{}", redis.addr());
-    let running = Running::start_with(&url(&origin), &["--scope=shared", &store], |command| {
+    let running = Running::start_with(&url(&service), &["--scope=shared", &store], |command| {
         command
             .current_dir(scratch.path())
             .env("IDEMPOTENCY_STORE_URL", "records.db");
@@ -270,7 +270,7 @@ async fn the_option_also_takes_the_url_of_redis() {
     .await;
     Paid::at(&running, "/pay")
         .await
-        .assert_kept(&running, &origin)
+        .assert_kept(&running, &service)
         .await;
     assert!(String::from_utf8_lossy(&redis.blocking().call(b"KEYS *\r\n")).contains("idem:"));
     assert!(contents(scratch.path()).is_empty());
@@ -278,8 +278,8 @@ async fn the_option_also_takes_the_url_of_redis() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "8MiB"]).await;
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    let running = Running::init(scratch.path(), &url(&service), &["--store-limit", "8MiB"]).await;
     let paid = Paid::at(&running, "/pay").await;
 
     // The edit also changes an option under `run`. The warning must be about the namespace, not
@@ -303,6 +303,6 @@ async fn an_edit_that_hides_the_records_is_named_before_a_restart_and_after_it()
     // With the edit undone, the record is found.
     scratch.put("idempotency.yaml", &before);
     let running = Running::start_in(scratch.path()).await;
-    paid.assert_kept(&running, &origin).await;
+    paid.assert_kept(&running, &service).await;
     assert!(!running.output().contains("earlier configuration"));
 }

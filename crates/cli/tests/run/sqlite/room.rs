@@ -5,14 +5,14 @@
 use rusqlite::Connection;
 use testkit::cli::{Running, after_script, url};
 use testkit::scratch::Scratch;
-use testkit::{Origin, Reply, Request, Rng, all_at_once, unique_key};
+use testkit::{FakeService, Reply, Request, Rng, all_at_once, unique_key};
 
 use super::Paid;
 use super::refusals::create;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_volume() {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
     let file = scratch.path().join("once.db");
     create(&file);
     // The file has 13 MiB of free pages, and its volume will have 16 MiB.
@@ -27,7 +27,7 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
     let arguments = [
         "run",
         "--upstream",
-        &url(&origin),
+        &url(&service),
         "--listen=0",
         "--scope=shared",
         "--store=volume/records.db",
@@ -36,7 +36,7 @@ async fn a_file_that_once_filled_its_volume_has_room_and_the_limit_follows_the_v
 
     Paid::at(&running, "/pay")
         .await
-        .assert_kept(&running, &origin)
+        .assert_kept(&running, &service)
         .await;
     // At its start, `run` prints the limit that it has chosen, which is below the volume's 16 MiB.
     running.wait_output("10 MiB").await;
@@ -55,9 +55,9 @@ async fn one_caller_gets_429_before_another_gets_503() {
 /// One caller sends payments that the service answers with `reply`. `padding` lengthens their paths
 /// and keys.
 async fn assert_flood_leaves_room(reply: Reply, padding: usize) {
-    let (origin, scratch) = (Origin::start().await, Scratch::new());
-    origin.respond("/flood", reply);
-    let running = Running::init(scratch.path(), &url(&origin), &["--store-limit", "1MiB"]).await;
+    let (service, scratch) = (FakeService::start().await, Scratch::new());
+    service.respond("/flood", reply);
+    let running = Running::init(scratch.path(), &url(&service), &["--store-limit", "1MiB"]).await;
 
     let flood = async |_| {
         let (path, key) = (
@@ -76,7 +76,7 @@ async fn assert_flood_leaves_room(reply: Reply, padding: usize) {
         assert!(
             !statuses.contains(&503),
             "after {} executions",
-            origin.requests().len()
+            service.requests().len()
         );
         if statuses.contains(&429) {
             break;
@@ -86,6 +86,6 @@ async fn assert_flood_leaves_room(reply: Reply, padding: usize) {
     // Another caller still has room.
     Paid::at(&running, "/pay")
         .await
-        .assert_kept(&running, &origin)
+        .assert_kept(&running, &service)
         .await;
 }

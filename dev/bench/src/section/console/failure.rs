@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use testkit::envoy::config::repository;
 use testkit::record::{self, PREFIX};
-use testkit::{Console, Operator, Process, RawOrigin, RawReply, RedisServer, hints};
+use testkit::{Console, Operator, Process, RawService, RawReply, RedisServer, hints};
 
 use super::stock::{Servers, Stock};
 use super::tab::Tab;
@@ -29,7 +29,7 @@ const SECRET: &str = "whsec_c2VjcmV0LW9mLXRoZS10ZXN0cy13aXRoLTMyLWJ5dGU=";
 
 /// The endpoint of `settle`, which settles nothing.
 struct Service {
-    origin: RawOrigin,
+    service: RawService,
     /// The body of each question, and when it came.
     questions: Arc<Mutex<Vec<(String, Instant)>>>,
 }
@@ -112,7 +112,7 @@ fn watch(program: &Path, stock: &Stock, first: u64) -> Fallible<Waits> {
     let service = Service::start();
     let mut settle = command("settle");
     settle
-        .args(["--url", &format!("http://{}/", service.origin.addr())])
+        .args(["--url", &format!("http://{}/", service.service.addr())])
         .arg("--config")
         .arg(&config)
         .env("IDEMPOTENCY_SETTLE_SECRET", SECRET);
@@ -163,12 +163,12 @@ impl Service {
     fn start() -> Self {
         let questions = Arc::new(Mutex::new(Vec::new()));
         let asked = Arc::clone(&questions);
-        let origin = wait(RawOrigin::start_with(move |seen, _| {
+        let service = wait(RawService::start_with(move |seen, _| {
             let body = String::from_utf8_lossy(&seen.body).into_owned();
             asked.lock().expect("no panic").push((body, Instant::now()));
             RawReply::whole(204, &[], b"")
         }));
-        Self { origin, questions }
+        Self { service, questions }
     }
 
     /// The time from `since` to the first question that contains `text`, or else `LIMIT`.

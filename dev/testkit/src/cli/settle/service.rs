@@ -9,7 +9,7 @@ use ring::hmac;
 use serde_json::Value;
 
 use super::stock::number_of;
-use crate::{RawOrigin, RawReply, Seen, eventually};
+use crate::{RawService, RawReply, Seen, eventually};
 
 pub const SECRET: &str = "whsec_c2VjcmV0LW9mLXRoZS10ZXN0cy13aXRoLTMyLWJ5dGU=";
 pub const CONTROL: &str = "x-idempotency-control";
@@ -26,7 +26,7 @@ pub struct StatusQuery {
 }
 
 pub struct Service {
-    origin: RawOrigin,
+    service: RawService,
     questions: Arc<Mutex<Vec<StatusQuery>>>,
 }
 
@@ -37,7 +37,7 @@ impl Service {
     ) -> Self {
         let questions = Arc::new(Mutex::new(Vec::<StatusQuery>::new()));
         let seen_so_far = Arc::clone(&questions);
-        let origin = RawOrigin::start_with(move |seen, _| {
+        let service = RawService::start_with(move |seen, _| {
             let question = verified(seen);
             let mut all = seen_so_far.lock().unwrap();
             let before = all
@@ -49,18 +49,18 @@ impl Service {
             tokio::task::block_in_place(|| answer(&question, before))
         });
         Self {
-            origin: origin.await,
+            service: service.await,
             questions,
         }
     }
 
     pub fn url(&self) -> String {
-        format!("http://{}{PATH}", self.origin.addr())
+        format!("http://{}{PATH}", self.service.addr())
     }
 
     /// Fails if any request was no valid question.
     pub fn questions(&self) -> Vec<StatusQuery> {
-        self.origin
+        self.service
             .requests()
             .iter()
             .for_each(|seen| drop(verified(seen)));

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::{Behaviour, Origin, Reply, Seen};
+use crate::{Behaviour, FakeService, Reply, Seen};
 use tokio::sync::OnceCell;
 
 use super::{Service, WORK};
@@ -13,10 +13,10 @@ use super::{Service, WORK};
 type Records = Mutex<HashMap<Vec<u8>, (Seen, Arc<OnceCell<Reply>>)>>;
 
 /// Duplicates wait for the first request, and a mismatch gets 400.
-pub async fn start(service: &Service) -> Origin {
-    let front = Origin::start().await;
+pub async fn start(service: &Service) -> FakeService {
+    let front = FakeService::start().await;
     let records = Arc::new(Records::default());
-    let origin = service.origin.clone();
+    let fake_service = service.service.clone();
     let is_freed = Arc::new(AtomicBool::new(false));
 
     front.on(
@@ -26,7 +26,7 @@ pub async fn start(service: &Service) -> Origin {
             let task = tokio::spawn(respond(
                 seen,
                 Arc::clone(&records),
-                origin.clone(),
+                fake_service.clone(),
                 Arc::clone(&is_freed),
             ));
             async { task.await.unwrap() }
@@ -38,7 +38,7 @@ pub async fn start(service: &Service) -> Origin {
 async fn respond(
     seen: Seen,
     records: Arc<Records>,
-    service: Origin,
+    service: FakeService,
     is_freed: Arc<AtomicBool>,
 ) -> Reply {
     let has = |word: &str| seen.path.contains(word);

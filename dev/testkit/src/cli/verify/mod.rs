@@ -5,7 +5,7 @@ pub mod mock;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::{Behaviour, Origin, Reply, Seen};
+use crate::{Behaviour, FakeService, Reply, Seen};
 use serde_json::Value;
 
 /// Long enough to hang up on, and to overlap with.
@@ -16,8 +16,8 @@ pub type Verifier = fn(&str, &[&str]) -> (i32, Value);
 
 pub struct Service {
     verifier: Verifier,
-    pub origin: Origin,
-    counter: Origin,
+    pub service: FakeService,
+    counter: FakeService,
 }
 
 /// A run of `verify`, with the number of executions that it caused.
@@ -38,8 +38,8 @@ fn is_payment(seen: &Seen) -> bool {
 
 impl Service {
     pub async fn start(verifier: Verifier) -> Self {
-        let (origin, counter) = (Origin::start().await, Origin::start().await);
-        let counted = origin.clone();
+        let (service, counter) = (FakeService::start().await, FakeService::start().await);
+        let counted = service.clone();
         let count = move |_, _| {
             std::future::ready(Reply::ok(format!(
                 "{{\"n\":{}}}",
@@ -49,13 +49,13 @@ impl Service {
         counter.on("/", Behaviour::func(count));
         Self {
             verifier,
-            origin,
+            service,
             counter,
         }
     }
 
     pub fn slow(&self, path: &str) {
-        self.origin.on(
+        self.service.on(
             path,
             Behaviour::func(async |_, _| Reply::echo(201).after(WORK)),
         );
@@ -81,9 +81,9 @@ impl Service {
         };
         let arguments: Vec<&str> = more.iter().copied().flat_map(expand).collect();
 
-        let before = self.origin.executions(is_payment);
+        let before = self.service.executions(is_payment);
         let (code, report) = (self.verifier)(curl, &arguments);
-        let executions = self.origin.executions(is_payment) - before;
+        let executions = self.service.executions(is_payment) - before;
         assert!(
             Some(executions as u64) <= report["most_executions"].as_u64(),
             "{executions}: {report:#}"

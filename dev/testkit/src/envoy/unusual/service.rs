@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use tokio::net::TcpStream;
 
-use crate::origin::Recorder;
-use crate::raw_origin::read_request;
-use crate::{Barrier, Behaviour, End, H1, Origin, Port, Protocol, RawReply, Reply, Seen, Server};
+use crate::fake_service::Recorder;
+use crate::raw_service::read_request;
+use crate::{Barrier, Behaviour, End, H1, FakeService, Port, Protocol, RawReply, Reply, Seen, Server};
 
 /// The caller whose payments wait at the barrier.
 pub(super) const HELD_ACCOUNT: &str = "bob";
@@ -28,7 +28,7 @@ pub struct Service {
 
 enum ServerOf {
     Http1(Server, Recorder),
-    Http2(Origin),
+    Http2(FakeService),
 }
 
 #[derive(Clone)]
@@ -54,7 +54,7 @@ impl Service {
     pub fn addr(&self) -> SocketAddr {
         match &self.server {
             ServerOf::Http1(server, _) => server.addr,
-            ServerOf::Http2(origin) => origin.addr(),
+            ServerOf::Http2(service) => service.addr(),
         }
     }
 
@@ -80,7 +80,7 @@ impl Service {
     pub(super) fn runs_of(&self, key: &str) -> Vec<Seen> {
         let recorder: &Recorder = match &self.server {
             ServerOf::Http1(_, recorder) => recorder,
-            ServerOf::Http2(origin) => origin,
+            ServerOf::Http2(service) => service,
         };
 
         recorder.runs_of(key)
@@ -128,13 +128,13 @@ async fn serve_http1(stream: TcpStream, script: Script, recorder: Recorder) {
 }
 
 async fn start_http2(script: Script) -> ServerOf {
-    let origin = Origin::start().await;
-    origin.on(
+    let service = FakeService::start().await;
+    service.on(
         "/",
         Behaviour::func(move |request, _| reply_over_http2(script.clone(), request)),
     );
 
-    ServerOf::Http2(origin)
+    ServerOf::Http2(service)
 }
 
 async fn reply_over_http2(script: Script, request: Seen) -> Reply {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use testkit::envoy::config::cluster;
 use testkit::grpc::field;
-use testkit::{Origin, Redis, Reply, Tls};
+use testkit::{FakeService, Redis, Reply, Tls};
 
 use super::edit::Authentication;
 
@@ -16,14 +16,14 @@ const HTTP2: bool = true;
 
 pub struct Servers {
     pub redis: Redis,
-    pub service: Origin,
+    pub service: FakeService,
     pub tls: Tls,
     /// It takes every caller for `alice`, but for `account-1` below `/next`.
-    authorizer: Origin,
+    authorizer: FakeService,
     /// It takes every caller for `account-1`.
-    next_authorizer: Origin,
+    next_authorizer: FakeService,
     /// A rate limit service that allows all requests.
-    limits: Origin,
+    limits: FakeService,
 }
 
 impl Servers {
@@ -31,12 +31,12 @@ impl Servers {
         let authorizer = start_authorizer("alice").await;
         authorizer.respond("/next", approval("account-1"));
 
-        let limits = Origin::start().await;
+        let limits = FakeService::start().await;
         limits.respond("/", Reply::grpc_ok(WITHIN_LIMIT));
 
         Self {
             redis: Redis::start().await,
-            service: Origin::start().await,
+            service: FakeService::start().await,
             tls: Tls::new("DNS:shop.test"),
             authorizer,
             next_authorizer: start_authorizer("account-1").await,
@@ -73,13 +73,13 @@ impl Servers {
 }
 
 /// Starts a server of `ext_authz` that takes every caller for this account, over HTTP and gRPC.
-async fn start_authorizer(account: &str) -> Origin {
+async fn start_authorizer(account: &str) -> FakeService {
     // A `CheckResponse` with the status OK, whose `ok_response` sets the header.
     let header = [field(1, "x-account-id"), field(2, account)].concat();
     let ok_response = field(2, field(1, header));
     let check_response = [field(1, ""), field(3, ok_response)].concat();
 
-    let authorizer = Origin::start().await;
+    let authorizer = FakeService::start().await;
     authorizer.respond("/", approval(account));
     authorizer.respond("/envoy.service.auth", Reply::grpc_ok(check_response));
     authorizer

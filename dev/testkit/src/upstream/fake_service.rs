@@ -246,7 +246,7 @@ impl Reply {
         self
     }
 
-    /// Adds a trailer and drops `content-length`. HTTP/1.1 requests need `te: trailers` (see `RawOrigin`).
+    /// Adds a trailer and drops `content-length`. HTTP/1.1 requests need `te: trailers` (see `RawService`).
     pub fn trailer(mut self, name: &str, value: impl AsRef<[u8]>) -> Reply {
         self.with_content_length = false;
         self.trailers
@@ -264,7 +264,7 @@ impl Reply {
 
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
-/// What the origin does with a request, once it is recorded.
+/// What the service does with a request, once it is recorded.
 #[derive(Clone)]
 pub enum Behaviour {
     /// `Reply::echo(200)`, or `Reply::grpc_echo()` for a gRPC call.
@@ -349,12 +349,12 @@ impl Behaviour {
 
 /// The recording upstream. It stops with its last clone.
 #[derive(Clone)]
-pub struct Origin {
+pub struct FakeService {
     handler: Handler,
     server: Arc<Server>,
 }
 
-impl Deref for Origin {
+impl Deref for FakeService {
     type Target = Recorder;
 
     fn deref(&self) -> &Recorder {
@@ -362,13 +362,13 @@ impl Deref for Origin {
     }
 }
 
-impl Origin {
-    pub async fn start() -> Origin {
+impl FakeService {
+    pub async fn start() -> FakeService {
         Self::start_at(([127, 0, 0, 1], 0).into()).await
     }
 
     /// Starts at `addr`, which an earlier origin may have used.
-    pub async fn start_at(addr: SocketAddr) -> Origin {
+    pub async fn start_at(addr: SocketAddr) -> FakeService {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();
         socket.bind(addr).expect("the port of a stopped origin");
@@ -376,13 +376,13 @@ impl Origin {
     }
 
     /// Serves on an existing listener.
-    pub fn serve(listener: TcpListener) -> Origin {
+    pub fn serve(listener: TcpListener) -> FakeService {
         let handler = Handler::default();
         let shared = handler.clone();
         let server = Server::start(listener, move |stream| {
             serve_connection(stream, shared.clone())
         });
-        Origin {
+        FakeService {
             handler,
             server: Arc::new(server),
         }
@@ -393,7 +393,7 @@ impl Origin {
     }
 
     /// Sets the behaviour for a path prefix. The longest prefix wins, and the default is to echo.
-    pub fn on(&self, path_prefix: &str, behaviour: Behaviour) -> &Origin {
+    pub fn on(&self, path_prefix: &str, behaviour: Behaviour) -> &FakeService {
         self.handler
             .behaviours
             .lock()
@@ -403,7 +403,7 @@ impl Origin {
     }
 
     /// Requests with this prefix get this reply.
-    pub fn respond(&self, path_prefix: &str, reply: Reply) -> &Origin {
+    pub fn respond(&self, path_prefix: &str, reply: Reply) -> &FakeService {
         self.on(path_prefix, Behaviour::Respond(reply))
     }
 

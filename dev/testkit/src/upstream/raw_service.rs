@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use tokio::net::TcpStream;
 
 use crate::client::h1::{H1, push_line};
-use crate::origin::{Recorder, Seen};
+use crate::fake_service::{Recorder, Seen};
 use crate::{Port, Server};
 
 /// What happens to the connection after the bytes.
@@ -71,13 +71,13 @@ impl RawReply {
 type Answer = Arc<dyn Fn(&Seen, usize) -> RawReply + Send + Sync>;
 
 /// The raw upstream; HTTP/1.1 only. It stops when it is dropped.
-pub struct RawOrigin {
+pub struct RawService {
     server: Server,
     recorder: Recorder,
     answer: Arc<Mutex<Answer>>,
 }
 
-impl Deref for RawOrigin {
+impl Deref for RawService {
     type Target = Recorder;
 
     fn deref(&self) -> &Recorder {
@@ -85,21 +85,21 @@ impl Deref for RawOrigin {
     }
 }
 
-impl RawOrigin {
+impl RawService {
     /// Sends the same reply to every request.
-    pub async fn start(reply: RawReply) -> RawOrigin {
+    pub async fn start(reply: RawReply) -> RawService {
         Self::start_with(move |_, _| reply.clone()).await
     }
 
     /// `answer` receives the request and the 1-based execution number for its key and path.
     pub async fn start_with(
         answer: impl Fn(&Seen, usize) -> RawReply + Send + Sync + 'static,
-    ) -> RawOrigin {
+    ) -> RawService {
         let recorder = Recorder::default();
         let answer: Arc<Mutex<Answer>> = Arc::new(Mutex::new(Arc::new(answer)));
         let (for_server, for_requests) = (recorder.clone(), answer.clone());
         let serve = move |stream| serve(stream, for_server.clone(), for_requests.clone());
-        RawOrigin {
+        RawService {
             server: Server::start(Port::new().listen(), serve),
             recorder,
             answer,
