@@ -41,7 +41,7 @@ fn entry(redis: &RedisServer, field: u64) -> String {
 }
 
 /// The hexadecimal name of the record with this number.
-fn digits(number: u64) -> String {
+fn record_id(number: u64) -> String {
     claim_ref(number, 1).key.hex()
 }
 
@@ -50,7 +50,7 @@ fn entries_are_numbered_from_zero_and_wrap_around() {
     let redis = RedisServer::start();
     assert_eq!(note(&redis, [1, 2], LIFE), "noted");
     assert_eq!(redis.command(&["HGET", RING, COUNT_FIELD]), "2");
-    assert_eq!([0, 1].map(|field| entry(&redis, field)), [1, 2].map(digits));
+    assert_eq!([0, 1].map(|field| entry(&redis, field)), [1, 2].map(record_id));
 
     // The count is set to one less than a multiple of `CAPACITY`, so the next entry goes into the
     // last field. It is so large that Lua's default format would print it with an exponent.
@@ -65,7 +65,7 @@ fn entries_are_numbered_from_zero_and_wrap_around() {
     // The batch's first record is in the last field, and the others follow from field 0 on.
     assert_eq!(
         [CAPACITY - 1, 0, batch - 2].map(|field| entry(&redis, field)),
-        [100, 101, 99 + batch].map(digits)
+        [100, 101, 99 + batch].map(record_id)
     );
 }
 

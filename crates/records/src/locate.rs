@@ -12,7 +12,7 @@ use prost_types::{Struct, value as protobuf};
 
 use crate::Error;
 use crate::record::Found;
-use crate::scan::DIGITS;
+use crate::scan::RECORD_ID_LEN;
 
 /// Computes the store keys under which a rule may have the record of `key`. `caller` needs a text
 /// for each of the rule's `caller_parts`, or the result is empty.
@@ -40,8 +40,8 @@ pub fn store_keys(rule: &Rule, key_prefix: &str, key: &str, caller: &[&str]) -> 
             continue;
         };
         for key in [&as_sent, &as_value].into_iter().flatten() {
-            let digits = StoreKey::under(rule, &scope, key).hex();
-            store_keys.insert([key_prefix, &digits].concat());
+            let record_id = StoreKey::under(rule, &scope, key).hex();
+            store_keys.insert([key_prefix, &record_id].concat());
         }
     }
     store_keys
@@ -85,7 +85,7 @@ pub fn is_foreign(found: &Found, rules: &[Rc<Rule>]) -> bool {
 
     let name = &found.name;
     let prefix = name
-        .get(..name.len().saturating_sub(DIGITS))
+        .get(..name.len().saturating_sub(RECORD_ID_LEN))
         .unwrap_or_default();
     !rules
         .iter()

@@ -12,7 +12,7 @@ use crate::kind::Kind;
 use crate::labels::Labels;
 
 /// The length of a store key in hex digits.
-pub const DIGITS: usize = 64;
+pub const RECORD_ID_LEN: usize = 64;
 
 /// The supported format of a hash. It must match `record.lua`.
 pub(crate) const FORMAT: &str = "1";
@@ -269,8 +269,8 @@ impl Found {
     }
 
     /// Its name without the `key_prefix`.
-    pub fn digits(&self) -> &str {
-        let start = self.name.len().saturating_sub(DIGITS);
+    pub fn record_id(&self) -> &str {
+        let start = self.name.len().saturating_sub(RECORD_ID_LEN);
         self.name.get(start..).unwrap_or_default()
     }
 

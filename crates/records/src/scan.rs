@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::kind::Kind;
-pub use crate::record::DIGITS;
+pub use crate::record::RECORD_ID_LEN;
 use crate::record::Found;
 
 /// What the `instance` of a refusal has in front of its digits.
 pub const INSTANCE: &str = "urn:envoy-idempotency:records/";
 /// With fewer digits, a key says too little.
-pub const MIN_DIGITS: usize = 4;
+pub const MIN_ID_LEN: usize = 4;
 
 /// The records that a scan must find. It may find others too.
 #[derive(Clone, Copy)]
@@ -64,10 +64,10 @@ impl<'a> Selection<'a> {
     }
 
     pub fn contains(&self, key: &str) -> bool {
-        key.strip_prefix(self.prefix).is_some_and(|digits| {
+        key.strip_prefix(self.prefix).is_some_and(|record_id| {
             self.beginnings
                 .iter()
-                .any(|beginning| digits.starts_with(beginning))
+                .any(|beginning| record_id.starts_with(beginning))
         })
     }
 }
@@ -79,8 +79,8 @@ pub fn is_hexadecimal(text: &str) -> bool {
 }
 
 /// Whether a text is all digits of a store key, in lower case.
-pub fn is_all_digits(text: &str) -> bool {
-    text.len() == DIGITS && is_hexadecimal(text)
+pub fn is_full_record_id(text: &str) -> bool {
+    text.len() == RECORD_ID_LEN && is_hexadecimal(text)
 }
 
 /// How a refusal names its record. The digits may be in upper case.
@@ -94,8 +94,8 @@ pub enum NameInRefusal<'a> {
 
 /// Reads the record's name from a pasted refusal or a part of one, whatever surrounds it.
 pub fn read_refusal(text: &str) -> Option<NameInRefusal<'_>> {
-    if let Some(digits) = record_field(text) {
-        return Some(NameInRefusal::Whole(digits));
+    if let Some(record_id) = record_field(text) {
+        return Some(NameInRefusal::Whole(record_id));
     }
 
     // Some encoders of JSON escape the slash.
@@ -105,7 +105,7 @@ pub fn read_refusal(text: &str) -> Option<NameInRefusal<'_>> {
     let beginning = digit_runs(rest).next()?;
 
     match renamed_field(text, beginning) {
-        Some(digits) => Some(NameInRefusal::Whole(digits)),
+        Some(record_id) => Some(NameInRefusal::Whole(record_id)),
         None => Some(NameInRefusal::Instance(beginning)),
     }
 }
@@ -116,20 +116,20 @@ fn record_field(text: &str) -> Option<&str> {
         Some((_, rest)) => rest,
         None => text.strip_prefix("record\":")?,
     };
-    let digits = rest.trim_start().strip_prefix('"')?.split('"').next()?;
+    let record_id = rest.trim_start().strip_prefix('"')?.split('"').next()?;
 
-    is_all_digits(&digits.to_ascii_lowercase()).then_some(digits)
+    is_full_record_id(&record_id.to_ascii_lowercase()).then_some(record_id)
 }
 
 /// Finds all digits by their `beginning`, since a template may give `record` another name.
 fn renamed_field<'a>(text: &'a str, beginning: &str) -> Option<&'a str> {
-    if !(MIN_DIGITS..DIGITS).contains(&beginning.len()) {
+    if !(MIN_ID_LEN..RECORD_ID_LEN).contains(&beginning.len()) {
         return None;
     }
 
     digit_runs(text)
-        .filter(|digits| digits.len() == DIGITS)
-        .find(|digits| digits[..beginning.len()].eq_ignore_ascii_case(beginning))
+        .filter(|record_id| record_id.len() == RECORD_ID_LEN)
+        .find(|record_id| record_id[..beginning.len()].eq_ignore_ascii_case(beginning))
 }
 
 /// Splits a text at everything that is no hexadecimal digit.
@@ -140,8 +140,8 @@ fn digit_runs(text: &str) -> impl Iterator<Item = &str> {
 /// Reduces a command's argument to the record's digits, if it is the body of a refusal, or its
 /// `instance` with or without quotes. Any other text is returned as it is.
 pub fn pasted(text: &str) -> &str {
-    if let Some(NameInRefusal::Whole(digits)) = read_refusal(text) {
-        return digits;
+    if let Some(NameInRefusal::Whole(record_id)) = read_refusal(text) {
+        return record_id;
     }
 
     // A command may change the record, so it doesn't pick a few digits out of a longer text.
@@ -151,23 +151,23 @@ pub fn pasted(text: &str) -> &str {
 
 /// If `text` is the `record` of a refusal, pasted with or without its quotes, returns its digits in
 /// lower case.
-pub fn bare_digits(text: &str) -> Option<String> {
-    let digits = text
+pub fn bare_id(text: &str) -> Option<String> {
+    let record_id = text
         .trim_matches(|c: char| c.is_whitespace() || matches!(c, '"' | ','))
         .to_ascii_lowercase();
-    is_all_digits(&digits).then_some(digits)
+    is_full_record_id(&record_id).then_some(record_id)
 }
 
 /// If `key` is a shortened store key, as in the access log, returns how the record's name begins:
 /// `key_prefix` and the digits in lower case. That takes 4 to 63 hexadecimal digits, with or
 /// without the prefix.
 pub fn shortened(key: &str, key_prefix: &str) -> Option<String> {
-    let digits = key
+    let record_id = key
         .strip_prefix(key_prefix)
         .unwrap_or(key)
         .to_ascii_lowercase();
-    let is_part = (MIN_DIGITS..DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);
-    is_part.then(|| [key_prefix, &digits].concat())
+    let is_part = (MIN_ID_LEN..RECORD_ID_LEN).contains(&record_id.len()) && is_hexadecimal(&record_id);
+    is_part.then(|| [key_prefix, &record_id].concat())
 }
 
 #[cfg(test)]
@@ -175,29 +175,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_takes_all_digits_from_a_refusal() {
-        let digits = "eb19260d".repeat(8);
+    fn a_command_takes_the_full_record_id_from_a_refusal() {
+        let record_id = "eb19260d".repeat(8);
 
         for text in [
-            format!(r#"{{"instance":"{INSTANCE}eb19260d","record":"{digits}"}}"#),
-            format!(r#"{{ "id": "{digits}", "instance": "{INSTANCE}eb19260d" }}"#),
-            format!(r#"  "record": "{digits}","#),
-            format!("<{INSTANCE}{digits}>"),
+            format!(r#"{{"instance":"{INSTANCE}eb19260d","record":"{record_id}"}}"#),
+            format!(r#"{{ "id": "{record_id}", "instance": "{INSTANCE}eb19260d" }}"#),
+            format!(r#"  "record": "{record_id}","#),
+            format!("<{INSTANCE}{record_id}>"),
         ] {
-            assert_eq!(pasted(&text), digits, "{text}");
+            assert_eq!(pasted(&text), record_id, "{text}");
         }
     }
 
     #[test]
     fn a_command_guesses_no_record() {
-        let digits = "eb19260d".repeat(8);
+        let record_id = "eb19260d".repeat(8);
 
         for text in [
             r#"{"outcome":"failed","record":"eb19260d"}"#.to_owned(),
             format!(r#"{{"instance":"{INSTANCE}eb19260d"}}"#),
-            format!(r#"{{"trace":"{digits}","instance":"{INSTANCE}"#),
-            format!(r#"{{"parent_record":"{digits}"}}"#),
-            format!("[{INSTANCE}{digits},{INSTANCE}{}]", "0".repeat(DIGITS)),
+            format!(r#"{{"trace":"{record_id}","instance":"{INSTANCE}"#),
+            format!(r#"{{"parent_record":"{record_id}"}}"#),
+            format!("[{INSTANCE}{record_id},{INSTANCE}{}]", "0".repeat(RECORD_ID_LEN)),
         ] {
             assert_eq!(pasted(&text), text);
         }

@@ -9,7 +9,7 @@ use idempotency_records::Error;
 use idempotency_records::clock;
 use idempotency_records::pace::{Pace, Priority};
 use idempotency_records::record::Found;
-use idempotency_records::scan::{DIGITS, Scan, Selection};
+use idempotency_records::scan::{RECORD_ID_LEN, Scan, Selection};
 use idempotency_records::store::Store;
 
 use crate::metrics::Census;
@@ -38,7 +38,7 @@ impl Pass {
             only_open: true,
             ..Selection::all(prefix)
         })?;
-        let key_length = prefix.len().saturating_add(DIGITS);
+        let key_length = prefix.len().saturating_add(RECORD_ID_LEN);
         Ok(Self {
             scans,
             key_length,

@@ -34,7 +34,7 @@ impl StatusQuery {
             "type": TYPE,
             "timestamp": moment(unix_ms),
             "data": {
-                "record": found.digits(),
+                "record": found.record_id(),
                 "rule": found.rule,
                 "state": found.state.word(),
                 "reason": reason.map_or(found.state.word(), |reason| reason.as_str()),

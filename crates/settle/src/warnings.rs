@@ -39,8 +39,8 @@ impl Warnings {
         }
         self.given.insert(text.to_owned(), now);
 
-        match record.and_then(|digits| digits.get(..16)) {
-            Some(digits) => self.warn(&format!("record {digits}: {text}")),
+        match record.and_then(|record_id| record_id.get(..16)) {
+            Some(record_id) => self.warn(&format!("record {record_id}: {text}")),
             None => self.warn(text),
         }
     }

@@ -345,6 +345,6 @@ impl Worker {
     }
 
     fn warn_about(&mut self, record: &Found, text: &str) {
-        self.warnings.warn_throttled(text, Some(record.digits()));
+        self.warnings.warn_throttled(text, Some(record.record_id()));
     }
 }

@@ -3,7 +3,7 @@
 use idempotency::request::key::{hex, parse_hex};
 
 /// The length of a store key in hexadecimal digits.
-const DIGITS: usize = 64;
+const RECORD_ID_LEN: usize = 64;
 /// Far more than a configuration allows. A key that is too long for an index of PostgreSQL would
 /// fail its whole batch.
 const MAX_PREFIX_BYTES: usize = 1024;
@@ -17,23 +17,23 @@ impl Key {
     /// Parses a record's name: a prefix and the 64 digits of a store key. Returns `None` for any
     /// other text.
     pub fn parse(name: &[u8]) -> Option<Self> {
-        let (prefix, digits) = name.split_at_checked(name.len().checked_sub(DIGITS)?)?;
-        let hash = parse_hex(digits)?;
+        let (prefix, record_id) = name.split_at_checked(name.len().checked_sub(RECORD_ID_LEN)?)?;
+        let hash = parse_hex(record_id)?;
         (prefix.len() <= MAX_PREFIX_BYTES).then(|| Self([prefix, &hash].concat()))
     }
 
     /// The first and the last key under `prefix` whose store key begins with the hexadecimal
-    /// `digits`. `None` if no key can.
-    pub fn range(prefix: &str, digits: &str) -> Option<[Self; 2]> {
-        let missing = DIGITS.checked_sub(digits.len())?;
+    /// `record_id`. `None` if no key can.
+    pub fn range(prefix: &str, record_id: &str) -> Option<[Self; 2]> {
+        let missing = RECORD_ID_LEN.checked_sub(record_id.len())?;
         let end =
-            |digit: &str| Self::parse([prefix, digits, &digit.repeat(missing)].concat().as_bytes());
+            |digit: &str| Self::parse([prefix, record_id, &digit.repeat(missing)].concat().as_bytes());
         Some([end("0")?, end("f")?])
     }
 
     /// The record's name, as `parse` reads it: the prefix, and the store key in hexadecimal.
     pub fn name(&self) -> String {
-        let (prefix, hash) = self.0.split_at(self.0.len().saturating_sub(DIGITS / 2));
+        let (prefix, hash) = self.0.split_at(self.0.len().saturating_sub(RECORD_ID_LEN / 2));
         [&String::from_utf8_lossy(prefix), &*hex(hash)].concat()
     }
 }

@@ -48,7 +48,7 @@ impl RingAppend {
     #[must_use]
     pub fn argv(&self, key_prefix: &str, nonce: u64) -> Vec<Cow<'static, [u8]>> {
         // One word for all: a store service ends a stream on which a command has more than 64.
-        let digits: String = self.keys.iter().map(StoreKey::hex).collect();
+        let record_ids: String = self.keys.iter().map(StoreKey::hex).collect();
 
         vec![
             text("EVAL"),
@@ -59,7 +59,7 @@ impl RingAppend {
             // The deadline: a note is never too late.
             decimal(u64::MAX),
             millis(self.life),
-            digits.into_bytes().into(),
+            record_ids.into_bytes().into(),
         ]
     }
 

@@ -30,7 +30,7 @@ use crate::records::source::{self, Source};
 pub struct Args {
     /// A record's short ID, as shown in the access log, or the `record` or `instance` of a refusal.
     #[arg(value_name = "SHORT_ID", conflicts_with = "find")]
-    digits: Option<String>,
+    record_id: Option<String>,
     #[command(flatten)]
     find: find::Args,
     /// Only records in these states, separated by commas.
@@ -113,10 +113,10 @@ fn parse_reason(word: &str) -> Result<&'static str, String> {
 pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = args.load_source(output)?;
     let prefix = args.key_prefix.as_deref().unwrap_or(source.key_prefix());
-    let digits = args.parse_short_id(prefix)?;
+    let record_id = args.parse_short_id(prefix)?;
     let selection = Selection {
         prefix,
-        beginnings: &[&digits],
+        beginnings: &[&record_id],
         only_open: args.wants_only_open(),
     };
     if args.find.is_given() {
@@ -159,10 +159,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         ));
     }
     if listing.listed == 0
-        && let Some(digits) = &args.digits
+        && let Some(record_id) = &args.record_id
     {
         return Err(Failure::findings(format!(
-            "no record's key begins with {digits}: it expired, was released, or is in another {}. {HINT}",
+            "no record's key begins with {record_id}: it expired, was released, or is in another {}. {HINT}",
             source.store.kind().noun()
         )));
     }
@@ -357,15 +357,15 @@ impl Args {
     /// Parses `SHORT_ID` into the digits with which the wanted store keys begin. Empty if none is
     /// given.
     fn parse_short_id(&self, prefix: &str) -> Result<String, Failure> {
-        let Some(digits) = &self.digits else {
+        let Some(record_id) = &self.record_id else {
             return Ok(String::new());
         };
 
-        let digits = pasted(digits);
-        let whole = digits.strip_prefix(prefix).unwrap_or(digits);
+        let record_id = pasted(record_id);
+        let whole = record_id.strip_prefix(prefix).unwrap_or(record_id);
         if whole.is_empty() || !whole.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(Failure::usage(format!(
-                "{digits:?}: expected hexadecimal digits, such as eb19260d. {HINT}"
+                "{record_id:?}: expected hexadecimal digits, such as eb19260d. {HINT}"
             )));
         }
         Ok(whole.to_ascii_lowercase())

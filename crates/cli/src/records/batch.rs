@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use idempotency_manifest::limits::{self, Limit, MAX_VALUES};
 
 use super::name::RecordName;
-use super::row::{self, GivenName, LOGGED_DIGITS, Unreadable};
+use super::row::{self, GivenName, LOGGED_ID_LEN, Unreadable};
 use super::scan;
 use super::source::{Lookup, Source};
 use crate::exit::Failure;
@@ -35,7 +35,7 @@ pub fn read(text: &str, source: &Source, output: &Output) -> Result<Batch, Failu
             Err(Unreadable::NoName) => {
                 output.warn(&format!(
                     "line {number} is skipped: it doesn't begin with a key of the prefix {key_prefix:?}, or with a short ID of \
-                     {LOGGED_DIGITS} digits or more. A number counts only on a line of its own"
+                     {LOGGED_ID_LEN} digits or more. A number counts only on a line of its own"
                 ));
                 skipped += 1;
             }
@@ -60,15 +60,15 @@ pub fn read(text: &str, source: &Source, output: &Output) -> Result<Batch, Failu
     for name in names {
         match name {
             GivenName::Whole(name) => whole.push(RecordName(name)),
-            GivenName::Digits(digits) => whole.extend(lookup.name_of_bare_digits(&digits)?),
-            GivenName::ShortId(digits) => {
-                let matches = completions.get(&[key_prefix, &digits].concat());
+            GivenName::RecordId(record_id) => whole.extend(lookup.name_for_bare_id(&record_id)?),
+            GivenName::ShortId(record_id) => {
+                let matches = completions.get(&[key_prefix, &record_id].concat());
                 match matches.map(Vec::as_slice) {
-                    None => whole.push(RecordName(digits)),
+                    None => whole.push(RecordName(record_id)),
                     Some([name]) => whole.push(RecordName(name.clone())),
                     Some(all) => {
                         output.warn(&format!(
-                            "{digits}: several records have this short ID: {}",
+                            "{record_id}: several records have this short ID: {}",
                             all.join(", ")
                         ));
                         skipped += 1;
@@ -132,8 +132,8 @@ fn complete_short_ids(
     let key_prefix = source.key_prefix();
     let mut beginnings = Vec::new();
     for name in names {
-        if let GivenName::ShortId(digits) = name {
-            beginnings.push([key_prefix, digits].concat());
+        if let GivenName::ShortId(record_id) = name {
+            beginnings.push([key_prefix, record_id].concat());
         }
     }
     if beginnings.is_empty() {

@@ -6,8 +6,8 @@
 pub struct RecordName(pub String);
 
 impl RecordName {
-    pub fn new(key_prefix: &str, digits: &str) -> Self {
-        Self([key_prefix, digits].concat())
+    pub fn new(key_prefix: &str, record_id: &str) -> Self {
+        Self([key_prefix, record_id].concat())
     }
 
     pub fn as_str(&self) -> &str {

@@ -4,11 +4,11 @@
 //! A line is a JSON object, a *list* of nothing but names, or a *row* whose first cell is a name.
 //! A *short ID* is the first digits of the hash in a store key, as the access log shows them.
 
-use idempotency_records::scan::{DIGITS, INSTANCE, MIN_DIGITS, is_hexadecimal, pasted};
+use idempotency_records::scan::{RECORD_ID_LEN, INSTANCE, MIN_ID_LEN, is_hexadecimal, pasted};
 use serde_json::Value;
 
 /// How many digits of a store key the access log shows.
-pub const LOGGED_DIGITS: usize = 8;
+pub const LOGGED_ID_LEN: usize = 8;
 
 /// What separates cells, besides white space.
 const DELIMITERS: [char; 3] = [',', ';', '|'];
@@ -23,7 +23,7 @@ pub enum GivenName {
     /// A whole name, to which no prefix may be added.
     Whole(String),
     /// All digits of a name, without its prefix.
-    Digits(String),
+    RecordId(String),
     ShortId(String),
 }
 
@@ -99,8 +99,8 @@ pub fn keys_of_other_prefixes(line: &str) -> impl Iterator<Item = (&str, &str)> 
     let first_cell = cells(line, "").next();
 
     first_word.into_iter().chain(first_cell).filter_map(|key| {
-        let (prefix, digits) = key.split_at_checked(key.len().checked_sub(DIGITS)?)?;
-        is_hexadecimal(digits).then_some((key, prefix))
+        let (prefix, record_id) = key.split_at_checked(key.len().checked_sub(RECORD_ID_LEN)?)?;
+        is_hexadecimal(record_id).then_some((key, prefix))
     })
 }
 
@@ -133,24 +133,24 @@ impl Candidate {
         let behind_prefix = cell
             .strip_prefix(key_prefix)
             .filter(|_| !key_prefix.is_empty());
-        let marked_digits = behind_prefix.or_else(|| cell.strip_prefix(INSTANCE));
-        let digits = marked_digits.unwrap_or(cell).to_ascii_lowercase();
+        let prefixed_id = behind_prefix.or_else(|| cell.strip_prefix(INSTANCE));
+        let record_id = prefixed_id.unwrap_or(cell).to_ascii_lowercase();
 
-        let min_digits = match marked_digits {
-            Some(_) => MIN_DIGITS,
-            None => LOGGED_DIGITS - 1,
+        let min_len = match prefixed_id {
+            Some(_) => MIN_ID_LEN,
+            None => LOGGED_ID_LEN - 1,
         };
-        if !(min_digits..=DIGITS).contains(&digits.len()) || !is_hexadecimal(&digits) {
+        if !(min_len..=RECORD_ID_LEN).contains(&record_id.len()) || !is_hexadecimal(&record_id) {
             return None;
         }
 
-        let is_bare = marked_digits.is_none() && digits.len() < DIGITS;
-        let name = if digits.len() < DIGITS {
-            GivenName::ShortId(digits)
+        let is_bare = prefixed_id.is_none() && record_id.len() < RECORD_ID_LEN;
+        let name = if record_id.len() < RECORD_ID_LEN {
+            GivenName::ShortId(record_id)
         } else if behind_prefix.is_some() {
-            GivenName::Whole([key_prefix, &digits].concat())
+            GivenName::Whole([key_prefix, &record_id].concat())
         } else {
-            GivenName::Digits(digits)
+            GivenName::RecordId(record_id)
         };
         Some(Self { name, is_bare })
     }
@@ -159,24 +159,24 @@ impl Candidate {
         !matches!(self.name, GivenName::ShortId(_))
     }
 
-    fn bare_digits(&self) -> Option<&str> {
+    fn bare_id(&self) -> Option<&str> {
         match &self.name {
-            GivenName::ShortId(digits) if self.is_bare => Some(digits),
-            GivenName::ShortId(_) | GivenName::Whole(_) | GivenName::Digits(_) => None,
+            GivenName::ShortId(record_id) if self.is_bare => Some(record_id),
+            GivenName::ShortId(_) | GivenName::Whole(_) | GivenName::RecordId(_) => None,
         }
     }
 
     fn is_long_enough(&self) -> bool {
-        self.bare_digits()
-            .is_none_or(|digits| digits.len() >= LOGGED_DIGITS)
+        self.bare_id()
+            .is_none_or(|record_id| record_id.len() >= LOGGED_ID_LEN)
     }
 
     fn is_number(&self) -> bool {
-        self.bare_digits()
-            .is_some_and(|digits| digits.bytes().all(|byte| byte.is_ascii_digit()))
+        self.bare_id()
+            .is_some_and(|record_id| record_id.bytes().all(|byte| byte.is_ascii_digit()))
     }
 
     fn is_as_logged(&self) -> bool {
-        self.bare_digits().map(str::len) == Some(LOGGED_DIGITS) && !self.is_number()
+        self.bare_id().map(str::len) == Some(LOGGED_ID_LEN) && !self.is_number()
     }
 }

@@ -7,7 +7,7 @@ use std::thread;
 use idempotency_records::clock;
 use idempotency_records::pace::Pace;
 use idempotency_records::record::Found;
-use idempotency_records::scan::{DIGITS, Selection};
+use idempotency_records::scan::{RECORD_ID_LEN, Selection};
 use idempotency_records::store::{Kind, Records};
 
 use super::early;
@@ -42,10 +42,10 @@ pub fn read_or_scan(
     mut take: impl FnMut(Found),
 ) -> Result<Scanned, Failure> {
     let mut records = source.open()?;
-    if let [digits] = selection.beginnings
-        && digits.len() == DIGITS
+    if let [record_id] = selection.beginnings
+        && record_id.len() == RECORD_ID_LEN
         && source.store.kind() == Kind::Redis
-        && let Ok(found) = records.read(&[selection.prefix, digits].concat())
+        && let Ok(found) = records.read(&[selection.prefix, record_id].concat())
     {
         let records = usize::from(found.is_some());
         if let Some(found) = found {
@@ -89,12 +89,12 @@ pub fn completions<'a>(
         }
     };
 
-    let digits: Vec<&str> = beginnings
+    let record_id: Vec<&str> = beginnings
         .iter()
         .filter_map(|beginning| beginning.strip_prefix(prefix))
         .collect();
     let selection = Selection {
-        beginnings: &digits,
+        beginnings: &record_id,
         ..Selection::all(prefix)
     };
     scan_where(

@@ -10,7 +10,7 @@ use idempotency_manifest::File;
 use idempotency_options::{
     Client, ConfigFile, Given, Settings, StoreArgs, for_reading, parse_duration,
 };
-use idempotency_records::scan::bare_digits;
+use idempotency_records::scan::bare_id;
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
 
@@ -267,17 +267,17 @@ impl Source {
 
 impl Lookup<'_> {
     /// Adds the `key_prefix` to the 64 digits of a record. Returns `None` for any other text.
-    pub fn name_of_bare_digits(&mut self, text: &str) -> Result<Option<RecordName>, Failure> {
-        let Some(digits) = bare_digits(text) else {
+    pub fn name_for_bare_id(&mut self, text: &str) -> Result<Option<RecordName>, Failure> {
+        let Some(record_id) = bare_id(text) else {
             return Ok(None);
         };
 
         // Without a configuration, the digits may be a whole name under an empty `key_prefix`.
-        if self.source.rules.is_none() && self.has_record(&digits)? {
-            return Ok(Some(RecordName(digits)));
+        if self.source.rules.is_none() && self.has_record(&record_id)? {
+            return Ok(Some(RecordName(record_id)));
         }
 
-        Ok(Some(RecordName::new(self.source.key_prefix(), &digits)))
+        Ok(Some(RecordName::new(self.source.key_prefix(), &record_id)))
     }
 
     pub fn has_record(&mut self, key: &str) -> Result<bool, Failure> {

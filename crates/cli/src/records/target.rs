@@ -15,7 +15,7 @@ use idempotency_records::scan::{Selection, pasted, shortened};
 use super::batch::{self, Batch};
 use super::find::HINT;
 use super::name::RecordName;
-use super::row::{self, GivenName, LOGGED_DIGITS};
+use super::row::{self, GivenName, LOGGED_ID_LEN};
 use super::scan;
 use super::source::{ConfigChoice, Rules, Source};
 use crate::exit::Failure;
@@ -114,7 +114,7 @@ impl Args {
         if skips_review && let Some(number) = self.short_number() {
             return Err(Failure::usage(format!(
                 "{number} may be an order's number, and would select whichever record's hash begins so: with --yes, give at least \
-                 {LOGGED_DIGITS} digits of the record. {HINT}"
+                 {LOGGED_ID_LEN} digits of the record. {HINT}"
             )));
         }
 
@@ -135,7 +135,7 @@ impl Args {
     /// The record's name, if it is a number with fewer digits than a short ID.
     fn short_number(&self) -> Option<&String> {
         self.record.iter().chain(&self.redis_key).find(|name| {
-            (1..LOGGED_DIGITS).contains(&name.len())
+            (1..LOGGED_ID_LEN).contains(&name.len())
                 && name.bytes().all(|byte| byte.is_ascii_digit())
         })
     }
@@ -274,9 +274,9 @@ fn read_scope_file(path: &str) -> Result<Vec<u8>, Failure> {
 /// Reads a name as a user has typed or pasted it: alone, or inside a line of a log or a table.
 fn read_name(text: &str, source: &Source) -> Result<RecordName, Failure> {
     let names = row::names(text, source.key_prefix());
-    let digits = match names.as_deref() {
+    let record_id = match names.as_deref() {
         Ok([GivenName::Whole(name)]) => return Ok(RecordName(name.clone())),
-        Ok([GivenName::Digits(digits) | GivenName::ShortId(digits)]) => digits,
+        Ok([GivenName::RecordId(record_id) | GivenName::ShortId(record_id)]) => record_id,
         Ok([_, _, ..]) => {
             return Err(Failure::usage(
                 "this names several records: give one, or pass - and name them on standard input",
@@ -286,17 +286,17 @@ fn read_name(text: &str, source: &Source) -> Result<RecordName, Failure> {
         Ok([]) | Err(_) => text,
     };
 
-    match complete_digits(digits, source)? {
+    match complete_record_id(record_id, source)? {
         Some(whole) => Ok(whole),
         None => take_as_whole_name(text, source),
     }
 }
 
 /// Makes a name of a record's digits, or of their beginning. `None` for any other text.
-fn complete_digits(digits: &str, source: &Source) -> Result<Option<RecordName>, Failure> {
-    match complete_short_id(digits, source)? {
+fn complete_record_id(record_id: &str, source: &Source) -> Result<Option<RecordName>, Failure> {
+    match complete_short_id(record_id, source)? {
         Some(whole) => Ok(Some(whole)),
-        None => source.lookup().name_of_bare_digits(digits),
+        None => source.lookup().name_for_bare_id(record_id),
     }
 }
 
@@ -313,8 +313,8 @@ fn take_as_whole_name(text: &str, source: &Source) -> Result<RecordName, Failure
 }
 
 /// Finds the record whose name begins with these digits; `None` if they are not shortened.
-fn complete_short_id(digits: &str, source: &Source) -> Result<Option<RecordName>, Failure> {
-    let Some(beginning) = shortened(digits, source.key_prefix()) else {
+fn complete_short_id(record_id: &str, source: &Source) -> Result<Option<RecordName>, Failure> {
+    let Some(beginning) = shortened(record_id, source.key_prefix()) else {
         return Ok(None);
     };
 

@@ -62,7 +62,7 @@ async fn a_hostile_response_is_inert(shop: &Shop, console: &Console, browser: &B
     let request = charge("/orders/hostile");
     assert_eq!(shop.send(&request).await.status, 200);
     browser
-        .open(&record_page(console, &shop.digits_of(&request).await))
+        .open(&record_page(console, &shop.record_id_of(&request).await))
         .await;
     assert_eq!(browser.text("#body").await, body);
     assert_inert(browser, "hostile-response", &[&header]).await;
@@ -107,7 +107,7 @@ async fn a_hostile_record_and_its_resolution_are_inert(
     ];
     shop.redis
         .blocking()
-        .set_fields(&redis_key(&failure.digits), &widest);
+        .set_fields(&redis_key(&failure.record_id), &widest);
     browser.open(&page(console, "/?again")).await;
     browser.wait_for_final("#unknown a").await;
     assert_inert(browser, "hostile-overview", &[&id, &rule]).await;

@@ -69,7 +69,7 @@ async fn a_search_finds_the_order_number(browser: &Browser, ledger_failure: &Fai
     browser.fill(&[("#q", "100482")]).await;
     browser.enter().await;
     browser
-        .wait_for_final(&format!("#listed #record-{}", ledger_failure.digits))
+        .wait_for_final(&format!("#listed #record-{}", ledger_failure.record_id))
         .await;
     let key = ledger_failure.request.value("idempotency-key").unwrap();
     let facts = [
@@ -92,7 +92,7 @@ async fn a_records_page_has_the_whole_order_number(
     long_order: &str,
 ) {
     browser
-        .open(&page(console, &format!("/records/{}", failure.digits)))
+        .open(&page(console, &format!("/records/{}", failure.record_id)))
         .await;
     assert_inert(browser, "labels-hostile", &[long_order]).await;
 }

@@ -50,7 +50,7 @@ async fn create_incidents(shop: &Shop) -> HeldRequest {
         ("/refunds/declined", 8_040, false),
         ("/orders/reset", 11_520, true),
     ] {
-        let key = redis_key(&shop.fail(charge(path)).await.digits);
+        let key = redis_key(&shop.fail(charge(path)).await.record_id);
         let created = redis.field(&key, "created").parse::<u64>().unwrap() - age_in_seconds * 1000;
         redis.set_fields(&key, &[("created", &created.to_string())]);
 
@@ -170,12 +170,12 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
     shop.redis.ask(&["FLUSHALL"]).await;
     let completed = charge("/payments");
     assert_eq!(shop.send(&completed).await.status, 201);
-    let failed = shop.fail(charge("/payments/reset")).await.digits;
+    let failed = shop.fail(charge("/payments/reset")).await.record_id;
 
     // With their copies, there are 20,000 completed records and 90 failed ones.
-    for (digits, copies) in [(shop.digits_of(&completed).await, "19999"), (failed, "89")] {
+    for (record_id, copies) in [(shop.record_id_of(&completed).await, "19999"), (failed, "89")] {
         shop.redis
-            .ask(&["EVAL", COPY, "1", &redis_key(&digits), copies])
+            .ask(&["EVAL", COPY, "1", &redis_key(&record_id), copies])
             .await;
     }
 

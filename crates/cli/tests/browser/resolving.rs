@@ -1,7 +1,7 @@
 //! The way from a failed charge to the client's 201, through the console in a browser.
 //!
 //! The shop's service hangs up on `/payments/reset`, and answers `/payments/declined` with 500.
-//! Both leave a failed record, whose `digits` are its store key. To *resolve* it, an operator
+//! Both leave a failed record, whose `record_id` are its store key. To *resolve* it, an operator
 //! describes the response that retries shall get, sees a preview, and confirms. `looks::check`
 //! checks the open page's width on a phone, its contrast and the browser's log.
 
@@ -122,7 +122,7 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
     browser.wait_for("#q:focus").await;
     // The member `instance` of a refusal has only the first 8 digits of the store key. A search for
     // it leads to a list of matching records, and not straight to a record's page.
-    let instance = format!("urn:envoy-idempotency:records/{}", &failure.digits[..8]);
+    let instance = format!("urn:envoy-idempotency:records/{}", &failure.record_id[..8]);
     browser.paste(&instance).await;
     browser.enter().await;
     browser.wait_for_final("#matches a").await;
@@ -157,7 +157,7 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
     let client = &browser.chromium.client;
 
     let preview = async |by: &str, body: &str| {
-        browser.open(&record_page(console, &failure.digits)).await;
+        browser.open(&record_page(console, &failure.record_id)).await;
         describe_response(browser, by, body).await;
         browser.click("#resolve").await;
         browser.assert_shows("#body", body).await;

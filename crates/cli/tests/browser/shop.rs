@@ -27,7 +27,7 @@ pub struct Failure {
     pub request: Request,
     /// The body of the 424 that its retry got.
     pub refusal: String,
-    pub digits: String,
+    pub record_id: String,
 }
 
 impl Shop {
@@ -101,19 +101,19 @@ impl Shop {
         Failure {
             request,
             refusal: retry.text(),
-            digits: self.digits_in(&retry).await,
+            record_id: self.record_id_in(&retry).await,
         }
     }
 
     /// The digits of a request's record, which the refusal of another request with its key names.
-    pub async fn digits_of(&self, request: &Request) -> String {
-        self.digits_in(&self.send(&request.clone().body("another body")).await)
+    pub async fn record_id_of(&self, request: &Request) -> String {
+        self.record_id_in(&self.send(&request.clone().body("another body")).await)
             .await
     }
 
     /// Returns all digits of the record that a refusal names. Its `instance` has only the first
     /// ones, so this asks Redis.
-    async fn digits_in(&self, refusal: &Response) -> String {
+    async fn record_id_in(&self, refusal: &Response) -> String {
         let body = refusal.json();
         let first = body["instance"]
             .as_str()
@@ -145,10 +145,10 @@ pub fn page(console: &Console, path: &str) -> String {
     format!("http://{}{path}", console.addr())
 }
 
-pub fn record_page(console: &Console, digits: &str) -> String {
-    page(console, &format!("/records/{digits}"))
+pub fn record_page(console: &Console, record_id: &str) -> String {
+    page(console, &format!("/records/{record_id}"))
 }
 
-pub fn redis_key(digits: &str) -> String {
-    format!("{}{digits}", record::PREFIX)
+pub fn redis_key(record_id: &str) -> String {
+    format!("{}{record_id}", record::PREFIX)
 }

@@ -62,19 +62,19 @@ async fn the_overview_counts_each_state_and_lists_the_newest_failure_first() {
 
         // Other programs use this Redis too. Only the first of their keys has the form of a
         // record's key, so it alone counts, as unreadable.
-        let digits = "f".repeat(64);
+        let record_id = "f".repeat(64);
         for key in [
-            format!("idem:{digits}"),
-            format!("idem:eu:{digits}"),
+            format!("idem:{record_id}"),
+            format!("idem:eu:{record_id}"),
             "idem:lock".into(),
-            digits.clone(),
+            record_id.clone(),
         ] {
             redis.command(&["SET", &key, "theirs"]);
         }
 
         assert_counts_and_lists(&operator, &unknown, &running).await;
         assert_a_released_record_leaves_the_list(&operator, &unknown).await;
-        assert_another_prefix_counts_only_its_keys(&redis, &digits).await;
+        assert_another_prefix_counts_only_its_keys(&redis, &record_id).await;
     }
 }
 
@@ -137,7 +137,7 @@ async fn assert_a_released_record_leaves_the_list(operator: &OnCall, unknown: &[
 }
 
 /// The prefix `idem:eu:` comes from the flag or from the file. One unreadable key has it.
-async fn assert_another_prefix_counts_only_its_keys(redis: &RedisServer, digits: &str) {
+async fn assert_another_prefix_counts_only_its_keys(redis: &RedisServer, record_id: &str) {
     let store = json!({"redis": {"cluster": "redis-link", "key_prefix": "idem:eu:"}});
     let config =
         Config::whole(json!({"store": store, "rules": [{"name": "all", "scope": "shared"}]}));
@@ -148,9 +148,9 @@ async fn assert_another_prefix_counts_only_its_keys(redis: &RedisServer, digits:
             "0 failed 0 abandoned 0 running 0 completed 1 unreadable",
         );
         operator
-            .record(digits)
+            .record(record_id)
             .await
-            .expect(200, &format!("idem:eu:{digits}"));
+            .expect(200, &format!("idem:eu:{record_id}"));
     }
 }
 

@@ -102,9 +102,9 @@ async fn assert_keys_without_a_record_get_404(operator: &OnCall) {
         .record(&name(&claim_ref(10, 1)))
         .await
         .expect(404, "The next request with its key runs");
-    for digits in ["00", &"g".repeat(64), &"0".repeat(65), &"%2A".repeat(64)] {
+    for record_id in ["00", &"g".repeat(64), &"0".repeat(65), &"%2A".repeat(64)] {
         operator
-            .get(&format!("/records/{digits}"))
+            .get(&format!("/records/{record_id}"))
             .await
             .expect(404, "no such page");
     }

@@ -620,8 +620,8 @@ fn the_instance_of_a_refusal_selects_its_record() {
 }
 
 /// Makes a failed record whose store key begins with these digits.
-fn failed_at(redis: &RedisServer, digits: &str) -> String {
-    let key = format!("idem:{digits:0<64}");
+fn failed_at(redis: &RedisServer, record_id: &str) -> String {
+    let key = format!("idem:{record_id:0<64}");
     redis.command(&["RENAME", &redis.failed(1), &key]);
     key
 }
@@ -643,7 +643,7 @@ fn a_number_in_a_table_on_standard_input_selects_no_record() {
 fn a_batch_takes_one_scan_and_skips_only_its_ambiguous_lines() {
     for redis in RedisServer::in_each_format() {
         let made = ["aaaaaaaa1", "aaaaaaaa2", "bbbbbbbb", "cccccccc"]
-            .map(|digits| failed_at(&redis, digits));
+            .map(|record_id| failed_at(&redis, record_id));
         let forget = ["forget", "-", "--yes", "--redis", &redis.url()];
         // `aaaaaaaa` matches two records, the next two lines match one each, and `dddddddd` matches
         // none.

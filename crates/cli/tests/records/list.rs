@@ -189,10 +189,10 @@ fn the_first_digits_of_a_key_find_its_record() {
         let keys_made: Vec<String> = (1..=3)
             .map(|number| redis.failed(number * 0x1_0000_0000))
             .collect();
-        let digits = &keys_made[0]["idem:".len()..][..8];
-        assert_eq!(digits, "00000001");
+        let record_id = &keys_made[0]["idem:".len()..][..8];
+        assert_eq!(record_id, "00000001");
 
-        assert_eq!(keys(&list(&redis, &[digits])), [keys_made[0].as_str()]);
+        assert_eq!(keys(&list(&redis, &[record_id])), [keys_made[0].as_str()]);
         assert_eq!(keys(&list(&redis, &["0000000"])).len(), 3);
         let url = redis.url();
         run(&["list", "--redis", &url, "00000009"])
@@ -200,7 +200,7 @@ fn the_first_digits_of_a_key_find_its_record() {
         run(&["list", "--redis", &url, "order-1"]).expect(exit::USAGE, "hexadecimal");
 
         // `inspect` takes the first digits too, if only one record has them.
-        let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", digits])
+        let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", record_id])
             .expect(0, "")
             .json();
         assert_eq!(shown["redis_key"], keys_made[0].as_str());

@@ -122,7 +122,7 @@ impl Servers {
 }
 
 /// The 64 digits of a key, without the prefix `idem:`.
-fn digits(key: &str) -> &str {
+fn record_id(key: &str) -> &str {
     &key[PREFIX.len()..]
 }
 
@@ -323,7 +323,7 @@ async fn all_digits_of_a_record_need_no_scan() {
     for servers in Servers::one_and_cluster() {
         servers.deny_scans();
         let [key, second, third] = &[0, 1, 2].map(|number| servers.fail_without_note(number));
-        let bare = digits(key);
+        let bare = record_id(key);
         let config = Config::payments(json!({}));
 
         // The console leads straight to the record: from a 424's body on one line or several, or
@@ -345,7 +345,7 @@ async fn all_digits_of_a_record_need_no_scan() {
 }
 
 fn assert_a_batch_takes_all_digits(servers: &Servers, second: &str, third: &str) {
-    let lines = format!("{} {}\n", digits(second), digits(third));
+    let lines = format!("{} {}\n", record_id(second), record_id(third));
     let url = servers.url();
     let forget = [&["forget", "-", "--yes", "--redis", &url], servers.flags()].concat();
     Cli::new(&forget)
@@ -362,7 +362,7 @@ fn assert_the_commands_take_all_digits(
     key: &str,
     refusal: &Value,
 ) {
-    let bare = digits(key);
+    let bare = record_id(key);
 
     for pasted in [refusal.to_string(), format!("{refusal:#}")] {
         servers.run(&["inspect", &pasted]).expect(0, key);
@@ -391,10 +391,10 @@ fn assert_the_commands_take_all_digits(
 fn all_digits_still_name_a_record_under_an_empty_prefix() {
     let redis = RedisServer::start();
     let key = redis.failed(1);
-    redis.command(&["COPY", &key, digits(&key)]);
+    redis.command(&["COPY", &key, record_id(&key)]);
 
-    let ended = run(&["inspect", "--json", "--redis", &redis.url(), digits(&key)]);
-    assert_eq!(ended.json()["redis_key"], digits(&key));
+    let ended = run(&["inspect", "--json", "--redis", &redis.url(), record_id(&key)]);
+    assert_eq!(ended.json()["redis_key"], record_id(&key));
 }
 
 /// The reason `forgotten` says that the key is older than the store's memory. After a release, a

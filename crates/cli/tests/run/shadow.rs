@@ -129,7 +129,7 @@ fn assert_resolve_refuses(name: &str, place: &[&str]) {
 async fn assert_console_offers_only_forget(running: &Running, name: &str) {
     let console = &running.events("listening")[0]["console"];
     let operator = Operator::sign_in(console.as_str().unwrap()).await;
-    let digits = name.trim_start_matches("idem:");
-    let page = operator.get(&format!("/records/{digits}")).await;
+    let record_id = name.trim_start_matches("idem:");
+    let page = operator.get(&format!("/records/{record_id}")).await;
     assert_eq!(page.expect(200, "Shadow mode").actions(), ["forget"]);
 }

@@ -7,7 +7,7 @@ use axum::http::StatusCode;
 use idempotency::record::encryption::Protection;
 use idempotency_records::change::{Change, Signature};
 use idempotency_records::record::Found;
-use idempotency_records::scan::{DIGITS, is_hexadecimal};
+use idempotency_records::scan::{RECORD_ID_LEN, is_hexadecimal};
 use idempotency_records::store::{Records, Store};
 use idempotency_records::{Error, seal};
 
@@ -38,7 +38,7 @@ enum EntryState {
 }
 
 struct BatchEntry<'a> {
-    digits: &'a str,
+    record_id: &'a str,
     state: EntryState,
     /// The record as it was last read.
     row: Option<Row>,
@@ -90,9 +90,9 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
     // timeout, or would also lack its audit line.
     let mut failure = None;
     let mut entries = Vec::new();
-    for (digits, seen) in &batch.chosen {
+    for (record_id, seen) in &batch.chosen {
         let mut entry = BatchEntry {
-            digits,
+            record_id,
             state: EntryState::Untried,
             row: None,
         };
@@ -135,12 +135,12 @@ pub fn apply(console: &Console, batch: &Batch) -> Page {
 fn render_preview(console: &Console, batch: &Batch, notice: Option<Notice>) -> Page {
     let mut reader = Reader::open(console)?;
     let mut entries = Vec::new();
-    for (digits, seen) in &batch.chosen {
+    for (record_id, seen) in &batch.chosen {
         let found = reader
-            .read(digits)
+            .read(record_id)
             .map_err(|error| Notice::from_error(error, console))?;
         entries.push(BatchEntry {
-            digits,
+            record_id,
             state: EntryState::from_record(found.as_ref(), seen),
             row: found.as_ref().map(Row::from_record),
         });
@@ -191,7 +191,7 @@ impl Batch {
                 "csrf" => fields.csrf = value,
                 "by" => fields.by = value,
                 "note" => fields.note = value,
-                _ if name.len() == DIGITS
+                _ if name.len() == RECORD_ID_LEN
                     && is_hexadecimal(&name)
                     && known.insert(name.clone()) =>
                 {
@@ -258,10 +258,10 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn read(&mut self, digits: &str) -> Result<Option<Found>, Error> {
+    fn read(&mut self, record_id: &str) -> Result<Option<Found>, Error> {
         let mut found = self
             .records
-            .read(&[&self.console.key_prefix, digits].concat())?;
+            .read(&[&self.console.key_prefix, record_id].concat())?;
         if let Some(found) = &mut found {
             seal::reveal_labels(found, &self.keys);
         }
@@ -277,9 +277,9 @@ impl<'a> Reader<'a> {
         signature: Signature<'_>,
     ) -> Result<(), Notice> {
         let console = self.console;
-        let digits = entry.digits;
+        let record_id = entry.record_id;
         let found = self
-            .read(digits)
+            .read(record_id)
             .map_err(|error| Notice::from_error(error, console))?;
 
         entry.state = EntryState::from_record(found.as_ref(), seen);
@@ -287,7 +287,7 @@ impl<'a> Reader<'a> {
         let found = match &found {
             Some(found) if entry.state == EntryState::Ready => found,
             _ => {
-                console.surveys.refresh(digits, found.as_ref());
+                console.surveys.refresh(record_id, found.as_ref());
                 return Ok(());
             }
         };
@@ -309,11 +309,11 @@ impl<'a> Reader<'a> {
         entry.state = state;
 
         if state == EntryState::Released {
-            console.surveys.refresh(digits, None);
+            console.surveys.refresh(record_id, None);
         } else if state != EntryState::Denied {
             // It is no longer known what the record is.
             entry.row = None;
-            console.surveys.invalidate(digits);
+            console.surveys.invalidate(record_id);
         }
         result
     }

@@ -44,7 +44,7 @@ struct Resolution {
 #[derive(Template)]
 #[template(path = "preview.html")]
 struct Preview<'a> {
-    digits: &'a str,
+    record_id: &'a str,
     plan: &'a Plan<'a>,
     row: Row,
     verb: &'static str,
@@ -58,8 +58,8 @@ struct Preview<'a> {
 }
 
 /// Renders the change for confirmation, or the form again with what is wrong.
-pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
-    let subject = Subject::read(console, digits)?;
+pub fn preview(console: &Console, record_id: &str, fields: &Fields) -> Page {
+    let subject = Subject::read(console, record_id)?;
     let plan = match Plan::from_form(&subject, fields) {
         Ok(plan) => plan,
         Err(error) => {
@@ -83,7 +83,7 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
         .and_then(|(answer, _)| resolved_life(&plan.found, answer));
 
     let page = Preview {
-        digits,
+        record_id,
         plan: &plan,
         row: Row::from_record(&plan.found),
         verb,
@@ -97,8 +97,8 @@ pub fn preview(console: &Console, digits: &str, fields: &Fields) -> Page {
 }
 
 /// Returns from the preview to the form.
-pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
-    let subject = Subject::read(console, digits)?;
+pub fn edit(console: &Console, record_id: &str, fields: &Fields) -> Page {
+    let subject = Subject::read(console, record_id)?;
     let notice = check_unchanged(&subject, fields)
         .err()
         .map(|error| Notice::from_error(error, console));
@@ -106,19 +106,19 @@ pub fn edit(console: &Console, digits: &str, fields: &Fields) -> Page {
 }
 
 /// Makes the change, updates the surveys, and renders the record as it is now.
-pub fn apply(console: &Console, digits: &str, fields: &Fields) -> Page {
-    let mut subject = Subject::read(console, digits)?;
+pub fn apply(console: &Console, record_id: &str, fields: &Fields) -> Page {
+    let mut subject = Subject::read(console, record_id)?;
     let applied = Plan::from_form(&subject, fields)
         .map_err(|error| Notice::from_error(error, console))
         .and_then(|plan| plan.apply(&mut subject));
     let is_applied = applied.is_ok();
     let (Ok(notice) | Err(notice)) = applied;
 
-    let after = Subject::read(console, digits);
+    let after = Subject::read(console, record_id);
     if is_applied {
         match &after {
-            Ok(after) => console.surveys.refresh(digits, after.found.as_ref()),
-            Err(_) => console.surveys.invalidate(digits),
+            Ok(after) => console.surveys.refresh(record_id, after.found.as_ref()),
+            Err(_) => console.surveys.invalidate(record_id),
         }
     }
 

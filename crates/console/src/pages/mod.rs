@@ -45,14 +45,14 @@ pub fn routes(console: Arc<Console>) -> Router {
             }),
         )
         .route(
-            "/records/{digits}",
-            get(|State(console): Shared, Path(digits): Path<String>| {
-                blocking(move || record::show(&console, &digits))
+            "/records/{record_id}",
+            get(|State(console): Shared, Path(record_id): Path<String>| {
+                blocking(move || record::show(&console, &record_id))
             }),
         )
-        .route("/records/{digits}/preview", form_route(change::preview))
-        .route("/records/{digits}/edit", form_route(change::edit))
-        .route("/records/{digits}/change", form_route(change::apply))
+        .route("/records/{record_id}/preview", form_route(change::preview))
+        .route("/records/{record_id}/edit", form_route(change::edit))
+        .route("/records/{record_id}/change", form_route(change::apply))
         .route("/release/preview", batch_route(batch::preview))
         .route("/release/change", batch_route(batch::apply))
         .route(
@@ -89,11 +89,11 @@ fn asset(content_type: &'static str, content: &'static str) -> MethodRouter<Arc<
 fn form_route(page: fn(&Console, &str, &form::Fields) -> Page) -> MethodRouter<Arc<Console>> {
     post(
         move |State(console): Shared,
-              Path(digits): Path<String>,
+              Path(record_id): Path<String>,
               Form(fields): Form<form::Fields>| {
             blocking(move || {
                 fields.check_csrf_token(&console)?;
-                page(&console, &digits, &fields)
+                page(&console, &record_id, &fields)
             })
         },
     )

@@ -9,7 +9,7 @@ use idempotency::config::{Config, ProtectConfig, Rule};
 use idempotency::http::grpc::Code;
 use idempotency_records::change::Change;
 use idempotency_records::record::{Found, State};
-use idempotency_records::scan::{DIGITS, is_hexadecimal};
+use idempotency_records::scan::{RECORD_ID_LEN, is_hexadecimal};
 use idempotency_records::seal;
 use idempotency_records::store::{Records, Store};
 
@@ -23,7 +23,7 @@ use crate::fence;
 /// The record that a page is about, as just read, with the open connection and the configuration.
 pub struct Subject<'a> {
     pub console: &'a Console,
-    pub digits: &'a str,
+    pub record_id: &'a str,
     pub records: Box<dyn Records>,
     pub found: Option<Found>,
     /// The configuration, or why there is none.
@@ -33,7 +33,7 @@ pub struct Subject<'a> {
 #[derive(Template)]
 #[template(path = "record.html")]
 struct RecordPage<'a> {
-    digits: &'a str,
+    record_id: &'a str,
     store: &'a Store,
     notice: Option<Notice>,
     record: Option<Record<'a>>,
@@ -62,22 +62,22 @@ struct Record<'a> {
     can_forget: bool,
 }
 
-pub fn show(console: &Console, digits: &str) -> Page {
-    Ok(Subject::read(console, digits)?.render_page(None, &Fields::default()))
+pub fn show(console: &Console, record_id: &str) -> Page {
+    Ok(Subject::read(console, record_id)?.render_page(None, &Fields::default()))
 }
 
 impl<'a> Subject<'a> {
     /// Reads the record with these digits and the configuration, and decrypts the labels that it
     /// can.
-    pub fn read(console: &'a Console, digits: &'a str) -> Result<Self, Notice> {
-        if digits.len() != DIGITS || !is_hexadecimal(digits) {
+    pub fn read(console: &'a Console, record_id: &'a str) -> Result<Self, Notice> {
+        if record_id.len() != RECORD_ID_LEN || !is_hexadecimal(record_id) {
             return Err(Notice::no_page());
         }
 
         let failed = |error| Notice::from_error(error, console);
         let mut records = console.store.open().map_err(failed)?;
         let mut found = records
-            .read(&[&console.key_prefix, digits].concat())
+            .read(&[&console.key_prefix, record_id].concat())
             .map_err(failed)?;
 
         let config = console.load_config();
@@ -88,7 +88,7 @@ impl<'a> Subject<'a> {
 
         Ok(Self {
             console,
-            digits,
+            record_id,
             records,
             found,
             config,
@@ -114,7 +114,7 @@ impl<'a> Subject<'a> {
 
         let page = RecordPage {
             store: &self.console.store,
-            digits: self.digits,
+            record_id: self.record_id,
             notice,
             record: self.found.as_ref().map(|found| self.describe(found)),
             fields,

@@ -4,7 +4,7 @@ use askama::Template;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect};
 use idempotency_records::blind_spot::BlindSpot;
-use idempotency_records::scan::DIGITS;
+use idempotency_records::scan::RECORD_ID_LEN;
 use idempotency_records::store::Kind;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -25,7 +25,7 @@ struct Search<'a> {
     gaps: Vec<String>,
     /// The address of the same search in all records, if it has left some out.
     thorough: Option<String>,
-    is_only_digits: bool,
+    is_only_record_id: bool,
     choices: Choices<'a>,
     csrf_token: &'a str,
 }
@@ -39,11 +39,11 @@ pub fn show(console: &Console, params: &Params) -> Page {
             advice,
         )
     })?;
-    if let Some(digits) = &query.digits
-        && digits.len() == DIGITS
-        && (query.is_only_digits() || (params.visit() != Visit::Poll && exists(console, digits)))
+    if let Some(record_id) = &query.record_id
+        && record_id.len() == RECORD_ID_LEN
+        && (query.is_only_record_id() || (params.visit() != Visit::Poll && exists(console, record_id)))
     {
-        return Ok(Redirect::to(&format!("/records/{digits}")).into_response());
+        return Ok(Redirect::to(&format!("/records/{record_id}")).into_response());
     }
 
     let config = console.load_config().ok();
@@ -62,7 +62,7 @@ pub fn show(console: &Console, params: &Params) -> Page {
         kind: console.store.kind(),
         gaps: gaps(&query, &findings),
         thorough: (findings.reach != SearchArea::All).then(|| thorough_url(params)),
-        is_only_digits: query.is_only_digits(),
+        is_only_record_id: query.is_only_record_id(),
         choices: Choices {
             text: &params.q,
             filter: query.filter.clone(),
@@ -77,8 +77,8 @@ pub fn show(console: &Console, params: &Params) -> Page {
 
 /// Whether a record has these digits. If none has, they may be the value of a label, and the search
 /// also reports a store that is down.
-fn exists(console: &Console, digits: &str) -> bool {
-    let key = [&console.key_prefix, digits].concat();
+fn exists(console: &Console, record_id: &str) -> bool {
+    let key = [&console.key_prefix, record_id].concat();
     let found = console
         .store
         .open()

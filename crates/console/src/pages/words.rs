@@ -8,8 +8,8 @@ use idempotency_records::record::State;
 use idempotency_records::time::{moment, span};
 
 /// The digits by which the access log names a record.
-pub fn short(digits: &str) -> &str {
-    digits.get(..8).unwrap_or(digits)
+pub fn short(record_id: &str) -> &str {
+    record_id.get(..8).unwrap_or(record_id)
 }
 
 pub fn state(word: &str) -> &str {

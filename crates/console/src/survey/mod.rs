@@ -75,25 +75,25 @@ impl Surveys {
     }
 
     /// Tells the surveys that list a record what it is after a change: `None` if it is gone.
-    pub fn refresh(&self, digits: &str, present: Option<&Found>) {
-        for survey in self.drop_previous_and_find(digits) {
+    pub fn refresh(&self, record_id: &str, present: Option<&Found>) {
+        for survey in self.drop_previous_and_find(record_id) {
             survey
                 .findings()
                 .tally
-                .replace(digits, present, survey.query.as_ref());
+                .replace(record_id, present, survey.query.as_ref());
         }
     }
 
     /// Gives up the surveys that list a record which has changed, and can't be read since.
-    pub fn invalidate(&self, digits: &str) {
-        for survey in self.drop_previous_and_find(digits) {
+    pub fn invalidate(&self, record_id: &str) {
+        for survey in self.drop_previous_and_find(record_id) {
             survey.findings().progress = Progress::Dropped;
         }
     }
 
     /// Discards the `previous` tally of every survey, which can't be updated after a change.
     /// Returns the surveys that list the record with these digits.
-    fn drop_previous_and_find(&self, digits: &str) -> Vec<Arc<Survey>> {
+    fn drop_previous_and_find(&self, record_id: &str) -> Vec<Arc<Survey>> {
         for survey in self.kept().iter() {
             survey.findings().previous = None;
         }
@@ -105,7 +105,7 @@ impl Surveys {
                     .findings()
                     .tally
                     .rows()
-                    .any(|row| row.digits == digits)
+                    .any(|row| row.record_id == record_id)
             })
             .cloned()
             .collect()
@@ -171,7 +171,7 @@ fn likely_keys(surveys: &[Arc<Survey>], query: &Query, key_prefix: &str) -> Vec<
     let findings = overview.findings();
     let matches = findings.tally.rows().filter(|row| query.resembles(row));
     matches
-        .map(|row| [key_prefix, &row.digits].concat())
+        .map(|row| [key_prefix, &row.record_id].concat())
         .collect()
 }
 

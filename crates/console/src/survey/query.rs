@@ -4,13 +4,13 @@
 //! value, such as a label or a request id.
 
 use idempotency_records::record::Found;
-use idempotency_records::scan::{DIGITS, MIN_DIGITS, NameInRefusal, is_hexadecimal, read_refusal};
+use idempotency_records::scan::{RECORD_ID_LEN, MIN_ID_LEN, NameInRefusal, is_hexadecimal, read_refusal};
 use idempotency_records::search::{Clue, Fit, fit};
 
 use super::filter::Filter;
 use super::row::Row;
 
-const TRACE_ID_DIGITS: usize = 32;
+const TRACE_ID_LEN: usize = 32;
 /// All labels of a record together are shorter.
 const MAX_TEXT_BYTES: usize = 2048;
 
@@ -21,7 +21,7 @@ const ADVICE: &str = "Enter a key, a caller, the value of a label, a request id 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Query {
     /// The beginning of a store key.
-    pub digits: Option<String>,
+    pub record_id: Option<String>,
     /// A request id or a trace id, whose case doesn't count.
     pub id: Option<String>,
     /// The whole text as the value of a label.
@@ -39,13 +39,13 @@ impl Query {
     /// that; other text as digits, an id and a label at once. An error is advice for the operator.
     pub fn parse(text: &str, key_prefix: &str) -> Result<Self, &'static str> {
         let word = unquoted(text);
-        let prefixed_digits = match word.strip_prefix(key_prefix) {
-            Some(rest) if !key_prefix.is_empty() => as_digits(rest),
+        let prefixed_id = match word.strip_prefix(key_prefix) {
+            Some(rest) if !key_prefix.is_empty() => parse_record_id(rest),
             _ => None,
         };
-        if let Some(digits) = named_record(word)?.or(prefixed_digits) {
+        if let Some(record_id) = named_record(word)?.or(prefixed_id) {
             return Ok(Self {
-                digits: Some(digits),
+                record_id: Some(record_id),
                 ..Self::default()
             });
         }
@@ -62,7 +62,7 @@ impl Query {
 
         let id = traceparent_id(word).unwrap_or(word);
         Ok(Self {
-            digits: as_digits(word.rsplit_once("key=").map_or(word, |(_, digits)| digits)),
+            record_id: parse_record_id(word.rsplit_once("key=").map_or(word, |(_, record_id)| record_id)),
             id: Some(id.to_owned()),
             value: Some(text.trim().to_owned()),
             clues: clues(id),
@@ -72,7 +72,7 @@ impl Query {
 
     /// What a page calls the search. A pasted refusal is not repeated.
     pub fn text(&self) -> &str {
-        [&self.value, &self.id, &self.digits]
+        [&self.value, &self.id, &self.record_id]
             .into_iter()
             .flatten()
             .next()
@@ -81,22 +81,22 @@ impl Query {
 
     /// Whether the search is only for the beginning of a store key, so that keys alone decide a
     /// match.
-    pub const fn is_only_digits(&self) -> bool {
-        self.digits.is_some() && self.id.is_none()
+    pub const fn is_only_record_id(&self) -> bool {
+        self.record_id.is_some() && self.id.is_none()
     }
 
     /// The searched digits, unless the text may also be an id and has the length of a trace id.
-    pub fn likely_digits(&self) -> Option<&str> {
-        self.digits
+    pub fn likely_record_id(&self) -> Option<&str> {
+        self.record_id
             .as_deref()
-            .filter(|digits| self.id.is_none() || digits.len() != TRACE_ID_DIGITS)
+            .filter(|record_id| self.id.is_none() || record_id.len() != TRACE_ID_LEN)
     }
 
-    /// Whether a record's `digits` begin with the searched ones.
-    pub fn has_digits_of(&self, digits: &str) -> bool {
-        self.digits
+    /// Whether a record's `record_id` begin with the searched ones.
+    pub fn matches_record_id(&self, record_id: &str) -> bool {
+        self.record_id
             .as_ref()
-            .is_some_and(|beginning| digits.starts_with(beginning))
+            .is_some_and(|beginning| record_id.starts_with(beginning))
     }
 
     /// Whether the whole search text is the record's request id, its trace id or one of its labels.
@@ -113,7 +113,7 @@ impl Query {
         let has_label = |(_, text): &(String, String)| self.text().contains(text.as_str());
         self.filter.admits(&row.state, &row.rule)
             && (self.text().is_empty()
-                || self.has_digits_of(&row.digits)
+                || self.matches_record_id(&row.record_id)
                 || self.is_id([&row.request, &row.trace])
                 || row.labels.iter().any(has_label))
     }
@@ -143,7 +143,7 @@ fn traceparent_id(word: &str) -> Option<&str> {
     let &[version, trace, parent, _] = parts.as_slice() else {
         return None;
     };
-    (version.len() == 2 && trace.len() == TRACE_ID_DIGITS && parent.len() == 16).then_some(trace)
+    (version.len() == 2 && trace.len() == TRACE_ID_LEN && parent.len() == 16).then_some(trace)
 }
 
 /// Extracts a record's digits from a pasted refusal or log line. There, `key=` is the store key,
@@ -152,24 +152,24 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     const NO_RECORD: &str =
         "This names no record: the request was refused before it got one, or no rule covers it.";
 
-    if let Some(NameInRefusal::Whole(digits) | NameInRefusal::Instance(digits)) = read_refusal(text)
+    if let Some(NameInRefusal::Whole(record_id) | NameInRefusal::Instance(record_id)) = read_refusal(text)
     {
-        return as_digits(digits).map(Some).ok_or(NO_RECORD);
+        return parse_record_id(record_id).map(Some).ok_or(NO_RECORD);
     }
 
     // A line of an access log in JSON.
     if let Some(rest) = after_marker(text, &["\"record\":\""]) {
-        return leading_digits(rest).map(Some).ok_or(NO_RECORD);
+        return leading_record_id(rest).map(Some).ok_or(NO_RECORD);
     }
 
     let is_log_line = text
         .split([' ', '"'])
         .any(|word| word.starts_with("rule=") || word.starts_with("attempt="));
     if is_log_line && let Some(rest) = after_marker(text, &[" record=", " key="]) {
-        return leading_digits(rest).map(Some).ok_or(NO_RECORD);
+        return leading_record_id(rest).map(Some).ok_or(NO_RECORD);
     }
 
-    Ok(text.strip_prefix("record=").and_then(as_digits))
+    Ok(text.strip_prefix("record=").and_then(parse_record_id))
 }
 
 /// What follows the last occurrence of the first of `markers` that `text` contains.
@@ -178,8 +178,8 @@ fn after_marker<'a>(text: &'a str, markers: &[&str]) -> Option<&'a str> {
     Some(rest)
 }
 
-fn leading_digits(text: &str) -> Option<String> {
-    as_digits(text.split(|c: char| !c.is_ascii_hexdigit()).next()?)
+fn leading_record_id(text: &str) -> Option<String> {
+    parse_record_id(text.split(|c: char| !c.is_ascii_hexdigit()).next()?)
 }
 
 fn request_id_in(problem: &str) -> Option<String> {
@@ -204,10 +204,10 @@ fn clues(text: &str) -> Vec<Clue> {
 }
 
 /// Returns `text` in lower case, if it can be the beginning of a record's digits.
-fn as_digits(text: &str) -> Option<String> {
-    let digits = text.to_ascii_lowercase();
-    let is_valid = (MIN_DIGITS..=DIGITS).contains(&digits.len()) && is_hexadecimal(&digits);
-    is_valid.then_some(digits)
+fn parse_record_id(text: &str) -> Option<String> {
+    let record_id = text.to_ascii_lowercase();
+    let is_valid = (MIN_ID_LEN..=RECORD_ID_LEN).contains(&record_id.len()) && is_hexadecimal(&record_id);
+    is_valid.then_some(record_id)
 }
 
 #[cfg(test)]
@@ -219,7 +219,7 @@ mod tests {
     fn parse(text: &str) -> Option<(Option<String>, Option<String>)> {
         Query::parse(text, "idem:")
             .ok()
-            .map(|Query { digits, id, .. }| (digits, id))
+            .map(|Query { record_id, id, .. }| (record_id, id))
     }
 
     #[test]
@@ -242,21 +242,21 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_gives_all_digits_of_its_record() {
-        let digits = "eb19260d".repeat(8);
-        let other = "0".repeat(DIGITS);
+    fn a_refusal_gives_the_full_id_of_its_record() {
+        let record_id = "eb19260d".repeat(8);
+        let other = "0".repeat(RECORD_ID_LEN);
         for pasted in [
-            format!(r#"{{"instance":"{INSTANCE}eb19260d","record":"{digits}"}}"#),
+            format!(r#"{{"instance":"{INSTANCE}eb19260d","record":"{record_id}"}}"#),
             format!(
-                r#"{{ "trace": "{other}", "id": "{digits}", "instance": "{INSTANCE}eb19260d" }}"#
+                r#"{{ "trace": "{other}", "id": "{record_id}", "instance": "{INSTANCE}eb19260d" }}"#
             ),
-            format!(r#"{{ "status": 424, "record": "{digits}" }}"#),
-            format!(r#"  "record": "{digits}","#),
-            format!(r#""record":"{digits}""#),
+            format!(r#"{{ "status": 424, "record": "{record_id}" }}"#),
+            format!(r#"  "record": "{record_id}","#),
+            format!(r#""record":"{record_id}""#),
         ] {
             assert_eq!(
                 parse(&pasted),
-                Some((Some(digits.clone()), None)),
+                Some((Some(record_id.clone()), None)),
                 "{pasted}"
             );
         }
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_word_may_be_digits_or_an_id() {
+    fn a_bare_word_may_be_a_record_id_or_a_request_id() {
         let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
         assert_eq!(parse(trace), Some((Some(trace.into()), Some(trace.into()))));
         assert_eq!(

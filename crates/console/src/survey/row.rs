@@ -18,7 +18,7 @@ const MAX_LABEL_CHARACTERS: usize = 120;
 #[derive(Debug, Clone)]
 pub struct Row {
     /// The store key without its prefix.
-    pub digits: String,
+    pub record_id: String,
     pub state: State,
     pub rule: String,
     pub attempt: u64,
@@ -40,7 +40,7 @@ impl Row {
     pub fn from_record(found: &Found) -> Self {
         let labels = found.labels.shown().into_iter().take(MAX_LABELS);
         Self {
-            digits: found.digits().to_owned(),
+            record_id: found.record_id().to_owned(),
             state: found.state.clone(),
             rule: shortened(&found.rule),
             attempt: found.attempt,

@@ -56,17 +56,17 @@ impl Shortlist {
     /// Inserts the record by its `rank`, lowest first. Beyond `limit` rows, the last one is only
     /// counted.
     fn add(&mut self, rank: u64, found: &Found, limit: usize) {
-        let digits = found.digits();
+        let record_id = found.record_id();
         // Fast path: in a large store, nearly all records rank behind the last row of a full list.
-        let is_behind = |(last, last_digits): &(u64, String)| (rank, digits) > (*last, last_digits);
+        let is_behind = |(last, last_id): &(u64, String)| (rank, record_id) > (*last, last_id);
         if self.rows.len() >= limit && self.rows.keys().next_back().is_some_and(is_behind) {
             self.left_out += 1;
             return;
         }
 
-        self.remove(digits);
+        self.remove(record_id);
         self.rows
-            .insert((rank, digits.to_owned()), Row::from_record(found));
+            .insert((rank, record_id.to_owned()), Row::from_record(found));
         if self.rows.len() > limit {
             self.rows.pop_last();
             self.left_out += 1;
@@ -77,11 +77,11 @@ impl Shortlist {
         self.add(u64::MAX - found.created_ms, found, limit);
     }
 
-    fn remove(&mut self, digits: &str) -> Option<Row> {
+    fn remove(&mut self, record_id: &str) -> Option<Row> {
         let key = self
             .rows
             .keys()
-            .find(|(_, listed)| listed == digits)?
+            .find(|(_, listed)| listed == record_id)?
             .clone();
         self.rows.remove(&key)
     }
@@ -112,7 +112,7 @@ impl Tally {
 
     /// Updates a listed record's row and counts after a change; `present` is `None` if it is gone.
     /// A record that isn't listed is ignored, because it is unknown how it was counted.
-    pub fn replace(&mut self, digits: &str, present: Option<&Found>, query: Option<&Query>) {
+    pub fn replace(&mut self, record_id: &str, present: Option<&Found>, query: Option<&Query>) {
         if let Some(query) = query {
             // The record stays a match, although a resolution drops its labels.
             let present = present.filter(|found| query.filter.admits(&found.state, &found.rule));
@@ -120,7 +120,7 @@ impl Tally {
                 (&mut self.listed, MAX_MATCHES),
                 (&mut self.alike, MAX_LISTED),
             ] {
-                if list.remove(digits).is_some()
+                if list.remove(record_id).is_some()
                     && let Some(found) = present
                 {
                     list.add_by_newest(found, limit);
@@ -131,8 +131,8 @@ impl Tally {
 
         let Some(row) = self
             .listed
-            .remove(digits)
-            .or_else(|| self.running.remove(digits))
+            .remove(record_id)
+            .or_else(|| self.running.remove(record_id))
         else {
             return;
         };
@@ -162,16 +162,16 @@ impl Tally {
             return;
         }
 
-        let has_digits = query.has_digits_of(found.digits());
-        let is_match = if query.is_only_digits() {
-            has_digits
+        let has_record_id = query.matches_record_id(found.record_id());
+        let is_match = if query.is_only_record_id() {
+            has_record_id
         } else {
             query.matches_whole_text(found) || fits(&mut self.search)
         };
 
         if is_match {
             self.listed.add_by_newest(found, MAX_MATCHES);
-        } else if has_digits {
+        } else if has_record_id {
             self.alike.add_by_newest(found, MAX_LISTED);
         }
     }
@@ -213,7 +213,7 @@ mod tests {
     use std::time::Duration;
 
     use idempotency_records::record::Obstacle;
-    use idempotency_records::scan::DIGITS;
+    use idempotency_records::scan::RECORD_ID_LEN;
 
     use super::*;
     use crate::survey::row::MAX_TEXT_CHARACTERS;
@@ -253,7 +253,7 @@ mod tests {
     fn a_changed_record_moves_to_its_new_group_and_stays_a_match() {
         let record = |digit: &str, state| Found {
             state,
-            ..Found::unreadable(&digit.repeat(DIGITS), Obstacle::Denied, None)
+            ..Found::unreadable(&digit.repeat(RECORD_ID_LEN), Obstacle::Denied, None)
         };
         let [resolved, released] = ["a", "b"].map(|digit| {
             record(
@@ -264,7 +264,7 @@ mod tests {
             )
         });
         let query = Query {
-            digits: Some("aaaa".into()),
+            record_id: Some("aaaa".into()),
             ..Query::default()
         };
 

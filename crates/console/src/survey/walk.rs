@@ -12,7 +12,7 @@ use idempotency_records::clock;
 use idempotency_records::pace::{Pace, Priority};
 use idempotency_records::record::Found;
 use idempotency_records::ring::Ring;
-use idempotency_records::scan::{DIGITS, Scan, Selection};
+use idempotency_records::scan::{RECORD_ID_LEN, Scan, Selection};
 use idempotency_records::search::Search;
 use idempotency_records::store::{Kind, Records, Store};
 use idempotency_records::{Error, seal};
@@ -217,18 +217,18 @@ impl Survey {
         // Digits get a pass of their own, which is several times as quick: the store compares the
         // keys, and few records are read.
         let is_redis = shared.store.kind() == Kind::Redis;
-        let digits = if is_redis {
-            query.likely_digits()
+        let record_id = if is_redis {
+            query.likely_record_id()
         } else {
-            query.digits.as_deref()
+            query.record_id.as_deref()
         };
-        let Some(digits) = digits else {
+        let Some(record_id) = record_id else {
             return self.read_all(shared, |percent| percent);
         };
 
-        let passes = if query.is_only_digits() { 1 } else { 2 };
+        let passes = if query.is_only_record_id() { 1 } else { 2 };
         let selection = Selection {
-            beginnings: &[digits],
+            beginnings: &[record_id],
             ..Selection::all(&shared.key_prefix)
         };
         let scans = shared.store.open()?.scans(selection)?;
@@ -240,7 +240,7 @@ impl Survey {
             Self::list_early,
             |percent| percent / passes,
         )?;
-        if query.is_only_digits() || !self.findings().is_running() {
+        if query.is_only_record_id() || !self.findings().is_running() {
             return Ok(());
         }
 
@@ -341,7 +341,7 @@ impl Survey {
 
             // Longer keys belong to another prefix that begins like this one.
             let step = scan.step(&mut |key| {
-                key.len() == shared.key_prefix.len() + DIGITS && !head_start.has_taken(key)
+                key.len() == shared.key_prefix.len() + RECORD_ID_LEN && !head_start.has_taken(key)
             });
             if step.is_err() && pause > MIN_IDLE_TIMEOUT {
                 // The server may be well, and have closed an idle connection.
@@ -379,10 +379,10 @@ impl Survey {
         head_start: &mut HeadStart,
         take: fn(&Self, &mut Tally, &Found),
     ) {
-        let only_digits = self.query.as_ref().filter(|query| query.is_only_digits());
+        let only_record_id = self.query.as_ref().filter(|query| query.is_only_record_id());
         let is_wanted = |key: &str| {
-            let digits = key.strip_prefix(&shared.key_prefix).unwrap_or(key);
-            only_digits.is_none_or(|query| query.has_digits_of(digits))
+            let record_id = key.strip_prefix(&shared.key_prefix).unwrap_or(key);
+            only_record_id.is_none_or(|query| query.matches_record_id(record_id))
         };
 
         loop {
@@ -405,7 +405,7 @@ impl Survey {
             for found in &records {
                 // The scan may have counted it already, perhaps as running.
                 if self.query.is_none() {
-                    findings.tally.replace(found.digits(), None, None);
+                    findings.tally.replace(found.record_id(), None, None);
                 }
                 take(self, &mut findings.tally, found);
             }

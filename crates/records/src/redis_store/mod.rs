@@ -32,12 +32,12 @@ impl Records for Session {
 
     fn scans(self: Box<Self>, selection: Selection<'_>) -> Result<Vec<Box<dyn Scan>>, Error> {
         // SCAN takes one pattern.
-        let digits = if let [digits] = selection.beginnings {
-            digits
+        let record_id = if let [record_id] = selection.beginnings {
+            record_id
         } else {
             ""
         };
-        let beginning = [selection.prefix, digits].concat();
+        let beginning = [selection.prefix, record_id].concat();
 
         Ok(self
             .into_nodes()?

@@ -14,7 +14,7 @@ use super::fetch;
 use crate::connection::Load;
 use crate::pace::{Pace, Priority};
 use crate::record::{Found, State};
-use crate::scan::is_all_digits;
+use crate::scan::is_full_record_id;
 use crate::session::{self, Node, Session};
 use crate::store::Store;
 use crate::{Error, clock};
@@ -211,8 +211,8 @@ impl Ring {
 
     /// The key of the record that an entry names, unless the entry is garbage.
     fn key_of(&self, entry: &[u8]) -> Option<String> {
-        let digits = str::from_utf8(entry).ok()?;
-        is_all_digits(digits).then(|| [&self.prefix, digits].concat())
+        let record_id = str::from_utf8(entry).ok()?;
+        is_full_record_id(record_id).then(|| [&self.prefix, record_id].concat())
     }
 
     /// Adds the failed and abandoned records under `keys` to `found`, and returns how many keys had

@@ -7,7 +7,7 @@ use idempotency::config::RecordFormat;
 use super::fetch;
 use crate::Error;
 use crate::kind::Kind;
-use crate::scan::{DIGITS, Read, Scan, is_hexadecimal};
+use crate::scan::{RECORD_ID_LEN, Read, Scan, is_hexadecimal};
 use crate::session::{Node, describe};
 
 /// The number of keys per SCAN call. Each call blocks Redis for a fraction of a millisecond.
@@ -127,7 +127,7 @@ impl Scan for KeyScan {
 /// Whether a key has the filter's format: a prefix and a hash.
 fn is_record_key(key: &str) -> bool {
     key.len()
-        .checked_sub(DIGITS)
+        .checked_sub(RECORD_ID_LEN)
         .and_then(|at| key.get(at..))
         .is_some_and(is_hexadecimal)
 }

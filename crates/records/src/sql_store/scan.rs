@@ -6,7 +6,7 @@ use idempotency_sql_store::{Key, Listed, Page};
 
 use super::{Database, row, unavailable};
 use crate::kind::Kind;
-use crate::scan::{DIGITS, Read, Scan, Selection};
+use crate::scan::{RECORD_ID_LEN, Read, Scan, Selection};
 use crate::{Error, clock};
 
 /// The rows of a page.
@@ -42,7 +42,7 @@ impl RowScan {
         } = selection;
         let ranges: Vec<_> = beginnings
             .iter()
-            .filter_map(|digits| Key::range(prefix, digits))
+            .filter_map(|record_id| Key::range(prefix, record_id))
             .collect();
 
         // If all rows fit one page, the completed ones are read too, which gives exact totals.
@@ -132,7 +132,7 @@ impl Scan for RowScan {
             let name = key.name();
             let is_record = name
                 .strip_prefix(&self.prefix)
-                .is_some_and(|digits| digits.len() == DIGITS);
+                .is_some_and(|record_id| record_id.len() == RECORD_ID_LEN);
             if !is_record || !is_wanted(&name) {
                 continue;
             }

@@ -82,10 +82,10 @@ impl Record {
         let rule = &config::load(config.to_string().as_bytes()).unwrap().rules[0];
 
         let key = format!("secret-key-{}", self.number);
-        let digits = store_keys(rule, "", &key, self.caller.as_deref().as_slice())
+        let record_id = store_keys(rule, "", &key, self.caller.as_deref().as_slice())
             .pop_first()
             .unwrap();
-        let byte = |at: usize| u8::from_str_radix(&digits[2 * at..][..2], 16).unwrap();
+        let byte = |at: usize| u8::from_str_radix(&record_id[2 * at..][..2], 16).unwrap();
         ClaimRef {
             key: StoreKey::from_bytes(std::array::from_fn(byte)),
             ..claim_ref(0, self.owner)
