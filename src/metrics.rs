@@ -45,7 +45,7 @@ metrics! {
         Mismatches = "mismatches",
         /// Mismatches whose record was made with another `fingerprint` setting, and could not be
         /// compared.
-        MismatchesRecipe = "mismatches.recipe",
+        MismatchesSpec = "mismatches.recipe",
         /// Bodies that were compared byte by byte although the rule compares values.
         FingerprintFallback = "fingerprint.fallback",
         /// 424: the execution with this key failed or was abandoned.

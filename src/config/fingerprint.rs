@@ -10,7 +10,7 @@ use crate::encoding::json_pointer::{MAX_POINTERS, Pointer, Selection};
 use crate::http::header_names::{HOP_BY_HOP, REMOVED};
 
 /// The request parts that are hashed besides method, path and query. One such choice is also called
-/// a recipe.
+/// a spec.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FingerprintSpec {
     pub authority: AuthorityPart,

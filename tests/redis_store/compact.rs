@@ -30,7 +30,7 @@ const RENEW: Write = Write::Renew {
     record_ttl: LIFE,
 };
 /// The commands that earlier releases have asked an ACL to allow. They suffice for hashes only.
-const RELEASED_RIGHTS: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
+const LEGACY_RIGHTS: &str = "+eval +evalsha +time +hmget +hget +exists +hset +hdel +del +pexpire";
 
 fn completion(response: &[u8]) -> Write {
     Write::Complete {
@@ -274,7 +274,7 @@ fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
 
     // With the commands of one form only, the record of the other is unreadable.
     for form in [SCRIPTS, COMPACT_SCRIPTS] {
-        allow(&redis, RELEASED_RIGHTS);
+        allow(&redis, LEGACY_RIGHTS);
         assert_eq!(
             retries(form),
             [replay(b"hash"), Err(StoreError::Unreadable)]
@@ -288,7 +288,7 @@ fn a_record_that_an_acl_hides_is_unreadable_and_the_other_form_works() {
 
     // Without the commands for strings, a compact writer can neither claim nor probe. A writer of
     // hashes can.
-    allow(&redis, RELEASED_RIGHTS);
+    allow(&redis, LEGACY_RIGHTS);
     let new = |form| writer(&redis, &form).claim(claim(&claim_ref(3, 1)));
     assert_eq!(new(COMPACT_SCRIPTS), Err(StoreError::Unavailable));
     let probe = Operation::Probe(claim_ref(4, 1).key, claim_ref(4, 1).owner);
@@ -304,7 +304,7 @@ fn the_documented_commands_suffice_for_compact_records() {
     let (redis, holder) = (RedisServer::start(), claim_ref(1, 1));
     allow(
         &redis,
-        &format!("{RELEASED_RIGHTS} +set +getrange +setrange +strlen"),
+        &format!("{LEGACY_RIGHTS} +set +getrange +setrange +strlen"),
     );
     let (mut worker, large) = (writer(&redis, &COMPACT_SCRIPTS), vec![7; 300_000]);
     worker.claim(claim(&holder)).unwrap();

@@ -50,7 +50,10 @@ fn entries_are_numbered_from_zero_and_wrap_around() {
     let redis = RedisServer::start();
     assert_eq!(note(&redis, [1, 2], LIFE), "noted");
     assert_eq!(redis.command(&["HGET", RING, COUNT_FIELD]), "2");
-    assert_eq!([0, 1].map(|field| entry(&redis, field)), [1, 2].map(record_id));
+    assert_eq!(
+        [0, 1].map(|field| entry(&redis, field)),
+        [1, 2].map(record_id)
+    );
 
     // The count is set to one less than a multiple of `CAPACITY`, so the next entry goes into the
     // last field. It is so large that Lua's default format would print it with an exponent.

@@ -170,13 +170,13 @@ impl Redis {
             else {
                 panic!("{words:?}")
             };
-            let is_note = *script == ring::SCRIPT.as_bytes();
-            self.commands += usize::from(!is_note);
+            let is_ring_append = *script == ring::SCRIPT.as_bytes();
+            self.commands += usize::from(!is_ring_append);
             let not_after: u64 = std::str::from_utf8(not_after).unwrap().parse().unwrap();
 
             let answer = if self.is_down {
                 Err(TIMED_OUT)
-            } else if is_note {
+            } else if is_ring_append {
                 let digits = |entry: &[u8]| entry.escape_ascii().to_string();
                 // A note's entries are store keys of 64 digits each.
                 self.notes

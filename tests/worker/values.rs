@@ -2,8 +2,8 @@
 //! form is compared by its meaning. One that can't be parsed *falls back* to its bytes.
 //!
 //! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. The same request gets `replayed 200 x`, and another gets `422 mismatch`. A *recipe* is
-//! one setting of `fingerprint`, and `previous` lists other recipes whose records are still
+//! service. The same request gets `replayed 200 x`, and another gets `422 mismatch`. A *spec* is
+//! one setting of `fingerprint`, and `previous` lists other specs whose records are still
 //! recognized.
 
 use idempotency::metrics::Counter;
@@ -220,9 +220,9 @@ fn no_two_bodies_are_the_same_for_what_they_lack() {
         (json!({}), FORM, "a=1&a[]=2", "a[]=2&a=1"),
         (json!({}), FORM, "i[][a]=1&i[][a]=2&i[][n]=1", "i[][a]=1&i[][n]=1&i[][a]=2"),
     ] {
-        let mut recipe = body.clone();
-        recipe["as"] = json!("value");
-        let mut proxy = with_rule(json!({"fingerprint": {"body": recipe}}));
+        let mut spec = body.clone();
+        spec["as"] = json!("value");
+        let mut proxy = with_rule(json!({"fingerprint": {"body": spec}}));
         execute(&mut proxy, content_type, first);
 
         assert_eq!(
@@ -267,7 +267,7 @@ fn the_port_of_the_host_counts_only_if_the_rule_says_so() {
     }
 }
 
-/// A worker with this recipe and a lease of 10 s. Workers with the same `memory` share their
+/// A worker with this spec and a lease of 10 s. Workers with the same `memory` share their
 /// records.
 fn worker_with(memory: &Memory, fingerprint: Value) -> Proxy {
     Proxy::new(
@@ -280,7 +280,7 @@ fn worker_with(memory: &Memory, fingerprint: Value) -> Proxy {
 }
 
 #[test]
-fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
+fn a_record_of_an_earlier_spec_is_compared_as_it_was_then() {
     let memory = Memory::default();
     execute(&mut worker_with(&memory, json!({})), JSON, r#"{"a":1}"#);
 
@@ -291,7 +291,7 @@ fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
     assert_eq!(
         (
             proxy.count(Counter::Mismatches),
-            proxy.count(Counter::MismatchesRecipe)
+            proxy.count(Counter::MismatchesSpec)
         ),
         (1, 0)
     );
@@ -302,14 +302,14 @@ fn a_record_of_an_earlier_recipe_is_compared_as_it_was_then() {
     assert_eq!(
         (
             without.count(Counter::Mismatches),
-            without.count(Counter::MismatchesRecipe)
+            without.count(Counter::MismatchesSpec)
         ),
         (1, 1)
     );
 }
 
 #[test]
-fn an_abandoned_record_of_an_earlier_recipe_is_taken_over_by_the_same_request_only() {
+fn an_abandoned_record_of_an_earlier_spec_is_taken_over_by_the_same_request_only() {
     let memory = Memory::default();
     let mut old = worker_with(&memory, json!({}));
     send(&mut old, JSON, r#"{"a":1}"#);
@@ -340,9 +340,9 @@ fn assert_replayed_on(worker: &mut Proxy, key: &str, body: &str) {
     assert_eq!(worker.outcome(retry), "replayed 200 x");
 }
 
-/// First every Envoy learns the new recipe, then each uses it, and finally each drops the old one.
+/// First every Envoy learns the new spec, then each uses it, and finally each drops the old one.
 #[test]
-fn a_rolling_change_of_the_recipe_gives_no_422() {
+fn a_rolling_change_of_the_spec_gives_no_422() {
     let memory = Memory::default();
     let value = json!({"as": "value", "exclude": ["/sent_at"]});
     let mut only_old = worker_with(&memory, json!({}));
@@ -362,7 +362,7 @@ fn a_rolling_change_of_the_recipe_gives_no_422() {
     execute_on(&mut uses_new, "k4", body);
     assert_replayed_on(&mut knows_new, "k4", body);
 
-    // The last step follows after 24 hours, when the records of the old recipe have expired.
+    // The last step follows after 24 hours, when the records of the old spec have expired.
     memory.pass(SECOND * 86_400);
     execute_on(&mut only_new, "last", body);
     assert_replayed_on(&mut uses_new, "last", r#"{"sent_at": 8, "a": 1}"#);

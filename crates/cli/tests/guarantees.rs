@@ -21,7 +21,9 @@ use testkit::merge::value_of;
 use testkit::process::run;
 use testkit::scratch::Scratch;
 use testkit::table::{SHORT_TIMES, Table};
-use testkit::{Envoy, FakeService, Port, Redis, Wasm, envoy, eventually, move_cluster, new_payment};
+use testkit::{
+    Envoy, FakeService, Port, Redis, Wasm, envoy, eventually, move_cluster, new_payment,
+};
 
 /// A user's bootstrap with the routes `/search` and `/`, which both retry a 5xx twice.
 const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
@@ -43,7 +45,8 @@ async fn the_table_holds_on_shared_data_until_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_redis() {
     let redis = Redis::start().await;
-    let (mut shop, table, fake_service) = Shop::open(&format!("store: redis://{}", redis.addr())).await;
+    let (mut shop, table, fake_service) =
+        Shop::open(&format!("store: redis://{}", redis.addr())).await;
     table.assert_rows_without_a_crash(&fake_service).await;
     table
         .assert_crash_runs_nothing_again(&fake_service, async || shop.crash().await)
@@ -60,7 +63,10 @@ async fn assert_a_payment_runs_only_after_redis_resumes(
     let (key, request) = new_payment("/pay");
     redis.pause();
     assert_eq!(
-        (table.ask(&request).await.status, fake_service.executions_of(&key)),
+        (
+            table.ask(&request).await.status,
+            fake_service.executions_of(&key)
+        ),
         (503, 0)
     );
 

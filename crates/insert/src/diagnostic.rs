@@ -69,7 +69,7 @@ impl From<EditError> for Error {
 /// Unwraps the result of looking up, in the editable text, something that the manifest has at
 /// `span`. If it is missing, the error says that this line can't be edited.
 pub fn require_editable<T>(part: Option<T>, span: Span) -> Result<T, EditError> {
-    part.ok_or(EditError::Unfit(span.line))
+    part.ok_or(EditError::UnexpectedShape(span.line))
 }
 
 /// Sorts by line, and drops the repeats that aliases and copies cause.

@@ -226,7 +226,7 @@ impl ExecutionListener {
         let manager = document
             .root
             .find_mut("filter_chains[0].filters[0].typed_config")
-            .ok_or(EditError::Unfit(1))?;
+            .ok_or(EditError::UnexpectedShape(1))?;
 
         let mut filters = self.copies.filters.clone();
         if let Some(mut router) = filters.pop() {

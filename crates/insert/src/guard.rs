@@ -47,7 +47,7 @@ fn gated(filter: GuardFilter) -> Gate {
 /// Inserts the filters at the front of the router's `upstream_http_filters`. An empty list also
 /// gets the codec, which must be its last filter.
 pub fn add_to_router(router: &mut Part, filters: [impl Display; 2]) -> Result<(), EditError> {
-    let unfit = EditError::Unfit(router.line().unwrap_or(1));
+    let unexpected_shape = EditError::UnexpectedShape(router.line().unwrap_or(1));
     if router.get("typed_config").is_none() {
         router.set(
             "typed_config",
@@ -55,7 +55,7 @@ pub fn add_to_router(router: &mut Part, filters: [impl Display; 2]) -> Result<()
         );
     }
 
-    let mut config = router.get_mut("typed_config").ok_or(unfit)?;
+    let mut config = router.get_mut("typed_config").ok_or(unexpected_shape)?;
     // A `TypedStruct` has the fields under `value`.
     if config.get("type_url").is_some() {
         config = field_or_empty(config, "value")?;

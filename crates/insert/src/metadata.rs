@@ -12,10 +12,10 @@ pub fn set(part: &mut Part, namespace: &str, yaml: &str) -> Result<(), EditError
 
 /// Returns a field of `parent`, and first adds it as an empty mapping if it is missing.
 pub fn field_or_empty<'p>(parent: &'p mut Part, name: &str) -> Result<&'p mut Part, EditError> {
-    let unfit = EditError::Unfit(parent.line().unwrap_or(1));
+    let unexpected_shape = EditError::UnexpectedShape(parent.line().unwrap_or(1));
     if parent.get(name).is_none() {
         parent.set(name, Part::parse("{}")?.copy());
     }
 
-    parent.get_mut(name).ok_or(unfit)
+    parent.get_mut(name).ok_or(unexpected_shape)
 }

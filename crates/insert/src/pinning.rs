@@ -199,6 +199,6 @@ fn exact_header(name: &str, value: &str) -> Result<Part, EditError> {
 }
 
 fn child<'p>(parent: &'p mut Part, path: &str) -> Result<&'p mut Part, EditError> {
-    let unfit = EditError::Unfit(parent.line().unwrap_or(1));
-    parent.find_mut(path).ok_or(unfit)
+    let unexpected_shape = EditError::UnexpectedShape(parent.line().unwrap_or(1));
+    parent.find_mut(path).ok_or(unexpected_shape)
 }

@@ -174,9 +174,12 @@ fn script_calls(commandstats: &str) -> usize {
 async fn claims_that_had_no_connection_are_not_released() {
     let (service, mut redis) = (FakeService::start().await, Redis::start().await);
     redis.kill();
-    let envoy = builder(&service, json!({"url": format!("redis://{}", redis.addr())}))
-        .start()
-        .await;
+    let envoy = builder(
+        &service,
+        json!({"url": format!("redis://{}", redis.addr())}),
+    )
+    .start()
+    .await;
 
     let payments: Vec<_> = (0..100).map(|_| new_payment("/pay")).collect();
     let asked = payments

@@ -30,7 +30,12 @@ async fn start(service: &FakeService, rule: serde_json::Value) -> Envoy {
 
 /// Pays through one Envoy, and retries through `other`. The same body is replayed, and another is
 /// refused.
-async fn assert_retries_do_not_run(one: &Envoy, other: &Envoy, service: &FakeService, proto: Protocol) {
+async fn assert_retries_do_not_run(
+    one: &Envoy,
+    other: &Envoy,
+    service: &FakeService,
+    proto: Protocol,
+) {
     let key = unique_key();
     let request = Request::post("/pay").key(&key).body("amount=1");
     let first = ask(one, proto, &request).await;
@@ -616,7 +621,11 @@ async fn nothing_runs_until_redis_takes_the_password_of_the_acl_user() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sentinel_that_wants_a_password_is_found_beside_dead_ones() {
-    let (service, redis, dead) = (FakeService::start().await, Redis::start().await, Port::new());
+    let (service, redis, dead) = (
+        FakeService::start().await,
+        Redis::start().await,
+        Port::new(),
+    );
     let sentinel = redis::Sentinel::watching(&redis).await;
 
     // The Sentinel lets only the user `filter` in, and the URLs name database 1.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::kind::Kind;
-pub use crate::record::RECORD_ID_LEN;
 use crate::record::Found;
+pub use crate::record::RECORD_ID_LEN;
 
 /// What the `instance` of a refusal has in front of its digits.
 pub const INSTANCE: &str = "urn:envoy-idempotency:records/";
@@ -166,7 +166,8 @@ pub fn shortened(key: &str, key_prefix: &str) -> Option<String> {
         .strip_prefix(key_prefix)
         .unwrap_or(key)
         .to_ascii_lowercase();
-    let is_part = (MIN_ID_LEN..RECORD_ID_LEN).contains(&record_id.len()) && is_hexadecimal(&record_id);
+    let is_part =
+        (MIN_ID_LEN..RECORD_ID_LEN).contains(&record_id.len()) && is_hexadecimal(&record_id);
     is_part.then(|| [key_prefix, &record_id].concat())
 }
 
@@ -197,7 +198,10 @@ mod tests {
             format!(r#"{{"instance":"{INSTANCE}eb19260d"}}"#),
             format!(r#"{{"trace":"{record_id}","instance":"{INSTANCE}"#),
             format!(r#"{{"parent_record":"{record_id}"}}"#),
-            format!("[{INSTANCE}{record_id},{INSTANCE}{}]", "0".repeat(RECORD_ID_LEN)),
+            format!(
+                "[{INSTANCE}{record_id},{INSTANCE}{}]",
+                "0".repeat(RECORD_ID_LEN)
+            ),
         ] {
             assert_eq!(pasted(&text), text);
         }

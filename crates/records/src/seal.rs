@@ -75,7 +75,7 @@ pub fn identity(found: &Found) -> Result<(StoreKey, Fingerprint), Error> {
         .name
         .as_bytes()
         .last_chunk::<64>()
-        .and_then(|record_id| parse_hex(record_id));
+        .and_then(|digits| parse_hex(digits));
     let fingerprint = parse_hex(found.fingerprint.as_bytes());
 
     match (key, fingerprint) {

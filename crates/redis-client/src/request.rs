@@ -62,7 +62,9 @@ pub async fn execute(mut request: Request, mut connection_slot: ConnectionSlot) 
             Some(DisconnectReason::TimedOut(request.size))
         }
         // An ACL may deny the ring alone, and a new connection would hold up the claims.
-        Ok(Some(Err(error))) if is_note(&request.command) && refusal_of(error).is_some() => None,
+        Ok(Some(Err(error))) if is_ring_append(&request.command) && refusal_of(error).is_some() => {
+            None
+        }
         Ok(Some(Err(error))) => disconnect_reason(error),
         Ok(_) => None,
     };
@@ -113,7 +115,7 @@ async fn send(
     }
 }
 
-fn is_note(command: &Cmd) -> bool {
+fn is_ring_append(command: &Cmd) -> bool {
     word_of(command, SCRIPT_WORD) == Some(ring::SCRIPT.as_bytes())
 }
 

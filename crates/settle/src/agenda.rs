@@ -8,7 +8,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use crate::question::Subject;
+use crate::query::Subject;
 
 /// The time between two questions: 20 a second.
 const INTERVAL: Duration = Duration::from_millis(50);

@@ -11,7 +11,7 @@ use reqwest::header::{ACCEPT_ENCODING, CONTENT_TYPE, TRANSFER_ENCODING};
 use reqwest::{Response, Version, redirect, retry};
 
 use crate::endpoint::Endpoint;
-use crate::question::StatusQuery;
+use crate::query::StatusQuery;
 use crate::secret::Secret;
 use crate::start_error::StartError;
 
@@ -77,18 +77,18 @@ impl Client {
 
     /// Sends a question and returns the reply, with at most `max_bytes` of body. The error says why
     /// there is no whole reply.
-    pub(crate) async fn ask(&self, question: StatusQuery, max_bytes: u64) -> Result<Reply, String> {
-        let reply = self.exchange(question, max_bytes).await;
+    pub(crate) async fn ask(&self, query: StatusQuery, max_bytes: u64) -> Result<Reply, String> {
+        let reply = self.exchange(query, max_bytes).await;
         reply.map_err(|error| format!("no answer from {}: {}", self.endpoint, describe(error)))
     }
 
     /// Signs and posts the question. The reply's body is read only if it says `outcome=complete`.
-    async fn exchange(&self, question: StatusQuery, max_bytes: u64) -> reqwest::Result<Reply> {
+    async fn exchange(&self, query: StatusQuery, max_bytes: u64) -> reqwest::Result<Reply> {
         let StatusQuery {
             id,
             unix_seconds,
             body,
-        } = question;
+        } = query;
         let request = self
             .http
             .post(self.endpoint.url().clone())

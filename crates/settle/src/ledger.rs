@@ -10,7 +10,7 @@ use idempotency_records::record::Found;
 use idempotency_records::store::{Records, Store};
 use idempotency_records::{Error, ErrorKind};
 
-use crate::question::subject;
+use crate::query::subject;
 use crate::warnings::Warnings;
 
 const SIGNATURE: Signature<'static> = Signature {

@@ -4,7 +4,7 @@
 //! 1. `pass` finds the records that `rules` calls open, again and again. On Redis, the ring of open
 //!    records names new ones sooner.
 //! 2. `agenda` says which of them is next. Callers take turns.
-//! 3. `question` is what the service gets, with the signature of `secret`. `client` sends it.
+//! 3. `query` is what the service gets, with the signature of `secret`. `client` sends it.
 //! 4. `verdict` says whether the reply is a response to store. `ledger` stores it, fenced by the
 //!    record that was asked about.
 //!
@@ -20,7 +20,7 @@ mod endpoint;
 mod ledger;
 mod metrics;
 mod pass;
-mod question;
+mod query;
 mod rules;
 mod secret;
 mod settler;

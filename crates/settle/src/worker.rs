@@ -23,7 +23,7 @@ use crate::client::{Client, Reply};
 use crate::ledger::Ledger;
 use crate::metrics::{Metrics, Outcome};
 use crate::pass::{PAUSE, Pass};
-use crate::question::{StatusQuery, subject};
+use crate::query::{StatusQuery, subject};
 use crate::rules::Rules;
 use crate::verdict::{Verdict, decide};
 use crate::warnings::Warnings;
@@ -285,7 +285,7 @@ impl Worker {
             self.warn_about(&found, &text);
         }
 
-        let question = StatusQuery::about(&found, clock::unix_ms());
+        let query = StatusQuery::about(&found, clock::unix_ms());
         let max_bytes = self
             .rules
             .enforced_rule(&found)
@@ -293,7 +293,7 @@ impl Worker {
         let client = self.links.client.clone();
         let outbox = self.links.outbox.clone();
         self.links.runtime.spawn(async move {
-            let reply = client.ask(question, max_bytes).await;
+            let reply = client.ask(query, max_bytes).await;
             let _ = outbox.send(Message::Replied(Box::new((found, reply))));
         });
     }

@@ -26,14 +26,21 @@ impl Key {
     /// `record_id`. `None` if no key can.
     pub fn range(prefix: &str, record_id: &str) -> Option<[Self; 2]> {
         let missing = RECORD_ID_LEN.checked_sub(record_id.len())?;
-        let end =
-            |digit: &str| Self::parse([prefix, record_id, &digit.repeat(missing)].concat().as_bytes());
+        let end = |digit: &str| {
+            Self::parse(
+                [prefix, record_id, &digit.repeat(missing)]
+                    .concat()
+                    .as_bytes(),
+            )
+        };
         Some([end("0")?, end("f")?])
     }
 
     /// The record's name, as `parse` reads it: the prefix, and the store key in hexadecimal.
     pub fn name(&self) -> String {
-        let (prefix, hash) = self.0.split_at(self.0.len().saturating_sub(RECORD_ID_LEN / 2));
+        let (prefix, hash) = self
+            .0
+            .split_at(self.0.len().saturating_sub(RECORD_ID_LEN / 2));
         [&String::from_utf8_lossy(prefix), &*hex(hash)].concat()
     }
 }

@@ -65,7 +65,10 @@ impl Started {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let config = folder.path().join("idempotency.json");
         std::fs::write(&config, rules.to_string()).expect("a temporary file");
-        let mut command = in_front_of(&format!("http://{}", service.fake_service().addr()), addresses);
+        let mut command = in_front_of(
+            &format!("http://{}", service.fake_service().addr()),
+            addresses,
+        );
         command
             .arg("--config")
             .arg(config)

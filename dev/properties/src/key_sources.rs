@@ -71,8 +71,8 @@ pub fn key_sources(data: &[u8]) {
             "the filter reads the same key"
         );
 
-        if let Some(released) = released_key(rule, &head, query, body) {
-            assert_eq!(key, Some(released), "a request keeps its key");
+        if let Some(legacy) = legacy_key(rule, &head, query, body) {
+            assert_eq!(key, Some(legacy), "a request keeps its key");
         }
         check_other_bytes(rule, body);
     }
@@ -117,7 +117,7 @@ fn check_other_bytes(rule: &Rule, body: &[u8]) {
 }
 
 /// In 0.2.0 an invalid value anywhere is fatal, an unparsed body has no values, and all complete sources must agree.
-fn released_key(
+fn legacy_key(
     rule: &Rule,
     head: &RequestHead<'_>,
     query: &[u8],

@@ -59,15 +59,15 @@ pub use execution::{
     default_routes, execution_cluster, execution_listener, with_changed_execution,
     with_direct_execution, with_execution,
 };
+pub use fake_service::{Barrier, Behaviour, FakeService, Reply, Seen};
 pub use gateway::{TOKEN, Upstash, Webdis, with_gateway};
 pub use link::{Pace, linked_to_cluster, with_changed_link, with_direct_link, with_link};
 pub use merge::deep_merge;
 pub use operator::Operator;
-pub use fake_service::{Barrier, Behaviour, FakeService, Reply, Seen};
 pub use port::{Port, Server};
 pub use postgres::Postgres;
 pub use process::Process;
-pub use raw_service::{End, RawService, RawReply};
+pub use raw_service::{End, RawReply, RawService};
 pub use redis::{Redis, RedisServer};
 pub use redis_cluster::RedisCluster;
 pub use relay::{Damage, Relay};

@@ -61,12 +61,12 @@ impl Claiming {
         running: Option<OtherClaim>,
         cx: &mut StepContext<'_>,
     ) -> State {
-        let is_by_another_recipe = self
+        let has_another_spec = self
             .digests
             .all()
-            .all(|plain| plain.is_by_another_recipe(found));
-        if is_by_another_recipe {
-            cx.count(Counter::MismatchesRecipe);
+            .all(|plain| plain.has_another_spec(found));
+        if has_another_spec {
+            cx.count(Counter::MismatchesSpec);
         }
 
         self.look_for_redirect(RedirectLookup::Own(running), cx)

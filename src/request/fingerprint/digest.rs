@@ -1,6 +1,6 @@
 //! The hash of a request, before and after it is keyed.
 //!
-//! A recipe is a rule's `fingerprint` setting: which parts of a request are hashed, and how. Its
+//! A spec is a rule's `fingerprint` setting: which parts of a request are hashed, and how. Its
 //! mark is 8 bytes that identify it at the end of a fingerprint.
 
 use std::fmt;
@@ -38,7 +38,7 @@ pub struct Plain {
 }
 
 impl Plain {
-    /// Wraps a hash without a recipe mark.
+    /// Wraps a hash without a spec mark.
     #[must_use]
     pub const fn from_bytes(hash: [u8; 32]) -> Self {
         Self { hash, mark: None }
@@ -49,7 +49,7 @@ impl Plain {
         &self.hash
     }
 
-    /// Builds a fingerprint from `hash`, which is this hash or its HMAC. If the recipe has a mark,
+    /// Builds a fingerprint from `hash`, which is this hash or its HMAC. If the spec has a mark,
     /// that replaces the last 8 bytes.
     #[must_use]
     pub fn as_hashed(&self, mut hash: [u8; 32]) -> Fingerprint {
@@ -59,10 +59,10 @@ impl Plain {
         Fingerprint(hash)
     }
 
-    /// Whether `found` was certainly computed with another recipe, because it lacks this one's
+    /// Whether `found` was certainly computed with another spec, because it lacks this one's
     /// mark.
     #[must_use]
-    pub fn is_by_another_recipe(&self, found: &Fingerprint) -> bool {
+    pub fn has_another_spec(&self, found: &Fingerprint) -> bool {
         self.mark.is_some_and(|mark| !found.0.ends_with(&mark))
     }
 }

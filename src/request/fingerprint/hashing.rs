@@ -1,4 +1,4 @@
-//! Hashes a request with one recipe: a `fingerprint` setting, which says what parts of a request
+//! Hashes a request with one spec: a `fingerprint` setting, which says what parts of a request
 //! count.
 //!
 //! The framing is injective: every piece follows its length and every list its count, so different
@@ -19,7 +19,7 @@ use crate::request::payload::{Canonical, CanonicalizeError, Kind, Pointer, Selec
 /// compared.
 pub const FINGERPRINT_VERSION: u8 = 1;
 
-/// The hash state for one recipe.
+/// The hash state for one spec.
 #[derive(Clone)]
 pub(super) struct Hashing {
     hasher: Sha256,
@@ -41,14 +41,14 @@ const MESSAGE: u8 = 8;
 const PER_ATTEMPT_HEADERS: [&str; 2] = ["grpc-timeout", "grpc-previous-rpc-attempts"];
 
 impl Hashing {
-    /// Hashes the method, the target, and the authority and headers that `recipe` selects.
+    /// Hashes the method, the target, and the authority and headers that `spec` selects.
     /// `is_call` says that the request is a protected gRPC call.
-    pub fn start(recipe: &FingerprintSpec, head: &RequestHead<'_>, is_call: bool) -> Self {
+    pub fn start(spec: &FingerprintSpec, head: &RequestHead<'_>, is_call: bool) -> Self {
         let mut hasher = Sha256::new();
         hasher.update([FINGERPRINT_VERSION]);
 
         update_framed(&mut hasher, head.method());
-        match recipe.authority {
+        match spec.authority {
             AuthorityPart::Ignored => hasher.update([0]),
             AuthorityPart::Whole => {
                 hasher.update([1]);
@@ -60,12 +60,12 @@ impl Hashing {
             }
         }
         update_target(&mut hasher, head.path_and_query());
-        update_headers(&mut hasher, &recipe.headers, head, is_call);
+        update_headers(&mut hasher, &spec.headers, head, is_call);
 
         if is_call {
             hasher.update([CALL]);
         }
-        match recipe.body {
+        match spec.body {
             BodyPart::Ignored => hasher.update([NO_BODY]),
             BodyPart::Bytes => hasher.update([BYTES]),
             BodyPart::Value(_) => {}
@@ -133,12 +133,12 @@ impl Hashing {
         self.hasher.update(bytes);
     }
 
-    /// Appends the body's length, and returns the hash with the recipe's mark.
-    pub fn finish(mut self, recipe: &FingerprintSpec, has_body: bool) -> Plain {
-        if matches!(recipe.body, BodyPart::Value(_)) && !has_body {
+    /// Appends the body's length, and returns the hash with the spec's mark.
+    pub fn finish(mut self, spec: &FingerprintSpec, has_body: bool) -> Plain {
+        if matches!(spec.body, BodyPart::Value(_)) && !has_body {
             self.hasher.update([UNPARSED]);
         }
-        if recipe.body != BodyPart::Ignored {
+        if spec.body != BodyPart::Ignored {
             // The length comes last because it is only known now. Everything before the body is
             // self-delimiting.
             self.hasher.update(self.length.to_le_bytes());
@@ -146,16 +146,16 @@ impl Hashing {
 
         Plain {
             hash: self.hasher.finalize().into(),
-            mark: recipe_mark(recipe),
+            mark: spec_mark(spec),
         }
     }
 }
 
-/// Returns the fingerprint suffix that identifies a recipe. Recipes from version 0.1.0 have none,
+/// Returns the fingerprint suffix that identifies a spec. Specs from version 0.1.0 have none,
 /// so their fingerprints are unchanged.
-fn recipe_mark(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
+fn spec_mark(spec: &FingerprintSpec) -> Option<[u8; 8]> {
     let mut hasher = Sha256::new();
-    match (&recipe.body, recipe.authority) {
+    match (&spec.body, spec.authority) {
         (BodyPart::Value(selection), _) => {
             let (kind, pointers) = match selection {
                 Selection::All => (2, &[][..]),
@@ -175,8 +175,8 @@ fn recipe_mark(recipe: &FingerprintSpec) -> Option<[u8; 8]> {
         }
     }
 
-    hasher.update([recipe.authority as u8]);
-    for name in &recipe.headers {
+    hasher.update([spec.authority as u8]);
+    for name in &spec.headers {
         update_framed(&mut hasher, name.as_bytes());
     }
 

@@ -1,7 +1,7 @@
 //! Request fingerprints: an incremental SHA-256 over the framed head and body.
 //!
-//! A recipe is a `fingerprint` setting: which parts of a request are hashed, and how. A rule also
-//! lists its earlier recipes, so that retries still match the records from before a change. A call
+//! A spec is a `fingerprint` setting: which parts of a request are hashed, and how. A rule also
+//! lists its earlier specs, so that retries still match the records from before a change. A call
 //! is a gRPC call that the rule protects.
 
 mod digest;
@@ -23,7 +23,7 @@ pub use self::digest::{Fingerprint, Plain};
 pub use self::hashing::FINGERPRINT_VERSION;
 pub use crate::request::payload::Found;
 
-/// Hashes a request incrementally with its rule's current and previous recipes.
+/// Hashes a request incrementally with its rule's current and previous specs.
 #[derive(Clone)]
 pub struct FingerprintHasher {
     rule: Rc<Rule>,
@@ -53,9 +53,9 @@ struct KeySearch {
 /// The result of hashing a request.
 #[derive(Debug, Clone)]
 pub struct RequestDigests {
-    /// The hash under the current recipe.
+    /// The hash under the current spec.
     pub current: Plain,
-    /// The hashes under previous recipes.
+    /// The hashes under previous specs.
     pub older: Vec<Plain>,
     /// Why comparison by value fell back to bytes.
     pub unfit: Option<CanonicalizeError>,
@@ -68,7 +68,7 @@ pub struct RequestDigests {
 pub type Taken = RequestDigests;
 
 impl RequestDigests {
-    /// Returns the hashes of all recipes.
+    /// Returns the hashes of all specs.
     pub fn all(&self) -> impl Iterator<Item = Plain> {
         std::iter::once(self.current).chain(self.older.iter().copied())
     }
@@ -98,7 +98,7 @@ impl FingerprintHasher {
         let older = rule
             .older_recipes
             .iter()
-            .map(|recipe| Hashing::start(recipe, head, is_call))
+            .map(|spec| Hashing::start(spec, head, is_call))
             .collect();
         let mut hasher = FingerprintHasher {
             rule: Rc::clone(rule),
@@ -124,8 +124,7 @@ impl FingerprintHasher {
     /// Whether the body is needed.
     #[must_use]
     pub fn takes_body(&self) -> bool {
-        self.takes_whole_body()
-            || recipes(&self.rule).any(|recipe| recipe.body != BodyPart::Ignored)
+        self.takes_whole_body() || specs(&self.rule).any(|spec| spec.body != BodyPart::Ignored)
     }
 
     /// Whether [`Self::update_body`] needs the whole body in one call.
@@ -134,7 +133,7 @@ impl FingerprintHasher {
         self.call.is_some()
             || self.rule.mcp
             || !self.rule.key_pointers.is_empty()
-            || recipes(&self.rule).any(is_by_value)
+            || specs(&self.rule).any(is_by_value)
     }
 
     /// Hashes the next bytes of the body, and looks for the key's values in them. If
@@ -178,17 +177,17 @@ impl FingerprintHasher {
             head.search_if_keyless(rule, declared, chunk, &mut self.found);
         }
 
-        for (recipe, hashing) in rule.older_recipes.iter().zip(&mut self.older) {
-            hashing.update_body(&recipe.body, &self.kind, chunk, &[]);
+        for (spec, hashing) in rule.older_recipes.iter().zip(&mut self.older) {
+            hashing.update_body(&spec.body, &self.kind, chunk, &[]);
         }
     }
 
-    /// Hashes the whole body of a gRPC call with every recipe, and reads the key's fields from it.
-    /// The message is opened at most once, and only if the key or a recipe needs it.
+    /// Hashes the whole body of a gRPC call with every spec, and reads the key's fields from it.
+    /// The message is opened at most once, and only if the key or a spec needs it.
     fn update_call(&mut self, format: MessageFormat, body: &[u8]) {
         let rule = &*self.rule;
         let fields = key_fields(rule);
-        let compares_values = recipes(rule).any(is_by_value);
+        let compares_values = specs(rule).any(is_by_value);
 
         let mut canonical = None;
         let mut unfit = None;
@@ -217,8 +216,8 @@ impl FingerprintHasher {
         };
 
         let hashings = std::iter::once(&mut self.current).chain(&mut self.older);
-        for (recipe, hashing) in recipes(rule).zip(hashings) {
-            hashing.update_call(&recipe.body, body, canonical.as_deref());
+        for (spec, hashing) in specs(rule).zip(hashings) {
+            hashing.update_call(&spec.body, body, canonical.as_deref());
         }
     }
 
@@ -237,7 +236,7 @@ impl FingerprintHasher {
             .older_recipes
             .iter()
             .zip(self.older)
-            .map(|(recipe, hashing)| hashing.finish(recipe, self.has_body))
+            .map(|(spec, hashing)| hashing.finish(spec, self.has_body))
             .collect();
 
         RequestDigests {
@@ -255,10 +254,10 @@ impl fmt::Debug for FingerprintHasher {
     }
 }
 
-const fn is_by_value(recipe: &FingerprintSpec) -> bool {
-    matches!(recipe.body, BodyPart::Value(_))
+const fn is_by_value(spec: &FingerprintSpec) -> bool {
+    matches!(spec.body, BodyPart::Value(_))
 }
 
-fn recipes(rule: &Rule) -> impl Iterator<Item = &FingerprintSpec> {
+fn specs(rule: &Rule) -> impl Iterator<Item = &FingerprintSpec> {
     std::iter::once(&rule.fingerprint).chain(&rule.older_recipes)
 }

@@ -183,7 +183,7 @@ impl PendingCommand {
     }
 
     #[must_use]
-    pub const fn is_note(&self) -> bool {
+    pub const fn is_ring_append(&self) -> bool {
         matches!(self.command, Command::Note(_))
     }
 
@@ -452,7 +452,7 @@ impl PendingCommand {
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
         let values = match reply {
             Value::Array(values) => values.as_slice(),
-            Value::Error(_) if self.is_note() => return Settled::Noted(false),
+            Value::Error(_) if self.is_ring_append() => return Settled::Noted(false),
             Value::Error(error) if *error == NOT_WRITTEN.as_bytes() => {
                 return self.fail_unsent(Cause::NoReplicas, context, now);
             }
@@ -468,7 +468,7 @@ impl PendingCommand {
         if nonce.number() != Some(self.nonce) {
             return Settled::Strayed(self);
         }
-        if self.is_note() {
+        if self.is_ring_append() {
             return Settled::Noted(matches!(words, [Value::Bulk(b"noted")]));
         }
 

@@ -275,7 +275,7 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
-        if attempt.job.is_note() {
+        if attempt.job.is_ring_append() {
             return Some(self.on_refused(attempt));
         }
 
@@ -294,7 +294,7 @@ impl Scheduler {
         context: &mut Context,
         now: Timestamp,
     ) -> Option<Settled> {
-        if attempt.job.is_note() {
+        if attempt.job.is_ring_append() {
             return Some(self.on_refused(attempt));
         }
 

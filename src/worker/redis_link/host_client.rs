@@ -85,7 +85,7 @@ impl Client {
             return;
         };
 
-        session.is_answered &= attempt.job.is_note();
+        session.is_answered &= attempt.job.is_ring_append();
         session
             .settled
             .extend(waiting.on_unsent(attempt, &mut session.context, now));

@@ -424,7 +424,7 @@ impl Session {
         now: Timestamp,
     ) {
         let reply = reply.and_then(|reply| decode(reply).ok());
-        if !attempt.job.is_note() {
+        if !attempt.job.is_ring_append() {
             self.is_answered = reply.is_some();
             if reply.is_none() {
                 self.report(fault);

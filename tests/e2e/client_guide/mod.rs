@@ -386,7 +386,12 @@ async fn tells_the_outcomes_apart(language: &Language, envoy: &Envoy, service: &
 
 /// Sends the keys of two finished intents again, as after a crash of the client. The response of
 /// `large` was too large to keep.
-async fn resends_run_nothing(language: &Language, service: &FakeService, plain: &Intent, large: &Intent) {
+async fn resends_run_nothing(
+    language: &Language,
+    service: &FakeService,
+    plain: &Intent,
+    large: &Intent,
+) {
     let runs = |intent: &Intent| service.executions_of(&intent.key);
     let name = language.name();
     let again = Intent {
@@ -427,7 +432,11 @@ async fn resends_run_nothing(language: &Language, service: &FakeService, plain: 
 
 /// The service answers 403 to an expired token, and would accept the next one. The client reports the
 /// replay, and leaves it to its caller to start a new intent.
-async fn needs_a_new_key_after_a_replayed_403(language: &Language, envoy: &Envoy, service: &FakeService) {
+async fn needs_a_new_key_after_a_replayed_403(
+    language: &Language,
+    envoy: &Envoy,
+    service: &FakeService,
+) {
     let name = language.name();
     let path = format!("/inline/forbidden/{name}");
     service.respond(&path, Reply::status(403));

@@ -122,7 +122,9 @@ async fn the_configuration_on_redis_gives_the_table() {
         envoy.kill9();
         envoy.restart().await;
     };
-    table.assert_crash_runs_nothing_again(&fake_service, crash).await;
+    table
+        .assert_crash_runs_nothing_again(&fake_service, crash)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -172,9 +174,16 @@ async fn tls_redis(tls: &Tls) -> Redis {
 
 /// Starts `envoy/redis-tls.yaml` for the Redis that serves `redis`, trusting only the certificate
 /// of `trusted`.
-async fn tls_envoy(redis: &Tls, fake_service: &FakeService, trusted: &Tls, password: &str) -> Envoy {
-    let clusters: [(&str, &[SocketAddr]); 2] =
-        [("payments", &[fake_service.addr()]), ("redis", &[redis.addr()])];
+async fn tls_envoy(
+    redis: &Tls,
+    fake_service: &FakeService,
+    trusted: &Tls,
+    password: &str,
+) -> Envoy {
+    let clusters: [(&str, &[SocketAddr]); 2] = [
+        ("payments", &[fake_service.addr()]),
+        ("redis", &[redis.addr()]),
+    ];
     let mut bootstrap = shipped("envoy/redis-tls.yaml", &clusters);
     unhurried_link(&mut bootstrap);
     replace_text(
@@ -224,8 +233,10 @@ async fn an_envoy_that_starts_while_its_redis_cluster_is_down_serves_other_route
     ];
     let mut node = Redis::start_with(&arguments).await;
     node.kill();
-    let clusters: [(&str, &[SocketAddr]); 2] =
-        [("payments", &[fake_service.addr()]), ("redis", &[node.addr()])];
+    let clusters: [(&str, &[SocketAddr]); 2] = [
+        ("payments", &[fake_service.addr()]),
+        ("redis", &[node.addr()]),
+    ];
     let envoy = Envoy::shipped(shipped("envoy/redis-cluster.yaml", &clusters))
         .start()
         .await;
@@ -263,8 +274,10 @@ fn module() -> Vec<u8> {
 
 /// `envoy/remote-code.yaml` with this digest, fetching from `artifacts`.
 fn remote_code(artifacts: SocketAddr, fake_service: &FakeService, digest: &str) -> Value {
-    let clusters: [(&str, &[SocketAddr]); 2] =
-        [("payments", &[fake_service.addr()]), ("artifacts", &[artifacts])];
+    let clusters: [(&str, &[SocketAddr]); 2] = [
+        ("payments", &[fake_service.addr()]),
+        ("artifacts", &[artifacts]),
+    ];
     let mut bootstrap = shipped("envoy/remote-code.yaml", &clusters);
     // The file has zeros in place of the digest.
     replace_text(&mut bootstrap, &"0".repeat(64), digest);
@@ -503,7 +516,11 @@ mod wasm_only {
     async fn a_module_fetched_over_http_runs_a_key_once() {
         let (artifacts, fake_service) = (FakeService::start().await, FakeService::start().await);
         artifacts.respond("/envoy-idempotency/", Reply::ok(module()));
-        let bootstrap = remote_code(artifacts.addr(), &fake_service, &hex(&Sha256::digest(module())));
+        let bootstrap = remote_code(
+            artifacts.addr(),
+            &fake_service,
+            &hex(&Sha256::digest(module())),
+        );
         let envoy = Envoy::shipped(bootstrap).start().await;
         assert_eq!(artifacts.requests().len(), 1);
         assert_runs_once(&envoy, &fake_service, "/pay").await;

@@ -132,7 +132,10 @@ async fn assert_each_worker_gets_its_reports(read: &Envoy, service: &FakeService
             .all(|answer| matches!(answer.as_ref().unwrap().status, 200 | 409))
     );
     assert_eq!(
-        (service.executions_of(&key), read.workers_that_served().await),
+        (
+            service.executions_of(&key),
+            read.workers_that_served().await
+        ),
         (1, 2)
     );
 }

@@ -334,7 +334,11 @@ async fn heads_are_replayed_line_by_line() {
 
 /// The service sends the trailer `x-sum: 1` after a body, without a body, and after a body whose
 /// length it has announced.
-async fn assert_response_trailers_are_replayed(envoy: &Envoy, service: &FakeService, proto: Protocol) {
+async fn assert_response_trailers_are_replayed(
+    envoy: &Envoy,
+    service: &FakeService,
+    proto: Protocol,
+) {
     for (path, status, body) in [
         ("/2/trailers", 201, "body"),
         ("/2/only", 202, ""),
@@ -390,7 +394,11 @@ async fn assert_response_trailers_are_replayed(envoy: &Envoy, service: &FakeServ
 }
 
 /// A request that ends with trailers runs once and is replayed, with or without a body.
-async fn assert_request_trailers_end_the_request(envoy: &Envoy, service: &FakeService, proto: Protocol) {
+async fn assert_request_trailers_end_the_request(
+    envoy: &Envoy,
+    service: &FakeService,
+    proto: Protocol,
+) {
     for body in ["amount=1", ""] {
         for upstream in UPSTREAMS {
             let key = unique_key();

@@ -341,7 +341,11 @@ async fn assert_preflight_is_answered(envoy: &Envoy, proto: Protocol) {
 }
 
 /// A browser lets a page read a response only if its CORS headers allow the page's origin.
-async fn assert_replays_and_refusals_are_readable(envoy: &Envoy, service: &FakeService, proto: Protocol) {
+async fn assert_replays_and_refusals_are_readable(
+    envoy: &Envoy,
+    service: &FakeService,
+    proto: Protocol,
+) {
     let key = unique_key();
     let request = |from: &str| {
         Request::post("/pay")
@@ -474,7 +478,11 @@ async fn a_body_that_a_later_filter_changed_is_replayed_as_it_was_delivered() {
 
 /// The route retries a 503 twice, under one claim. The filter doesn't see the first two outcomes, so
 /// it marks the record as failed.
-async fn assert_retrying_route_runs_three_times(envoy: &Envoy, service: &FakeService, proto: Protocol) {
+async fn assert_retrying_route_runs_three_times(
+    envoy: &Envoy,
+    service: &FakeService,
+    proto: Protocol,
+) {
     let key = unique_key();
     let request = Request::post("/busy")
         .key(&key)

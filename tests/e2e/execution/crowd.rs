@@ -72,7 +72,11 @@ fn open_files(envoy: &Envoy) -> usize {
 }
 
 /// `files_of_a_payment` is how many file descriptors a running payment may take.
-async fn assert_all_run_at_once(mut bootstrap: Value, service: &FakeService, files_of_a_payment: usize) {
+async fn assert_all_run_at_once(
+    mut bootstrap: Value,
+    service: &FakeService,
+    files_of_a_payment: usize,
+) {
     // Envoy accepts only 100 connections of clients. The executions' 1,500 must not count as such.
     *bootstrap.pointer_mut(CONNECTION_LIMIT).unwrap() = json!(100);
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;

@@ -203,7 +203,8 @@ async fn a_detached_request_is_executed_once_answered_and_replayed() {
         }),
     );
 
-    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await
+    {
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
             assert_runs_once_and_is_replayed(&envoy, &service, kind, proto, &what).await;
@@ -312,7 +313,8 @@ async fn leave_after_the_head(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_leaves_gets_its_result_on_retry() {
     let service = FakeService::start().await;
-    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await
+    {
         let mut gone = 0;
         for (kind, proto) in Kind::with_each_protocol() {
             let what = format!("{store} {kind:?} {proto:?}");
@@ -651,7 +653,8 @@ async fn a_large_answer_is_delivered_and_not_kept() {
             .chunk(body.clone()),
     );
 
-    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await {
+    for (store, envoy, _redis) in start_on_each_store(&service, json!({}), |builder| builder).await
+    {
         for kind in Kind::BOTH {
             let (key, request) = kind.payment("/large");
             let first = ask(&envoy, Protocol::Http1, &request).await;

@@ -307,7 +307,10 @@ async fn send_twice(
         .unwrap();
     assert_eq!(first.status, case.status, "{what}, {listener}: {first:?}");
 
-    eventually(what, async || service.executions_of(&key) == case.executions).await;
+    eventually(what, async || {
+        service.executions_of(&key) == case.executions
+    })
+    .await;
     let seen = service
         .requests()
         .into_iter()

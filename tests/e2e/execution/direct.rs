@@ -150,7 +150,11 @@ async fn assert_unreachable_clusters_are_reported(envoy: &Envoy) {
 /// mislead the service about the caller. The checks share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_direct_execution_goes_once_to_the_cluster_that_envoy_chose_and_misleads_nobody() {
-    let (service, other, refused) = (FakeService::start().await, FakeService::start().await, Port::new());
+    let (service, other, refused) = (
+        FakeService::start().await,
+        FakeService::start().await,
+        Port::new(),
+    );
     service.respond("/busy", Reply::status(503).chunk("busy"));
     service.respond("/broken", Reply::status(500).chunk("no healthy upstream"));
     let envoy = start_envoy(&service, &other, &refused).await;

@@ -122,7 +122,13 @@ fn assert_abandoned(answers: [Response; 2], what: &str) {
 }
 
 /// Crashes between claim and completion, and checks the key's responses until it settles.
-async fn crash_and_heal(envoy: &Envoy, service: &FakeService, proto: Protocol, crash: Crash, path: &str) {
+async fn crash_and_heal(
+    envoy: &Envoy,
+    service: &FakeService,
+    proto: Protocol,
+    crash: Crash,
+    path: &str,
+) {
     let what = format!("{proto:?} {crash:?} {path}");
     let key = unique_key();
     let request = Request::post(path).key(&key);

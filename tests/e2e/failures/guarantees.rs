@@ -59,7 +59,10 @@ async fn assert_failed(envoy: &Envoy, proto: Protocol, request: &Request, reason
 }
 
 /// An execution under each of the two rules of [`leases`], on each protocol.
-async fn run_each(envoy: &Envoy, service: &FakeService) -> Vec<(Protocol, &'static str, HeldRequest)> {
+async fn run_each(
+    envoy: &Envoy,
+    service: &FakeService,
+) -> Vec<(Protocol, &'static str, HeldRequest)> {
     let mut running = Vec::new();
     for proto in Protocol::BOTH {
         for rule in ["/takeover", "/retain"] {
@@ -597,7 +600,9 @@ mod also_native {
         all_at_once(Store::EACH.map(|store| async move {
             let (redis, service) = (Redis::start().await, FakeService::start().await);
             let mut plugin = leases("1600ms");
-            let mut builder = Envoy::builder().drain_time_s(30).service_addr(service.addr());
+            let mut builder = Envoy::builder()
+                .drain_time_s(30)
+                .service_addr(service.addr());
             if store == Store::Redis {
                 plugin = on_redis(plugin, Pace::BRISK);
                 builder = linked(builder, redis.addr(), Pace::BRISK);

@@ -141,7 +141,12 @@ const REDIRECTS: [Redirect; 4] = [
 ];
 
 /// Follows the redirect as a client does, and then retries at both paths.
-async fn assert_followed_once(envoy: &Envoy, service: &FakeService, proto: Protocol, case: Redirect) {
+async fn assert_followed_once(
+    envoy: &Envoy,
+    service: &FakeService,
+    proto: Protocol,
+    case: Redirect,
+) {
     let Redirect { status, path, runs } = case;
     let key = unique_key();
     let request = |path: &str| Request::post(path).key(&key).body("amount=1");

@@ -210,7 +210,11 @@ async fn a_call_that_cannot_connect_is_released(envoy: &Envoy, kind: Kind) {
 }
 
 /// Each of these calls has reached the service, so its retry is refused.
-async fn a_call_that_fails_at_the_service_runs_once(envoy: &Envoy, service: &FakeService, kind: Kind) {
+async fn a_call_that_fails_at_the_service_runs_once(
+    envoy: &Envoy,
+    service: &FakeService,
+    kind: Kind,
+) {
     for (path, reply) in [
         ("/reset", Reply::hang_up()),
         ("/cut", Reply::grpc().message("paid").abort()),

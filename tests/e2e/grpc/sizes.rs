@@ -13,7 +13,7 @@ use testkit::frames::{
 };
 use testkit::grpc::{PREFIX, refusal};
 use testkit::{
-    BodyWay, Envoy, FilterSpec, H2, ListenerSpec, FakeService, PATIENCE, Protocol, Reply, Request,
+    BodyWay, Envoy, FakeService, FilterSpec, H2, ListenerSpec, PATIENCE, Protocol, Reply, Request,
     Response, plugin_with, send_once,
 };
 use tokio::io::AsyncWriteExt;

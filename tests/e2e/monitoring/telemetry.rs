@@ -59,7 +59,11 @@ fn tag<'a>(span: &'a Span, name: &str) -> Option<&'a str> {
 
 /// Starts an Envoy with the shipped `audit-trail.yaml` and `tracing.yaml`. `trail` is the audit
 /// trail's file.
-async fn envoy(service: &FakeService, collector: &FakeService, trail: &Path) -> Result<Envoy, String> {
+async fn envoy(
+    service: &FakeService,
+    collector: &FakeService,
+    trail: &Path,
+) -> Result<Envoy, String> {
     let mut plugin = plugin_with(json!({}));
     plugin["log_fields"] = json!(true);
     let list = |file: &str| documents_of(&format!("observability/{file}.yaml")).remove(0);

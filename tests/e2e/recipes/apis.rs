@@ -122,7 +122,10 @@ impl Api {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_api_runs_a_request_as_often_as_its_specification_says() {
     let service = FakeService::start().await;
-    let bootstrap = shipped("envoy/recipes/apis.yaml", &[("payments", &[service.addr()])]);
+    let bootstrap = shipped(
+        "envoy/recipes/apis.yaml",
+        &[("payments", &[service.addr()])],
+    );
     let site = Site {
         envoy: Envoy::shipped(bootstrap).start().await,
         service,

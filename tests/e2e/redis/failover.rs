@@ -29,7 +29,10 @@ impl Pair {
     /// Starts the primary with these arguments, and one Envoy for each plugin.
     async fn start(primary: &[&str], plugins: Vec<Value>) -> Pair {
         let arguments = [&["--repl-diskless-sync-delay", "0"], primary].concat();
-        let (primary, service) = (Redis::start_with(&arguments).await, FakeService::start().await);
+        let (primary, service) = (
+            Redis::start_with(&arguments).await,
+            FakeService::start().await,
+        );
         let replication = Relay::to(primary.addr()).await;
         let replica = Redis::replica_of(replication.addr()).await;
 
@@ -126,7 +129,8 @@ async fn a_failover_that_loses_nothing_changes_nothing() {
         ask(&pair.envoys[0], Protocol::Http2, &fails).await.status,
         500
     );
-    let running = HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http2, "/held").await;
+    let running =
+        HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http2, "/held").await;
 
     pair.replicated().await;
     pair.fail_over().await;
@@ -283,7 +287,8 @@ async fn a_running_claim_that_a_failover_lost_is_made_again_by_its_renewal() {
     let mut pair = Pair::start(&[], vec![plugin(rule)]).await;
 
     pair.stop_replication().await;
-    let running = HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http1, "/held").await;
+    let running =
+        HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http1, "/held").await;
     let name = only_key(&pair.primary).await;
     assert!(name.starts_with("idem:"), "{name}");
 
@@ -323,7 +328,8 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     ];
     let mut pair = Pair::start(&primary, vec![plugin(json!({}))]).await;
     first_payment(&pair.envoys[0]).await;
-    let running = HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http1, "/held").await;
+    let running =
+        HeldRequest::start(&pair.envoys[0], &pair.service, Protocol::Http1, "/held").await;
 
     pair.replicated().await;
     pair.stop_replication().await;
@@ -354,7 +360,10 @@ async fn min_replicas_to_write_refuses_claims_that_a_failover_would_lose() {
     pair.fail_over().await;
     let (replay, _) = ask_until_decided(&pair.envoys[0], Protocol::Http2, &held).await;
     assert_eq!(
-        (replay.replays(&first), pair.service.executions_of(&held_key)),
+        (
+            replay.replays(&first),
+            pair.service.executions_of(&held_key)
+        ),
         (true, 1)
     );
     let run = ask(&pair.envoys[0], Protocol::Http1, &new).await;

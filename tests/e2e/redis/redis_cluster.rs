@@ -158,7 +158,11 @@ impl Load {
 }
 
 /// Retries each key until it is replayed. Returns how often the service has run each.
-async fn audit(envoy: &Envoy, service: &FakeService, keys: BTreeSet<String>) -> BTreeMap<String, usize> {
+async fn audit(
+    envoy: &Envoy,
+    service: &FakeService,
+    keys: BTreeSet<String>,
+) -> BTreeMap<String, usize> {
     let all: Vec<String> = keys.into_iter().collect();
     let probes = all.chunks(all.len().div_ceil(16).max(1)).map(async |part| {
         let mut client = Client::connect(envoy.addr(), Protocol::Http2).await;
@@ -303,7 +307,12 @@ async fn a_dead_shard_fails_its_own_keys_only() {
 }
 
 /// A key of shard 0 that was first sent after the shard hung at `dead`, and got 503, has not run.
-fn assert_refused_keys_have_not_run(shots: &[Shot], dead: Instant, slots: &Slots, service: &FakeService) {
+fn assert_refused_keys_have_not_run(
+    shots: &[Shot],
+    dead: Instant,
+    slots: &Slots,
+    service: &FakeService,
+) {
     let failed: BTreeSet<String> = shots
         .iter()
         .filter(|shot| shot.at > dead && shot.status == 503 && slots.shard_of(&shot.key) == 0)
@@ -321,7 +330,11 @@ fn assert_refused_keys_have_not_run(shots: &[Shot], dead: Instant, slots: &Slots
 
 /// Keys at the border are answered in bounded time, and each has run only if it got 200.
 /// `dead_median` is the median time in which a key of the dead shard is refused.
-fn assert_border_keys_wait_little(of_border: &[Shot], dead_median: Duration, service: &FakeService) {
+fn assert_border_keys_wait_little(
+    of_border: &[Shot],
+    dead_median: Duration,
+    service: &FakeService,
+) {
     // A key that runs waits for two operations, its claim and its result, and a refused key for one.
     // The factor 4 allows twice that. docs/dev/flow-control.md limits any wait to 8 timeouts.
     let (kinds, [border_median, _, longest]) = summary(of_border.iter());
@@ -413,7 +426,10 @@ mod wasm_only {
             "--cluster-preferred-endpoint-type",
             "hostname",
         ];
-        let (cluster, service) = (RedisCluster::start(&by_name).await, FakeService::start().await);
+        let (cluster, service) = (
+            RedisCluster::start(&by_name).await,
+            FakeService::start().await,
+        );
         let (one, two) = tokio::join!(
             envoy(&cluster, &service, Pace::PATIENT, 2),
             envoy(&cluster, &service, Pace::PATIENT, 2)

@@ -197,7 +197,10 @@ async fn claims_answered_between_the_pieces_of_a_body_lose_none_of_them() {
     // The fingerprint leaves out the body, so the claim is sent as soon as the head has come.
     let plugin =
         plugin_with(json!({"fingerprint": {"body": false, "headers": ["content-digest"]}}));
-    let envoy = envoy(&redis, plugin, |builder| builder.service_addr(service.addr())).await;
+    let envoy = envoy(&redis, plugin, |builder| {
+        builder.service_addr(service.addr())
+    })
+    .await;
 
     let pieces: [&[u8]; 4] = [&[b'a'; 1500], b"b", &[b'c'; 9000], b"end"];
     let lanes = (0..LANES).map(async |lane| {

@@ -26,7 +26,9 @@ async fn fail_once(envoy: &Envoy, service: &FakeService) -> String {
 /// Waits until the first entry of the ring is a new failure.
 pub async fn assert_first_failure_is_noted(envoy: &Envoy, service: &FakeService, redis: &Redis) {
     let record_id = fail_once(envoy, service).await;
-    redis.wait_reply(&format!("HGET {RING} 0"), &record_id).await;
+    redis
+        .wait_reply(&format!("HGET {RING} 0"), &record_id)
+        .await;
 }
 
 fn builder(service: &FakeService) -> envoy::Builder {

@@ -136,7 +136,11 @@ mod wasm_only {
             for (proto, (key, request)) in &payments {
                 let answer = ask(envoy, *proto, request).await;
                 assert_eq!(
-                    (answer.status, answer.is_replay(), service.executions_of(key)),
+                    (
+                        answer.status,
+                        answer.is_replay(),
+                        service.executions_of(key)
+                    ),
                     (200, is_replay, runs)
                 );
             }

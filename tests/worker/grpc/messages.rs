@@ -519,10 +519,10 @@ fn pointers_leave_nothing_out_of_a_message() {
     }
 }
 
-/// A *recipe* is a setting of `fingerprint`. It changes from bytes to value and back, and
+/// A *spec* is a setting of `fingerprint`. It changes from bytes to value and back, and
 /// `previous` lists the old one.
 #[test]
-fn a_previous_recipe_recognises_a_call() {
+fn a_previous_spec_recognises_a_call() {
     let message = [entry(4, "b", ""), entry(4, "a", "")].concat();
     let (bytes, value) = (json!({}), by_value()["fingerprint"].clone());
     for (old, mut new) in [(bytes.clone(), value.clone()), (value, bytes)] {

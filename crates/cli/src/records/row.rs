@@ -4,7 +4,7 @@
 //! A line is a JSON object, a *list* of nothing but names, or a *row* whose first cell is a name.
 //! A *short ID* is the first digits of the hash in a store key, as the access log shows them.
 
-use idempotency_records::scan::{RECORD_ID_LEN, INSTANCE, MIN_ID_LEN, is_hexadecimal, pasted};
+use idempotency_records::scan::{INSTANCE, MIN_ID_LEN, RECORD_ID_LEN, is_hexadecimal, pasted};
 use serde_json::Value;
 
 /// How many digits of a store key the access log shows.

@@ -133,7 +133,10 @@ async fn the_units_command_serves_and_its_stop_loses_no_result() {
 
 /// Runs `init` for the unit's configuration folder, with the `--store` that the unit's text names.
 fn write_configuration(root: &Path, unit: &str, fake_service: &FakeService, port: &Port) {
-    let (upstream, listen) = (format!("http://{}", fake_service.addr()), port.addr().to_string());
+    let (upstream, listen) = (
+        format!("http://{}", fake_service.addr()),
+        port.addr().to_string(),
+    );
 
     let (_, after_flag) = unit.split_once("--store ").unwrap();
     let store = after_flag.lines().next().unwrap();

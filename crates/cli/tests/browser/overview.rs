@@ -173,7 +173,10 @@ async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
     let failed = shop.fail(charge("/payments/reset")).await.record_id;
 
     // With their copies, there are 20,000 completed records and 90 failed ones.
-    for (record_id, copies) in [(shop.record_id_of(&completed).await, "19999"), (failed, "89")] {
+    for (record_id, copies) in [
+        (shop.record_id_of(&completed).await, "19999"),
+        (failed, "89"),
+    ] {
         shop.redis
             .ask(&["EVAL", COPY, "1", &redis_key(&record_id), copies])
             .await;

@@ -17,7 +17,8 @@ const RECEIPT: &str = "{\n  \"id\": \"pay_7\",\n  \"amount\": 4200\n}";
 /// The four scenarios share one browser and one console.
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_resolve_failed_charges_and_none_runs_twice() {
-    let (shop, browser, traces) = tokio::join!(Shop::start(), Browser::start(), FakeService::start());
+    let (shop, browser, traces) =
+        tokio::join!(Shop::start(), Browser::start(), FakeService::start());
     let console = shop.console(&[
         "--trace-url",
         &format!("http://{}/trace/{{trace_id}}", traces.addr()),
@@ -91,7 +92,11 @@ async fn assert_a_second_click_on_confirm_is_ignored(browser: &Browser) {
 }
 
 /// Follows the link to the trace, on the record's page that the previous step has left open.
-async fn the_trace_server_gets_no_referrer(traces: &FakeService, console: &Console, browser: &Browser) {
+async fn the_trace_server_gets_no_referrer(
+    traces: &FakeService,
+    console: &Console,
+    browser: &Browser,
+) {
     browser.click("#trace").await;
     let path = format!("/trace/{TRACE_ID}");
     let find_visit = async || traces.requests().into_iter().find(|seen| seen.path == path);
@@ -157,7 +162,9 @@ async fn the_second_operator_is_told_and_the_first_response_stays(
     let client = &browser.chromium.client;
 
     let preview = async |by: &str, body: &str| {
-        browser.open(&record_page(console, &failure.record_id)).await;
+        browser
+            .open(&record_page(console, &failure.record_id))
+            .await;
         describe_response(browser, by, body).await;
         browser.click("#resolve").await;
         browser.assert_shows("#body", body).await;

@@ -96,8 +96,11 @@ async fn the_table_holds_through_run() {
     let scratch = Scratch::new();
     let config = scratch.put("idempotency.yaml", &rules());
 
-    let running =
-        Running::start(&format!("http://{}", service.addr()), &["--config", &config]).await;
+    let running = Running::start(
+        &format!("http://{}", service.addr()),
+        &["--config", &config],
+    )
+    .await;
     assert_table_holds_among_others(running.addr, &service).await;
 }
 

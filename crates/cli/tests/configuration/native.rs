@@ -125,7 +125,11 @@ fn claims_have_to_be_copied_after_they_are_verified() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_runs_once_through_the_native_snippet() {
-    let (redis, service, scratch) = (Redis::start().await, FakeService::start().await, Scratch::new());
+    let (redis, service, scratch) = (
+        Redis::start().await,
+        FakeService::start().await,
+        Scratch::new(),
+    );
     let plugin = json!({
         "store": {"redis": {"url": format!("redis://{}", redis.addr()), "timeout": "8s"}},
         "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}],

@@ -11,7 +11,8 @@ use testkit::scratch::Scratch;
 
 use testkit::envoy::binary;
 use testkit::{
-    FakeService, Port, Process, Protocol, Redis, Request, Wasm, exit, new_payment, send_once, unique_key,
+    FakeService, Port, Process, Protocol, Redis, Request, Wasm, exit, new_payment, send_once,
+    unique_key,
 };
 
 /// The values of `detached`.

@@ -11,7 +11,7 @@ use testkit::cli::{command, run, run_in};
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{
-    Envoy, Operator, FakeService, PATIENCE, Port, Process, Protocol, Redis, ask, first_payment,
+    Envoy, FakeService, Operator, PATIENCE, Port, Process, Protocol, Redis, ask, first_payment,
     new_payment, poll_until, unique_key,
 };
 
@@ -288,7 +288,11 @@ fn assert_covers_the_help(cases: &[(String, &str)]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_envoys_from_the_file_of_init_and_redis_run_a_payment_once() {
-    let (fake_service, redis, scratch) = (FakeService::start().await, Redis::start().await, Scratch::new());
+    let (fake_service, redis, scratch) = (
+        FakeService::start().await,
+        Redis::start().await,
+        Scratch::new(),
+    );
     run_in(scratch.path(), &["init"]).expect(0, "wrote");
 
     let (service, store, module) = (

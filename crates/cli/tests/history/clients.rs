@@ -14,7 +14,9 @@ use futures_util::stream::{self, FuturesUnordered};
 use testkit::storm::history::{Got, History, Rule, Scenario, millis};
 use testkit::storm::ledger::{Ledger, TRY_HEADER};
 use testkit::storm::payment::{execute, received};
-use testkit::{Behaviour, FakeService, PATIENCE, Protocol, Request, eventually, send_once, unique_key};
+use testkit::{
+    Behaviour, FakeService, PATIENCE, Protocol, Request, eventually, send_once, unique_key,
+};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::proxies::LEASE;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use testkit::merge::value_of;
 use testkit::{
-    FakeService, Protocol, Redis, Request, ask, assert_runs_once, eventually, move_cluster, new_payment,
+    FakeService, Protocol, Redis, Request, ask, assert_runs_once, eventually, move_cluster,
+    new_payment,
 };
 
 use super::{Folder, REDIS, SHOP};

@@ -7,8 +7,8 @@
 
 use testkit::cli::Cli;
 use testkit::{
-    FakeService, Port, Postgres, Protocol, Redis, StoreService, ask, assert_replayed, eventually, exit,
-    new_payment,
+    FakeService, Port, Postgres, Protocol, Redis, StoreService, ask, assert_replayed, eventually,
+    exit, new_payment,
 };
 
 use super::{Folder, POSTGRES, RULES, without_writing};

@@ -372,12 +372,12 @@ fn an_answer_that_the_filter_would_not_keep_is_refused() {
     let key = redis.failed(1);
     let before = redis.record(&key);
 
-    assert_unfit_responses_are_refused(&redis, &key);
+    assert_invalid_responses_are_refused(&redis, &key);
     assert_missing_flags_are_named(&redis, &key);
     assert_eq!(redis.record(&key), before);
 }
 
-fn assert_unfit_responses_are_refused(redis: &RedisServer, key: &str) {
+fn assert_invalid_responses_are_refused(redis: &RedisServer, key: &str) {
     let refuse = |patch: Value, more: &[&str], code: i32, says: &str| {
         resolve(redis, key, patch, more).expect(code, says);
     };

@@ -200,9 +200,16 @@ fn the_first_digits_of_a_key_find_its_record() {
         run(&["list", "--redis", &url, "order-1"]).expect(exit::USAGE, "hexadecimal");
 
         // `inspect` takes the first digits too, if only one record has them.
-        let shown = run(&["inspect", "--json", "--redis", &url, "--redis-key", record_id])
-            .expect(0, "")
-            .json();
+        let shown = run(&[
+            "inspect",
+            "--json",
+            "--redis",
+            &url,
+            "--redis-key",
+            record_id,
+        ])
+        .expect(0, "")
+        .json();
         assert_eq!(shown["redis_key"], keys_made[0].as_str());
         run(&["inspect", "--redis", &url, "--redis-key", "0000000"]).expect(exit::USAGE, "several");
         run(&["inspect", "--redis", &url, "--redis-key", "00000009"])

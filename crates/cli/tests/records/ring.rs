@@ -393,7 +393,13 @@ fn all_digits_still_name_a_record_under_an_empty_prefix() {
     let key = redis.failed(1);
     redis.command(&["COPY", &key, record_id(&key)]);
 
-    let ended = run(&["inspect", "--json", "--redis", &redis.url(), record_id(&key)]);
+    let ended = run(&[
+        "inspect",
+        "--json",
+        "--redis",
+        &redis.url(),
+        record_id(&key),
+    ]);
     assert_eq!(ended.json()["redis_key"], record_id(&key));
 }
 

@@ -34,7 +34,7 @@ pub enum Build {
 }
 
 /// A file that `scripts/build-releases.sh` has built.
-pub fn released(version: &str, file: &str) -> PathBuf {
+pub fn legacy_file(version: &str, file: &str) -> PathBuf {
     let path = project(format!("target/released/{version}/{file}"));
     path.canonicalize()
         .unwrap_or_else(|error| panic!("{path:?}: {error}: run scripts/build-releases.sh"))
@@ -72,14 +72,14 @@ impl Build {
     pub fn source(self) -> PathBuf {
         match self {
             Self::Today => project(""),
-            Self::Released(version) => released(version, "source"),
+            Self::Released(version) => legacy_file(version, "source"),
         }
     }
 
     pub fn module(self) -> PathBuf {
         match self {
             Self::Today => Wasm::Dist.path(),
-            Self::Released(version) => released(version, "idempotency.wasm"),
+            Self::Released(version) => legacy_file(version, "idempotency.wasm"),
         }
     }
 

@@ -74,10 +74,10 @@ async fn the_chart_has_an_example_for_every_released_target() {
             .collect()
     };
     for version in &VERSIONS[2..] {
-        let released = fixture(version, "chart-values", record).await;
+        let legacy = fixture(version, "chart-values", record).await;
         // Istio's gateway, sidecar and waypoint, and Envoy Gateway.
-        assert_eq!(released.lines().count(), 4);
-        for (target, _) in released.lines().map(|line| line.split_once(' ').unwrap()) {
+        assert_eq!(legacy.lines().count(), 4);
+        for (target, _) in legacy.lines().map(|line| line.split_once(' ').unwrap()) {
             assert_eq!(with_example(Build::Today, target)["target"], target);
         }
     }

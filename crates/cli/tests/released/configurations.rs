@@ -10,7 +10,7 @@ use serde_json::Value;
 use testkit::config_cases;
 use testkit::files::files;
 
-use crate::build::{Build, VERSIONS, released};
+use crate::build::{Build, VERSIONS, legacy_file};
 use crate::fixture::{command, fixture};
 
 /// Begins the line with the path of the file that follows.
@@ -18,7 +18,7 @@ const MARK: &str = "\n======== ";
 
 /// Joins the files of a release into one text. A fuzzer's input is included if the release accepts it.
 fn collect(version: &'static str) -> String {
-    let source = released(version, "source");
+    let source = legacy_file(version, "source");
     // Releases up to 0.2.0 have a file for each accepted configuration, and later ones have case files.
     let folders = [
         ("envoy", "yaml"),

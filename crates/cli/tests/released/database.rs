@@ -21,7 +21,12 @@ async fn serve(store: &str) -> StoreService {
 
 /// Starts an Envoy with this build's module. It seals its records, and has a quota of
 /// `MAX_RECORDS`.
-async fn envoy(build: Build, format: &str, service: &StoreService, fake_service: &FakeService) -> Envoy {
+async fn envoy(
+    build: Build,
+    format: &str,
+    service: &StoreService,
+    fake_service: &FakeService,
+) -> Envoy {
     let plugin = plugin_with(json!({"max_response_body_bytes": 1 << 20}));
     let mut plugin = on_service(sealing(plugin), CLUSTER, Pace::PATIENT);
     plugin["store"]["redis"]["format"] = json!(format);

@@ -61,8 +61,8 @@ pub async fn restore(redis: &Redis, dump: &str, abandoned: Option<&str>) {
 
 /// Copies an SQLite file. The copy seems to come from another boot, so no time has passed in it,
 /// even on the machine that has recorded it.
-pub fn restore_sqlite(released: &Path, copy: &Path) {
-    std::fs::copy(released, copy).unwrap();
+pub fn restore_sqlite(legacy: &Path, copy: &Path) {
+    std::fs::copy(legacy, copy).unwrap();
     rusqlite::Connection::open(copy)
         .unwrap()
         .execute_batch("UPDATE clock SET boot = 'another'")

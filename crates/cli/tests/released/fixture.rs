@@ -12,7 +12,7 @@ use serde_json::Value;
 use testkit::cli::Cli;
 use testkit::files::{project, read};
 
-use crate::build::{Build, SECRETS, VERSIONS, released};
+use crate::build::{Build, SECRETS, VERSIONS, legacy_file};
 
 /// Statements about a build, one a line. Today's build may have more of them than a release.
 pub type Facts = BTreeSet<String>;
@@ -161,7 +161,7 @@ impl Output {
 pub fn prepared(build: Build, folder: &Path, line: &str) -> Command {
     let program = match build {
         Build::Today => PathBuf::from(Cli::path()),
-        Build::Released(version) => released(version, "idempotency"),
+        Build::Released(version) => legacy_file(version, "idempotency"),
     };
     let mut command = Command::new(program);
     command
@@ -203,7 +203,7 @@ pub fn report_of(version: &str, file: &str) -> String {
     ]);
     rustc.arg(format!(
         "--extern=idempotency={}",
-        released(version, "libidempotency.rlib").display()
+        legacy_file(version, "libidempotency.rlib").display()
     ));
     let dependencies = project("target/released/build/debug/deps");
     testkit::process::run(rustc.arg(format!("-Ldependency={}", dependencies.display())));

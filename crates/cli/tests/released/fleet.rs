@@ -223,7 +223,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
             Pace::PATIENT,
         )
         .await;
-        let [released, today] = &fleet.envoys;
+        let [legacy, today] = &fleet.envoys;
         fleet
             .service
             .respond("/pay", Reply::status(201).chunk(vec![b'x'; 1000]));
@@ -239,7 +239,7 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
                 .set(&["response_until", until, "part:0", "xx", "part:1", "xx"])
                 .await;
             assert_eq!(
-                ask(released, H1, &request).await.kind(),
+                ask(legacy, H1, &request).await.kind(),
                 refusal(409, "response-not-kept")
             );
             assert_eq!(ask(today, H1, &request).await.status, 409);
@@ -255,15 +255,15 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
 async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {
         let fleet = Fleet::start(version, &default_plugin(), Pace::PATIENT).await;
-        let [released, _] = &fleet.envoys;
-        let running = HeldRequest::start(released, &fleet.service, H1, "/pay").await;
+        let [legacy, _] = &fleet.envoys;
+        let running = HeldRequest::start(legacy, &fleet.service, H1, "/pay").await;
 
         fleet
             .set(&["grace_lease", "1", "grace_until", "99999999999999"])
             .await;
 
         assert_eq!(
-            ask(released, H1, &running.request).await.kind(),
+            ask(legacy, H1, &running.request).await.kind(),
             refusal(409, "in-flight")
         );
 

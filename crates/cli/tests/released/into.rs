@@ -145,10 +145,10 @@ async fn a_regenerated_bootstrap_keeps_the_store_keys_and_fingerprints() {
         let redis = Redis::start().await;
         let service = FakeService::start().await;
 
-        let released = read_bootstrap(&protected_bootstrap(version).await);
+        let legacy = read_bootstrap(&protected_bootstrap(version).await);
         let regenerated = value_of(&generate(Build::Today, version));
         let (before, after) = tokio::join!(
-            start_on_redis(released, &redis, &service),
+            start_on_redis(legacy, &redis, &service),
             start_on_redis(regenerated, &redis, &service),
         );
 

@@ -140,7 +140,7 @@ async fn observe_in_redis(setup: &Setup, build: Build, records: &str) -> Facts {
     let mut facts = Facts::new();
     describe_records(build, setup.folder(), &setup.arguments(""), &mut facts);
     describe_ring(setup, build, &mut facts).await;
-    let released_entries = count_ring_entries(setup).await;
+    let legacy_entries = count_ring_entries(setup).await;
 
     // The build answers retries from the release's records.
     let service = start_fake_service().await;
@@ -155,7 +155,7 @@ async fn observe_in_redis(setup: &Setup, build: Build, records: &str) -> Facts {
     assert_eq!(envoy.metric("retained.forgotten").await, 0);
 
     eventually("the build adds entries to the release's ring", async || {
-        count_ring_entries(setup).await > released_entries
+        count_ring_entries(setup).await > legacy_entries
     })
     .await;
     facts
@@ -209,10 +209,10 @@ async fn marked_rows_are_read_as_the_release_read_them() {
     };
 
     for version in &VERSIONS[SINCE_0_6_0] {
-        let released = fixture_file(version, "marks.sqlite", record).await;
+        let legacy = fixture_file(version, "marks.sqlite", record).await;
         let observe = async |build| {
             let folder = tempfile::tempdir().unwrap();
-            dump::restore_sqlite(&released, &folder.path().join(SQLITE_FILE));
+            dump::restore_sqlite(&legacy, &folder.path().join(SQLITE_FILE));
             let service = start_fake_service().await;
             let mut run = start_on_file(build, folder.path(), &service).await;
 

@@ -200,10 +200,10 @@ async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
     };
 
     for version in &VERSIONS[SINCE_0_7_0] {
-        let released = fixture(version, "notes", record).await;
+        let legacy = fixture(version, "notes", record).await;
         let observe = async |build| {
             let redis = Redis::start().await;
-            dump::restore(&redis, &released, None).await;
+            dump::restore(&redis, &legacy, None).await;
 
             let site = Site::new().await;
             let note = site.adopt(&redis.ask(&["HGET", KEY, "note"]).await);
@@ -225,10 +225,10 @@ async fn the_configurations_in_a_file_warn_of_a_change_as_they_did_in_the_releas
     };
 
     for version in &VERSIONS[SINCE_0_7_0] {
-        let released = fixture_file(version, "notes.sqlite", record).await;
+        let legacy = fixture_file(version, "notes.sqlite", record).await;
         let observe = async |build| {
             let site = Site::new().await;
-            dump::restore_sqlite(&released, &site.folder.path().join(SQLITE_FILE));
+            dump::restore_sqlite(&legacy, &site.folder.path().join(SQLITE_FILE));
 
             let mut facts = site.observe_slip(build, SQLITE_FILE, &site.service).await;
             facts.extend(site.observe_restart(build, SQLITE_FILE).await);

@@ -235,10 +235,10 @@ async fn assert_file_opens(version: &'static str) {
         site.record(build).await;
         std::fs::read(site.folder.path().join(FILE)).unwrap()
     };
-    let released = fixture_file(version, "records.sqlite", record).await;
+    let legacy = fixture_file(version, "records.sqlite", record).await;
     let observe = async |build| {
         let site = Site::new(version, FILE).await;
-        dump::restore_sqlite(&released, &site.folder.path().join(FILE));
+        dump::restore_sqlite(&legacy, &site.folder.path().join(FILE));
         site.observe(build).await
     };
     assert!(assert_kept(version, "sqlite-read", &[], observe).await > TOO_FEW_FACTS);

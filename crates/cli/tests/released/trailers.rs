@@ -60,13 +60,13 @@ async fn a_release_on_the_same_redis_refuses_the_retry() {
                 redis.addr(),
             )
         };
-        let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
+        let (legacy, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
         service.respond("/pay", summed());
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(&today, H2, &request).await.status, 201);
         assert_replayed_whole(&today, &request).await;
         assert_eq!(
-            ask(&released, H2, &request).await.kind(),
+            ask(&legacy, H2, &request).await.kind(),
             refusal(503, "store-unavailable"),
             "{version}"
         );
@@ -174,9 +174,9 @@ async fn assert_each_replays_the_other(version: &'static str, plugin: &Value) {
             redis.addr(),
         )
     };
-    let (released, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
+    let (legacy, today) = tokio::join!(start(Build::Released(version)), start(Build::Today));
     service.respond("/pay", summed());
-    for (first, other) in [(&released, &today), (&today, &released)] {
+    for (first, other) in [(&legacy, &today), (&today, &legacy)] {
         let (key, request) = new_payment("/pay");
         assert_eq!(ask(first, H2, &request).await.status, 201);
         assert_replayed_whole(other, &request).await;

@@ -8,7 +8,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use testkit::cli::{Running, url};
 use testkit::envoy::binary;
 use testkit::scratch::Scratch;
-use testkit::{End, FakeService, RawService, RawReply, Redis, Reply, Request, eventually, new_payment};
+use testkit::{
+    End, FakeService, RawReply, RawService, Redis, Reply, Request, eventually, new_payment,
+};
 
 /// How often `text` is in the output.
 fn times_printed(running: &Running, text: &str) -> usize {
@@ -258,7 +260,10 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
         );
         let seen = service.requests().pop().unwrap();
         assert_eq!(
-            (seen.header("x-forwarded-proto"), service.executions_of(&key)),
+            (
+                seen.header("x-forwarded-proto"),
+                service.executions_of(&key)
+            ),
             (Some("http"), 1)
         );
         assert_eq!(seen.header("x-idempotency-forwarded-mark"), None);

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
 use testkit::{
-    FakeService, Port, Protocol, Reply, Request, Response, deep_merge, eventually, new_payment, refusal,
-    send_once,
+    FakeService, Port, Protocol, Reply, Request, Response, deep_merge, eventually, new_payment,
+    refusal, send_once,
 };
 
 /// The options for tokens of `Issuer`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
-use testkit::{Operator, FakeService, Redis, Reply, Request, eventually, new_payment, refusal};
+use testkit::{FakeService, Operator, Redis, Reply, Request, eventually, new_payment, refusal};
 
 const FIRST: &str = "\
 store: { redis: { key_prefix: 'shop:', timeout: 8s } }
@@ -15,7 +15,11 @@ rules:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_request_is_resolved_under_the_rule_that_envoy_runs_with() {
-    let (service, redis, scratch) = (FakeService::start().await, Redis::start().await, Scratch::new());
+    let (service, redis, scratch) = (
+        FakeService::start().await,
+        Redis::start().await,
+        Scratch::new(),
+    );
     service.respond("/refund", Reply::status(500));
     let (address, file) = (
         format!("redis://{}", redis.addr()),

@@ -29,7 +29,11 @@ fn start(folder: &Path, arguments: &[&str]) -> Ended {
 /// The checks share one `run`, which was started with the file of `init`.
 #[tokio::test(flavor = "multi_thread")]
 async fn after_init_and_run_a_424_is_resolved_without_a_flag() {
-    let (service, scratch, redis) = (FakeService::start().await, Scratch::new(), Redis::start().await);
+    let (service, scratch, redis) = (
+        FakeService::start().await,
+        Scratch::new(),
+        Redis::start().await,
+    );
     let running = Running::init(
         scratch.path(),
         &url(&service),

@@ -45,7 +45,11 @@ fn with_headers(mut request: Request, headers: &[(&str, &str)]) -> Request {
 
 /// Sends a payment with `sent` and `STEERING` on each way to the service: uncovered, and with each
 /// kind of execution. Returns the four requests as the service saw them.
-async fn seen_on_each_way(service: &FakeService, running: &Running, sent: &[(&str, &str)]) -> Vec<Seen> {
+async fn seen_on_each_way(
+    service: &FakeService,
+    running: &Running,
+    sent: &[(&str, &str)],
+) -> Vec<Seen> {
     let mut all = Vec::new();
     for path in ["/uncovered", "/inline", "/detached", "/direct"] {
         let (key, request) = new_payment(path);

@@ -4,7 +4,8 @@ use testkit::cli::{Running, run, url};
 use testkit::exit;
 use testkit::grpc::{self, new_call};
 use testkit::{
-    Behaviour, Client, FakeService, PATIENCE, Protocol, Reply, Request, Response, new_payment, send_once,
+    Behaviour, Client, FakeService, PATIENCE, Protocol, Reply, Request, Response, new_payment,
+    send_once,
 };
 
 async fn over_http2(running: &Running, request: &Request) -> Response {
@@ -16,8 +17,11 @@ async fn over_http2(running: &Running, request: &Request) -> Response {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_runs_once_also_if_its_client_leaves_and_plain_http_still_works() {
     let service = FakeService::start().await;
-    let running =
-        Running::start(&url(&service), &["--scope", "header:x-account-id", "--grpc"]).await;
+    let running = Running::start(
+        &url(&service),
+        &["--scope", "header:x-account-id", "--grpc"],
+    )
+    .await;
 
     // The start lines suggest a call to try.
     running

@@ -15,8 +15,8 @@ use testkit::files::read;
 use testkit::grpc::new_call;
 use testkit::scratch::Scratch;
 use testkit::{
-    Barrier, FakeService, PATIENCE, Protocol, Reply, Request, Tls, eventually, new_payment, send_once,
-    unique_key,
+    Barrier, FakeService, PATIENCE, Protocol, Reply, Request, Tls, eventually, new_payment,
+    send_once, unique_key,
 };
 use tokio::task::spawn_blocking;
 

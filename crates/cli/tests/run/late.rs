@@ -22,7 +22,11 @@ async fn with_the_file_of_init_a_slow_payment_is_replayed_and_a_failed_one_has_o
 }
 
 /// The client gets 504 after the `--timeout` of 1 s. The payment goes on, and a retry gets its result.
-async fn assert_a_slow_payment_is_replayed(running: &Running, service: &FakeService, scratch: &Scratch) {
+async fn assert_a_slow_payment_is_replayed(
+    running: &Running,
+    service: &FakeService,
+    scratch: &Scratch,
+) {
     let barrier = service.hold("/slow");
     let (key, slow) = new_payment("/slow");
     let late = running.ask(&slow).await;

@@ -137,7 +137,12 @@ async fn a_list_is_changed_whole_or_not_at_all() {
 }
 
 /// Lets two payments fail, gives their records to `forget -` in one list, and retries both.
-async fn assert_list_case(running: &Running, service: &FakeService, scratch: &Scratch, case: ListCase) {
+async fn assert_list_case(
+    running: &Running,
+    service: &FakeService,
+    scratch: &Scratch,
+    case: ListCase,
+) {
     let ListCase {
         before,
         between,

@@ -13,7 +13,7 @@ use testkit::exit;
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{
-    Client, End, H1, FakeService, Protocol, RawService, RawReply, Reply, Request, Tls, eventually,
+    Client, End, FakeService, H1, Protocol, RawReply, RawService, Reply, Request, Tls, eventually,
     new_payment, send_once,
 };
 

@@ -256,7 +256,11 @@ fn assert_connect_timeout_is_not_that_of_a_local_redis(running: &Running) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() {
-    let (service, scratch, redis) = (FakeService::start().await, Scratch::new(), Redis::start().await);
+    let (service, scratch, redis) = (
+        FakeService::start().await,
+        Scratch::new(),
+        Redis::start().await,
+    );
     let write_ttl = |ttl: &str| {
         scratch.put(
             "idempotency.yaml",

@@ -11,8 +11,8 @@ use testkit::exit;
 use testkit::files::project;
 use testkit::scratch::Scratch;
 use testkit::{
-    Barrier, Client, H1, FakeService, PATIENCE, Port, Protocol, Reply, Request, eventually, new_payment,
-    process, refusal,
+    Barrier, Client, FakeService, H1, PATIENCE, Port, Protocol, Reply, Request, eventually,
+    new_payment, process, refusal,
 };
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
@@ -171,7 +171,11 @@ async fn assert_envoy_ends_with_a_killed_command(running: &mut Running) {
 }
 
 /// The start lines suggest a curl command, with the key `order-1`. Its request must work.
-async fn assert_suggested_request_works(start_lines: &str, running: &Running, service: &FakeService) {
+async fn assert_suggested_request_works(
+    start_lines: &str,
+    running: &Running,
+    service: &FakeService,
+) {
     let curl = start_lines
         .lines()
         .find(|line| line.trim_start().starts_with("curl"))

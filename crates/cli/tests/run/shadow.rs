@@ -8,7 +8,7 @@ use serde_json::Value;
 use testkit::cli::{Running, run, url};
 use testkit::exit;
 use testkit::scratch::Scratch;
-use testkit::{Behaviour, Operator, FakeService, Redis, Reply, eventually, new_payment};
+use testkit::{Behaviour, FakeService, Operator, Redis, Reply, eventually, new_payment};
 
 const RULES: &str = "\
 defaults: { scope: [{ header: x-account-id }], labels: [key] }

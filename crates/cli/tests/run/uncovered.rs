@@ -12,7 +12,7 @@ use testkit::cli::{Running, send_raw, url};
 use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{
-    End, FakeService, RawService, RawReply, Reply, Request, Response, Seen, new_payment, refusal,
+    End, FakeService, RawReply, RawService, Reply, Request, Response, Seen, new_payment, refusal,
     unique_key,
 };
 

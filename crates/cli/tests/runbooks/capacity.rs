@@ -6,8 +6,8 @@ use testkit::alerts::{Scrape, Timeline};
 use testkit::cli::{Running, url};
 use testkit::scratch::Scratch;
 use testkit::{
-    Envoy, FakeService, PATIENCE, Postgres, Protocol, Redis, Reply, Response, Rng, burst, new_payment,
-    plugin_with, poll_until, refusal,
+    Envoy, FakeService, PATIENCE, Postgres, Protocol, Redis, Reply, Response, Rng, burst,
+    new_payment, plugin_with, poll_until, refusal,
 };
 
 use super::Played;

@@ -455,7 +455,12 @@ fn release_the_failed_records(redis: &Redis) {
 }
 
 /// Kills and restarts Redis. Under `on_store_error: allow`, payments run unprotected meanwhile.
-async fn play_outage(redis: &mut Redis, envoy: &Envoy, service: &FakeService, prometheus: &Prometheus) {
+async fn play_outage(
+    redis: &mut Redis,
+    envoy: &Envoy,
+    service: &FakeService,
+    prometheus: &Prometheus,
+) {
     let new_payment = async || {
         assert_eq!(
             testkit::ask(envoy, Protocol::Http1, &pay("/pay", &unique_key()))
@@ -483,7 +488,11 @@ async fn play_outage(redis: &mut Redis, envoy: &Envoy, service: &FakeService, pr
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_alert_fires_for_the_native_module() {
-    let (envoy, _service) = Envoy::builder().native(true).workers(1).with_service().await;
+    let (envoy, _service) = Envoy::builder()
+        .native(true)
+        .workers(1)
+        .with_service()
+        .await;
     let prometheus = watch(&[&envoy]).await;
     assert_eq!(
         ask(
@@ -786,7 +795,12 @@ async fn play_lost_writes(
 }
 
 /// Empties Redis, which has had no append-only file from its start, and then turns that file on.
-async fn play_lost_records(envoy: &Envoy, redis: &Redis, service: &FakeService, prometheus: &Prometheus) {
+async fn play_lost_records(
+    envoy: &Envoy,
+    redis: &Redis,
+    service: &FakeService,
+    prometheus: &Prometheus,
+) {
     poll_until(PATIENCE, "the loss is noticed", async || {
         runs_once(envoy, service, "POST", "/pay").await;
         redis.ask(&["FLUSHALL"]).await;

@@ -12,7 +12,7 @@ use testkit::cli::settle::settling::Settling;
 use testkit::cli::settle::stock::Record;
 use testkit::cli::{Config, run};
 use testkit::prometheus::{History, Prometheus};
-use testkit::{RawService, RawReply, Redis, eventually};
+use testkit::{RawReply, RawService, Redis, eventually};
 
 use super::{Played, first_command, hasty_rules};
 

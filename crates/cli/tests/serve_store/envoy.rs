@@ -80,7 +80,11 @@ async fn two_envoys_share_a_redis_cluster_by_any_cluster_name_and_through_a_side
 
 /// Sends 30 small payments, enough to reach several nodes of Redis, and one with a response of 3
 /// MiB. `two` replays each, and refuses its key with another body.
-async fn assert_second_replays_what_first_stores(one: &Envoy, two: &Envoy, fake_service: &FakeService) {
+async fn assert_second_replays_what_first_stores(
+    one: &Envoy,
+    two: &Envoy,
+    fake_service: &FakeService,
+) {
     fake_service.respond("/large", Reply::ok(Rng::new(1).bytes(3 << 20)));
     for path in ["/pay"; 30].into_iter().chain(["/large"]) {
         let (_, request) = new_payment(path);
@@ -400,8 +404,10 @@ async fn a_token_that_the_vm_does_not_have_is_a_load_error() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_response_is_replayed_while_the_replica_is_down() {
-    let (redis, fake_service) =
-        tokio::join!(testkit::replicated::Replicated::start(&[]), FakeService::start());
+    let (redis, fake_service) = tokio::join!(
+        testkit::replicated::Replicated::start(&[]),
+        FakeService::start()
+    );
     let service =
         StoreService::start_with(Cli::path(), redis.addr(), &["--min-replicas", "1"], &[]).await;
     let envoy = envoy(&fake_service, CLUSTER, &[service.addr()]).await;

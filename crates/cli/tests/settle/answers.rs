@@ -160,7 +160,7 @@ pub async fn only_a_whole_answer_completes_a_record(stock: Stock) {
 
     let (replies, store) = (cases.clone(), Arc::clone(&stock));
     // `before` counts the earlier questions about the same record.
-    let service = Service::start(move |question, before| match (question.number, before) {
+    let service = Service::start(move |query, before| match (query.number, before) {
         (REPLACED, 0) => {
             store.forget(REPLACED);
             store.add([Record {
@@ -278,11 +278,11 @@ fn assert_each_case_was_asked_as_expected(
 
 /// The questions describe their records.
 fn assert_questions_describe_records(service: &Service) {
-    let question = &service.about(0)[0].body;
-    let created = question["data"]["created"].as_str().unwrap();
+    let query = &service.about(0)[0].body;
+    let created = query["data"]["created"].as_str().unwrap();
     assert!(
         humantime::parse_rfc3339(created).unwrap()
-            <= humantime::parse_rfc3339(question["timestamp"].as_str().unwrap()).unwrap()
+            <= humantime::parse_rfc3339(query["timestamp"].as_str().unwrap()).unwrap()
     );
     // The question names the record without the prefix `idem:`.
     let data = json!({
@@ -290,7 +290,7 @@ fn assert_questions_describe_records(service: &Service) {
         "request_id": "req-7", "created": created, "labels": {"key": "secret-key-0", "caller": "secret-caller-0"},
     });
     assert_eq!(
-        (&question["type"], &question["data"]),
+        (&query["type"], &query["data"]),
         (&json!("idempotency.record.open"), &data)
     );
 

@@ -90,7 +90,7 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
 
     // All instances have given a record's question the same ID.
     let asked = service.about(0);
-    assert!(asked.len() >= 2 && asked.iter().all(|question| question.id == asked[0].id));
+    assert!(asked.len() >= 2 && asked.iter().all(|query| query.id == asked[0].id));
 }
 
 /// One caller, `FLOOD`, has 100 records, and `settle` asks at most four questions about a caller at
@@ -99,8 +99,8 @@ pub async fn each_record_is_completed_once(stock: &Stock, mut set_open: impl FnM
 async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
     stock.add((1..=100).map(|number| Record::for_caller(FLOOD, number)));
-    let service = Service::start(|question, _| {
-        if question.number == 0 {
+    let service = Service::start(|query, _| {
+        if query.number == 0 {
             paid()
         } else {
             RawReply::hang()
@@ -123,7 +123,7 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
         service
             .questions()
             .iter()
-            .position(|question| question.number == 0),
+            .position(|query| query.number == 0),
         Some(4)
     );
 

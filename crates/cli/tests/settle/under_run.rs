@@ -27,8 +27,8 @@ impl Site {
         fake_service.respond("/pay", Reply::status(500));
         fake_service.respond("/hangs", Reply::status(500));
 
-        let service = Service::start(|question, _| {
-            if question.body["data"]["labels"]["path"] == "/hangs" {
+        let service = Service::start(|query, _| {
+            if query.body["data"]["labels"]["path"] == "/hangs" {
                 return RawReply::hang();
             }
             with_control(
@@ -96,7 +96,7 @@ impl Site {
         self.service
             .questions()
             .iter()
-            .any(|question| question.body["data"]["labels"]["path"] == "/hangs")
+            .any(|query| query.body["data"]["labels"]["path"] == "/hangs")
     }
 }
 

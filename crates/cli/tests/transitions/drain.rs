@@ -46,7 +46,7 @@ async fn the_released_script_still_loses_no_payment() {
     let workplace = Workplace::start(&Recording::start()).await;
     let proxy = start_shop(&workplace, &Design::default().source()).await;
 
-    let drain = manual::released_drain_command(proxy.admin_addr(), 130);
+    let drain = manual::legacy_drain_command(proxy.admin_addr(), 130);
     assert_stop_loses_nothing(&workplace, proxy, drain).await;
 }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use testkit::exit;
 use testkit::manifests::edit;
 use testkit::{
-    Barrier, Behaviour, End, PATIENCE, Protocol, RawService, RawReply, Reply, Request, all_at_once,
+    Barrier, Behaviour, End, PATIENCE, Protocol, RawReply, RawService, Reply, Request, all_at_once,
     move_cluster, send_once, unique_key,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

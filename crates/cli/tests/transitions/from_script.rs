@@ -119,10 +119,10 @@ fn assert_quiet_comparison(messages: &str) {
 async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
     let recording = Recording::start();
     let user = User::from_recording(&recording).await;
-    let (folder, released) = (user.workplace.path(), user.file("protected.yaml"));
+    let (folder, legacy) = (user.workplace.path(), user.file("protected.yaml"));
     let mut proxies: [Proxy; 2] = tokio::join!(
-        Proxy::start_by_manual(folder, &released),
-        Proxy::start_by_manual(folder, &released),
+        Proxy::start_by_manual(folder, &legacy),
+        Proxy::start_by_manual(folder, &legacy),
     )
     .into();
     let addresses = proxies.each_ref().map(Proxy::addr);
@@ -133,7 +133,7 @@ async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
     user.add_section();
     user.protect();
     let protected = user.file("protected.yaml");
-    assert_ne!(protected, released);
+    assert_ne!(protected, legacy);
 
     // The Envoys get the new file one after the other. After each, no earlier payment runs again.
     for proxy in &mut proxies {

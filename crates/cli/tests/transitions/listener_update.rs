@@ -11,7 +11,9 @@ use testkit::cli::run_in;
 use testkit::envoy::config::cluster;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
-use testkit::{Client, Envoy, FakeService, Protocol, Wasm, ask, new_payment, refusal, replace_text};
+use testkit::{
+    Client, Envoy, FakeService, Protocol, Wasm, ask, new_payment, refusal, replace_text,
+};
 
 use super::proxy::{Proxy, Resources};
 
@@ -192,7 +194,7 @@ async fn a_listener_that_chooses_again_serves_only_its_own_routes() {
 }
 
 /// Gives the first route the ID of version 0.6.0, whose execution listener answers 404 for another.
-fn as_released(mut bootstrap: Value) -> Value {
+fn as_legacy(mut bootstrap: Value) -> Value {
     let id = route_ids(&bootstrap).remove(0);
     replace_text(&mut bootstrap, &id, "host0-route0");
 
@@ -212,9 +214,9 @@ async fn ids_of_positions_and_hashes_never_match() {
     let payments = services.pinned(&[route("/", "payments")]);
     let refunds = services.pinned(&[denied(route("/", "refunds"))]);
 
-    let released = as_released(payments.clone());
-    assert_refused("upgrade", &services, &released, &refunds).await;
-    assert_refused("rollback", &services, &payments, &as_released(refunds)).await;
+    let legacy = as_legacy(payments.clone());
+    assert_refused("upgrade", &services, &legacy, &refunds).await;
+    assert_refused("rollback", &services, &payments, &as_legacy(refunds)).await;
 }
 
 /// The IDs of the routes, in the order of the file.

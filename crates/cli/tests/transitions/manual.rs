@@ -18,7 +18,7 @@ pub fn drain_command(admin: SocketAddr, limit_seconds: u32) -> Command {
 }
 
 /// The same with the script of 0.7.0's manual, which its users have saved.
-pub fn released_drain_command(admin: SocketAddr, limit_seconds: u32) -> Command {
+pub fn legacy_drain_command(admin: SocketAddr, limit_seconds: u32) -> Command {
     let mut command = Command::new("sh");
     command
         .args(["-c", include_str!("drain-0.7.0.sh"), "drain.sh"])

@@ -15,8 +15,8 @@ use super::recording::Recording;
 
 /// What `--into` of 0.6.0 made of `shop.yaml` and `rules.yaml`, with `--redis 127.0.0.1:6390` and
 /// the module below.
-const RELEASED_FILE: &str = include_str!("protected-0.6.0.yaml");
-const RELEASED_MODULE: &str = "idempotency-0.6.0.wasm";
+const LEGACY_FILE: &str = include_str!("protected-0.6.0.yaml");
+const LEGACY_MODULE: &str = "idempotency-0.6.0.wasm";
 
 /// The ports that the files give each service, and Redis.
 const SERVICES: [(Service, u16); 3] = [
@@ -52,9 +52,9 @@ impl Workplace {
 
         let folder = Scratch::new();
         let module = Wasm::Dist.path();
-        let released = old_module().unwrap_or_else(|| module.clone());
+        let legacy = old_module().unwrap_or_else(|| module.clone());
         fs::copy(module, folder.path().join("idempotency.wasm")).unwrap();
-        fs::copy(released, folder.path().join(RELEASED_MODULE)).unwrap();
+        fs::copy(legacy, folder.path().join(LEGACY_MODULE)).unwrap();
 
         Self {
             folder,
@@ -78,7 +78,7 @@ impl Workplace {
 
     /// Saves the file of 0.6.0 as `protected.yaml`.
     pub fn install_released(&self) -> Prepared {
-        let text = self.with_real_ports(RELEASED_FILE);
+        let text = self.with_real_ports(LEGACY_FILE);
         self.folder.put("protected.yaml", &text);
 
         Prepared {

@@ -41,7 +41,8 @@ pub fn show(console: &Console, params: &Params) -> Page {
     })?;
     if let Some(record_id) = &query.record_id
         && record_id.len() == RECORD_ID_LEN
-        && (query.is_only_record_id() || (params.visit() != Visit::Poll && exists(console, record_id)))
+        && (query.is_only_record_id()
+            || (params.visit() != Visit::Poll && exists(console, record_id)))
     {
         return Ok(Redirect::to(&format!("/records/{record_id}")).into_response());
     }

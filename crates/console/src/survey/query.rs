@@ -4,7 +4,9 @@
 //! value, such as a label or a request id.
 
 use idempotency_records::record::Found;
-use idempotency_records::scan::{RECORD_ID_LEN, MIN_ID_LEN, NameInRefusal, is_hexadecimal, read_refusal};
+use idempotency_records::scan::{
+    MIN_ID_LEN, NameInRefusal, RECORD_ID_LEN, is_hexadecimal, read_refusal,
+};
 use idempotency_records::search::{Clue, Fit, fit};
 
 use super::filter::Filter;
@@ -62,7 +64,10 @@ impl Query {
 
         let id = traceparent_id(word).unwrap_or(word);
         Ok(Self {
-            record_id: parse_record_id(word.rsplit_once("key=").map_or(word, |(_, record_id)| record_id)),
+            record_id: parse_record_id(
+                word.rsplit_once("key=")
+                    .map_or(word, |(_, record_id)| record_id),
+            ),
             id: Some(id.to_owned()),
             value: Some(text.trim().to_owned()),
             clues: clues(id),
@@ -152,7 +157,8 @@ fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     const NO_RECORD: &str =
         "This names no record: the request was refused before it got one, or no rule covers it.";
 
-    if let Some(NameInRefusal::Whole(record_id) | NameInRefusal::Instance(record_id)) = read_refusal(text)
+    if let Some(NameInRefusal::Whole(record_id) | NameInRefusal::Instance(record_id)) =
+        read_refusal(text)
     {
         return parse_record_id(record_id).map(Some).ok_or(NO_RECORD);
     }
@@ -206,7 +212,8 @@ fn clues(text: &str) -> Vec<Clue> {
 /// Returns `text` in lower case, if it can be the beginning of a record's digits.
 fn parse_record_id(text: &str) -> Option<String> {
     let record_id = text.to_ascii_lowercase();
-    let is_valid = (MIN_ID_LEN..=RECORD_ID_LEN).contains(&record_id.len()) && is_hexadecimal(&record_id);
+    let is_valid =
+        (MIN_ID_LEN..=RECORD_ID_LEN).contains(&record_id.len()) && is_hexadecimal(&record_id);
     is_valid.then_some(record_id)
 }
 

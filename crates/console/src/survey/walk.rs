@@ -379,7 +379,10 @@ impl Survey {
         head_start: &mut HeadStart,
         take: fn(&Self, &mut Tally, &Found),
     ) {
-        let only_record_id = self.query.as_ref().filter(|query| query.is_only_record_id());
+        let only_record_id = self
+            .query
+            .as_ref()
+            .filter(|query| query.is_only_record_id());
         let is_wanted = |key: &str| {
             let record_id = key.strip_prefix(&shared.key_prefix).unwrap_or(key);
             only_record_id.is_none_or(|query| query.matches_record_id(record_id))

@@ -214,14 +214,14 @@ fn a_route_that_is_edited_on_both_sides_needs_a_new_id() {
 #[test]
 fn the_ids_of_released_files_get_a_note() {
     // These are IDs in the forms that earlier releases wrote.
-    for released_id in ["host0-route0", "route-bfff41f03939780e"] {
+    for legacy_id in ["host0-route0", "route-bfff41f03939780e"] {
         let stale = stale_after(|bootstrap| {
             let text = bootstrap.to_string();
-            let text = text.replace(&first_id(bootstrap), released_id);
+            let text = text.replace(&first_id(bootstrap), legacy_id);
             *bootstrap = serde_json::from_str(&text).unwrap();
         });
 
-        assert_eq!(stale, [Severity::Note], "{released_id}");
+        assert_eq!(stale, [Severity::Note], "{legacy_id}");
     }
 }
 
@@ -230,13 +230,13 @@ fn the_id_of_a_released_table_gets_a_note() {
     let mut source = shop(&json!({}), &http1());
     source["header_prefix"] = json!("x-shop");
     let current = generate(&source);
-    let released = current
+    let legacy = current
         .to_string()
         .replace(&first_id(&current), "table-bfff41f03939780e");
 
     assert_eq!(stale_after(|bootstrap| *bootstrap = current), []);
     assert_eq!(
-        stale_after(|bootstrap| *bootstrap = serde_json::from_str(&released).unwrap()),
+        stale_after(|bootstrap| *bootstrap = serde_json::from_str(&legacy).unwrap()),
         [Severity::Note]
     );
 }

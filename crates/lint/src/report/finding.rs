@@ -36,7 +36,7 @@ pub struct Finding {
     pub cluster: Option<String>,
     /// The code under which version 0.8.0 reports this warning. Allowances for that one cover it too.
     #[serde(skip)]
-    pub released_code: Option<Code>,
+    pub legacy_code: Option<Code>,
     /// The beginning of `message`, which says what is wrong.
     #[serde(skip)]
     problem: String,
@@ -73,7 +73,7 @@ impl Finding {
             resource: None,
             rule: None,
             cluster: None,
-            released_code: None,
+            legacy_code: None,
         }
     }
 

@@ -28,7 +28,7 @@ pub enum EditError {
     #[error(
         "line {0}: text can't be inserted here without changing its surroundings: write this part in a plainer way"
     )]
-    Unfit(usize),
+    UnexpectedShape(usize),
 }
 
 #[derive(Debug)]
@@ -100,11 +100,12 @@ impl Document {
     pub fn print(&self) -> Result<Printed, EditError> {
         let (text, written_out) = Splicer::apply(&self.text, &self.root, self.is_json);
 
-        let result = read::parse_root(&text, self.is_json).map_err(|_| EditError::Unfit(1))?;
+        let result =
+            read::parse_root(&text, self.is_json).map_err(|_| EditError::UnexpectedShape(1))?;
         let mut source_lines = BTreeMap::new();
         self.root
             .compare_and_map_lines(&result, &mut source_lines)
-            .map_err(|line| EditError::Unfit(line.unwrap_or(1)))?;
+            .map_err(|line| EditError::UnexpectedShape(line.unwrap_or(1)))?;
 
         let text = if self.has_carriage_returns {
             text.replace('\n', "\r\n")

@@ -146,7 +146,7 @@ impl StoreSettings {
             return refuse("store", "only Redis can have several URLs");
         }
 
-        let (kind, unfit): (_, &[_]) = if self.is_embedded() {
+        let (kind, inapplicable): (_, &[_]) = if self.is_embedded() {
             (
                 "the embedded store",
                 &[
@@ -169,7 +169,7 @@ impl StoreSettings {
             )
         };
         let given = self.to_json();
-        if let Some(name) = unfit.iter().find(|name| given.contains_key(**name)) {
+        if let Some(name) = inapplicable.iter().find(|name| given.contains_key(**name)) {
             return refuse(name, &format!("not for {kind}: remove it"));
         }
 

@@ -265,9 +265,9 @@ fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
     };
     for version in VERSIONS {
         let dump = std::fs::read_to_string(path(version)).unwrap();
-        let released = restore(&dump, is_postgres);
+        let legacy = restore(&dump, is_postgres);
         if version == NEWEST {
-            let is_pinned = dump.contains(schema) && rows(today) == rows(&released);
+            let is_pinned = dump.contains(schema) && rows(today) == rows(&legacy);
             assert!(
                 is_pinned,
                 "the format has changed: see \"Versions\" in docs/dev/store-protocol.md"
@@ -275,8 +275,8 @@ fn the_dump_of_each_release_opens_and_today_stores_the_same(today: &Database) {
         }
 
         // Today's code reads the dump, and can serve it and write to it.
-        assert_each_state(&released);
-        let opened = released.location.serve(Purpose::Run, None).unwrap();
+        assert_each_state(&legacy);
+        let opened = legacy.location.serve(Purpose::Run, None).unwrap();
         assert!(!opened.is_new);
         wait_until(PATIENCE, "a write", || {
             opened.engine.has_written().then_some(())

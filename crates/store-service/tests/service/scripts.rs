@@ -57,12 +57,12 @@ fn scripts() -> Vec<(String, String)> {
     );
     scripts.push(("next note".to_owned(), ring::SCRIPT.to_owned()));
 
-    scripts.extend(released_scripts());
+    scripts.extend(legacy_scripts());
     scripts
 }
 
 /// The label and the source of each script of the releases that the CLI's tests pin.
-fn released_scripts() -> Vec<(String, String)> {
+fn legacy_scripts() -> Vec<(String, String)> {
     let mut scripts = Vec::new();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let releases = root

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use super::{Cli, command, run_in};
 use crate::envoy::binary;
 use crate::{
-    Client, H1, Operator, FakeService, PATIENCE, Pending, Process, Protocol, Request, Response,
+    Client, FakeService, H1, Operator, PATIENCE, Pending, Process, Protocol, Request, Response,
     START_PATIENCE, eventually, poll_until, send_once,
 };
 

@@ -5,7 +5,9 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
 
 use crate::client::message::first_value;
-use crate::{Envoy, FakeService, PATIENCE, Protocol, Reply, Request, Response, poll_until, unique_key};
+use crate::{
+    Envoy, FakeService, PATIENCE, Protocol, Reply, Request, Response, poll_until, unique_key,
+};
 
 pub const CONTENT_TYPE: &str = "application/grpc";
 /// The length of a message's prefix.
@@ -157,7 +159,12 @@ pub async fn call_until_decided(envoy: &Envoy, request: &Request) -> Response {
 }
 
 /// Asserts that a retry immediately replays `first`, and that the key executed once.
-pub async fn assert_replayed(envoy: &Envoy, service: &FakeService, request: &Request, first: &Response) {
+pub async fn assert_replayed(
+    envoy: &Envoy,
+    service: &FakeService,
+    request: &Request,
+    first: &Response,
+) {
     let retry = call(envoy, request).await;
     assert!(
         !first.is_replay() && retry.replays_call(first),

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use serde_json::json;
 
 use super::transport::terminate_tls;
-use crate::grpc::field;
 use crate::fake_service::Recorder;
-use crate::{Behaviour, End, FakeService, Port, RawService, RawReply, Reply, Seen, Server, Tls};
+use crate::grpc::field;
+use crate::{Behaviour, End, FakeService, Port, RawReply, RawService, Reply, Seen, Server, Tls};
 
 /// Long enough for the compressor.
 const RECEIPT: &str = "paid, with many thanks for your custom, and see you again";

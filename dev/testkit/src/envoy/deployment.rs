@@ -215,7 +215,12 @@ pub struct HeldRequest {
 }
 
 impl HeldRequest {
-    pub async fn start(envoy: &Envoy, service: &FakeService, proto: Protocol, path: &str) -> HeldRequest {
+    pub async fn start(
+        envoy: &Envoy,
+        service: &FakeService,
+        proto: Protocol,
+        path: &str,
+    ) -> HeldRequest {
         let (key, barrier) = (unique_key(), Barrier::new());
         let path = format!("{path}/{key}");
         service.on(&path, Behaviour::first_waits(&barrier));

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use crate::envoy::config::endpoints;
 use crate::{
-    Behaviour, Envoy, FakeService, Port, Protocol, Reply, Response, Server, ask, frames, new_payment,
+    Behaviour, Envoy, FakeService, Port, Protocol, Reply, Response, Server, ask, frames,
+    new_payment,
 };
 
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
@@ -392,7 +393,11 @@ impl RetryingShop {
                 assert_has_no_trace_of_the_guard(&ask(envoy, Protocol::Http1, &request).await);
 
                 let runs = if self.trusts_retries() { 1 } else { 3 };
-                assert_eq!(self.service.executions_of(&key), runs, "{route} {behaviour}");
+                assert_eq!(
+                    self.service.executions_of(&key),
+                    runs,
+                    "{route} {behaviour}"
+                );
             }
         }
 

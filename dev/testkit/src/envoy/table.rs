@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::{
-    Behaviour, Client, FakeService, PATIENCE, Pending, Protocol, Reply, Request, Response, new_payment,
-    poll_until, refusal, send_once,
+    Behaviour, Client, FakeService, PATIENCE, Pending, Protocol, Reply, Request, Response,
+    new_payment, poll_until, refusal, send_once,
 };
 
 /// The table's minutes as seconds: three rules for the paths of the rows that wait for them. They are JSON and YAML.
@@ -127,7 +127,10 @@ impl Table {
         assert!(self.ask_while(&paid, &[503]).await.replays(&first));
         assert_eq!(self.ask_while(&running, &[409, 503]).await.status, 424);
         assert_eq!(
-            (fake_service.executions_of(&paid_key), fake_service.executions_of(&key)),
+            (
+                fake_service.executions_of(&paid_key),
+                fake_service.executions_of(&key)
+            ),
             (1, 1)
         );
     }

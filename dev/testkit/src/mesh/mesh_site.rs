@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::mesh::{self, Cluster, Proxy, REVOKED, Role, Workload};
 use crate::{
-    Barrier, Behaviour, HeldRequest, FakeService, PATIENCE, Protocol, Request, Response, all_at_once,
-    ask, ask_until_decided, begin, documents_of, refusal, unique_key,
+    Barrier, Behaviour, FakeService, HeldRequest, PATIENCE, Protocol, Request, Response,
+    all_at_once, ask, ask_until_decided, begin, documents_of, refusal, unique_key,
 };
 
 pub const HOST: &str = "payments.example.com";

@@ -8,8 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use crate::{
-    Envoy, HeldRequest, FakeService, Protocol, Redis, Relay, Request, Server, ask, ask_until_decided,
-    first_payment, new_payment, refusal,
+    Envoy, FakeService, HeldRequest, Protocol, Redis, Relay, Request, Server, ask,
+    ask_until_decided, first_payment, new_payment, refusal,
 };
 
 /// A primary and its replica, behind one address that leads to the current primary.

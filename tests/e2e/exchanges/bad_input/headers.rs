@@ -110,7 +110,12 @@ async fn assert_callers_stay_distinct(
 }
 
 /// A key is invalid with `value` in it, whether alone, in quotes or after a letter.
-async fn assert_keys_are_refused(envoy: &Envoy, service: &FakeService, proto: Protocol, value: &[u8]) {
+async fn assert_keys_are_refused(
+    envoy: &Envoy,
+    service: &FakeService,
+    proto: Protocol,
+    value: &[u8],
+) {
     for key in [
         value.to_vec(),
         [b"\"", value, b"\""].concat(),

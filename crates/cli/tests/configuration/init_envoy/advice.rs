@@ -7,7 +7,9 @@ use testkit::cli::Cli;
 use testkit::envoy::config::cluster;
 use testkit::manifests::edit;
 use testkit::merge::value_of;
-use testkit::{Envoy, FakeService, Port, Protocol, Redis, exit, new_payment, replace_text, send_once};
+use testkit::{
+    Envoy, FakeService, Port, Protocol, Redis, exit, new_payment, replace_text, send_once,
+};
 
 use super::{Folder, PAYMENTS, REDIS, SHOP};
 

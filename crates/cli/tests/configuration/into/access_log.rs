@@ -9,8 +9,8 @@
 use testkit::manifests::edit;
 use testkit::scratch::Scratch;
 use testkit::{
-    Barrier, Behaviour, Envoy, FakeService, PATIENCE, Port, Protocol, Reply, Request, ask, new_payment,
-    unique_key,
+    Barrier, Behaviour, Envoy, FakeService, PATIENCE, Port, Protocol, Reply, Request, ask,
+    new_payment, unique_key,
 };
 
 use super::protected::{

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use testkit::merge::{deep_merge, value_of};
 use testkit::scratch::Scratch;
 use testkit::{
-    Envoy, HeldRequest, FakeService, Protocol, Request, assert_replayed, assert_runs_once, eventually,
+    Envoy, FakeService, HeldRequest, Protocol, Request, assert_replayed, assert_runs_once,
+    eventually,
 };
 
 use super::protected::{Protected, retry, send, wait_until_idle};

@@ -58,7 +58,9 @@ pub async fn assert_table(mut one: Envoy, mut other: Envoy, service: SocketAddr)
         other.kill9();
         tokio::join!(one.restart(), other.restart());
     };
-    table.assert_crash_runs_nothing_again(&fake_service, crash).await;
+    table
+        .assert_crash_runs_nothing_again(&fake_service, crash)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -83,7 +85,11 @@ async fn two_envoys_on_redis_give_the_table_of_the_readme() {
 /// The five checks at the end share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_covered_request_runs_once_as_its_caller_and_all_others_behave_as_before() {
-    let (fake_service, mirror, public) = (FakeService::start().await, FakeService::start().await, Port::new());
+    let (fake_service, mirror, public) = (
+        FakeService::start().await,
+        FakeService::start().await,
+        Port::new(),
+    );
 
     // The shop also gets a listener that denies payments, and a cluster that mirrors all requests.
     let shop = with_public_listener(public.number());
@@ -147,7 +153,11 @@ async fn assert_each_spelling_runs_once(envoy: &Envoy, fake_service: &FakeServic
 }
 
 /// Sends requests that no rule covers. The service still answers 500, as the previous check set it.
-async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, fake_service: &FakeService, mirror: &FakeService) {
+async fn assert_others_are_retried_and_mirrored(
+    envoy: &Envoy,
+    fake_service: &FakeService,
+    mirror: &FakeService,
+) {
     // The GET and the search keep their two retries. Another POST shares its route with the
     // payments, and loses them.
     for (request, runs) in [
@@ -175,7 +185,11 @@ async fn assert_others_are_retried_and_mirrored(envoy: &Envoy, fake_service: &Fa
 }
 
 /// `public` is the port of the listener that denies payments.
-async fn assert_replays_have_the_shops_headers(envoy: &Envoy, fake_service: &FakeService, public: &Port) {
+async fn assert_replays_have_the_shops_headers(
+    envoy: &Envoy,
+    fake_service: &FakeService,
+    public: &Port,
+) {
     // A binary and an empty response are replayed with the headers that the shop adds.
     let binary: &[u8] = &[0xff, b'%', 0];
     let empty: &[u8] = &[];
@@ -203,7 +217,11 @@ async fn assert_replays_have_the_shops_headers(envoy: &Envoy, fake_service: &Fak
 
         // The service gets the token's subject, and not the client's own `x-user`.
         assert_eq!(
-            fake_service.requests().last().unwrap().header_lines("x-user"),
+            fake_service
+                .requests()
+                .last()
+                .unwrap()
+                .header_lines("x-user"),
             [b"alice"]
         );
         for response in [first, retry] {

@@ -15,7 +15,8 @@ use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
-    Envoy, FakeService, PATIENCE, Redis, Request, Response, Tls, Wasm, exit, move_cluster, poll_until,
+    Envoy, FakeService, PATIENCE, Redis, Request, Response, Tls, Wasm, exit, move_cluster,
+    poll_until,
 };
 
 use super::SHOP;

@@ -13,8 +13,8 @@ use testkit::manifests::edit;
 use testkit::merge::value_of;
 use testkit::scratch::Scratch;
 use testkit::{
-    End, Envoy, H1, FakeService, Port, RawService, RawReply, Redis, Reply, Request, Tls, new_payment,
-    unique_key,
+    End, Envoy, FakeService, H1, Port, RawReply, RawService, Redis, Reply, Request, Tls,
+    new_payment, unique_key,
 };
 
 use super::RULES;

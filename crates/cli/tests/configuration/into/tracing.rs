@@ -7,7 +7,9 @@
 //! span.
 
 use testkit::manifests::edit;
-use testkit::{Envoy, FakeService, Port, Reply, Request, Seen, eventually, new_payment, unique_key};
+use testkit::{
+    Envoy, FakeService, Port, Reply, Request, Seen, eventually, new_payment, unique_key,
+};
 
 use super::protected::{
     DETACHED_RULE, Protected, detached_requests, logged_lines, retry, send, send_and_leave, shop,

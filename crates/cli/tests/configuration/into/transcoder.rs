@@ -8,7 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use testkit::grpc::{field, frame};
 use testkit::manifests::edit;
-use testkit::{Barrier, Behaviour, FakeService, PATIENCE, Protocol, Reply, Request, begin, unique_key};
+use testkit::{
+    Barrier, Behaviour, FakeService, PATIENCE, Protocol, Reply, Request, begin, unique_key,
+};
 
 use super::protected::{DETACHED_RULE, Protected, detached_requests, retry, shop, wait_until_idle};
 

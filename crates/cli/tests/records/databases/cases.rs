@@ -17,7 +17,7 @@ use testkit::cli::on_call::{FORGET, OnCall, RELEASE, RESOLVE};
 use testkit::cli::{Cli, Config, Ended, Running, command, run, run_in, seal, url};
 use testkit::record::{LEASE, LIFE, claim_ref, name, response};
 use testkit::scratch::Scratch;
-use testkit::{Operator, FakeService, RedisServer, exit, new_payment, refusal};
+use testkit::{FakeService, Operator, RedisServer, exit, new_payment, refusal};
 
 use crate::records::search;
 

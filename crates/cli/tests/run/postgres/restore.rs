@@ -142,7 +142,11 @@ async fn a_clock_without_its_row_is_named_with_a_remedy_that_works() {
 /// record gets 424.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_not_before_a_key_that_the_backup_lacks_does_not_run_again() {
-    let (postgres, scratch, service) = (Postgres::start(), Scratch::new(), FakeService::start().await);
+    let (postgres, scratch, service) = (
+        Postgres::start(),
+        Scratch::new(),
+        FakeService::start().await,
+    );
     let dump = dump_in(&scratch);
     let now = SystemTime::now();
     // The backup has `saved`, and lacks `lost` and `unguarded`. The numbers are the keys' ages in

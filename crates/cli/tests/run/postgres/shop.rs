@@ -16,7 +16,8 @@ impl Shop {
     /// It has one payment already.
     pub async fn open(store: &str) -> Self {
         let service = FakeService::start().await;
-        let running = Running::start(&url(&service), &["--store", store, "--scope", "shared"]).await;
+        let running =
+            Running::start(&url(&service), &["--store", store, "--scope", "shared"]).await;
         let mut shop = Self {
             service,
             running,

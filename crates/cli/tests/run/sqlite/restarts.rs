@@ -260,7 +260,11 @@ async fn assert_full_file_refuses_only_new_keys(
 /// `IDEMPOTENCY_STORE_URL` names a file, but `--store` overrides it, so no file is created.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_option_also_takes_the_url_of_redis() {
-    let (service, redis, scratch) = (FakeService::start().await, Redis::start().await, Scratch::new());
+    let (service, redis, scratch) = (
+        FakeService::start().await,
+        Redis::start().await,
+        Scratch::new(),
+    );
     let store = format!("--store=redis://{}", redis.addr());
     let running = Running::start_with(&url(&service), &["--scope=shared", &store], |command| {
         command

@@ -93,7 +93,7 @@ fn request_cases() -> Vec<Case> {
         "error changed-fingerprint",
         "warning changed-limit",
     ];
-    let recipe = json!({ "authority": "host", "headers": ["x-a"], "body": { "as": "value", "exclude": ["/time"] } });
+    let spec = json!({ "authority": "host", "headers": ["x-a"], "body": { "as": "value", "exclude": ["/time"] } });
     let selected = json!({ "body": { "as": "value", "include": ["/id", "/type"] } });
     let claim = |key: &str| json!({ "scope": [{ "jwt_claim": "sub", "metadata_key": key }] });
     let from = |sources: Value| json!({ "key": { "from": sources } });
@@ -146,8 +146,8 @@ fn request_cases() -> Vec<Case> {
         [{}, { "fingerprint": { "body": { "as": "bytes" } } }, ""],
         [{ "fingerprint": { "headers": ["x-a", "x-b"] } }, { "fingerprint": { "headers": ["x-b", "x-a"] } }, fingerprint],
         [{ "fingerprint": selected }, { "fingerprint": { "body": { "as": "value", "include": ["/type", "/id"] } } }, ""],
-        [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected] } }, fingerprint],
-        [{ "fingerprint": recipe }, { "fingerprint": { "previous": [selected, recipe] } }, ""],
+        [{ "fingerprint": spec }, { "fingerprint": { "previous": [selected] } }, fingerprint],
+        [{ "fingerprint": spec }, { "fingerprint": { "previous": [selected, spec] } }, ""],
     ]);
 
     // Two rows change many settings at once, none of which costs a retry its record.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use testkit::envoy::config::repository;
 use testkit::record::{self, PREFIX};
-use testkit::{Console, Operator, Process, RawService, RawReply, RedisServer, hints};
+use testkit::{Console, Operator, Process, RawReply, RawService, RedisServer, hints};
 
 use super::stock::{Servers, Stock};
 use super::tab::Tab;

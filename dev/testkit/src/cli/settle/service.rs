@@ -9,7 +9,7 @@ use ring::hmac;
 use serde_json::Value;
 
 use super::stock::number_of;
-use crate::{RawService, RawReply, Seen, eventually};
+use crate::{RawReply, RawService, Seen, eventually};
 
 pub const SECRET: &str = "whsec_c2VjcmV0LW9mLXRoZS10ZXN0cy13aXRoLTMyLWJ5dGU=";
 pub const CONTROL: &str = "x-idempotency-control";
@@ -38,15 +38,15 @@ impl Service {
         let questions = Arc::new(Mutex::new(Vec::<StatusQuery>::new()));
         let seen_so_far = Arc::clone(&questions);
         let service = RawService::start_with(move |seen, _| {
-            let question = verified(seen);
+            let query = verified(seen);
             let mut all = seen_so_far.lock().unwrap();
             let before = all
                 .iter()
-                .filter(|earlier| earlier.number == question.number)
+                .filter(|earlier| earlier.number == query.number)
                 .count();
-            all.push(question.clone());
+            all.push(query.clone());
             drop(all);
-            tokio::task::block_in_place(|| answer(&question, before))
+            tokio::task::block_in_place(|| answer(&query, before))
         });
         Self {
             service: service.await,
@@ -72,7 +72,7 @@ impl Service {
             .lock()
             .unwrap()
             .iter()
-            .filter(|question| question.number == number)
+            .filter(|query| query.number == number)
             .cloned()
             .collect()
     }

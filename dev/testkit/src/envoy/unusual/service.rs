@@ -7,7 +7,9 @@ use tokio::net::TcpStream;
 
 use crate::fake_service::Recorder;
 use crate::raw_service::read_request;
-use crate::{Barrier, Behaviour, End, H1, FakeService, Port, Protocol, RawReply, Reply, Seen, Server};
+use crate::{
+    Barrier, Behaviour, End, FakeService, H1, Port, Protocol, RawReply, Reply, Seen, Server,
+};
 
 /// The caller whose payments wait at the barrier.
 pub(super) const HELD_ACCOUNT: &str = "bob";

@@ -3,11 +3,11 @@
 use idempotency_model::meaning::Change;
 use serde_json::{Value, json};
 
-use super::front::FrontFilter;
-use super::mutations::add_formats;
-use super::needs::{
+use super::dependencies::{
     ADDRESS, AUTHORITY, BODY, CLAIMS, Dependencies, Dependency, PATH, SERVER_NAME, STATE,
 };
+use super::front::FrontFilter;
+use super::mutations::add_formats;
 use super::settings::{items, may_be_on, remove_field, text};
 
 /// The settings that shape only a refusal, a response or a statistic.
@@ -41,7 +41,7 @@ pub fn names_its_headers(filter: &FrontFilter<'_>) -> bool {
 }
 
 /// The filter's entry without the settings that change no needed part.
-pub fn settings(filter: &FrontFilter<'_>, needs: &Dependencies) -> Value {
+pub fn settings(filter: &FrontFilter<'_>, dependencies: &Dependencies) -> Value {
     let mut entry = filter.entry.clone();
     let Some(config) = entry.get_mut("typed_config") else {
         return entry;
@@ -61,26 +61,30 @@ pub fn settings(filter: &FrontFilter<'_>, needs: &Dependencies) -> Value {
         remove_field(config, "/http_service/authorization_response").unwrap_or_else(|| json!({}));
     remove_field(&mut response, "/allowed_client_headers");
     remove_field(&mut response, "/allowed_client_headers_on_success");
-    if needs.on_parts(&[STATE]).is_none() {
+    if dependencies.on_parts(&[STATE]).is_none() {
         remove_field(&mut response, "/dynamic_metadata_from_headers");
     }
-    if !needs.has_any_header() {
+    if !dependencies.has_any_header() {
         remove_field(&mut response, "/allowed_upstream_headers");
     }
 
     let is_set = |part: &&str| filter.effects.on_header(part) == Change::Written;
-    let set_parts: Vec<&str> = needs.named_parts().filter(is_set).collect();
+    let set_parts: Vec<&str> = dependencies.named_parts().filter(is_set).collect();
     json!([entry, response, set_parts])
 }
 
 /// Adds the parts that the server gets.
-pub fn add_reads(filter: &FrontFilter<'_>, dependence: Dependency, needs: &mut Dependencies) {
+pub fn add_reads(
+    filter: &FrontFilter<'_>,
+    dependency: Dependency,
+    dependencies: &mut Dependencies,
+) {
     let mut parts = Vec::new();
 
     match sent_headers(filter) {
         Some(headers) => parts.extend(headers),
         None => {
-            needs.add_any_header(dependence);
+            dependencies.add_any_header(dependency);
             parts.push(ADDRESS);
         }
     }
@@ -96,11 +100,11 @@ pub fn add_reads(filter: &FrontFilter<'_>, dependence: Dependency, needs: &mut D
     }
 
     for part in parts {
-        needs.add(part, dependence.unshown());
+        dependencies.add(part, dependency.unshown());
     }
     for name in ["headers_to_add", "initial_metadata"] {
         for added in filter.fields(name) {
-            add_formats(added, dependence.unshown(), needs);
+            add_formats(added, dependency.unshown(), dependencies);
         }
     }
 }

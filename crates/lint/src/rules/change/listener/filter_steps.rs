@@ -7,12 +7,12 @@ use idempotency_model::envoy::Cluster;
 use idempotency_model::meaning::{Area, Change};
 use serde_json::{Value, json};
 
-use super::front::FrontFilter;
-use super::mutations::NeededMutations;
-use super::needs::{
+use super::dependencies::{
     ADDRESS, AUTHORITY, BODY, CLAIMS, Dependencies, Dependency, HOST, PATH, ROUTE, SCHEME,
     SERVER_NAME, STATE,
 };
+use super::front::FrontFilter;
+use super::mutations::NeededMutations;
 use super::settings::{items, may_be_on, remove_field};
 use super::step::{Step, discovered_settings};
 use super::{authorization, token_providers};
@@ -38,21 +38,20 @@ enum Writes {
     Anything,
 }
 
-/// Makes a filter's step, and adds what that reads to `needs` if it matters. Returns `None` for a
+/// Makes a filter's step, and adds what that reads to `dependencies` if it matters. Returns `None` for a
 /// filter that can only refuse a request.
 pub fn step(
     manifest: &Manifest,
     filter: &FrontFilter<'_>,
-    needs: &mut Dependencies,
+    dependencies: &mut Dependencies,
 ) -> Option<Step> {
-    let dependence = match writes(filter) {
+    let dependency = match writes(filter) {
         Writes::Nothing => return None,
-        Writes::Decision => needs.on_named_part(STATE),
-        Writes::Metadata(parts) => needs.on_parts(parts),
-        Writes::Named(parts) => dependency_on_written_parts(filter, parts, needs),
-        Writes::Anything => {
-            dependency_on_written_parts(filter, &[], needs).max(needs.on_unknown_writer())
-        }
+        Writes::Decision => dependencies.on_named_part(STATE),
+        Writes::Metadata(parts) => dependencies.on_parts(parts),
+        Writes::Named(parts) => dependency_on_written_parts(filter, parts, dependencies),
+        Writes::Anything => dependency_on_written_parts(filter, &[], dependencies)
+            .max(dependencies.on_unknown_writer()),
     };
 
     let of_routes = filter.of_routes.values();
@@ -60,27 +59,29 @@ pub fn step(
     let mut step = Step::new(
         filter.effects.name(),
         json!([filter.entry, of_routes, discovered]),
-        dependence,
+        dependency,
     );
 
     if has_only_request_mutations(filter) {
         let all = items(&filter.entry, "/typed_config/mutations/request_mutations");
-        let needed = NeededMutations::new(all, needs);
+        let needed = NeededMutations::new(all, dependencies);
         step.needed_settings = json!([filter.entry.get("disabled"), needed.mutations]);
-        step.dependence = needed.dependence;
+        step.dependency = needed.dependency;
         return Some(step);
     }
 
-    step.needed_settings = json!([needed_settings(filter, needs), of_routes, discovered]);
+    step.needed_settings = json!([needed_settings(filter, dependencies), of_routes, discovered]);
     step.servers = servers(manifest, filter);
-    step.released_input = released_dependence(filter, dependence, needs).map(|found| found.input);
+    step.legacy_input =
+        legacy_dependency(filter, dependency, dependencies).map(|found| found.input);
     if let Some(verifier) = &filter.verifier
         && !may_be_on(&filter.entry, "/disabled")
     {
-        needs.forget(|header| verifier.replaces(header) && !may_choose_route(manifest, header));
+        dependencies
+            .forget(|header| verifier.replaces(header) && !may_choose_route(manifest, header));
     }
-    if let Some(dependence) = dependence {
-        add_reads(filter, dependence, needs);
+    if let Some(dependency) = dependency {
+        add_reads(filter, dependency, dependencies);
     }
     Some(step)
 }
@@ -159,11 +160,11 @@ fn metadata_of(filter: &FrontFilter<'_>) -> &'static [&'static str] {
 fn dependency_on_written_parts(
     filter: &FrontFilter<'_>,
     other_parts: &[&str],
-    needs: &Dependencies,
+    dependencies: &Dependencies,
 ) -> Option<Dependency> {
     let effects = &filter.effects;
 
-    needs.on_writer(|part| {
+    dependencies.on_writer(|part| {
         let changes: &[Change] = match part {
             AUTHORITY | HOST => &[effects.on_area(Area::Host), effects.on_header(AUTHORITY)],
             PATH => &[
@@ -188,17 +189,20 @@ pub fn has_only_request_mutations(filter: &FrontFilter<'_>) -> bool {
 }
 
 /// A filter's entry, without what is known not to matter.
-fn needed_settings(filter: &FrontFilter<'_>, needs: &Dependencies) -> Value {
+fn needed_settings(filter: &FrontFilter<'_>, dependencies: &Dependencies) -> Value {
     if let Some(verifier) = &filter.verifier {
-        return json!([filter.entry.get("disabled"), verifier.settings(needs)]);
+        return json!([
+            filter.entry.get("disabled"),
+            verifier.settings(dependencies)
+        ]);
     }
     if filter.is_plain("ext_authz") {
-        return authorization::settings(filter, needs);
+        return authorization::settings(filter, dependencies);
     }
 
     let mut entry = filter.entry.clone();
     if filter.is_plain("jwt_authn") {
-        token_providers::remove_token_checks(&mut entry, needs);
+        token_providers::remove_token_checks(&mut entry, dependencies);
     }
     if filter.is_plain("basic_auth") {
         // A user's name comes from the request, and the list only says whether it is accepted.
@@ -207,26 +211,28 @@ fn needed_settings(filter: &FrontFilter<'_>, needs: &Dependencies) -> Value {
     entry
 }
 
-fn add_reads(filter: &FrontFilter<'_>, dependence: Dependency, needs: &mut Dependencies) {
+fn add_reads(filter: &FrontFilter<'_>, dependency: Dependency, dependencies: &mut Dependencies) {
     if let Some(verifier) = &filter.verifier {
-        verifier.add_reads(dependence, needs);
+        verifier.add_reads(dependency, dependencies);
     } else if filter.is_plain("ext_authz") {
-        authorization::add_reads(filter, dependence, needs);
+        authorization::add_reads(filter, dependency, dependencies);
     } else {
-        needs.add_any_part(dependence);
+        dependencies.add_any_part(dependency);
     }
 }
 
 /// What version 0.8.0 takes to depend on a filter, and so on all that stands in front of it.
-fn released_dependence(
+fn legacy_dependency(
     filter: &FrontFilter<'_>,
-    dependence: Option<Dependency>,
-    needs: &Dependencies,
+    dependency: Option<Dependency>,
+    dependencies: &Dependencies,
 ) -> Option<Dependency> {
     match filter.package()? {
-        "cdn_loop" | "ext_authz" | "ratelimit" | "set_filter_state" => needs.on_unknown_writer(),
+        "cdn_loop" | "ext_authz" | "ratelimit" | "set_filter_state" => {
+            dependencies.on_unknown_writer()
+        }
         "header_mutation" => None,
-        _ => dependence,
+        _ => dependency,
     }
 }
 

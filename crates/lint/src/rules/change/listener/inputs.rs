@@ -8,8 +8,8 @@ use idempotency::config::{Rule, ScopePart};
 use idempotency_manifest::FileKind;
 use idempotency_model::envoy::Site;
 
+use super::dependencies::{CLAIMS, Dependencies, Dependency, Input};
 use super::front::Front;
-use super::needs::{CLAIMS, Dependencies, Dependency, Input};
 use super::step::Step;
 use super::steps;
 use super::{issuers, sources};
@@ -64,16 +64,16 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
     }
 
     // `protect` asks `jwt_authn` for the claims only while a rule reads them.
-    let mut needs = Dependencies::new(old.config);
+    let mut dependencies = Dependencies::new(old.config);
     if Dependencies::new(new.config)
         .on_named_part(CLAIMS)
         .is_none()
     {
-        needs.forget(|part| part == CLAIMS);
+        dependencies.forget(|part| part == CLAIMS);
     }
 
-    let mut before = steps::list(&old_front, needs.clone());
-    let mut after = steps::list(&new_front, needs);
+    let mut before = steps::list(&old_front, dependencies.clone());
+    let mut after = steps::list(&new_front, dependencies);
     if is_dump(old) != is_dump(new) {
         before
             .iter_mut()
@@ -85,7 +85,7 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
     let changed = changed_steps(&before, &after);
     for step in &changed {
         let worst = worst_by_name.entry(&step.name).or_default();
-        *worst = step.dependence.max(*worst);
+        *worst = step.dependency.max(*worst);
     }
 
     for rewrite in &REWRITES {
@@ -96,23 +96,23 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
     }
 
     let mut names_by_dependence: BTreeMap<Dependency, Vec<&str>> = BTreeMap::new();
-    for (name, dependence) in worst_by_name {
-        if let Some(dependence) = dependence {
+    for (name, dependency) in worst_by_name {
+        if let Some(dependency) = dependency {
             names_by_dependence
-                .entry(dependence)
+                .entry(dependency)
                 .or_default()
                 .push(name);
         }
     }
 
-    for (dependence, names) in names_by_dependence.into_iter().rev() {
-        if !changed_inputs.contains(&dependence.input) {
+    for (dependency, names) in names_by_dependence.into_iter().rev() {
+        if !changed_inputs.contains(&dependency.input) {
             let named = changed.iter().filter(|step| names.contains(&&*step.name));
-            let released_input = named.filter_map(|step| step.released_input).max();
+            let legacy_input = named.filter_map(|step| step.legacy_input).max();
 
-            let mut finding = warning(new, dependence, &names.join(", "));
-            finding.released_code = released_input
-                .filter(|input| *input > dependence.input)
+            let mut finding = warning(new, dependency, &names.join(", "));
+            finding.legacy_code = legacy_input
+                .filter(|input| *input > dependency.input)
                 .map(Input::code);
             report.push(finding);
         }
@@ -193,7 +193,7 @@ fn changed_steps<'s>(before: &'s [Step], after: &'s [Step]) -> Vec<&'s Step> {
             changed.push(old);
             continue;
         };
-        if old.dependence.or(new.dependence).is_none() {
+        if old.dependency.or(new.dependency).is_none() {
             continue;
         }
 
@@ -207,15 +207,15 @@ fn changed_steps<'s>(before: &'s [Step], after: &'s [Step]) -> Vec<&'s Step> {
     changed
 }
 
-fn warning(site: Site<'_>, dependence: Dependency, names: &str) -> Finding {
-    let input = dependence.input.name();
-    let result = match dependence.input {
+fn warning(site: Site<'_>, dependency: Dependency, names: &str) -> Finding {
+    let input = dependency.input.name();
+    let result = match dependency.input {
         Input::Scope | Input::Key => "run again",
         Input::Rule => "may find no record",
         Input::Fingerprint => "get 422",
     };
 
-    let message = if dependence.is_shown {
+    let message = if dependency.is_shown {
         format!(
             "the change of {names} may give a request another {input}: then retries of earlier ones {result}"
         )
@@ -228,7 +228,7 @@ fn warning(site: Site<'_>, dependence: Dependency, names: &str) -> Finding {
 
     Finding::new(
         Severity::Warning,
-        dependence.input.code(),
+        dependency.input.code(),
         (site.manager.path(), site.manager.span()),
         message,
         format!(

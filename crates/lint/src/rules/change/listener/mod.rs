@@ -3,12 +3,12 @@
 mod authorization;
 mod browsers;
 pub mod chains;
+mod dependencies;
 mod filter_steps;
 mod front;
 mod inputs;
 mod issuers;
 mod mutations;
-mod needs;
 mod route_inputs;
 mod route_settings;
 mod settings;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::needs::{Dependencies, Dependency};
+use super::dependencies::{Dependencies, Dependency};
 use super::settings::{fields, text};
 
 /// A piece of a format such as `eu-%REQ(x-user)%`.
@@ -16,31 +16,31 @@ pub enum FormatPiece<'f> {
 pub struct NeededMutations<'v> {
     /// The last one first.
     pub mutations: Vec<&'v Value>,
-    pub dependence: Option<Dependency>,
+    pub dependency: Option<Dependency>,
 }
 
 impl<'v> NeededMutations<'v> {
-    /// Finds them, and adds what they read to `needs`.
-    pub fn new(all: &'v [Value], needs: &mut Dependencies) -> Self {
+    /// Finds them, and adds what they read to `dependencies`.
+    pub fn new(all: &'v [Value], dependencies: &mut Dependencies) -> Self {
         let mut mutations = Vec::new();
         let mut worst = None;
 
         for mutation in all.iter().rev() {
-            let dependence = match written_header(mutation) {
-                Some(header) => needs.on_header(header),
-                None => needs.on_unknown_writer(),
+            let dependency = match written_header(mutation) {
+                Some(header) => dependencies.on_header(header),
+                None => dependencies.on_unknown_writer(),
             };
 
-            if let Some(dependence) = dependence {
-                add_formats(mutation, dependence, needs);
+            if let Some(dependency) = dependency {
+                add_formats(mutation, dependency, dependencies);
                 mutations.push(mutation);
             }
-            worst = worst.max(dependence);
+            worst = worst.max(dependency);
         }
 
         Self {
             mutations,
-            dependence: worst,
+            dependency: worst,
         }
     }
 }
@@ -63,9 +63,9 @@ pub fn format_pieces(format: &str) -> impl Iterator<Item = FormatPiece<'_>> {
 }
 
 /// Adds what the formats in the values of some headers read.
-pub fn add_formats(headers: &Value, dependence: Dependency, needs: &mut Dependencies) {
+pub fn add_formats(headers: &Value, dependency: Dependency, dependencies: &mut Dependencies) {
     if !fields(headers, "raw_value").is_empty() {
-        needs.add_any_part(dependence);
+        dependencies.add_any_part(dependency);
     }
 
     let formats = fields(headers, "value").into_iter();
@@ -77,12 +77,12 @@ pub fn add_formats(headers: &Value, dependence: Dependency, needs: &mut Dependen
             .strip_prefix("REQ(")
             .and_then(|rest| rest.split_once(')'));
         let Some((names, _)) = arguments else {
-            needs.add_any_part(dependence);
+            dependencies.add_any_part(dependency);
             continue;
         };
 
         for name in names.split('?') {
-            needs.add(name, dependence);
+            dependencies.add(name, dependency);
         }
     }
 }

@@ -7,8 +7,8 @@ use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 use serde_json::json;
 
+use super::dependencies::{AUTHORITY, CLAIMS, Dependencies, Dependency, PATH, STATE};
 use super::front::Front;
-use super::needs::{AUTHORITY, CLAIMS, Dependencies, Dependency, PATH, STATE};
 use super::step::Step;
 use crate::rules::change::choice::choice;
 
@@ -29,7 +29,7 @@ pub struct RouteInputs {
     /// Whether some of the routes choose the rule differently.
     pub decide_rule: bool,
     /// The most harmful dependence on the route so far.
-    dependence: Option<Dependency>,
+    dependency: Option<Dependency>,
 }
 
 impl RouteInputs {
@@ -72,25 +72,25 @@ impl RouteInputs {
     }
 
     /// Notes that an input depends on which of the routes takes a request.
-    pub fn add_to(&mut self, needs: &mut Dependencies, dependence: Dependency) {
+    pub fn add_to(&mut self, dependencies: &mut Dependencies, dependency: Dependency) {
         for part in &self.parts {
-            needs.add(part, dependence);
+            dependencies.add(part, dependency);
         }
-        self.dependence = self.dependence.max(Some(dependence));
+        self.dependency = self.dependency.max(Some(dependency));
     }
 
     /// One step for each setting of a table that changes how Envoy finds the virtual host.
     pub fn host_steps(&self, front: &Front<'_>) -> Vec<Step> {
-        let dependence = self.dependence.filter(|_| self.has_several_hosts);
+        let dependency = self.dependency.filter(|_| self.has_several_hosts);
         let mut steps = Vec::new();
 
         for table in front.tables {
             if table.node.flag(IGNORES_PORT) {
-                steps.push(Step::new(IGNORES_PORT, json!(IGNORES_PORT), dependence));
+                steps.push(Step::new(IGNORES_PORT, json!(IGNORES_PORT), dependency));
             }
             if let Some(header) = table.node.text_field(HOST_HEADER) {
                 let settings = json!([HOST_HEADER, header]);
-                steps.push(Step::new(HOST_HEADER, settings, dependence));
+                steps.push(Step::new(HOST_HEADER, settings, dependency));
             }
         }
         steps

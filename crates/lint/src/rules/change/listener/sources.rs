@@ -12,10 +12,10 @@ use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
 use idempotency_model::meaning::Change;
 use serde_json::{Value, json};
 
+use super::dependencies::{Input, parts_of_key, parts_of_scope};
 use super::filter_steps::has_only_request_mutations;
 use super::front::{Front, FrontFilter};
 use super::mutations::{FormatPiece, format_pieces, written_header};
-use super::needs::{Input, parts_of_key, parts_of_scope};
 use super::route_settings::RouteSettings;
 use super::settings::{items, may_be_on, text};
 use super::steps::{early_mutations, listed_mutations};

@@ -7,7 +7,7 @@ use idempotency_model::envoy::find_all;
 use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
 use serde_json::Value;
 
-use super::needs::{Dependency, Input};
+use super::dependencies::{Dependency, Input};
 
 pub struct Step {
     pub name: String,
@@ -18,21 +18,21 @@ pub struct Step {
     /// The addresses of the servers that it asks, as far as the files have them.
     pub servers: BTreeSet<String>,
     /// `None` if the step is known not to matter.
-    pub dependence: Option<Dependency>,
+    pub dependency: Option<Dependency>,
     /// The input under which version 0.8.0 names a change of the step. That version takes each
     /// later filter to read any part.
-    pub released_input: Option<Input>,
+    pub legacy_input: Option<Input>,
 }
 
 impl Step {
-    pub fn new(name: &str, settings: Value, dependence: Option<Dependency>) -> Self {
+    pub fn new(name: &str, settings: Value, dependency: Option<Dependency>) -> Self {
         Self {
             name: name.to_owned(),
             needed_settings: settings.clone(),
             settings,
             servers: BTreeSet::new(),
-            dependence,
-            released_input: None,
+            dependency,
+            legacy_input: None,
         }
     }
 

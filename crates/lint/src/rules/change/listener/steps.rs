@@ -8,13 +8,13 @@ use idempotency_model::envoy::spelling::{is_default, with_proto_names};
 use idempotency_model::envoy::{ConnectionManager, Site};
 use serde_json::{Value, json};
 
-use super::filter_steps;
-use super::front::Front;
-use super::mutations::NeededMutations;
-use super::needs::{
+use super::dependencies::{
     ADDRESS, AUTHORITY, Dependencies, Dependency, HOST, Input, PATH, ROUTE, SCHEME, SERVER_NAME,
     STATE,
 };
+use super::filter_steps;
+use super::front::Front;
+use super::mutations::NeededMutations;
 use super::route_inputs::RouteInputs;
 use super::route_settings::RouteSettings;
 use super::settings::{items, text};
@@ -57,62 +57,66 @@ const GENERATES_ID: &str = "generate_request_id";
 /// The early mutation of `--into`, which removes only the project's own headers.
 const OWN_MUTATION: &str = "idempotency_own_headers";
 
-/// Lists the steps in front of a filter, the last one first. `needs` is what its rules read.
-pub fn list(front: &Front<'_>, mut needs: Dependencies) -> Vec<Step> {
+/// Lists the steps in front of a filter, the last one first. `dependencies` is what its rules read.
+pub fn list(front: &Front<'_>, mut dependencies: Dependencies) -> Vec<Step> {
     let Front { site, tables, .. } = *front;
     let mut steps = Vec::new();
 
     let mut route_inputs = RouteInputs::new(front);
     if route_inputs.decide_rule {
-        let dependence = Dependency {
+        let dependency = Dependency {
             input: Input::Rule,
             is_shown: true,
         };
-        route_inputs.add_to(&mut needs, dependence);
+        route_inputs.add_to(&mut dependencies, dependency);
     }
 
     for filter in front.filters.iter().rev() {
-        let step = filter_steps::step(site.manifest, filter, &mut needs);
-        if let Some(dependence) = step.as_ref().and_then(|step| step.dependence)
+        let step = filter_steps::step(site.manifest, filter, &mut dependencies);
+        if let Some(dependency) = step.as_ref().and_then(|step| step.dependency)
             && matches!(filter.of_routes, RouteSettings::Different(_))
         {
-            route_inputs.add_to(&mut needs, dependence);
+            route_inputs.add_to(&mut dependencies, dependency);
         }
         steps.extend(step);
     }
 
     steps.extend(route_inputs.host_steps(front));
-    steps.extend(route_step(tables, &needs));
+    steps.extend(route_step(tables, &dependencies));
 
     for extension in early_mutations(site).rev() {
-        steps.push(early_mutation_step(extension, &mut needs));
+        steps.push(early_mutation_step(extension, &mut dependencies));
     }
 
-    steps.extend(internal_header_steps(tables, &mut needs));
-    steps.extend(manager_steps(site.manager.node(), &needs));
+    steps.extend(internal_header_steps(tables, &mut dependencies));
+    steps.extend(manager_steps(site.manager.node(), &dependencies));
 
     for filter in site.connection_filters().into_iter().rev() {
-        steps.push(connection_filter_step(site.manifest, filter, &mut needs));
+        steps.push(connection_filter_step(
+            site.manifest,
+            filter,
+            &mut dependencies,
+        ));
     }
 
     let mut behind = None;
     for step in &mut steps {
-        behind = behind.max(step.released_input);
-        step.released_input = behind;
+        behind = behind.max(step.legacy_input);
+        step.legacy_input = behind;
     }
 
     steps
 }
 
 /// The routes as one step, if a rule reads their attributes.
-fn route_step(tables: &[Placed], needs: &Dependencies) -> Option<Step> {
-    let dependence = needs.on_named_part(ROUTE)?;
+fn route_step(tables: &[Placed], dependencies: &Dependencies) -> Option<Step> {
+    let dependency = dependencies.on_named_part(ROUTE)?;
     let settings = tables.iter().map(|table| with_proto_names(&table.node));
 
     Some(Step::new(
         "the routes",
         settings.collect(),
-        Some(dependence),
+        Some(dependency),
     ))
 }
 
@@ -132,24 +136,24 @@ pub fn listed_mutations(extension: &Value) -> Option<&[Value]> {
     is_known.then(|| items(extension, "/typed_config/mutations"))
 }
 
-fn early_mutation_step(extension: &Node, needs: &mut Dependencies) -> Step {
+fn early_mutation_step(extension: &Node, dependencies: &mut Dependencies) -> Step {
     let settings = with_proto_names(extension);
     let mut step = Step::new(ConnectionManager::EARLY_MUTATIONS, settings.clone(), None);
 
     if let Some(mutations) = listed_mutations(&settings) {
-        let needed = NeededMutations::new(mutations, needs);
+        let needed = NeededMutations::new(mutations, dependencies);
         step.needed_settings = json!([step.name, needed.mutations]);
-        step.dependence = needed.dependence;
-    } else if let Some(dependence) = needs.on_unknown_writer() {
-        needs.add_any_part(dependence);
-        step.dependence = Some(dependence);
+        step.dependency = needed.dependency;
+    } else if let Some(dependency) = dependencies.on_unknown_writer() {
+        dependencies.add_any_part(dependency);
+        step.dependency = Some(dependency);
     }
 
     step
 }
 
 /// One step for each header that Envoy removes from external requests.
-fn internal_header_steps(tables: &[Placed], needs: &mut Dependencies) -> Vec<Step> {
+fn internal_header_steps(tables: &[Placed], dependencies: &mut Dependencies) -> Vec<Step> {
     const NAME: &str = "internal_only_headers";
 
     let mut headers: Vec<String> = tables
@@ -161,18 +165,18 @@ fn internal_header_steps(tables: &[Placed], needs: &mut Dependencies) -> Vec<Ste
 
     let mut steps = Vec::new();
     for header in headers {
-        let dependence = needs.on_parts(&[&header]);
-        if let Some(dependence) = dependence {
-            needs.add(ADDRESS, dependence);
+        let dependency = dependencies.on_parts(&[&header]);
+        if let Some(dependency) = dependency {
+            dependencies.add(ADDRESS, dependency);
         }
 
-        steps.push(Step::new(NAME, json!([NAME, header]), dependence));
+        steps.push(Step::new(NAME, json!([NAME, header]), dependency));
     }
     steps
 }
 
 /// One step for each of the `MANAGER_SETTINGS` that is not at its default.
-fn manager_steps(manager: &Node, needs: &Dependencies) -> Vec<Step> {
+fn manager_steps(manager: &Node, dependencies: &Dependencies) -> Vec<Step> {
     let mut steps = Vec::new();
 
     for (name, parts) in MANAGER_SETTINGS {
@@ -184,36 +188,40 @@ fn manager_steps(manager: &Node, needs: &Dependencies) -> Vec<Step> {
         }
 
         // A normalized path names the same resource, so authentication finds the same caller.
-        let dependence = if parts == [PATH] {
-            needs.shown_for(PATH)
+        let dependency = if parts == [PATH] {
+            dependencies.shown_for(PATH)
         } else {
-            needs.on_parts(parts)
+            dependencies.on_parts(parts)
         };
-        steps.push(Step::new(name, json!({ name: value }), dependence));
+        steps.push(Step::new(name, json!({ name: value }), dependency));
     }
 
     steps
 }
 
-/// Makes the step of a listener filter or a network filter, and adds what that may read to `needs`
+/// Makes the step of a listener filter or a network filter, and adds what that may read to `dependencies`
 /// if it matters.
-fn connection_filter_step(manifest: &Manifest, filter: &Node, needs: &mut Dependencies) -> Step {
-    let dependence = match connection_package(filter) {
+fn connection_filter_step(
+    manifest: &Manifest,
+    filter: &Node,
+    dependencies: &mut Dependencies,
+) -> Step {
+    let dependency = match connection_package(filter) {
         Some("connection_limit" | "http_inspector" | "local_ratelimit" | "ratelimit") => None,
         // It only refuses a connection, and notes its decision.
-        Some("rbac") if !has_shadow_rules(filter) => needs.on_named_part(STATE),
-        Some("ext_authz" | "rbac" | "set_filter_state") => needs.on_parts(&[STATE]),
-        Some("tls_inspector") => needs
+        Some("rbac") if !has_shadow_rules(filter) => dependencies.on_named_part(STATE),
+        Some("ext_authz" | "rbac" | "set_filter_state") => dependencies.on_parts(&[STATE]),
+        Some("tls_inspector") => dependencies
             .on_parts(&[SERVER_NAME, STATE])
             .map(Dependency::unshown),
-        Some("original_dst" | "original_src" | "proxy_protocol") => {
-            needs.on_parts(OF_CLIENT).max(needs.on_parts(&[STATE]))
-        }
+        Some("original_dst" | "original_src" | "proxy_protocol") => dependencies
+            .on_parts(OF_CLIENT)
+            .max(dependencies.on_parts(&[STATE])),
         // It may change any byte of a request.
-        Some(_) | None => needs.on_unknown_writer(),
+        Some(_) | None => dependencies.on_unknown_writer(),
     };
-    if let Some(dependence) = dependence {
-        needs.add_any_part(dependence);
+    if let Some(dependency) = dependency {
+        dependencies.add_any_part(dependency);
     }
 
     let name = filter
@@ -223,7 +231,7 @@ fn connection_filter_step(manifest: &Manifest, filter: &Node, needs: &mut Depend
         with_proto_names(filter),
         discovered_settings(manifest, filter)
     ]);
-    Step::new(name, settings, dependence)
+    Step::new(name, settings, dependency)
 }
 
 /// Whether an `rbac` filter has rules whose only effect is their metadata.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use idempotency_manifest::has_variable;
 use serde_json::{Map, Value, json};
 
-use super::needs::{CLAIMS, Dependencies, STATE};
+use super::dependencies::{CLAIMS, Dependencies, STATE};
 use super::settings::{fields, items, may_be_on, remove_field, text};
 
 /// The settings of a provider that only decide whether it accepts a token.
@@ -71,18 +71,27 @@ impl Providers {
 
     /// What a requirement does to the needed parts. It has each provider's settings in place of its
     /// name.
-    pub fn resolve(&self, requirement: &Value, needs: &Dependencies) -> Value {
-        self.resolve_part(requirement, self.checks(requirement, needs), needs)
+    pub fn resolve(&self, requirement: &Value, dependencies: &Dependencies) -> Value {
+        self.resolve_part(
+            requirement,
+            self.checks(requirement, dependencies),
+            dependencies,
+        )
     }
 
-    fn resolve_part(&self, requirement: &Value, checks: Checks, needs: &Dependencies) -> Value {
+    fn resolve_part(
+        &self,
+        requirement: &Value,
+        checks: Checks,
+        dependencies: &Dependencies,
+    ) -> Value {
         if let Some(provider) = self.single(requirement) {
             let audiences = requirement.pointer("/provider_and_audiences/audiences");
             let audiences = audiences.filter(|_| checks == Checks::ChooseClaims);
-            return json!([provider_settings(provider, checks, needs), audiences]);
+            return json!([provider_settings(provider, checks, dependencies), audiences]);
         }
 
-        let resolve = |part: &Value| self.resolve_part(part, checks, needs);
+        let resolve = |part: &Value| self.resolve_part(part, checks, dependencies);
 
         let parts = items(requirement, "/requires_all/requirements");
         if !parts.is_empty() {
@@ -99,7 +108,7 @@ impl Providers {
 
         // An allowance that stands beside no provider verifies a token with any of them.
         if is_allowance(requirement) || !allowances.is_empty() {
-            let settings = |provider| provider_settings(provider, checks, needs);
+            let settings = |provider| provider_settings(provider, checks, dependencies);
             return json!([requirement, self.all().map(settings).collect::<Value>()]);
         }
 
@@ -115,10 +124,10 @@ impl Providers {
     }
 
     /// What the checks can do under the requirements that `settings` have at any depth.
-    fn checks(&self, settings: &Value, needs: &Dependencies) -> Checks {
+    fn checks(&self, settings: &Value, dependencies: &Dependencies) -> Checks {
         let mut lists = fields(settings, "requires_any").into_iter();
         let has_fallback = !fields(settings, ALLOW_FAILED).is_empty()
-            || lists.any(|list| self.has_fallback(items(list, "/requirements"), needs));
+            || lists.any(|list| self.has_fallback(items(list, "/requirements"), dependencies));
 
         if has_fallback {
             Checks::ChooseClaims
@@ -128,7 +137,7 @@ impl Providers {
     }
 
     /// Whether a request that fails one alternative may pass another, and get other claims there.
-    fn has_fallback(&self, alternatives: &[Value], needs: &Dependencies) -> bool {
+    fn has_fallback(&self, alternatives: &[Value], dependencies: &Dependencies) -> bool {
         let mut earlier: Vec<&Value> = Vec::new();
 
         // `allow_missing` refuses a token that fails.
@@ -139,7 +148,10 @@ impl Providers {
             let Some(provider) = self.single(alternative) else {
                 return true;
             };
-            if earlier.iter().any(|other| compete(provider, other, needs)) {
+            if earlier
+                .iter()
+                .any(|other| compete(provider, other, dependencies))
+            {
                 return true;
             }
             earlier.push(provider);
@@ -151,9 +163,11 @@ impl Providers {
 
 /// Removes the checks of tokens from the entry of a `jwt_authn`, if they only refuse under each of
 /// its requirements.
-pub fn remove_token_checks(entry: &mut Value, needs: &Dependencies) {
+pub fn remove_token_checks(entry: &mut Value, dependencies: &Dependencies) {
     let providers = entry.get("typed_config").and_then(Providers::new);
-    if providers.is_none_or(|providers| providers.checks(entry, needs) == Checks::ChooseClaims) {
+    if providers
+        .is_none_or(|providers| providers.checks(entry, dependencies) == Checks::ChooseClaims)
+    {
         return;
     }
 
@@ -169,7 +183,7 @@ fn is_allowance(requirement: &Value) -> bool {
 }
 
 /// Whether both providers may accept one request, and write different values for it.
-fn compete(one: &Value, other: &Value, needs: &Dependencies) -> bool {
+fn compete(one: &Value, other: &Value, dependencies: &Dependencies) -> bool {
     // A request may have a token for each.
     if TOKEN_PLACES
         .iter()
@@ -182,7 +196,7 @@ fn compete(one: &Value, other: &Value, needs: &Dependencies) -> bool {
         .zip(fixed_issuer(other))
         .is_some_and(|(first, second)| first != second);
     let writes = |provider: &Value| {
-        let mut settings = provider_settings(provider, Checks::OnlyRefuse, needs);
+        let mut settings = provider_settings(provider, Checks::OnlyRefuse, dependencies);
         remove_field(&mut settings, "/0/issuer");
         settings
     };
@@ -196,20 +210,20 @@ pub fn fixed_issuer(provider: &Value) -> Option<&str> {
 }
 
 /// A provider without the settings that change no needed part.
-fn provider_settings(provider: &Value, checks: Checks, needs: &Dependencies) -> Value {
+fn provider_settings(provider: &Value, checks: Checks, dependencies: &Dependencies) -> Value {
     let mut unneeded = vec!["claim_to_headers"];
 
     if checks == Checks::OnlyRefuse {
         unneeded.extend(TOKEN_CHECKS);
     }
-    if needs.on_parts(&[STATE]).is_none() {
+    if dependencies.on_parts(&[STATE]).is_none() {
         unneeded.extend(OTHER_METADATA);
     }
-    if needs.on_parts(&[CLAIMS, STATE]).is_none() {
+    if dependencies.on_parts(&[CLAIMS, STATE]).is_none() {
         unneeded.extend(["normalize_payload_in_metadata", "payload_in_metadata"]);
     }
     if text(provider, "/forward_payload_header")
-        .is_none_or(|header| needs.on_header(header).is_none())
+        .is_none_or(|header| dependencies.on_header(header).is_none())
     {
         unneeded.extend(["forward_payload_header", "pad_forward_payload_header"]);
     }
@@ -218,7 +232,7 @@ fn provider_settings(provider: &Value, checks: Checks, needs: &Dependencies) -> 
     let mut places = token_headers(provider).chain(["authorization"]);
     let is_token_needed = provider.get("from_params").is_some()
         || provider.get("from_cookies").is_some()
-        || places.any(|header| needs.on_header(header).is_some());
+        || places.any(|header| dependencies.on_header(header).is_some());
     if !is_token_needed || !may_be_on(provider, "/forward") {
         unneeded.push("forward");
     }
@@ -227,16 +241,19 @@ fn provider_settings(provider: &Value, checks: Checks, needs: &Dependencies) -> 
     for name in unneeded {
         remove_field(&mut settings, &format!("/{name}"));
     }
-    json!([settings, needed_claims(provider, needs)])
+    json!([settings, needed_claims(provider, dependencies)])
 }
 
 /// The entries of `claim_to_headers` without their headers, by the needed header that they set.
-pub fn needed_claims(provider: &Value, needs: &Dependencies) -> BTreeMap<String, Vec<Value>> {
+pub fn needed_claims(
+    provider: &Value,
+    dependencies: &Dependencies,
+) -> BTreeMap<String, Vec<Value>> {
     let mut claims: BTreeMap<String, Vec<Value>> = BTreeMap::new();
 
     for entry in items(provider, "/claim_to_headers") {
         let header = text(entry, "/header_name").unwrap_or_default();
-        if needs.on_header(header).is_some() {
+        if dependencies.on_header(header).is_some() {
             let mut claim = entry.clone();
             remove_field(&mut claim, "/header_name");
             claims

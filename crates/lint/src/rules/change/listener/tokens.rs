@@ -10,7 +10,7 @@ use idempotency_model::envoy::spelling::with_proto_names;
 use idempotency_model::paths::first_match::{TakenRules, reached_entries};
 use serde_json::{Value, json};
 
-use super::needs::{Dependencies, Dependency, PATH};
+use super::dependencies::{Dependencies, Dependency, PATH};
 use super::route_settings::RouteSettings;
 use super::settings::{fields, items, may_be_on, text};
 use super::token_providers::{
@@ -117,10 +117,10 @@ impl Verifier {
     }
 
     /// What it does to the parts that are needed. A provider's name is left out.
-    pub fn settings(&self, needs: &Dependencies) -> Value {
+    pub fn settings(&self, dependencies: &Dependencies) -> Value {
         let mut choices = Vec::new();
         for choice in &self.choices {
-            let own_needs = needs.for_rules(|rule| choice.may_take(rule));
+            let own_needs = dependencies.for_rules(|rule| choice.may_take(rule));
             let requirement = self.providers.resolve(&choice.requirement, &own_needs);
             choices.push(json!([choice.selector, requirement]));
         }
@@ -129,7 +129,7 @@ impl Verifier {
         let removed: BTreeSet<String> = self
             .providers
             .all()
-            .flat_map(|provider| needed_claims(provider, needs).into_keys())
+            .flat_map(|provider| needed_claims(provider, dependencies).into_keys())
             .collect();
 
         json!([choices, removed])
@@ -144,7 +144,7 @@ impl Verifier {
     }
 
     /// Adds the parts by which it chooses a requirement and finds a token.
-    pub fn add_reads(&self, dependence: Dependency, needs: &mut Dependencies) {
+    pub fn add_reads(&self, dependency: Dependency, dependencies: &mut Dependencies) {
         let mut parts = vec![PATH, "authorization"];
 
         for provider in self.providers.all() {
@@ -157,7 +157,7 @@ impl Verifier {
         }
 
         for part in parts {
-            needs.add(part, dependence.unshown());
+            dependencies.add(part, dependency.unshown());
         }
     }
 

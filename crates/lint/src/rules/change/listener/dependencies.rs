@@ -93,7 +93,7 @@ impl Dependency {
 impl Dependencies {
     /// What the enforced rules read.
     pub fn new(config: &Config) -> Self {
-        let mut needs = Self::default();
+        let mut dependencies = Self::default();
         let mut readers: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
 
         for rule in config.enforced_rules() {
@@ -105,14 +105,17 @@ impl Dependencies {
             ] {
                 let is_shown = true;
                 for part in parts {
-                    needs.add(&part, Dependency { input, is_shown });
+                    dependencies.add(&part, Dependency { input, is_shown });
                     let names = readers.entry(part_name(&part)).or_default();
                     names.insert(rule.name.clone());
                 }
             }
         }
 
-        Self { readers, ..needs }
+        Self {
+            readers,
+            ..dependencies
+        }
     }
 
     /// What matters for the requests of the rules whose names pass the test.
@@ -131,29 +134,29 @@ impl Dependencies {
         }
     }
 
-    pub fn add(&mut self, part: &str, dependence: Dependency) {
+    pub fn add(&mut self, part: &str, dependency: Dependency) {
         self.readers.remove(&part_name(part));
 
-        let known = self.parts.entry(part_name(part)).or_insert(dependence);
-        *known = dependence.max(*known);
+        let known = self.parts.entry(part_name(part)).or_insert(dependency);
+        *known = dependency.max(*known);
 
-        if dependence.is_shown {
+        if dependency.is_shown {
             let shown = self
                 .shown_parts
                 .entry(part_name(part))
-                .or_insert(dependence);
-            *shown = dependence.max(*shown);
+                .or_insert(dependency);
+            *shown = dependency.max(*shown);
         }
     }
 
     /// Notes a filter that matters in this way, and may read any part.
-    pub fn add_any_part(&mut self, dependence: Dependency) {
-        self.any_part = self.any_part.max(Some(dependence.unshown()));
+    pub fn add_any_part(&mut self, dependency: Dependency) {
+        self.any_part = self.any_part.max(Some(dependency.unshown()));
     }
 
     /// Notes a filter that matters in this way, and may read any header.
-    pub fn add_any_header(&mut self, dependence: Dependency) {
-        self.any_header = self.any_header.max(Some(dependence.unshown()));
+    pub fn add_any_header(&mut self, dependency: Dependency) {
+        self.any_header = self.any_header.max(Some(dependency.unshown()));
     }
 
     /// Notes a filter that replaces these parts, so that their earlier values don't matter.
@@ -186,7 +189,7 @@ impl Dependencies {
         let written = self.parts.iter().filter(|(part, _)| writes(part));
 
         written
-            .map(|(_, dependence)| *dependence)
+            .map(|(_, dependency)| *dependency)
             .chain(self.any_part)
             .chain(self.any_header)
             .max()
