@@ -111,13 +111,18 @@ fn declared_modules(sources: &[PathBuf]) -> BTreeSet<PathBuf> {
 }
 
 /// Whether Cargo builds this file by itself: a file directly in `tests/`, a crate's root, or a file that the
-/// nearest `Cargo.toml` names.
+/// `Cargo.toml` of its package names.
 fn is_target(path: &Path) -> bool {
     let (folder, name) = (
         path.parent().unwrap(),
         path.file_name().unwrap().to_str().unwrap(),
     );
-    let manifests = folder
+    let in_package = if folder.starts_with("tests/system") {
+        Path::new("crates/cli")
+    } else {
+        folder
+    };
+    let manifests = in_package
         .ancestors()
         .map(|folder| project(folder).join("Cargo.toml"));
     let manifest = read(
@@ -162,8 +167,8 @@ fn each_file_with_a_test_is_a_target_or_a_module() {
 
 #[test]
 fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
-    let root = Path::new("crates/cli/tests");
-    let main = read(root.join("main.rs"));
+    let root = Path::new("tests/system");
+    let main = read(root.join("system.rs"));
 
     for path in files(root, "rs") {
         let text = read(&path);
@@ -172,7 +177,7 @@ fn the_folders_of_the_commands_tests_share_code_only_through_the_testkit() {
             assert!(!text.contains(banned), "{path:?} has {banned}");
         }
 
-        // A folder that `main.rs` doesn't declare is a program of its own, so it can't import another.
+        // A folder that `system.rs` doesn't declare is a program of its own, so it can't import another.
         let inner = path.strip_prefix(root).unwrap();
         let folder = inner.iter().next().unwrap().display();
         if !main.contains(&format!("mod {folder};")) {

@@ -207,7 +207,7 @@ async fn assert_a_new_vm_ends_all_executions(ecds: &Ecds) {
 /// file below a line `======== PATH`.
 fn released(version: &str, path: &str, service: &FakeService) -> Value {
     let all = files::read(format!(
-        "crates/cli/tests/released/{version}/configurations.txt"
+        "tests/system/released/{version}/configurations.txt"
     ));
     let text = all
         .split("\n======== ")

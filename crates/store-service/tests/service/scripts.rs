@@ -66,7 +66,7 @@ fn legacy_scripts() -> Vec<(String, String)> {
     let mut scripts = Vec::new();
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let releases = root
-        .join("../cli/tests/released")
+        .join("../../tests/system/released")
         .read_dir()
         .unwrap()
         .map(Result::unwrap);

@@ -1,6 +1,6 @@
 //! Changes of the filters that say who the caller is, and of those in front of them.
 //!
-//! crates/cli/tests/configuration/into/edits/ has the ordinary ones, on a real Envoy.
+//! tests/system/configuration/into/edits/ has the ordinary ones, on a real Envoy.
 //!
 //! `bootstrap` takes a rule, the filters in front of ours, and settings of the connection manager.
 //! The rule `by_account()` covers `/pay`, and its scope is the header `x-account`. `assert_found`

@@ -1,0 +1,320 @@
+//! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the releases.
+//!
+//! Each test has a function `observe`, which describes a build as *facts*, one line of text each.
+//! `assert_kept` checks that each fact that was recorded from a release still holds today, except
+//! the listed changes since 0.1.0. It returns the number of facts, and the tests' lower bounds show
+//! that a recording isn't nearly empty.
+
+use serde_json::{Value, json};
+use testkit::files::{files, make_targets, project, read};
+use testkit::{FakeService, Pace, Redis, deep_merge, default_plugin, first_payment};
+
+use crate::build::{Build, VERSIONS};
+use crate::fixture::{Facts, assert_kept, command, fixture, report_of};
+
+/// A plugin configuration on Redis whose one rule has these settings.
+fn plugin(settings: &Value) -> String {
+    let mut rule = json!({"name": "payments", "scope": [{"header": "x-account-id"}]});
+    deep_merge(&mut rule, settings);
+    json!({"store": {"redis": {"cluster": "redis-link"}}, "rules": [rule]}).to_string()
+}
+
+/// The requests of a file beside this one. Each line has a name, the settings of the rule, and the
+/// arguments of `explain`.
+fn request_cases(file: &str) -> Vec<String> {
+    read(format!("tests/system/released/{file}"))
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Returns two facts for each case that the build accepts: its store key and its fingerprint.
+fn keys_and_fingerprints(build: Build, cases: &[String]) -> Facts {
+    let folder = tempfile::tempdir().unwrap();
+    let mut facts = Facts::new();
+
+    for case in cases {
+        let [name, settings, arguments] = case.split(" | ").collect::<Vec<_>>()[..] else {
+            panic!("{case:?}")
+        };
+        std::fs::write(
+            folder.path().join("plugin.json"),
+            plugin(&settings.parse().unwrap()),
+        )
+        .unwrap();
+
+        let arguments = arguments.replace(r"\r\n", "\r\n");
+        let output = command(
+            build,
+            folder.path(),
+            &format!("explain --json plugin.json {arguments}"),
+        );
+        for member in ["redis_key", "fingerprint"] {
+            // Version 0.1.0 refuses the settings that it doesn't have.
+            if let Some(value) = output.values()[0]["claim"][member].as_str() {
+                facts.insert(format!("{name}: {member} {value}"));
+            }
+        }
+    }
+
+    facts
+}
+
+#[tokio::test]
+async fn requests_have_the_store_keys_and_fingerprints_of_the_releases() {
+    let cases = request_cases("requests.txt");
+    let observe = async |build| keys_and_fingerprints(build, &cases);
+
+    // Version 0.1.0 accepts only some of the cases, but at least 40.
+    let changed = ["host with a final dot: fingerprint"];
+    assert!(assert_kept("0.1.0", "requests", &changed, &observe).await >= 2 * 40);
+    for version in &VERSIONS[1..] {
+        assert_eq!(
+            assert_kept(version, "requests", &[], &observe).await,
+            2 * cases.len()
+        );
+    }
+}
+
+#[tokio::test]
+async fn keys_with_spaces_and_large_objects_are_stored_as_by_the_releases() {
+    let cases = request_cases("unusual-requests.txt");
+    let observe = async |build| keys_and_fingerprints(build, &cases);
+
+    for version in &VERSIONS[2..] {
+        assert_eq!(
+            assert_kept(version, "unusual-requests", &[], &observe).await,
+            2 * cases.len()
+        );
+    }
+}
+
+/// The flags in a help text, each with the words that it takes, and the environment variables.
+fn flags(help: &str) -> Vec<String> {
+    let help = help.split("Example").next().unwrap();
+    let words: Vec<&str> = help.split_whitespace().collect();
+    let mut flags: Vec<String> = Vec::new();
+
+    // A line such as "  -H, --header <NAME>" gives "-H VALUE" and "--header VALUE".
+    for line in help
+        .lines()
+        .filter(|line| line.starts_with("  -") || line.starts_with("      --"))
+    {
+        let names = line.trim_start().split("  ").next().unwrap();
+        let (names, value) = names
+            .split_once(" <")
+            .map_or((names, ""), |(names, _)| (names, " VALUE"));
+        flags.extend(names.split(", ").map(|name| format!("{name}{value}")));
+    }
+
+    // "[possible values: a, b]" gives "--flag a" and "--flag b", for the last flag before it.
+    for (at, _) in words
+        .windows(2)
+        .enumerate()
+        .filter(|(_, pair)| *pair == ["[possible", "values:"])
+    {
+        let before = words[..at]
+            .windows(2)
+            .rfind(|pair| pair[0].starts_with("--") && pair[1].starts_with('<'));
+        let list = words[at + 2..].join(" ");
+        let values = list.split(']').next().unwrap().split(", ");
+        flags.extend(
+            values.map(|value| format!("{} {value}", before.map_or("ARGUMENT", |pair| pair[0]))),
+        );
+    }
+    flags.extend(described_values(help));
+
+    // "[env: NAME=]" gives "$NAME".
+    let variables = words.windows(2).filter(|pair| pair[0] == "[env:");
+    flags.extend(variables.map(|pair| format!("${}", pair[1].trim_end_matches(['=', ']']))));
+    flags
+}
+
+/// The values that `--help` lists one on each line, because they have descriptions. Each is with its flag.
+fn described_values(help: &str) -> Vec<String> {
+    let mut flag = "ARGUMENT";
+    let mut values = Vec::new();
+
+    for line in help.lines() {
+        if line.starts_with("  -") || line.starts_with("      --") {
+            flag = line.split(' ').find(|word| word.starts_with("--")).unwrap();
+        } else if let Some(item) = line.strip_prefix("          - ") {
+            values.push(format!("{flag} {}", item.split(':').next().unwrap()));
+        }
+    }
+
+    values
+}
+
+/// The first words of the paragraph "Commands:" in a help text, without `help`.
+fn subcommands(help: &str) -> Vec<&str> {
+    let from_list_on = help.split("Commands:\n").nth(1).unwrap();
+    let list = from_list_on.split("\n\n").next().unwrap();
+
+    list.lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !["", "help"].contains(name))
+        .collect()
+}
+
+#[tokio::test]
+async fn the_command_has_every_released_flag() {
+    let observe = async |build| {
+        let help =
+            |subcommand: &str| command(build, &project(""), &format!("{subcommand} --help")).text;
+        let top = help("");
+
+        let mut facts = Facts::from_iter(flags(&top));
+        for name in subcommands(&top) {
+            facts.extend(
+                flags(&help(name))
+                    .iter()
+                    .map(|flag| format!("{name} {flag}")),
+            );
+        }
+        facts
+    };
+
+    for version in VERSIONS {
+        assert!(assert_kept(version, "flags", &[], &observe).await > 100);
+    }
+}
+
+#[tokio::test]
+async fn the_command_prints_the_released_members_about_configurations() {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text) in [
+        ("redis.json", plugin(&json!({}))),
+        ("embedded.json", default_plugin().to_string()),
+        ("warning.json", plugin(&json!({"on_failure": "release"}))),
+        ("wrong.json", plugin(&json!({"lock_ttl": 60}))),
+    ] {
+        std::fs::write(folder.path().join(name), text).unwrap();
+    }
+
+    let observe = async |build| {
+        let mut facts = Facts::new();
+        for line in [
+            "validate embedded.json",
+            "validate warning.json",
+            "validate --strict warning.json",
+            "validate wrong.json",
+            "validate absent.json",
+            "validate --no-such-flag",
+            "explain redis.json --path /pay -H idempotency-key:1 -H x-account-id:alice --data 1",
+            "explain embedded.json --path /pay -H x-account-id:alice",
+            "explain embedded.json --path /pay -X GET",
+            "explain wrong.json --path /pay",
+            "envoy-snippet redis.json --whole",
+            "envoy-snippet wrong.json",
+        ] {
+            let output = command(build, folder.path(), &format!("--json {line}"));
+            // These members must keep their values, and the others only their types.
+            output.describe(
+                line,
+                &["severity", "code", "kind", "status", "valid"],
+                &mut facts,
+            );
+        }
+        facts
+    };
+
+    for version in VERSIONS {
+        assert!(assert_kept(version, "output", &[], &observe).await > 100);
+    }
+}
+
+#[test]
+fn the_released_flag_socket_is_accepted_and_changes_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("redis.json"), plugin(&json!({}))).unwrap();
+
+    let snippet = |more| {
+        command(
+            Build::Today,
+            folder.path(),
+            &format!("envoy-snippet redis.json {more}"),
+        )
+    };
+    let (plain, with_socket) = (snippet(""), snippet("--socket @redis"));
+    assert_eq!((with_socket.code, with_socket.text), (0, plain.text));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_filter_has_every_released_metric() {
+    let (redis, service) = (Redis::start().await, FakeService::start().await);
+    let observe = async |build: Build| {
+        let envoy = build
+            .envoy(&default_plugin(), Pace::PATIENT, redis.addr(), &service)
+            .await;
+        // The payment shows that the filter has started.
+        first_payment(&envoy).await;
+
+        let mut facts = Facts::new();
+        for kind in ["Counters", "Gauges", "Histograms"] {
+            let stats = envoy.admin_get(&format!("/stats?type={kind}")).await;
+            let names = stats
+                .lines()
+                .filter_map(|line| line.strip_prefix("wasmcustom.")?.split(':').next());
+            facts.extend(names.map(|name| format!("{name} is among the {kind}")));
+        }
+        facts
+    };
+
+    for version in VERSIONS {
+        let removed = [
+            "idempotency.near_cache.hits ",
+            "idempotency.near_cache.misses ",
+            "idempotency.batch_size ",
+        ];
+        assert!(assert_kept(version, "metrics", &removed, &observe).await > 50);
+    }
+}
+
+#[tokio::test]
+async fn every_released_make_target_and_shipped_path_exists() {
+    let observe = async |build| {
+        let root = Build::source(build);
+        // Of 0.4.0 and later releases, only the targets that `make help` lists are stable.
+        let counts_unlisted_targets =
+            !matches!(build, Build::Released(version) if VERSIONS[3..].contains(&version));
+        let targets = make_targets(&root)
+            .into_iter()
+            .filter(|(_, is_listed)| *is_listed || counts_unlisted_targets);
+        let mut facts: Facts = targets
+            .map(|(target, _)| format!("make {target}"))
+            .collect();
+
+        for folder in ["envoy", "deploy", "observability"] {
+            let paths = ["yaml", "json", "service", "py"]
+                .map(|kind| files(root.join(folder), kind))
+                .concat();
+            facts.extend(
+                paths
+                    .iter()
+                    .map(|path| path.strip_prefix(&root).unwrap().display().to_string()),
+            );
+        }
+        // The chart's values are stable, and its templates are not.
+        facts.retain(|fact| !fact.contains("/templates/"));
+        facts
+    };
+
+    for version in VERSIONS {
+        // `make simulate` of 0.1.0 is gone.
+        assert!(assert_kept(version, "project", &["make simulate"], &observe).await > 40);
+    }
+}
+
+/// program.rs uses the library's stable paths, which exist since 0.2.0.
+#[tokio::test]
+async fn a_program_against_the_library_prints_what_it_printed_with_the_release() {
+    for version in &VERSIONS[1..] {
+        let printed = fixture(version, "program", async |_| {
+            report_of(version, "program.rs")
+        })
+        .await;
+        assert_eq!(crate::program::report(), printed, "{version}");
+    }
+}
