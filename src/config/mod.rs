@@ -64,6 +64,7 @@ pub use self::{
     reader::quantity::{duration_pattern, parse_duration, parse_size, size_pattern},
     reader::text::in_any_case,
     reader::value::{Kind, Members, Setting, shown},
+    refusals::{REFUSAL_KINDS, RefusalClass},
     settings::{DEFAULT_KEY_PREFIX, QUOTA_BYTES, QUOTA_RECORDS, settings},
     warnings::buffer_warning,
 };

@@ -1,4 +1,4 @@
-//! The `statuses` and `refusals` settings: what the filter's own answers look like.
+//! The kinds of refusal, and the `statuses` and `refusals` settings, which say what they look like.
 
 use std::rc::Rc;
 
@@ -10,6 +10,69 @@ use super::reader::table::{Group, read_group, refuse_absent};
 use super::reader::text::Text;
 use super::reader::value::{Kind, Members, Setting, StatusRanges, Value, description};
 use super::template::{RefusalValues, Template};
+
+/// Every kind of refusal: its name in `x-idempotency-refusal`, its field in the settings, and its
+/// class. The class decides whether a key is released, so a wrong class can charge twice.
+#[rustfmt::skip]
+pub const REFUSAL_KINDS: &[(&str, &str, RefusalClass)] = &[
+    ("missing-key", "missing_key", RefusalClass::BadRequest),
+    ("invalid-key", "invalid_key", RefusalClass::BadRequest),
+    ("invalid-scope", "invalid_scope", RefusalClass::BadRequest),
+    ("invalid-request", "invalid_request", RefusalClass::BadRequest),
+    ("grpc-not-protected", "grpc_not_protected", RefusalClass::BadRequest),
+    ("upgrade-not-protected", "upgrade_not_protected", RefusalClass::BadRequest),
+    ("body-timeout", "body_timeout", RefusalClass::SlowClient),
+    ("payload-too-large", "payload_too_large", RefusalClass::BadRequest),
+    ("in-flight", "in_flight", RefusalClass::InFlight),
+    ("mismatch", "mismatch", RefusalClass::BadRequest),
+    ("failed", "failed", RefusalClass::MayHaveRun),
+    ("abandoned", "abandoned", RefusalClass::MayHaveRun),
+    ("response-not-kept", "response_not_kept", RefusalClass::Executed),
+    ("store-unavailable", "store_unavailable", RefusalClass::Unavailable),
+    ("store-full", "store_full", RefusalClass::Unavailable),
+    ("over-share", "over_share", RefusalClass::Unavailable),
+    ("execution-unavailable", "execution_unavailable", RefusalClass::Unavailable),
+    ("misconfigured", "misconfigured", RefusalClass::Misconfigured),
+];
+
+/// What a kind of refusal says about the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RefusalClass {
+    BadRequest,
+    /// The request didn't arrive in time.
+    SlowClient,
+    /// Another request has the key.
+    InFlight,
+    /// The filter can't take the request for now.
+    Unavailable,
+    Misconfigured,
+    MayHaveRun,
+    Executed,
+}
+
+impl RefusalClass {
+    /// The class of a value of `x-idempotency-refusal`, such as `in-flight`.
+    #[must_use]
+    pub fn from_kind(kind: &[u8]) -> Option<Self> {
+        REFUSAL_KINDS
+            .iter()
+            .find(|(name, _, _)| name.as_bytes() == kind)
+            .map(|&(_, _, class)| class)
+    }
+
+    /// Whether the refused request was surely not forwarded.
+    #[must_use]
+    pub const fn nothing_ran(self) -> bool {
+        match self {
+            Self::BadRequest
+            | Self::SlowClient
+            | Self::InFlight
+            | Self::Unavailable
+            | Self::Misconfigured => true,
+            Self::MayHaveRun | Self::Executed => false,
+        }
+    }
+}
 
 /// How the refusals of a rule are written, or those of requests without a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,28 +187,10 @@ settings! {
 
 const DEFAULT: &str = "default";
 
-/// The fields of `refusals`: those of `statuses`, and two more.
-const NAMES: [&str; 19] = [
-    DEFAULT,
-    "missing_key",
-    "invalid_key",
-    "invalid_scope",
-    "invalid_request",
-    "grpc_not_protected",
-    "upgrade_not_protected",
-    "body_timeout",
-    "payload_too_large",
-    "in_flight",
-    "mismatch",
-    "failed",
-    "abandoned",
-    "response_not_kept",
-    "store_unavailable",
-    "store_full",
-    "over_share",
-    "execution_unavailable",
-    "misconfigured",
-];
+/// The fields of `refusals`.
+fn format_names() -> impl Iterator<Item = &'static str> {
+    std::iter::once(DEFAULT).chain(REFUSAL_KINDS.iter().map(|&(_, field, _)| field))
+}
 
 /// The `refusals` setting: formats by their names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -168,7 +213,7 @@ impl Value for Formats {
         let mut object = Object::begin(json, path, &Self::expected(&()), problems)?;
 
         let mut formats = Vec::new();
-        for name in NAMES {
+        for name in format_names() {
             if let Some(format) = read_format(&mut object, name, problems) {
                 formats.push((name, Rc::new(format)));
             }
@@ -194,7 +239,7 @@ impl Value for Formats {
                 <FormatSettings as Value>::ABOUT
             },
         };
-        Kind::Object(NAMES.map(setting).to_vec(), Members::Any)
+        Kind::Object(format_names().map(setting).collect(), Members::Any)
     }
 
     /// Appends the formats of `fallback`. `get` takes the first of a name, so this object's own

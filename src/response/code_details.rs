@@ -1,5 +1,7 @@
 //! The values of Envoy's `response.code_details` that say something about an execution.
 
+use crate::config::REFUSAL_KINDS;
+
 /// The details of an upstream's response.
 pub const VIA_UPSTREAM: &[u8] = b"via_upstream";
 
@@ -24,24 +26,13 @@ pub const NEVER_PROCESSED: [&[u8]; 5] = [
 /// The prefix of this filter's response code details.
 pub const OWN_DETAILS: &[u8] = b"idempotency_";
 
-/// Refusals that guarantee nothing was forwarded.
-pub const NOTHING_RAN: [&[u8]; 15] = [
-    b"missing_key",
-    b"invalid_key",
-    b"invalid_scope",
-    b"invalid_request",
-    b"grpc_not_protected",
-    b"upgrade_not_protected",
-    b"body_timeout",
-    b"payload_too_large",
-    b"in_flight",
-    b"mismatch",
-    b"store_unavailable",
-    b"store_full",
-    b"over_share",
-    b"execution_unavailable",
-    b"misconfigured",
-];
+/// Whether `refusal`, the details after [`OWN_DETAILS`], guarantees that nothing was forwarded.
+/// Details that name no kind, such as `still_running` and `no_answer`, guarantee nothing.
+pub fn nothing_ran(refusal: &[u8]) -> bool {
+    REFUSAL_KINDS
+        .iter()
+        .any(|(_, field, class)| field.as_bytes() == refusal && class.nothing_ran())
+}
 
 /// Details of replies made where no host was ever picked.
 pub const NEVER_ROUTED: [&[u8]; 8] = [

@@ -1,12 +1,9 @@
-//! A refusal as a gRPC status: the code, the pushback, and the details of `google.rpc.Status`.
-//!
-//! The pushback is the delay after which the client should retry.
+//! Encodes a refusal as `grpc-*` headers, with the details of `google.rpc.Status`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
 use super::grpc_call::{GRPC_DETAILS, GRPC_MESSAGE, GRPC_STATUS};
-use super::outcome::ClaimEnd;
 use super::refusal::{Problem, RecordNames};
 use crate::encoding::protobuf::{delimited_field, push_varint};
 use crate::http::grpc::{Code, encode_message};
@@ -16,55 +13,6 @@ const DOMAIN: &str = "envoy-idempotency";
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 
 impl Problem {
-    /// The status of the refusal of a gRPC call. No setting changes it.
-    #[must_use]
-    pub const fn grpc_code(&self) -> Code {
-        match self {
-            // Never ABORTED for `InFlight`: a hedging client would cancel the attempt that is
-            // running.
-            Self::InFlight { .. }
-            | Self::StillRunning { .. }
-            | Self::StoreUnavailable
-            | Self::StoreFull
-            | Self::ExecutionUnavailable
-            | Self::BodyTimeout => Code::Unavailable,
-            Self::OverShare | Self::PayloadTooLarge { .. } => Code::ResourceExhausted,
-            Self::MissingKey { .. }
-            | Self::InvalidKey { .. }
-            | Self::InvalidScope { .. }
-            | Self::InvalidRequest { .. }
-            | Self::Mismatch => Code::InvalidArgument,
-            Self::ResponseNotKept {
-                end: ClaimEnd::Complete,
-                ..
-            } => Code::AlreadyExists,
-            // These may have run, and the key may be free again, so they get a code that clients
-            // don't retry.
-            Self::Failed { .. }
-            | Self::Abandoned
-            | Self::NoAnswer { .. }
-            | Self::ResponseNotKept { .. } => Code::FailedPrecondition,
-            Self::GrpcNotProtected | Self::GrpcNotUnary { .. } | Self::UpgradeNotProtected => {
-                Code::Unimplemented
-            }
-            Self::Unauthenticated { .. } => Code::Unauthenticated,
-            Self::Misconfigured => Code::Internal,
-        }
-    }
-
-    /// Returns the delay for `grpc-retry-pushback-ms`, if a retry can help. Without that header, a
-    /// client uses up its attempts in a fraction of a second.
-    fn pushback_ms(&self) -> Option<u64> {
-        let seconds = if matches!(self, Self::StoreFull) {
-            Some(5)
-        } else if matches!(self, Self::OverShare | Self::BodyTimeout) {
-            Some(1)
-        } else {
-            self.retry_after()
-        };
-        seconds.map(|seconds| seconds.saturating_mul(1000))
-    }
-
     /// Returns the `grpc-*` headers of the refusal.
     pub(super) fn grpc_headers(
         &self,

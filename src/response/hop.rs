@@ -3,6 +3,7 @@
 use super::grpc_status::code_of;
 use super::intermediary::may_be_encoded_error;
 use super::request_checksums::{RequestChecksums, SentTarget};
+use crate::config::RefusalClass;
 use crate::http::grpc::Code;
 use crate::http::header_names::REFUSAL_HEADER;
 use crate::http::headers::HeaderBlock;
@@ -78,15 +79,11 @@ impl HopReply {
 
     /// Classifies a value of [`REFUSAL_HEADER`].
     pub(super) fn from_kind(kind: &[u8]) -> Self {
-        match kind {
-            b"in-flight"
-            | b"store-unavailable"
-            | b"store-full"
-            | b"over-share"
-            | b"execution-unavailable" => Self::TemporaryRefusal,
-            b"failed" | b"abandoned" => Self::RefusalAfterFailure,
-            b"unreadable" => Self::EncodedError,
-            _ => Self::OtherRefusal,
+        match RefusalClass::from_kind(kind) {
+            Some(RefusalClass::InFlight | RefusalClass::Unavailable) => Self::TemporaryRefusal,
+            Some(RefusalClass::MayHaveRun) => Self::RefusalAfterFailure,
+            None if kind == b"unreadable" => Self::EncodedError,
+            Some(_) | None => Self::OtherRefusal,
         }
     }
 

@@ -239,6 +239,55 @@ impl Problem {
         }
     }
 
+    /// The status of the refusal of a gRPC call. No setting changes it.
+    #[must_use]
+    pub const fn grpc_code(&self) -> Code {
+        match self {
+            // Never ABORTED for `InFlight`: a hedging client would cancel the attempt that is
+            // running.
+            Self::InFlight { .. }
+            | Self::StillRunning { .. }
+            | Self::StoreUnavailable
+            | Self::StoreFull
+            | Self::ExecutionUnavailable
+            | Self::BodyTimeout => Code::Unavailable,
+            Self::OverShare | Self::PayloadTooLarge { .. } => Code::ResourceExhausted,
+            Self::MissingKey { .. }
+            | Self::InvalidKey { .. }
+            | Self::InvalidScope { .. }
+            | Self::InvalidRequest { .. }
+            | Self::Mismatch => Code::InvalidArgument,
+            Self::ResponseNotKept {
+                end: ClaimEnd::Complete,
+                ..
+            } => Code::AlreadyExists,
+            // These may have run, and the key may be free again, so they get a code that clients
+            // don't retry.
+            Self::Failed { .. }
+            | Self::Abandoned
+            | Self::NoAnswer { .. }
+            | Self::ResponseNotKept { .. } => Code::FailedPrecondition,
+            Self::GrpcNotProtected | Self::GrpcNotUnary { .. } | Self::UpgradeNotProtected => {
+                Code::Unimplemented
+            }
+            Self::Unauthenticated { .. } => Code::Unauthenticated,
+            Self::Misconfigured => Code::Internal,
+        }
+    }
+
+    /// Returns the delay for `grpc-retry-pushback-ms`, if a retry can help. Without that header, a
+    /// client uses up its attempts in a fraction of a second.
+    pub(super) fn pushback_ms(&self) -> Option<u64> {
+        let seconds = if matches!(self, Self::StoreFull) {
+            Some(5)
+        } else if matches!(self, Self::OverShare | Self::BodyTimeout) {
+            Some(1)
+        } else {
+            self.retry_after()
+        };
+        seconds.map(|seconds| seconds.saturating_mul(1000))
+    }
+
     /// Why an execution has no response.
     pub(super) const fn reason(&self) -> Option<&'static str> {
         if let Self::Failed { reason } | Self::NoAnswer { reason } = self {

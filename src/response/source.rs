@@ -9,8 +9,8 @@
 //! headers.
 
 use super::code_details::{
-    EARLY_RESET, LATE_RESET, NEVER_PROCESSED, NEVER_ROUTED, NOTHING_RAN, OWN_DETAILS, TIMEOUTS,
-    VIA_UPSTREAM,
+    EARLY_RESET, LATE_RESET, NEVER_PROCESSED, NEVER_ROUTED, OWN_DETAILS, TIMEOUTS, VIA_UPSTREAM,
+    nothing_ran,
 };
 use super::grpc_status::{code_of, message_of};
 use super::intermediary::{ENVOY_RESET_TEXT, ENVOY_TIMEOUT_TEXTS, is_never_processed};
@@ -136,7 +136,7 @@ pub fn execution_source(facts: &ExecutionFacts<'_>, trust_route_retries: bool) -
     if let Some(kind) = code_details.strip_prefix(OWN_DETAILS) {
         // An instance of this filter in the execution listener refused the request or reported its
         // outcome.
-        return if NOTHING_RAN.contains(&kind) {
+        return if nothing_ran(kind) {
             ResponseSource::NotSent
         } else {
             ResponseSource::Upstream

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use flate2::read::MultiGzDecoder;
 use hyper::body::{Body as _, Bytes};
+use idempotency::config::RefusalClass;
 use idempotency_grpc::Status;
 use reqwest::header::{CONTENT_ENCODING, CONTENT_LENGTH, HeaderMap};
 use reqwest::{StatusCode, Version};
@@ -126,14 +127,6 @@ impl Response {
     /// first.
     pub fn rejects_request(&self) -> bool {
         match self.filter_refusal() {
-            Some(
-                "body-timeout"
-                | "store-unavailable"
-                | "store-full"
-                | "over-share"
-                | "execution-unavailable"
-                | "misconfigured",
-            ) => false,
             // `failed` is also the filter's answer to an execution that gave none. A call gets the
             // same status for both.
             Some("failed") if self.is_call => false,
@@ -141,7 +134,14 @@ impl Response {
                 let status = self.effective_status();
                 status.is_client_error() && ![401, 403, 407, 408, 429].contains(&status.as_u16())
             }
-            Some(_) => true,
+            Some(kind) => !matches!(
+                RefusalClass::from_kind(kind.as_bytes()),
+                Some(
+                    RefusalClass::SlowClient
+                        | RefusalClass::Unavailable
+                        | RefusalClass::Misconfigured
+                )
+            ),
         }
     }
 

@@ -7,14 +7,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use idempotency::config;
+use idempotency::config::{self, REFUSAL_KINDS, RefusalClass};
 use idempotency::http::headers::HeaderBlock;
 use idempotency::record::Reason;
 use idempotency::response::outcome::ClaimEnd;
 use idempotency::response::refusal::{Problem, retry_after_seconds};
 use idempotency::response::refusal_reply::RefusalContext;
 use idempotency::response::reply::LocalReply;
-use serde_json::Value;
+use serde_json::{Value, json};
 use testkit::files::read;
 
 use crate::page::{self, ReferenceEntry, item, paragraph};
@@ -42,6 +42,140 @@ fn there_is_a_problem_of_each_kind() {
             .collect::<BTreeSet<_>>(),
         kinds
     );
+    assert_eq!(kinds_where(|_| true), kinds);
+}
+
+/// These refusals release the key. A kind that is wrongly among them lets a payment run twice.
+#[test]
+fn nothing_ran_for_exactly_these_kinds() {
+    let expected = BTreeSet::from([
+        "missing-key",
+        "invalid-key",
+        "invalid-scope",
+        "invalid-request",
+        "grpc-not-protected",
+        "upgrade-not-protected",
+        "body-timeout",
+        "payload-too-large",
+        "in-flight",
+        "mismatch",
+        "store-unavailable",
+        "store-full",
+        "over-share",
+        "execution-unavailable",
+        "misconfigured",
+    ]);
+
+    assert_eq!(kinds_where(RefusalClass::nothing_ran), expected);
+}
+
+#[test]
+fn each_problem_agrees_with_its_row_of_the_table() {
+    let problems = problems();
+    assert_eq!(problems.len(), REFUSAL_KINDS.len());
+
+    for (problem, &(kind, field, class)) in problems.iter().zip(REFUSAL_KINDS) {
+        assert_eq!(problem.kind(), kind);
+        assert_eq!(field, kind.replace('-', "_"));
+        assert_eq!(problem.code_details(), format!("idempotency_{field}"));
+
+        let refusal = reply(problem, &RefusalContext::default());
+        let should_retry = header(&refusal, "x-should-retry").unwrap();
+        assert_eq!(should_retry == "true", is_retried(class), "{kind}");
+    }
+}
+
+#[test]
+fn each_kind_but_misconfigured_has_a_status_setting() {
+    for (problem, &(kind, field, class)) in problems().iter().zip(REFUSAL_KINDS) {
+        let settings = json!({
+            "store": {"shared_data": {}},
+            "rules": [{"name": "a", "scope": "shared"}],
+            "statuses": {field: 418},
+        });
+        let status = config::load(settings.to_string().as_bytes())
+            .ok()
+            .map(|config| {
+                RefusalContext::default()
+                    .reply(problem, &config, None)
+                    .status
+            });
+
+        let expected = (class != RefusalClass::Misconfigured).then_some(418);
+        assert_eq!(status, expected, "{kind}");
+    }
+}
+
+#[test]
+fn the_page_lists_each_kind_under_its_error_type() {
+    let page = read("docs/reference/errors.md");
+    for problem in problems() {
+        let refusal = reply(&problem, &RefusalContext::default());
+        let body: Value = serde_json::from_slice(refusal.body()).unwrap();
+        let start = format!("| `{}` |", body["error"]["type"].as_str().unwrap());
+        let row = page.lines().find(|line| line.starts_with(&start)).unwrap();
+
+        let kind = problem.kind();
+        assert!(row.contains(kind) || row.contains("all others"), "{kind}");
+    }
+}
+
+#[test]
+fn the_example_clients_list_the_kinds_of_the_table() {
+    let retried = kinds_where(is_retried);
+    let rejected = kinds_where(|class| class.nothing_ran() && !is_retried(class));
+    for client in [
+        "Intent.java",
+        "intent.go",
+        "intent.mjs",
+        "intent.py",
+        "intent.sh",
+        "send.rs",
+    ] {
+        let source = read(format!("examples/clients/{client}"));
+        assert_eq!(
+            lists_of_kinds(&source),
+            [retried.clone(), rejected.clone()],
+            "{client}"
+        );
+    }
+
+    let may_have_run = [kinds_where(|class| {
+        !class.nothing_ran() || class == RefusalClass::InFlight
+    })];
+    for client in ["with_openai.py", "with_stripe.py"] {
+        let source = read(format!("examples/clients/{client}"));
+        assert_eq!(lists_of_kinds(&source), may_have_run, "{client}");
+    }
+}
+
+fn is_retried(class: RefusalClass) -> bool {
+    matches!(
+        class,
+        RefusalClass::SlowClient | RefusalClass::InFlight | RefusalClass::Unavailable
+    )
+}
+
+fn kinds_where(is_wanted: impl Fn(RefusalClass) -> bool) -> BTreeSet<&'static str> {
+    REFUSAL_KINDS
+        .iter()
+        .filter(|&&(_, _, class)| is_wanted(class))
+        .map(|&(kind, _, _)| kind)
+        .collect()
+}
+
+/// Each run of two or more kinds that have only punctuation between them.
+fn lists_of_kinds(source: &str) -> Vec<BTreeSet<&str>> {
+    let words: Vec<&str> = source
+        .split(|letter: char| !letter.is_alphanumeric() && letter != '-')
+        .filter(|word| !word.is_empty())
+        .collect();
+
+    words
+        .split(|word| RefusalClass::from_kind(word.as_bytes()).is_none())
+        .filter(|run| run.len() > 1)
+        .map(|run| run.iter().copied().collect())
+        .collect()
 }
 
 /// The quoted texts in the body of `Problem::kind`.
