@@ -24,7 +24,7 @@ impl Request {
 
         let reason = Reason::Forgotten;
         let lease = Lease::new(self.client_key, claim, self.rule, self.provenance, cx.now);
-        let delivery = Delivery::After {
+        let delivery = Delivery::ReplyAfterWrite {
             reply: lease.refusal(Problem::Failed { reason }, cx),
             is_body_in_write: false,
         };

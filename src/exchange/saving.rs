@@ -1,8 +1,8 @@
 //! Ends a claim with its final write, and holds the response until the store has answered.
 //!
-//! `memory` is what is reserved for a detached execution.
-//!
-//! A write that fails goes to the outbox, and never frees the key.
+//! The steps, in the order of this file: [`Lease::send_final_write`] sends the write, its
+//! [`FinalWrite`] gets a [`Delivery`] for the client, and [`Saving::on_saved`] handles the store's
+//! answer. A write that fails goes to the outbox, and never frees the key.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -26,28 +26,26 @@ use crate::response::reply::{LocalReply, restore_headers};
 use crate::response::verdict::RecordTerms;
 use crate::store::{ClaimRef, StoreError, Write, WriteReply, count_stale};
 
-/// The claim's final write is pending.
-#[derive(Debug)]
-pub(super) struct Saving {
-    pub claim: ClaimRef,
-    pub rule: Rc<Rule>,
-    write: Write,
-    pub delivery: Delivery,
-    /// Covers the write of an inline execution.
-    _captured: Option<Reservation>,
-    /// Covers the request and the response of a detached execution.
-    memory: Option<Rc<ExecutionMemory>>,
-}
-
 /// A claim's final write that has been sent. With a [`Delivery`], it becomes a [`Saving`].
 #[must_use]
 pub(super) struct FinalWrite {
     claim: ClaimRef,
     rule: Rc<Rule>,
     write: Write,
-    /// The write has the response's body.
     has_body: bool,
-    captured: Option<Reservation>,
+    inline_memory: Option<Reservation>,
+}
+
+/// The state of an exchange that waits for the store's answer to its final write.
+#[derive(Debug)]
+pub(super) struct Saving {
+    pub claim: ClaimRef,
+    pub rule: Rc<Rule>,
+    write: Write,
+    pub delivery: Delivery,
+    _inline_memory: Option<Reservation>,
+    /// The memory reserved for the request and the response of a detached execution.
+    detached_memory: Option<Rc<ExecutionMemory>>,
 }
 
 /// How the client gets the answer whose record is being written.
@@ -57,14 +55,14 @@ pub(super) enum Delivery {
     Stream { holds_response: bool },
     /// The filter sends the reply once the record is written. With `is_body_in_write`, the reply
     /// has dropped its body to save memory, and gets it back from the write.
-    After {
+    ReplyAfterWrite {
         reply: LocalReply,
         is_body_in_write: bool,
     },
     /// The filter replied, and keeps its headers until Envoy builds the response.
-    Before(Option<HeaderBlock>),
+    AlreadyReplied(Option<HeaderBlock>),
     /// The write is a release, after which the request waits for its service.
-    Postponed(Box<WaitingForService>),
+    WaitForService(Box<WaitingForService>),
     /// The client is gone.
     NoClient,
 }
@@ -80,23 +78,24 @@ impl Delivery {
                 holds_response: false,
             } => Gate::Pass,
             // The client's own request is never forwarded after a detached execution.
-            Self::After { .. } | Self::Before(_) | Self::Postponed(_) | Self::NoClient => {
-                Gate::HoldRequest
-            }
+            Self::ReplyAfterWrite { .. }
+            | Self::AlreadyReplied(_)
+            | Self::WaitForService(_)
+            | Self::NoClient => Gate::HoldRequest,
         }
     }
 
     /// Returns what the exchange needs to see of the response's head.
     pub const fn head(&self) -> Head {
         match self {
-            Self::After { .. } | Self::Postponed(_) => Head::Arrival,
-            Self::Before(Some(_)) => Head::Lines,
-            Self::Stream { .. } | Self::Before(None) | Self::NoClient => Head::Unseen,
+            Self::ReplyAfterWrite { .. } | Self::WaitForService(_) => Head::Arrival,
+            Self::AlreadyReplied(Some(_)) => Head::Lines,
+            Self::Stream { .. } | Self::AlreadyReplied(None) | Self::NoClient => Head::Unseen,
         }
     }
 
     /// Stops holding back the response, although its record is not written yet.
-    pub const fn let_go(&mut self) {
+    pub const fn stop_holding_response(&mut self) {
         if let Self::Stream { holds_response } = self {
             *holds_response = false;
         }
@@ -108,9 +107,10 @@ impl Delivery {
             Self::Stream { .. } => Self::Stream {
                 holds_response: false,
             },
-            Self::After { .. } | Self::Before(_) | Self::Postponed(_) | Self::NoClient => {
-                Self::NoClient
-            }
+            Self::ReplyAfterWrite { .. }
+            | Self::AlreadyReplied(_)
+            | Self::WaitForService(_)
+            | Self::NoClient => Self::NoClient,
         };
     }
 }
@@ -164,8 +164,8 @@ impl Lease {
         State::Saving(Box::new(saving))
     }
 
-    /// Releases the claim of a request that then waits for its service. `drain` takes each counted
-    /// release for a request without a result, so this one is counted only if the wait fails.
+    /// Releases the claim of a request that then waits for its service. The release is counted only
+    /// if the wait fails, because `drain` reads each counted release as a request without a result.
     pub fn release_to_wait(
         self,
         waiting: Box<WaitingForService>,
@@ -182,9 +182,9 @@ impl Lease {
             claim,
             rule,
             write: Write::Release,
-            delivery: Delivery::Postponed(waiting),
-            _captured: None,
-            memory: None,
+            delivery: Delivery::WaitForService(waiting),
+            _inline_memory: None,
+            detached_memory: None,
         }
     }
 
@@ -224,7 +224,7 @@ impl Lease {
         }
 
         let mut has_body = false;
-        let mut captured = None;
+        let mut inline_memory = None;
         let end = terms.claim_end(&rule, outcome);
         let write = match end {
             ClaimEnd::Complete => {
@@ -238,7 +238,7 @@ impl Lease {
                 }
 
                 let write = completion_write(&claim, encoded, ttl, cx);
-                captured = memory.map(|memory| memory.holding(write.response_bytes()));
+                inline_memory = memory.map(|memory| memory.holding(write.response_bytes()));
                 write
             }
             ClaimEnd::Fail(reason) => {
@@ -264,13 +264,13 @@ impl Lease {
             rule,
             write,
             has_body,
-            captured,
+            inline_memory,
         }
     }
 }
 
-/// Stores a redirect in a record of its own for retries, because the redirected request will take
-/// the key.
+/// Stores a redirect in a separate record, where retries find it. The key's own record will belong
+/// to the redirected request.
 fn store_redirect(claim: &ClaimRef, redirect: Vec<u8>, rule: &Rc<Rule>, cx: &mut StepContext<'_>) {
     let claim = claim.for_redirect();
     if cx.env.records.add(&claim, rule, 0, cx.now).is_err() {
@@ -326,7 +326,7 @@ fn completion_write(
 impl FinalWrite {
     /// Sends the filter's refusal of an inline request, without waiting for the write.
     pub fn refuse_at_once(self, refusal: LocalReply, cx: &mut StepContext<'_>) -> State {
-        let delivery = Delivery::Before(cx.send_keeping_head(refusal));
+        let delivery = Delivery::AlreadyReplied(cx.send_keeping_head(refusal));
 
         State::Saving(Box::new(self.into_saving(delivery, None)))
     }
@@ -359,52 +359,60 @@ impl FinalWrite {
         mut memory: ExecutionMemory,
         cx: &mut StepContext<'_>,
     ) -> Saving {
-        let waiting_bytes = if reply.has_grpc_messages() {
+        let grpc_message_bytes = if reply.has_grpc_messages() {
             reply.content.len() as u64
         } else {
             0
         };
-        memory.shrink_to(self.write.response_bytes().saturating_add(waiting_bytes));
+        memory.shrink_to(
+            self.write
+                .response_bytes()
+                .saturating_add(grpc_message_bytes),
+        );
         let memory = Rc::new(memory);
 
-        keep_room_for(&reply, Some(&memory), cx);
-        let delivery = Delivery::Before(cx.send_keeping_head(reply));
+        keep_memory_for_grpc_messages(&reply, Some(&memory), cx);
+        let delivery = Delivery::AlreadyReplied(cx.send_keeping_head(reply));
         self.into_saving(delivery, Some(memory))
     }
 
     /// Keeps `reply` until the record is written.
     fn reply_after_write(self, mut reply: LocalReply, mut memory: ExecutionMemory) -> Saving {
-        let mut held_bytes = self.write.response_bytes();
+        let mut write_bytes = self.write.response_bytes();
 
-        // The reserved memory is sized for one copy of the body. If both the write's and the
-        // reply's fit, keep both, which saves decrypting the write again.
-        let fits_twice = memory.fits(held_bytes.saturating_add(reply.content.len() as u64));
+        // The reserved memory is sized for one copy of the body. If two copies fit, the reply keeps
+        // its copy, so that the write needn't be decrypted again.
+        let fits_twice = memory.fits(write_bytes.saturating_add(reply.content.len() as u64));
         let is_body_in_write = self.has_body
             && reply.code_details == EXECUTED
             && !reply.content.is_empty()
             && !fits_twice;
         if is_body_in_write {
             // A compressed write is smaller than the body that the client will get from it.
-            held_bytes = held_bytes.max(reply.body().len() as u64);
+            write_bytes = write_bytes.max(reply.body().len() as u64);
             reply.content = Vec::new();
         }
 
-        memory.shrink_to(held_bytes.saturating_add(reply.content.len() as u64));
-        let delivery = Delivery::After {
+        memory.shrink_to(write_bytes.saturating_add(reply.content.len() as u64));
+        let delivery = Delivery::ReplyAfterWrite {
             reply,
             is_body_in_write,
         };
         self.into_saving(delivery, Some(Rc::new(memory)))
     }
 
-    fn into_saving(self, delivery: Delivery, memory: Option<Rc<ExecutionMemory>>) -> Saving {
+    fn into_saving(
+        self,
+        delivery: Delivery,
+        detached_memory: Option<Rc<ExecutionMemory>>,
+    ) -> Saving {
         Saving {
             claim: self.claim,
             rule: self.rule,
             write: self.write,
             delivery,
-            _captured: self.captured,
-            memory,
+            _inline_memory: self.inline_memory,
+            detached_memory,
         }
     }
 }
@@ -415,9 +423,9 @@ impl Saving {
     pub fn on_response_head(&mut self, headers: Option<&HeaderBlock>, cx: &mut StepContext<'_>) {
         match &mut self.delivery {
             Delivery::Stream { .. } => cx.count(Counter::UnexpectedEvents),
-            Delivery::Before(own_head) => restore_own_head(own_head.take(), headers, cx),
+            Delivery::AlreadyReplied(own_head) => restore_own_head(own_head.take(), headers, cx),
             // Envoy has already replied to the client.
-            Delivery::After { .. } | Delivery::Postponed(_) | Delivery::NoClient => {
+            Delivery::ReplyAfterWrite { .. } | Delivery::WaitForService(_) | Delivery::NoClient => {
                 let may_have_run = self.write != Write::Release;
                 if may_have_run {
                     cx.mark_outcome_unknown();
@@ -439,7 +447,7 @@ impl Saving {
             rule,
             write,
             delivery,
-            memory,
+            detached_memory,
             ..
         } = self;
 
@@ -460,30 +468,22 @@ impl Saving {
 
         match delivery {
             Delivery::Stream { .. } => State::Done,
-            Delivery::After {
+            Delivery::ReplyAfterWrite {
                 mut reply,
                 is_body_in_write,
             } => {
                 if is_body_in_write && let Write::Complete { response, .. } = &write {
-                    let opened = cx.env.decrypt_and_inflate(
-                        &claim.key,
-                        &claim.fingerprint,
-                        response.to_vec(),
-                    );
-                    restore_body(&mut reply, opened.unwrap_or_default());
-                    if reply.body().is_empty() {
-                        reply = not_kept_refusal(reply, cx);
-                    }
+                    reply = with_stored_body(reply, &claim, response, cx);
                 }
 
-                keep_room_for(&reply, memory.as_ref(), cx);
+                keep_memory_for_grpc_messages(&reply, detached_memory.as_ref(), cx);
                 cx.send(reply)
             }
-            Delivery::Before(own_head) => State::Replying(own_head),
-            Delivery::Postponed(waiting) if answer == Ok(WriteReply::Applied) => {
+            Delivery::AlreadyReplied(own_head) => State::Replying(own_head),
+            Delivery::WaitForService(waiting) if answer == Ok(WriteReply::Applied) => {
                 State::WaitingForService(waiting)
             }
-            Delivery::Postponed(waiting) => waiting.give_up(cx),
+            Delivery::WaitForService(waiting) => waiting.give_up(cx),
             Delivery::NoClient => State::ClientGone,
         }
     }
@@ -491,7 +491,7 @@ impl Saving {
 
 /// Keeps an execution's memory reserved while the messages of a gRPC `reply` wait in the worker for
 /// the proxy to take them.
-fn keep_room_for(
+fn keep_memory_for_grpc_messages(
     reply: &LocalReply,
     memory: Option<&Rc<ExecutionMemory>>,
     cx: &mut StepContext<'_>,
@@ -504,8 +504,26 @@ fn keep_room_for(
     }
 }
 
-/// Returns the refusal to send in place of a `reply` that has lost its body.
-fn not_kept_refusal(reply: LocalReply, cx: &StepContext<'_>) -> LocalReply {
+/// Gives `reply` the body of the `stored` response. If that body can't be read, returns a refusal
+/// instead.
+fn with_stored_body(
+    mut reply: LocalReply,
+    claim: &ClaimRef,
+    stored: &[u8],
+    cx: &mut StepContext<'_>,
+) -> LocalReply {
+    let mut encoded = cx
+        .env
+        .decrypt_and_inflate(&claim.key, &claim.fingerprint, stored.to_vec())
+        .unwrap_or_default();
+    let body = StoredResponse::decode(&encoded).map_or(0..0, |stored| stored.body_range(&encoded));
+    encoded.truncate(body.end);
+    reply.content = encoded;
+    reply.body_at = body.start;
+
+    if !reply.body().is_empty() {
+        return reply;
+    }
     if let Some(fallback) = reply.fallback {
         return *fallback;
     }
@@ -516,14 +534,6 @@ fn not_kept_refusal(reply: LocalReply, cx: &StepContext<'_>) -> LocalReply {
         end: ClaimEnd::Complete,
     };
     cx.build_refusal(problem, None)
-}
-
-/// Gives `reply` the body of the stored response `encoded`, without copying it.
-fn restore_body(reply: &mut LocalReply, mut encoded: Vec<u8>) {
-    let body = StoredResponse::decode(&encoded).map_or(0..0, |stored| stored.body_range(&encoded));
-    encoded.truncate(body.end);
-    reply.content = encoded;
-    reply.body_at = body.start;
 }
 
 /// Restores the filter's own headers in the response that Envoy built from them.
