@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn every_covered_path_begins_with_the_beginning() {
+    fn every_path_that_a_regex_matches_has_its_literal_prefix() {
         for (pattern, beginning, covered) in [
             ("/pay", "/pay", "/PAY/"),
             ("/v[0-9]+/pay", "/v", "/v1/pay"),

@@ -1,5 +1,4 @@
-//! Questions about a whole configuration that the command asks when it writes or checks what
-//! surrounds the filter.
+//! Queries over a whole configuration. The command uses them to write and check Envoy's files.
 
 use std::time::Duration;
 

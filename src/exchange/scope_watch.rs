@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_are_told_from_tokens() {
+    fn request_signatures_are_distinguished_from_tokens() {
         for signed in [
             "AWS4-HMAC-SHA256 Credential=a/b, SignedHeaders=host, Signature=00",
             "OAuth oauth_consumer_key=\"a\", oauth_nonce=\"b\"",

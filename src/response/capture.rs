@@ -1,9 +1,5 @@
 //! Follows the upstream's response as it arrives: what it says about the execution, and what is
 //! kept of it.
-//!
-//! A verdict is what a response's status and headers mean for the record. A tombstone is stored in
-//! place of a response whose body is not kept. The execution listener is the internal listener
-//! through which a detached request runs.
 
 use super::event_stream::{LastEvent, is_compressed, is_event_stream};
 use super::grpc_status::{Ending, GrpcHead, code_of, is_protected_grpc, message_of};

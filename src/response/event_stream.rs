@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn only_data_counts_without_its_empty_line() {
+    fn only_a_data_marker_matches_an_unterminated_event() {
         for (wanted, body, is_reached) in [
             ("data: [DONE]", "data: [DONE]", true),
             ("data: [DONE]", "data: [DONE]\n", true),

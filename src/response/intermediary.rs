@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_beginning_of_a_proxys_text_leaves_open_what_it_was() {
+    fn a_prefix_of_a_proxys_error_text_may_still_become_that_error() {
         for body in [
             "",
             "upstream",

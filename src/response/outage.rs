@@ -1,6 +1,6 @@
-//! Tells a service that is down or paused from the other reasons why a request was never sent.
+//! Decides whether a request was never sent because its service is down or paused.
 //!
-//! Waiting helps only in the first case. It would make an overload worse, and can't change a later
+//! Waiting helps only in that case. It would make an overload worse, and can't change a later
 //! filter's refusal. None of this proves that the request has not run: `source` decides that.
 
 use super::code_details::EARLY_RESET;

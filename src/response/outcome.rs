@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     #[rustfmt::skip]
-    fn a_proxys_own_text_behind_us_means_it_may_have_run() {
+    fn an_upstream_proxys_error_text_means_the_request_may_have_run() {
         let lost =
             |rest: &str| format!("upstream connect error or disconnect/reset before headers{rest}");
         let refused =

@@ -84,9 +84,9 @@ pub enum Problem {
 
 /// The names by which a refusal tells operators its record.
 pub(super) struct RecordNames {
-    /// A URI with the first digits, as the logs have them.
+    /// A URI with the short record ID, as in the logs.
     pub instance: String,
-    /// All 64 digits.
+    /// The full record ID.
     pub record: String,
 }
 

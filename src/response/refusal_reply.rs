@@ -53,7 +53,7 @@ struct ProblemDetails<'a> {
     /// Identifies the record for operators.
     #[serde(skip_serializing_if = "Option::is_none")]
     instance: Option<&'a str>,
-    /// All digits of the record, by which it opens without a scan.
+    /// The full record ID, which finds the record without a scan.
     #[serde(skip_serializing_if = "Option::is_none")]
     record: Option<&'a str>,
     /// The `x-request-id` of the request that ran.

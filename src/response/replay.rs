@@ -1,7 +1,6 @@
 //! Selects the response headers to store, and builds replays.
 //!
-//! A tombstone is stored in place of a response whose body is not kept. It has the status and the
-//! result pointers: `Location`, `ETag` and `grpc-status`.
+//! A tombstone keeps only the status, `Location`, `ETag` and `grpc-status`.
 
 use super::grpc_call::GRPC_STATUS;
 use super::reply::LocalReply;
@@ -268,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_envoys_own_trailers_are_remarks() {
+    fn only_envoys_own_trailers_are_annotations() {
         let are_all_annotations = |names: &[&str]| {
             are_annotations(&HeaderBlock::from_pairs(
                 names.iter().map(|name| (*name, "1")),

@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_others_added_to_a_reply_goes_unless_the_filter_sends_that_name() {
+    fn headers_added_to_a_reply_are_removed_unless_the_filter_sends_the_same_name() {
         let restore_headers = |own: &[(&str, &str)], made: &[(&str, &str)]| {
             let lines = restore_headers(
                 &HeaderBlock::from_pairs(own.to_vec()),
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_host_would_drop_does_not_fit() {
+    fn headers_above_the_hosts_limits_do_not_fit_a_reply() {
         let line = |length: usize| (b"n".as_slice(), vec![b'v'; length]);
         for (count, length, fits) in [
             (0, 0, true),

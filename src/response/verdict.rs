@@ -1,8 +1,7 @@
 //! What the status of a response means for its record: by the rule's status lists, unless the
 //! service says otherwise.
 //!
-//! The service does so in the headers that the rule's `control` and `not_processed` name. A
-//! tombstone is stored in place of a response whose body is not kept.
+//! The service does so in the headers that the rule's `control` and `not_processed` name.
 
 use std::time::Duration;
 

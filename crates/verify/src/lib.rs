@@ -6,13 +6,10 @@
 //! [`Verification::plan`] makes every request in advance: the same one again, one with another
 //! body, twenty at once, and so on. So the [`Preview`] can state the most executions that they
 //! cause. [`Verification::run`] sends them, and gives each [`Check`] a [`Verdict`] by its
-//! *evidence* of an execution: a replay header, a value that differs for each execution, or the
+//! evidence of an execution: a replay header, a value that differs for each execution, or the
 //! service's own count.
 //!
 //! Requests and responses leave the crate only through `redact`.
-//!
-//! A *result* is a response which says that the request was carried out, such as a 2xx. A *call* is
-//! a request that is a unary gRPC call.
 
 mod call;
 mod check;

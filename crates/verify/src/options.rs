@@ -1,4 +1,4 @@
-//! What the caller decides.
+//! The options of a verification.
 
 use std::time::Duration;
 

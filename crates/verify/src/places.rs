@@ -1,5 +1,5 @@
-//! Where the user's request has its key. A *place* is a header, a query parameter or a field of the
-//! body whose value is replaced by each fresh key.
+//! Finds the headers, query parameters and body fields in which the user's request has its key.
+//! Each fresh key replaces their values.
 
 use idempotency::config::{KeyPart, KeySource, Rule};
 use idempotency::request::key_sources::places;

@@ -1,4 +1,4 @@
-//! What the caller learns while the checks run.
+//! Progress reports while the checks run.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A request body that leaves on a signal.
+//! A request body whose sending waits for a signal.
 
 use std::convert::Infallible;
 use std::pin::Pin;

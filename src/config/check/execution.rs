@@ -2,7 +2,7 @@
 //!
 //! The filter itself sends the request of a detached rule, so that it outlives its client. With
 //! `"detached"`, it goes through the execution listener, a second listener of Envoy with the same
-//! routes. A rule *holds* a body if it buffers all of it before the claim.
+//! routes. To hold a body means to buffer all of it before the claim.
 
 use super::conflicts::most_specific;
 use super::rule::key_sources;

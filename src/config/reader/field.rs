@@ -1,8 +1,8 @@
 //! Reads the members of an object, and detects repeated and unknown names. It doesn't interpret
 //! values.
 //!
-//! A `Field` is one setting. It is *given* if the user wrote a valid value, in a rule or in
-//! `defaults`. Its *effective* value is the given one, or else the built-in default. A path, often
+//! A `Field` is one setting. It is given if the user wrote a valid value, in a rule or in
+//! `defaults`. Its effective value is the given one, or else the built-in default. A path, often
 //! called `at`, says where a setting is written, as in `rules[0].lock_ttl`.
 
 use super::json::{Json, got, quoted};

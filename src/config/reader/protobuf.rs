@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_struct_seen_from_envoy_is_read() {
+    fn a_struct_captured_from_envoy_is_parsed() {
         // {"v":[1,"x"]}, as Envoy 1.40.0 hands it over.
         let bytes = [
             0x0a, 0x17, 0x0a, 0x01, 0x76, 0x12, 0x12, 0x32, 0x10, 0x0a, 0x09, 0x11, 0, 0, 0, 0, 0,

@@ -1,4 +1,4 @@
-//! The words by which a rule chooses what happens to a request.
+//! The enum settings by which a rule chooses what happens to a request.
 
 use crate::config::reader::json::Json;
 use crate::config::reader::problem::Problems;

@@ -1,9 +1,9 @@
 //! Handles a request whose key has the record of another request.
 //!
-//! That is no mistake of the client after a 307 or 308: the redirected request takes the key, and the
-//! redirect gets a record of its own. So the store is asked for a redirect before the request is
-//! refused. A lookup is a release, which never changes another owner's record, and is stale if there
-//! is one.
+//! After a 307 or 308, that is not the client's mistake: the redirected request takes the key, and
+//! the redirect is stored in a separate record. So the filter looks for that record before it
+//! refuses the request. It does so by sending a release, which never changes another owner's
+//! record. The store answers "stale" if the record exists.
 
 use std::time::Duration;
 

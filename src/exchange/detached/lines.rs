@@ -73,8 +73,7 @@ mod tests {
     };
 
     #[test]
-    fn what_goes_to_the_execution_listener_is_the_request_without_what_ends_here_or_steers_a_router()
-     {
+    fn a_detached_request_loses_hop_by_hop_and_router_headers() {
         let sent = |headers: &[(&str, &str)], attempt: u32, protected, has_body| {
             let attempt = (attempt > 1).then(|| attempt.to_string());
             let pseudo = [
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_map_that_is_no_request_or_no_text_is_not_sent() {
+    fn headers_without_pseudo_headers_or_with_invalid_utf8_are_not_sent() {
         assert!(
             execution_lines(
                 &HeaderBlock::from_pairs([("x", "1")]),

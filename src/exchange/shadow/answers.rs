@@ -1,4 +1,4 @@
-//! Counts what `enforce` would have made of the store's answers.
+//! Counts what `enforce` would have done with the store's answers.
 
 use std::rc::Rc;
 

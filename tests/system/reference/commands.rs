@@ -1,7 +1,4 @@
 //! Generates docs/reference/cli.md from the command's `--help` and its manual pages.
-//!
-//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
-//! `make reference` writes the page instead.
 
 use std::path::Path;
 use std::process::Command;

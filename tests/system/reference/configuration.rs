@@ -1,9 +1,7 @@
 //! Generates docs/reference/settings.md from the loader's table of settings and from
 //! `examples.txt`.
 //!
-//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
-//! `make reference` writes the page instead. In `examples.txt`, a line `== PATH PATH …` begins the
-//! YAML that is the example of those settings.
+//! In `examples.txt`, a line `== PATH PATH …` begins the YAML that is the example of those settings.
 
 use idempotency::config::{Kind, Members, Setting, settings};
 use idempotency::http::header_names::{TABLE, Trait};

@@ -1,7 +1,4 @@
 //! Generates docs/reference/findings.md from the table of the codes of `validate`.
-//!
-//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
-//! `make reference` writes the page instead.
 
 use idempotency_lint::Code;
 

@@ -1,8 +1,5 @@
 //! Generates docs/reference/metrics.md from the filter's table, and from what the store service and
 //! `settle` expose.
-//!
-//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
-//! `make reference` writes the page instead.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;

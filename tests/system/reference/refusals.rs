@@ -1,8 +1,5 @@
-//! Generates docs/reference/errors.md from the replies that the filter builds. A `Problem` is a
-//! refusal.
-//!
-//! `page::check` puts each named entry into its block of the page, and fails if the page differs.
-//! `make reference` writes the page instead.
+//! Generates docs/reference/errors.md from the replies that the filter builds, and checks each list
+//! of the kinds of refusal against `REFUSAL_KINDS`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the checks share: the way to send, and what recognises an execution.
+//! What the checks share: how they send requests, and how they recognise an execution.
 
 use std::time::Duration;
 

@@ -1,11 +1,6 @@
 //! The verdicts of `verify` on servers other than this filter, and where the evidence is poor.
 //!
-//! `verify` sends a curl request in several ways, its *checks*, and needs *evidence* of whether a
-//! request ran: a header that marks replays, a counter (`COUNT`), or a value that differs in each
-//! execution (`--distinct`). The mock server is correct, unless its path names a fault.
-//!
-//! `has` asserts a check's verdict and a part of its text, `fails` that this check alone fails, and
-//! `ended` the exit code and how often the service ran.
+//! The mock server is correct, unless its path names a fault.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +16,7 @@ const MARKER: &str = "--replay-header=x-seen-before";
 const UNTIMED: &str = "--skip=hang-up,race";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_of_another_make_passes_and_each_of_its_faults_is_found() {
+async fn a_third_party_server_passes_and_each_of_its_faults_is_found() {
     let service = Service::start(in_process).await;
     let front = mock::start(&service).await;
 
