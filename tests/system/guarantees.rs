@@ -1,9 +1,7 @@
 //! The README's table "What a retry gets", row by row, on a real Envoy: behind `idempotency run`
 //! with the file of `init` and each store, and after `envoy-snippet --into`.
 //!
-//! `Table` is a client that has the assertions of the rows. `SHORT_TIMES` are three rules, for
-//! `/waits`, `/hangs` and `/crash`, that shorten the table's minutes to seconds. `fake_service` is the
-//! service, which counts the executions of each key.
+//! `SHORT_TIMES` are three rules that shorten the table's minutes to seconds.
 
 #![allow(
     clippy::unwrap_used,
@@ -31,12 +29,12 @@ const RETRYING_SHOP: &str = include_str!("released/0.5.0/into-source.yaml");
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_shared_data_until_a_restart() {
     // Without a `store`, the records are in Envoy's memory.
-    let (mut shop, table, fake_service) = Shop::open("").await;
+    let (mut fixture, table, fake_service) = RunFixture::open("").await;
     table.assert_rows_without_a_crash(&fake_service).await;
 
     let (key, request) = new_payment("/pay");
     assert!(table.ask(&request).await.ran());
-    shop.crash().await;
+    fixture.crash().await;
     // The crash loses the record, so the payment runs again. The README names this limit.
     assert!(table.ask(&request).await.ran());
     assert_eq!(fake_service.executions_of(&key), 2);
@@ -45,11 +43,11 @@ async fn the_table_holds_on_shared_data_until_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_redis() {
     let redis = Redis::start().await;
-    let (mut shop, table, fake_service) =
-        Shop::open(&format!("store: redis://{}", redis.addr())).await;
+    let (mut fixture, table, fake_service) =
+        RunFixture::open(&format!("store: redis://{}", redis.addr())).await;
     table.assert_rows_without_a_crash(&fake_service).await;
     table
-        .assert_crash_runs_nothing_again(&fake_service, async || shop.crash().await)
+        .assert_crash_runs_nothing_again(&fake_service, async || fixture.crash().await)
         .await;
 
     assert_a_payment_runs_only_after_redis_resumes(&redis, &table, &fake_service).await;
@@ -78,10 +76,10 @@ async fn assert_a_payment_runs_only_after_redis_resumes(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_table_holds_on_sqlite() {
-    let (mut shop, table, fake_service) = Shop::open("store: records.db").await;
+    let (mut fixture, table, fake_service) = RunFixture::open("store: records.db").await;
     table.assert_rows_without_a_crash(&fake_service).await;
     table
-        .assert_crash_runs_nothing_again(&fake_service, async || shop.crash().await)
+        .assert_crash_runs_nothing_again(&fake_service, async || fixture.crash().await)
         .await;
 }
 
@@ -117,13 +115,13 @@ async fn the_table_holds_in_a_users_own_envoy() {
 }
 
 /// `idempotency run`, in a folder with the `idempotency.yaml` that `init` has written.
-struct Shop {
+struct RunFixture {
     running: Running,
     port: Port,
     folder: TempDir,
 }
 
-impl Shop {
+impl RunFixture {
     /// Starts the command and the service. `store` replaces the line `store:` of the file.
     async fn open(store: &str) -> (Self, Table, FakeService) {
         let (folder, port, service) = (tempfile::tempdir().unwrap(), Port::new(), Port::new());
@@ -149,14 +147,14 @@ impl Shop {
         )
         .unwrap();
 
-        let shop = Self {
+        let fixture = Self {
             running: start(&folder).await,
             port,
             folder,
         };
-        let table = Table::new(&[shop.port.addr()]);
+        let table = Table::new(&[fixture.port.addr()]);
         let fake_service = table.start_service(service.addr()).await;
-        (shop, table, fake_service)
+        (fixture, table, fake_service)
     }
 
     /// Kills the command, waits until its Envoy has ended too, and starts it again.

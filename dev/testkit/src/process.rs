@@ -348,7 +348,7 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
 
 type Order = (Command, mpsc::Sender<io::Result<Child>>);
 
-/// Forks on one thread that lives as long as the process: the death signal of a child is sent when the *thread* that
+/// Forks on one thread that lives as long as the process: the death signal of a child is sent when the thread that
 /// forked it ends, and the threads of tests end early.
 fn spawn(command: Command) -> io::Result<Child> {
     static SPAWNER: LazyLock<mpsc::Sender<Order>> = LazyLock::new(|| {

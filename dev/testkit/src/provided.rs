@@ -1,4 +1,4 @@
-//! The modules and tools that tests need. Make names them in variables; under a plain `cargo test` they are provided here.
+//! The modules and tools that tests need. Make passes them in environment variables; under a plain `cargo test`, this module provides them.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,10 +1,8 @@
-//! Each order of a payment, its charge, a crash and the question, forced with gates.
+//! Forces each order of a payment, its charge, a crash and `settle`'s status query.
 //!
-//! The shop is the service of examples/payments/. The *original* is a payment's first request: it
-//! writes a pending row, has the provider charge the card, and commits the row. A *gate* holds it
-//! at a `Point` until its record has failed. Then `settle` sends the *question*, for which the
-//! service cancels a pending charge at the provider, and answers with the truth: 201 for paid, 402
-//! for declined, or 410 for cancelled.
+//! The original request writes a pending row, has the provider charge the card, and commits the
+//! row. A gate holds it until its record has failed. On the status query, the service cancels a
+//! pending charge, and answers 201 for paid, 402 for declined, or 410 for cancelled.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -18,7 +16,7 @@ use testkit::{
 
 use super::network::Point::{self, *};
 use super::provider::TOO_MUCH;
-use super::shop::{SECRET, Shop, is_final};
+use super::shop::{ExampleShop, SECRET, is_final};
 
 /// The instance that never crashes. Each crash has one of its own.
 const STEADY: usize = 0;
@@ -35,7 +33,7 @@ const CANCELLED: u16 = 410;
 #[tokio::test(flavor = "multi_thread")]
 async fn whenever_the_original_commits_or_crashes_the_client_is_told_what_the_provider_did() {
     // The steady instance, and the instances 1 to 3 for the three crashes.
-    let shop = Shop::open(4).await;
+    let shop = ExampleShop::open(4).await;
     tokio::join!(
         commits_before_the_question(&shop),
         commits_during_the_question(&shop),
@@ -53,13 +51,13 @@ async fn whenever_the_original_commits_or_crashes_the_client_is_told_what_the_pr
     );
 }
 
-async fn commits_before_the_question(shop: &Shop) {
+async fn commits_before_the_question(shop: &ExampleShop) {
     let payment = Stopped::at(shop, "commits-before", AfterCommit).await;
     payment.settles_as(PAID).await;
 }
 
 /// The question finds a pending row, but the charge is made before the cancellation arrives.
-async fn commits_during_the_question(shop: &Shop) {
+async fn commits_during_the_question(shop: &ExampleShop) {
     let payment = Stopped::at(shop, "commits-during", BeforeCharge).await;
     let cancel = payment.gate(BeforeCancel);
     payment.question.open();
@@ -72,7 +70,7 @@ async fn commits_during_the_question(shop: &Shop) {
 
 /// The original and the question run at the same time. The payment may be paid or cancelled, so
 /// the test only checks that the answer agrees with the provider's charges.
-async fn races_with_the_question(shop: &Shop) {
+async fn races_with_the_question(shop: &ExampleShop) {
     let payment = Stopped::at(shop, "races", BeforeRow).await;
     reached(&payment.question).await;
     payment.question.open();
@@ -80,14 +78,14 @@ async fn races_with_the_question(shop: &Shop) {
     payment.settles().await;
 }
 
-async fn charged_before_the_question_and_commits_after_it(shop: &Shop) {
+async fn charged_before_the_question_and_commits_after_it(shop: &ExampleShop) {
     let payment = Stopped::at(shop, "commits-after", AfterCharge).await;
     payment.settles_as(PAID).await;
     let charges = payment.finish_original().await;
     assert_eq!(charges, 1);
 }
 
-async fn is_about_to_charge_during_the_question(shop: &Shop) {
+async fn is_about_to_charge_during_the_question(shop: &ExampleShop) {
     let payment = Stopped::at(shop, "charges-after", BeforeCharge).await;
     payment.settles_as(CANCELLED).await;
     let charges = payment.finish_original().await;
@@ -96,7 +94,7 @@ async fn is_about_to_charge_during_the_question(shop: &Shop) {
 }
 
 /// The service has closed the key, so the late original never calls the provider.
-async fn arrives_after_the_question(shop: &Shop) {
+async fn arrives_after_the_question(shop: &ExampleShop) {
     let payment = Stopped::at(shop, "arrives-after", BeforeRow).await;
     payment.settles_as(CANCELLED).await;
     let charges = payment.finish_original().await;
@@ -104,17 +102,17 @@ async fn arrives_after_the_question(shop: &Shop) {
     assert_eq!(shop.gates.passed(&payment.order, BeforeCharge), 0);
 }
 
-async fn crashes_just_before_the_charge(shop: &Shop, instance: usize) {
+async fn crashes_just_before_the_charge(shop: &ExampleShop, instance: usize) {
     let payment = Stopped::by_a_crash(shop, "crashes-before", BeforeCharge, instance).await;
     payment.settles_as(CANCELLED).await;
 }
 
-async fn crashes_just_after_the_charge(shop: &Shop, instance: usize) {
+async fn crashes_just_after_the_charge(shop: &ExampleShop, instance: usize) {
     let payment = Stopped::by_a_crash(shop, "crashes-after", AfterCharge, instance).await;
     payment.settles_as(PAID).await;
 }
 
-async fn crashes_while_its_charge_is_on_the_way(shop: &Shop, instance: usize) {
+async fn crashes_while_its_charge_is_on_the_way(shop: &ExampleShop, instance: usize) {
     let payment = Stopped::by_a_crash(shop, "crashes-during", BeforeCharge, instance).await;
     let answer = payment.settles_as(CANCELLED).await;
 
@@ -127,7 +125,7 @@ async fn crashes_while_its_charge_is_on_the_way(shop: &Shop, instance: usize) {
     shop.assert_true(&payment.order, &answer);
 }
 
-async fn stays_open_until_the_provider_is_sure(shop: &Shop) {
+async fn stays_open_until_the_provider_is_sure(shop: &ExampleShop) {
     let payment = Stopped::at(shop, "undecided", BeforeCharge).await;
     shop.provider.set_undecided(&payment.order, true);
     payment.question.open();
@@ -146,7 +144,7 @@ async fn stays_open_until_the_provider_is_sure(shop: &Shop) {
     payment.settles_as(PAID).await;
 }
 
-async fn is_declined(shop: &Shop) {
+async fn is_declined(shop: &ExampleShop) {
     let request = shop.payment("declined", TOO_MUCH, STEADY).await;
     Stopped::with(shop, "declined", request, AfterCharge, None)
         .await
@@ -155,7 +153,7 @@ async fn is_declined(shop: &Shop) {
 }
 
 /// The question names the key without its quotes, so the service must store it without them too.
-async fn has_a_key_in_quotes(shop: &Shop) {
+async fn has_a_key_in_quotes(shop: &ExampleShop) {
     let request = shop
         .payment("quoted", AMOUNT, STEADY)
         .await
@@ -167,7 +165,7 @@ async fn has_a_key_in_quotes(shop: &Shop) {
         .await;
 }
 
-async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &Shop) {
+async fn is_closed_only_by_a_signed_and_recent_question_of_its_rule(shop: &ExampleShop) {
     let ask = async |request| {
         send_once(shop.addr_of(STEADY), Protocol::Http1, &request)
             .await
@@ -234,7 +232,7 @@ fn question(key: &str, rule: &str, timestamp: u64, secret: &[u8]) -> Request {
 
 /// A payment whose retry gets 424, while its original and its question wait at their gates.
 struct Stopped<'a> {
-    shop: &'a Shop,
+    shop: &'a ExampleShop,
     order: String,
     request: Request,
     original: Barrier,
@@ -243,7 +241,7 @@ struct Stopped<'a> {
 
 impl<'a> Stopped<'a> {
     /// The original stops at `point`, until the filter's time for it is over.
-    async fn at(shop: &'a Shop, order: &str, point: Point) -> Self {
+    async fn at(shop: &'a ExampleShop, order: &str, point: Point) -> Self {
         Self::with(
             shop,
             order,
@@ -255,7 +253,7 @@ impl<'a> Stopped<'a> {
     }
 
     /// The original stops at `point`, and its instance crashes.
-    async fn by_a_crash(shop: &'a Shop, order: &str, point: Point, instance: usize) -> Self {
+    async fn by_a_crash(shop: &'a ExampleShop, order: &str, point: Point, instance: usize) -> Self {
         Self::with(
             shop,
             order,
@@ -268,7 +266,7 @@ impl<'a> Stopped<'a> {
 
     /// Sends the request, crashes the instance `crash` if there is one, and waits for the 424.
     async fn with(
-        shop: &'a Shop,
+        shop: &'a ExampleShop,
         order: &str,
         request: Request,
         point: Point,

@@ -1,8 +1,7 @@
 //! The points at which a test stops a payment, and a load balancer in front of the service's instances.
 //!
-//! A payment's first request is the *original*. It writes a pending *row* into the service's
-//! database, has the provider charge the card, and makes the row final. If its record fails,
-//! `settle` sends the service a *question* about it. A closed *gate* holds either at a [`Point`].
+//! The original request writes a pending row into the service's database, has the provider charge
+//! the card, and makes the row final. If its record fails, `settle` sends a status query.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

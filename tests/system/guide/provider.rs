@@ -1,7 +1,7 @@
 //! A payment provider that records each charge. It has no idempotency of its own, so a repeated
 //! call charges again, unless its reference is cancelled.
 //!
-//! A *reference* is the service's name for one charge. `/charge` and `/cancel` answer with its
+//! The service identifies each charge by a reference. `/charge` and `/cancel` answer with its
 //! state: paid, declined or cancelled. The gates let a test hold a call before or after its effect.
 
 use std::collections::{BTreeMap, BTreeSet};

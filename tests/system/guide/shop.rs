@@ -1,8 +1,7 @@
 //! Runs the files of examples/payments/ as they are: instances of the service on one database, behind `run --settle`.
 //!
 //! A request goes from the client through Envoy and the load balancer to an instance, which calls
-//! the provider. A *question* is the request by which `settle` asks the service what became of a
-//! failed payment. The example's rule is detached, and gives up on the service after 3 seconds.
+//! the provider. The example's rule is detached, and gives up on the service after 3 seconds.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -27,7 +26,7 @@ pub const SECRET: &[u8] = b"a secret of this test, and no more";
 pub const FINAL_WITHIN: Duration = Duration::from_secs(120);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-pub struct Shop {
+pub struct ExampleShop {
     pub running: Running,
     pub provider: Provider,
     pub gates: Gates,
@@ -46,7 +45,7 @@ struct Instance {
     _port: Port,
 }
 
-impl Shop {
+impl ExampleShop {
     pub async fn open(instance_count: usize) -> Self {
         let (folder, gates, routes) = (
             tempfile::tempdir().unwrap(),

@@ -1,10 +1,8 @@
 //! Payments that time out or crash at random points all get a true answer, without an operator.
 //! `PAYMENTS_SEED` repeats the choice of points.
 //!
-//! A *gate* holds each payment's first request, the *original*, at a `Point` until the client has
-//! got an error. The record is then completed by the service's late answer, or by the *question*
-//! with which `settle` asks the service. The final answer is 201 for paid, or 410 for cancelled.
-//! `assert_true` compares an answer with the charges that the provider has made.
+//! A gate holds each payment's first request until the client has got an error. The service's late
+//! answer or `settle` then completes the record, with 201 for paid or 410 for cancelled.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -17,7 +15,7 @@ use testkit::{
 use tokio::time::sleep;
 
 use super::network::Point::{self, *};
-use super::shop::{FINAL_WITHIN, Shop, is_final};
+use super::shop::{ExampleShop, FINAL_WITHIN, is_final};
 
 const PAYMENTS: usize = 200;
 const AMOUNT: u32 = 100;
@@ -54,15 +52,14 @@ struct Told {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_200_payments_that_time_out_or_crash_each_gets_a_true_final_answer_and_none_is_made_twice()
- {
+async fn payments_that_time_out_or_crash_get_a_true_final_answer_and_are_never_charged_twice() {
     let seed = std::env::var("PAYMENTS_SEED")
         .map_or(std::process::id().into(), |seed| seed.parse().unwrap());
     println!("PAYMENTS_SEED={seed}");
     let mut rng = Rng::new(seed);
     let plans: Vec<Plan> = (0..PAYMENTS).map(|number| plan(number, &mut rng)).collect();
     // The two instances are `STEADY` and `CRASHING`.
-    let shop = Shop::open(2).await;
+    let shop = ExampleShop::open(2).await;
 
     let start = Instant::now();
     let clients = all_at_once(plans.iter().map(|plan| client(&shop, plan)));
@@ -114,7 +111,7 @@ fn plan(number: usize, rng: &mut Rng) -> Plan {
 }
 
 /// Pays as the plan says, and retries until the order is paid.
-async fn client(shop: &Shop, plan: &Plan) -> Told {
+async fn client(shop: &ExampleShop, plan: &Plan) -> Told {
     sleep(plan.start).await;
     let order = plan.order.as_str();
     let request = shop
@@ -167,7 +164,12 @@ async fn client(shop: &Shop, plan: &Plan) -> Told {
 }
 
 /// Sends the original. If `crashes`, its instance is killed once it has reached the gate.
-async fn first_attempt(shop: &Shop, request: &Request, gate: &Barrier, crashes: bool) -> Response {
+async fn first_attempt(
+    shop: &ExampleShop,
+    request: &Request,
+    gate: &Barrier,
+    crashes: bool,
+) -> Response {
     let mut answer = pin!(shop.running.ask(request));
     tokio::select! {
         answer = &mut answer => answer,
@@ -176,7 +178,7 @@ async fn first_attempt(shop: &Shop, request: &Request, gate: &Barrier, crashes: 
 }
 
 /// Somebody who knows only an order number finds its record while it is open, and changes nothing.
-async fn on_call(shop: &Shop) {
+async fn on_call(shop: &ExampleShop) {
     let order = "A-1042";
     let request = shop
         .payment(order, AMOUNT, STEADY)

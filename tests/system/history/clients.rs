@@ -1,7 +1,5 @@
-//! The clients, which retry each key until they have a final answer, and record its history.
-//!
-//! The *ledger* notes each attempt of a client and each execution by the service, for the audit. A
-//! `proxy` is 0 or 1, the index of one of the two addresses.
+//! The clients, which retry each key until they have a final answer, and record its history for the
+//! audit. A `proxy` is 0 or 1, the index of one of the two addresses.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};

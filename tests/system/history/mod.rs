@@ -1,7 +1,6 @@
 //! Clients retry their keys through two proxies while faults of the store and the proxies come in
-//! pairs. No fault makes the store lose an acknowledged write. Afterwards an audit reads the
-//! *history* of all attempts and executions, and reports each broken guarantee, such as a second
-//! run of a key without a *licence*: a reason that the guarantees allow.
+//! pairs. No fault makes the store lose an acknowledged write. Afterwards an audit reads all
+//! attempts and executions, and reports each broken guarantee, such as an unjustified second run.
 //!
 //! This file has the check and its tests on Redis. Without variables, a few fixed pairs run.
 //! `HISTORY_MINUTES` goes through all pairs for that long, in the order of `HISTORY_SEED`.

@@ -1,8 +1,4 @@
 //! The history check on PostgreSQL with a synchronous standby.
-//!
-//! `check` keeps clients retrying through two proxies while `strike` applies each pair of faults,
-//! and then audits that no guarantee was broken. The proxies are two instances of `run`, or Envoys
-//! in front of two store services.
 
 use testkit::{Postgres, Relay};
 

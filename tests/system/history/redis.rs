@@ -1,6 +1,5 @@
-//! The faults of Redis, and the primary and replica that most of them strike.
-//!
-//! The history check in `mod.rs` calls `strike` with two faults at a time, while clients retry.
+//! The faults that the history check applies to Redis, and the primary and replica that most
+//! affect.
 
 use testkit::scratch::Scratch;
 use testkit::{Redis, Relay};

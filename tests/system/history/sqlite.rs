@@ -1,8 +1,4 @@
 //! The history check on an SQLite file, which a single `run` serves.
-//!
-//! `check` keeps clients retrying while `strike` applies each pair of faults, and then audits that
-//! no guarantee was broken. A *knob* of `Disk` makes the writes or the flushes of that process fail
-//! or hang, or moves its clock. The value 0 turns it off.
 
 use super::clients::Clients;
 use super::proxies::{Proxies, Way};

@@ -1,7 +1,4 @@
 //! What `run` says when a request shows that the set-up has a flaw.
-//!
-//! `run` prints a line for each covered request. Requests of the test kit come from the account
-//! `alice`, and `Running::init` writes a file with `init` and runs that.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -119,7 +116,7 @@ rules:
 
 /// The two checks, both about what a browser sees, share one `run`.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_that_cannot_read_a_refusal_gets_one_line_and_server_is_the_services() {
+async fn cors_advice_is_logged_once_and_the_server_header_comes_from_the_service() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     service.respond("/pay", Reply::ok("").header("server", "gunicorn"));
     let running = Running::init(scratch.path(), &url(&service), &[]).await;
@@ -221,7 +218,7 @@ async fn a_service_that_dies_in_its_response_is_not_blamed_for_invalid_http() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_proxy_that_is_not_trusted_gets_one_line() {
+async fn an_untrusted_proxy_is_logged_once() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     // By default `run` trusts loopback, the only address of a test. So this wrapper of Envoy
     // replaces loopback with another network in the generated configuration.
@@ -278,7 +275,7 @@ async fn a_proxy_that_is_not_trusted_gets_one_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_release_statuses_that_has_lost_the_defaults_gets_a_warning() {
+async fn release_statuses_without_the_defaults_get_a_warning() {
     let service = FakeService::start().await;
     let file = format!(
         "run: {{ upstream: '{}', listen: 0 }}\nrules: [{{ name: pay, scope: shared, release_statuses: [409] }}]\n",

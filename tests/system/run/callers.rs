@@ -1,6 +1,4 @@
 //! Callers that `run` knows by a verified token, or by a cookie.
-//!
-//! `Issuer::bearer` makes a valid token for `alice`, with the given claims changed.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -225,7 +223,7 @@ async fn assert_output_has_the_reason_but_no_token(running: &Running, token: &st
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_that_a_server_gives_later_are_used() {
+async fn a_jwks_server_may_start_after_run() {
     let (service, port, issuer) = (FakeService::start().await, Port::new(), Issuer::new());
     // Nothing listens on this port yet.
     let keys = format!("http://{}/.well-known/jwks.json?v=1", port.addr());

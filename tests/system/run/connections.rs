@@ -8,7 +8,7 @@ use testkit::scratch::Scratch;
 use testkit::{FakeService, PATIENCE, Protocol, Request, Tls, eventually, new_payment, send_once};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
+async fn the_connection_limit_follows_the_open_file_limit_and_is_logged() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     let arguments = [
         "run",
@@ -44,7 +44,7 @@ async fn the_limit_of_connections_follows_the_open_files_and_gets_a_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn half_a_head_does_not_hold_up_a_stop_and_a_handshake_must_begin() {
+async fn partial_headers_do_not_delay_a_stop_and_a_silent_tls_client_times_out() {
     // The first instance has TLS, and a client that never begins its handshake. It is checked last,
     // so that its time limit runs meanwhile.
     let (service, tls) = (FakeService::start().await, Tls::new("DNS:localhost"));

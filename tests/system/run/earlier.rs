@@ -1,7 +1,7 @@
 //! The start of `run` compares its configuration with the earlier ones on a shared store.
 //!
-//! `run` keeps a *note* in the store, which lists the configurations whose records may still exist.
-//! A *slip* is an edit by which retries would no longer find their records, here another scope.
+//! `run` keeps a note in the store, which lists the configurations whose records may still exist.
+//! After a breaking change, here another scope, retries would no longer find those records.
 
 use std::process::Command;
 
@@ -84,15 +84,15 @@ async fn warnings_at_stop(mut running: Running) -> String {
 
 /// A changed scope is refused as a reload, and named at each start until it is undone. Another
 /// service on the store neither gets that warning nor takes it away.
-async fn assert_a_slip_is_named(store: &str) -> Service {
+async fn assert_a_breaking_change_is_reported(store: &str) -> Service {
     let (shop, other) = (Service::new(store).await, Service::new(store).await);
     let (key, payment) = new_payment("/pay");
-    let slip = json!({ "scope": [{ "header": "x-account-id" }] });
+    let new_scope = json!({ "scope": [{ "header": "x-account-id" }] });
 
-    // As a reload, the slip is refused.
+    // As a reload, the change is refused.
     let running = shop.start(&json!({})).await;
     let first = running.ask(&payment).await;
-    shop.write(&slip, &json!({ "format": "hash" }));
+    shop.write(&new_scope, &json!({ "format": "hash" }));
     running.wait_output("reload_failed").await;
     assert_eq!(warnings_at_stop(running).await, "");
 
@@ -100,9 +100,9 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
     let neighbour = other.start(&json!({ "namespace": "other" })).await;
     assert_eq!(warnings_at_stop(neighbour).await, "");
 
-    // A start with the slip gets the warning, and so does the next one.
+    // A start with the change gets the warning, and so does the next one.
     for _ in 0..2 {
-        let said = warnings_at_stop(shop.start(&slip).await).await;
+        let said = warnings_at_stop(shop.start(&new_scope).await).await;
         assert!(
             said.contains("(x-account-id in place of x-account-id + a constant), so retries of earlier ones would run again"),
             "{said}"
@@ -110,7 +110,7 @@ async fn assert_a_slip_is_named(store: &str) -> Service {
         assert_eq!(said.matches(WARNING).count(), 1, "{said}");
     }
 
-    // With the slip undone, the record is found again.
+    // With the change undone, the record is found again.
     let running = shop.start(&json!({})).await;
     assert!(first.ran() && running.ask(&payment).await.replays(&first));
     assert_eq!(shop.service.executions_of(&key), 1);
@@ -137,10 +137,11 @@ async fn set_rights(redis: &Redis, rights: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slip_is_named_on_redis_with_the_rights_of_the_filter_alone() {
+async fn a_breaking_change_is_reported_on_redis_with_only_the_filters_permissions() {
     let redis = Redis::start().await;
     set_rights(&redis, FILTER_RIGHTS).await;
-    let shop = assert_a_slip_is_named(&format!("redis://shop@{}", redis.addr())).await;
+    let shop =
+        assert_a_breaking_change_is_reported(&format!("redis://shop@{}", redis.addr())).await;
 
     let note = redis.command("HGET idem:run-configurations note").await;
     assert!(note.contains("x-account-id") && !note.contains(SECRET));
@@ -158,7 +159,7 @@ async fn a_slip_is_named_on_redis_with_the_rights_of_the_filter_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_slip_is_named_on_postgres_with_a_role_that_may_create_nothing() {
+async fn a_breaking_change_is_reported_on_postgres_with_a_role_that_may_create_nothing() {
     let postgres = Postgres::start();
     postgres.sql(idempotency_sql_store::POSTGRES_SCHEMA);
     postgres.sql(
@@ -166,7 +167,7 @@ async fn a_slip_is_named_on_postgres_with_a_role_that_may_create_nothing() {
         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA idempotency_v1 TO shop",
     );
     let store = format!("postgres://shop@{}/postgres", postgres.addr());
-    let shop = assert_a_slip_is_named(&store).await;
+    let shop = assert_a_breaking_change_is_reported(&store).await;
     assert_lists_one_record(&shop);
 
     // A role that can't write the note still reads it, and gets both warnings.

@@ -1,8 +1,5 @@
-//! `idempotency.yaml` with the member `run`: how the subcommands find it, and what `init`,
-//! `validate`, `explain` and the help make of its options.
-//!
-//! `expect(code, text)` asserts the exit code and a part of the output. Nothing listens at
-//! `127.0.0.1:1`.
+//! `idempotency.yaml` with a `run` section: how the subcommands find the file, and how `init`,
+//! `validate`, `explain` and the help treat its options. Nothing listens at `127.0.0.1:1`.
 
 use std::path::Path;
 
@@ -386,8 +383,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
     assert_no_password_of_the_environment_is_written();
 }
 
-/// The *snippet* is what `envoy-snippet` prints for an Envoy of the user's own. Such an Envoy can't
-/// open an SQLite file, so it needs `--store-service`.
+/// The user's own Envoy can't open an SQLite file, so `envoy-snippet` needs `--store-service`.
 fn assert_snippet_leaves_out_the_options_of_run(scratch: &Scratch) {
     let run = |line: &str| run_in(scratch.path(), &line.split(' ').collect::<Vec<_>>());
     run("envoy-snippet idempotency.yaml")

@@ -123,7 +123,7 @@ async fn assert_a_new_key_header_is_not_reloaded(running: &Running, scratch: &Sc
 const INIT: [&str; 4] = ["init", "-", "--upstream", "http://127.0.0.1:1"];
 
 #[test]
-fn a_name_that_would_not_help_or_would_do_harm_is_refused() {
+fn a_useless_or_harmful_header_name_is_refused() {
     for (name, why) in [
         ("X-Idempotency-Key", "a proxy in Go resends"),
         ("x-IDEMPOTENCY-key", "a proxy in Go resends"),

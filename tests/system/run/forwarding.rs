@@ -1,6 +1,6 @@
 //! Which forwarding headers reach the service.
 //!
-//! `run` believes those of a trusted proxy. The tests' clients are on loopback, which is trusted
+//! `run` accepts them from a trusted proxy. The tests' clients are on loopback, which is trusted
 //! unless `--trusted-proxy` is `none`.
 
 use testkit::cli::{Running, url};
@@ -82,7 +82,7 @@ fn assert_client_is_the_peer(seen: &Seen) {
 
 /// The checks share one `run`. Its `--trusted-proxy` lists other addresses, and loopback stays trusted.
 #[tokio::test(flavor = "multi_thread")]
-async fn loopback_is_believed_and_appended_and_no_key_or_fingerprint_depends_on_that() {
+async fn forwarding_headers_from_loopback_are_trusted_and_affect_no_key_or_fingerprint() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     let arguments = [
         "--config",
@@ -133,7 +133,7 @@ async fn assert_a_retry_through_a_proxy_is_replayed(service: &FakeService, runni
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_is_not_trusted_says_nothing_about_its_client() {
+async fn forwarding_headers_from_an_untrusted_peer_are_ignored() {
     let (service, scratch) = (FakeService::start().await, Scratch::new());
     let running = Running::start(
         &url(&service),

@@ -1,7 +1,5 @@
-//! `idempotency init` writes a file that every subcommand takes.
-//!
-//! `init -` prints the file instead of writing it, and `expect(code, text)` asserts the exit code
-//! and a part of the output. Without `--upstream`, the file has the embedded store.
+//! `idempotency init` writes a file that every subcommand accepts. Without `--upstream`, the file
+//! has the embedded store.
 
 use testkit::cli::{Ended, run, run_in};
 use testkit::exit;
@@ -44,7 +42,7 @@ fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
 }
 
 #[test]
-fn one_caller_has_the_rate_with_responses_of_a_kibibyte() {
+fn the_quota_lets_one_caller_reach_the_rate_with_1_kib_responses() {
     let scratch = Scratch::new();
     for (rate, record_ttl) in [(1, "2m"), (10, "24h"), (145, "24h"), (3000, "1h")] {
         let yaml = run(&[
@@ -248,8 +246,6 @@ fn a_rule_that_needs_longer_than_the_others_gets_advice_on_its_route() {
         .expect(0, "give rule slow a route of its own");
 }
 
-/// A *late answer* is a result that comes after `respond_timeout`, when the client has been told to
-/// retry.
 #[test]
 fn only_upstream_turns_on_late_answers_and_labels_and_no_recipe_labels_its_key() {
     let scratch = Scratch::new();

@@ -30,18 +30,18 @@ const CLOSED: &str = "cluster.idempotency-execute.upstream_cx_destroy";
 /// Eight clients pay without a pause, while `run` reloads, renews its certificate and stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
-    let shop = Shop::new().await;
-    let mut running = shop.start().await;
+    let fixture = TlsFixture::new().await;
+    let mut running = fixture.start().await;
     let clients: Vec<_> = (0..CLIENTS)
-        .map(|_| shop.connect(&running))
+        .map(|_| fixture.connect(&running))
         .map(|client| spawn_blocking(|| client.pay_until_refused()))
         .collect();
 
-    change_rules_and_certificate_twice(&shop, &running).await;
+    change_rules_and_certificate_twice(&fixture, &running).await;
 
     // Each late client sends its head before the stop and its body during it, so it runs during it.
     let mut late: Vec<_> = (0..CLIENTS)
-        .map(|_| (shop.connect(&running), unique_key()))
+        .map(|_| (fixture.connect(&running), unique_key()))
         .collect();
     for (client, key) in &mut late {
         client.send_head(key);
@@ -70,17 +70,17 @@ async fn each_key_runs_once_through_reloads_renewals_and_a_stop() {
     keys.push(last_key);
     assert_eq!(running.exit_code().await, Some(0));
 
-    assert_refused_keys_run_after_a_restart(&shop, &refused).await;
+    assert_refused_keys_run_after_a_restart(&fixture, &refused).await;
     for key in &keys {
-        assert_eq!(shop.service.executions_of(key), 1);
+        assert_eq!(fixture.service.executions_of(key), 1);
     }
 }
 
 /// Payments pass before each change.
-async fn change_rules_and_certificate_twice(shop: &Shop, running: &Running) {
+async fn change_rules_and_certificate_twice(fixture: &TlsFixture, running: &Running) {
     for version in 1..=2 {
         wait_for_payments(running).await;
-        shop.write(version);
+        fixture.write(version);
         eventually("the rules and the certificate are new", async || {
             ["reloaded", "renewed"].map(|name| running.events(name).len()) == [version; 2]
         })
@@ -89,9 +89,9 @@ async fn change_rules_and_certificate_twice(shop: &Shop, running: &Running) {
 }
 
 /// No key that was refused at the stop is blocked.
-async fn assert_refused_keys_run_after_a_restart(shop: &Shop, refused: &[String]) {
-    let running = shop.start().await;
-    let mut client = shop.connect(&running);
+async fn assert_refused_keys_run_after_a_restart(fixture: &TlsFixture, refused: &[String]) {
+    let running = fixture.start().await;
+    let mut client = fixture.connect(&running);
     for key in refused {
         assert_eq!(client.pay(key).unwrap(), 200);
     }
@@ -119,22 +119,22 @@ async fn no_payment_waits_behind_a_call_whose_204_has_not_ended() {
 }
 
 /// A service, and the files of a `run` with TLS whose records outlive it.
-struct Shop {
+struct TlsFixture {
     service: FakeService,
     scratch: Scratch,
     certificates: [Tls; 2],
 }
 
-impl Shop {
+impl TlsFixture {
     async fn new() -> Self {
-        let shop = Self {
+        let fixture = Self {
             service: FakeService::start().await,
             scratch: Scratch::new(),
             certificates: ["DNS:localhost"; 2].map(Tls::new),
         };
 
-        shop.write(0);
-        shop
+        fixture.write(0);
+        fixture
     }
 
     /// Each version has the other certificate and a new `execute_timeout`, which changes both the

@@ -1,7 +1,7 @@
 //! `key.format: uuid7` with real clocks and stores.
 //!
-//! Such a key says when it was made. One that is older than the store's memory may have run
-//! already, so it gets 424 with the reason `forgotten`. One from the future gets 400.
+//! A UUIDv7 contains its creation time. A key that is older than the store's records may have run
+//! already, so it gets 424 with the reason `forgotten`. A key from the future gets 400.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -57,7 +57,7 @@ pub async fn start(service: &FakeService, scratch: &Scratch, store: &str, key: V
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_key_of_the_present_runs() {
+async fn a_key_that_is_too_old_or_from_the_future_does_not_run() {
     const DAY: Duration = Duration::from_secs(86_400);
     let (redis, scratch) = (Redis::start().await, Scratch::new());
     let file = scratch.path().join("records.db").display().to_string();

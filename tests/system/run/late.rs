@@ -1,8 +1,7 @@
-//! A request that outlasts its client's time limit, and the id by which it is found.
+//! A request that outlasts its client's time limit, and the `x-request-id` by which it is found.
 //!
 //! After `--timeout`, the client of a detached request gets 504, and the request goes on until
-//! `execute_timeout`. The id is `x-request-id`. `service.hold` makes the service wait until the
-//! barrier opens.
+//! `execute_timeout`.
 
 use serde_json::Value;
 use testkit::cli::{Running, run_in, url};

@@ -1,4 +1,4 @@
-//! What keeps `run` from starting gets one sentence that says what to do.
+//! When a mistake keeps `run` from starting, it prints one sentence that says what to do.
 //!
 //! `run` looks for Envoy after all its other checks. So where a test has no Envoy, the advice on
 //! `ENVOY_PATH` shows that those have passed. `sesame` is the secret that no message may repeat.
@@ -103,7 +103,7 @@ fn with_json_a_mistake_is_one_event() {
     );
 }
 
-/// A *compact* record is a string in Redis, and needs four commands that a hash doesn't.
+/// A compact record is a string in Redis, and needs four commands that a hash doesn't.
 #[test]
 fn a_missing_right_for_compact_records_is_named_and_nothing_is_written() {
     let (scratch, redis) = (Scratch::new(), RedisServer::start());

@@ -1,7 +1,4 @@
-//! `idempotency init --recipe` writes files that `validate --strict` and `run` take.
-//!
-//! A *recipe* is a ready rule for one protocol or one sender of webhooks. `init -` prints the file,
-//! and `expect(code, text)` asserts the exit code and a part of the output.
+//! `idempotency init --recipe` writes files that `validate --strict` and `run` accept.
 
 use std::collections::BTreeSet;
 
@@ -247,7 +244,7 @@ async fn run_protects_a_webhook_and_an_api_with_the_file() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn run_protects_the_form_that_it_suggests() {
+async fn run_protects_the_suggested_form() {
     let (scratch, service) = (Scratch::new(), FakeService::start().await);
     let file = scratch.put(
         "paypal.yaml",

@@ -1,10 +1,7 @@
 //! `run --redis`: its stop, the two formats of records, a Redis Cluster, and its warnings at the
 //! start.
 //!
-//! A record is a Redis *hash*, or a *compact* string, which is the default of `run`. `service.hold`
-//! makes the service wait at a path until the barrier opens, and `running.begin` returns once the
-//! service has the request. The file of `init` has a detached rule, so a request outlives its
-//! client.
+//! The file of `init` has a detached rule, so a request outlives its client.
 
 use std::time::Duration;
 

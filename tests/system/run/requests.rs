@@ -212,7 +212,7 @@ fn assert_files_are_private_and_valid(running: &Running) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_may_start_later_and_inline_it_streams_for_longer_than_the_timeout() {
+async fn a_service_may_start_after_run_and_an_inline_stream_may_outlast_the_timeout() {
     let port = Port::new();
     let arguments = [
         "--scope",

@@ -77,7 +77,7 @@ async fn verify_sends_requests_only_under_the_name_of_the_certificate() {
 }
 
 #[test]
-fn redis_may_have_such_a_certificate() {
+fn redis_may_have_a_self_signed_certificate() {
     let scratch = Scratch::new();
     let Files { certificate, key } = self_signed(&scratch);
     let port = Port::new();

@@ -1,8 +1,8 @@
-//! `run` waits for an Envoy that is at work, and not for one that hangs. The tests set the clock of
-//! the command ahead, through `slow_envoy.c`.
+//! `run` waits for a busy Envoy, but not for one that hangs. The tests set the clock of the command
+//! ahead, through `slow_envoy.c`.
 //!
-//! An Envoy is *at work* while a process of its group uses the CPU. One that is idle for 60 s
-//! hangs.
+//! Envoy counts as busy while a process of its group uses the CPU, and as hung after 60 idle
+//! seconds.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,12 +20,12 @@ const SPIN: &str = ": > busy; while [ -e busy ]; do :; done";
 const DAY: u64 = 86_400;
 
 /// The folder in which the command runs, with its configuration, its clock and its `ENVOY_PATH`.
-struct Site {
+struct SlowEnvoyFixture {
     service: FakeService,
     scratch: Scratch,
 }
 
-impl Site {
+impl SlowEnvoyFixture {
     /// `script` stands in for Envoy, and finds the real one in `$ENVOY`.
     async fn new(script: &str) -> Self {
         let scratch = Scratch::with_files(&[
@@ -122,9 +122,9 @@ async fn a_start_lasts_as_long_as_envoy_works_also_behind_a_script() {
 
 /// While `script` works, the command is alive but not ready. Afterwards it protects payments.
 async fn assert_start_outlasts_a_day_of_work(script: &str) {
-    let site = Site::new(script).await;
+    let fixture = SlowEnvoyFixture::new(script).await;
     let (clients, probes) = (Port::new(), Port::new());
-    let mut process = site.start(&[
+    let mut process = fixture.start(&[
         "--json",
         &format!("--listen={}", clients.addr()),
         &format!("--admin-listen={}", probes.addr()),
@@ -134,18 +134,18 @@ async fn assert_start_outlasts_a_day_of_work(script: &str) {
         response.unwrap()
     };
 
-    site.wait_until_busy().await;
+    fixture.wait_until_busy().await;
     assert_eq!(ask(&probes, &Request::get("/healthz")).await.status, 200);
     assert_eq!(ask(&probes, &Request::get("/readyz")).await.status, 503);
 
-    site.work_for_a_day(&process).await;
+    fixture.work_for_a_day(&process).await;
     process.wait_event("listening").await;
     assert_eq!(ask(&probes, &Request::get("/readyz")).await.status, 200);
 
     let (key, payment) = new_payment("/pay");
     let first = ask(&clients, &payment).await;
     assert!(ask(&clients, &payment).await.replays(&first));
-    assert_eq!(site.service.executions_of(&key), 1);
+    assert_eq!(fixture.service.executions_of(&key), 1);
 
     process.terminate();
     assert_eq!(process.exit_code().await, Some(0));
@@ -153,14 +153,15 @@ async fn assert_start_outlasts_a_day_of_work(script: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_start_is_also_reported_as_text() {
-    let site = Site::new(SPIN).await;
-    let process = site.start(&["--listen=0"]);
+    let fixture = SlowEnvoyFixture::new(SPIN).await;
+    let process = fixture.start(&["--listen=0"]);
 
-    site.wait_until_busy().await;
-    site.skip_until("the report", || {
-        process.output().contains("still waiting for Envoy after ")
-    })
-    .await;
+    fixture.wait_until_busy().await;
+    fixture
+        .skip_until("the report", || {
+            process.output().contains("still waiting for Envoy after ")
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,12 +172,13 @@ async fn a_start_fails_if_envoy_is_stopped_or_only_answers_polls() {
         --config-yaml "admin: { address: { pipe: { path: '${2%/*}/admin.sock' } } }""#;
 
     for script in [": > answers; kill -STOP $$", only_admin] {
-        let site = Site::new(script).await;
-        let mut process = site.start(&["--listen=0"]);
-        let answers = site.scratch.path().join("answers");
+        let fixture = SlowEnvoyFixture::new(script).await;
+        let mut process = fixture.start(&["--listen=0"]);
+        let answers = fixture.scratch.path().join("answers");
         eventually("Envoy runs", async || answers.exists()).await;
 
-        site.skip_until("the command ends", || process.exited().is_some())
+        fixture
+            .skip_until("the command ends", || process.exited().is_some())
             .await;
         let output = process.output();
         assert_eq!(process.exit_code().await, Some(2), "{output}");
@@ -189,8 +191,8 @@ async fn a_start_fails_if_envoy_is_stopped_or_only_answers_polls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
-    let site = Site::new("exec \"$ENVOY\" \"$@\"").await;
-    let running = Running::from_command(site.command(&["--json", "--listen=0"])).await;
+    let fixture = SlowEnvoyFixture::new("exec \"$ENVOY\" \"$@\"").await;
+    let running = Running::from_command(fixture.command(&["--json", "--listen=0"])).await;
 
     // Envoy's process ID is also that of its group.
     let envoy = running.envoy();
@@ -209,14 +211,15 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
     mute();
     let mut work = Command::new("sh")
         .args(["-c", SPIN])
-        .current_dir(site.scratch.path())
+        .current_dir(fixture.scratch.path())
         .process_group(group)
         .spawn()
         .unwrap();
-    site.wait_until_busy().await;
-    site.scratch
+    fixture.wait_until_busy().await;
+    fixture
+        .scratch
         .put("idempotency.yaml", &RULES.replace("/pay", "/"));
-    site.work_for_a_day(&running.process).await;
+    fixture.work_for_a_day(&running.process).await;
     work.wait().unwrap();
 
     unmute();
@@ -226,14 +229,15 @@ async fn a_change_waits_for_an_envoy_that_works_and_fails_on_one_that_hangs() {
 
     // Envoy doesn't answer and no process works, so the next change fails.
     mute();
-    site.scratch.put("idempotency.yaml", RULES);
-    site.skip_until("the change fails", || {
-        running.output().contains("Envoy did not answer")
-    })
-    .await;
+    fixture.scratch.put("idempotency.yaml", RULES);
+    fixture
+        .skip_until("the change fails", || {
+            running.output().contains("Envoy did not answer")
+        })
+        .await;
 
     // The previous rule still covers `/refund`.
     unmute();
     assert!(running.ask(&refund).await.replays(&first));
-    assert_eq!(site.service.executions_of(&key), 1);
+    assert_eq!(fixture.service.executions_of(&key), 1);
 }

@@ -1,9 +1,5 @@
-//! How `envoy-snippet`, which prints a configuration for the user's own Envoy, takes the addresses
-//! of Redis and of the service: as the URLs that `run` takes. Also its advice on a password file
-//! and on the module.
-//!
-//! `expect(code, text)` asserts the exit code and a part of the output. `sesame` is the password,
-//! which no message may repeat.
+//! `envoy-snippet` accepts the same URLs for Redis and the service as `run` does, and gives advice
+//! on a password file and on the module. `sesame` is the password, which no message may repeat.
 
 use std::process::Command;
 

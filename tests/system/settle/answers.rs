@@ -1,11 +1,4 @@
-//! Which records are asked about, and which answers are stored.
-//!
-//! `settle` sends the service a *question* about each open record. Of the mock's answers, `paid()`
-//! is a 201 with `outcome=complete` in the control header, and `noticed()` a 204 without that
-//! header.
-//!
-//! A `Stock` is a store that the test fills. `Record::new(n)` has failed with 500 under the rule
-//! `payments`, with the request ID `req-7` and the labels `secret-key-n` and `secret-caller-n`.
+//! Which records `settle` asks the service about, and which answers it stores.
 
 use std::sync::Arc;
 
@@ -349,8 +342,7 @@ fn assert_audit_lists(audit: &[Value], completed: &[u64]) {
     );
 }
 
-/// `protect` encrypts, or *seals*, labels and responses. The configuration's key has the ID
-/// `2026-12`.
+/// `protect` encrypts labels and responses. The configuration's key has the ID `2026-12`.
 #[tokio::test(flavor = "multi_thread")]
 async fn under_protect_labels_are_opened_and_the_answer_is_sealed() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), seal::protected());

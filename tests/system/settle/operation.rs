@@ -1,10 +1,5 @@
 //! How `settle` behaves at its start and stop, in outages, at reloads, and when one caller has many
 //! open records.
-//!
-//! `settle` sends the service a *question* about each open record. Of the mock's answers, `paid()`
-//! completes the record, and `noticed()` leaves it open. A `Stock` is a store that the test fills:
-//! `Record::new(n)` is a failed payment with the number n and a caller of its own. `wait_asked(n,
-//! times)` waits for that many questions about record n.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -142,7 +137,7 @@ async fn a_caller_whose_questions_hang_holds_up_neither_another_nor_the_stop() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_waits_for_its_file_and_follows_the_configuration() {
+async fn settle_waits_for_the_sqlite_file_and_follows_the_configuration() {
     let (config, service) = (payments(), Service::start(|_, _| paid()).await);
     let file = config.path("records.db");
     let settling = Settling::start(file.to_str().unwrap(), &config, &service).await;
@@ -269,9 +264,8 @@ fn assert_resolve_warns_of_foreign_record(stock: &Stock, other: &Config) {
     run(&[&by_hand[..], &[&other.file()]].concat()).expect(0, "it is another application's");
 }
 
-/// A *pass* is one scan of the whole store.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pass_leaves_redis_most_of_its_time() {
+async fn a_full_scan_leaves_redis_idle_most_of_the_time() {
     let (redis, config, service) = (
         RedisServer::start(),
         payments(),
@@ -312,7 +306,7 @@ fn scan_statistics(redis: &RedisServer) -> (u32, Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn records_that_its_user_may_not_read_do_not_count_as_settled() {
+async fn records_that_the_store_user_may_not_read_do_not_count_as_settled() {
     let (redis, config) = (
         RedisServer::start().writing(RecordFormat::Compact),
         payments(),
@@ -332,7 +326,7 @@ async fn records_that_its_user_may_not_read_do_not_count_as_settled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
+async fn a_mistake_stops_settle_at_the_start_and_no_error_repeats_a_secret() {
     let (redis, service) = (RedisServer::start(), Service::start(|_, _| paid()).await);
     let (url, plain, protected) = (service.url(), payments(), seal::protected());
     // The configuration of a `run` that listens on the port of the service's URL.
@@ -378,7 +372,7 @@ async fn a_mistake_ends_it_at_the_start_and_no_error_repeats_a_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_terminal_stops_it_in_order() {
+async fn a_closed_terminal_stops_settle_gracefully() {
     let (stock, config) = (Stock::Redis(RedisServer::start()), payments());
     let service = Service::start(|_, _| paid()).await;
     stock.add([Record::new(1)]);

@@ -1,7 +1,7 @@
 //! `run --settle`, from `init` to the stop.
 //!
-//! `run` sends the service a *question* about each open record. It stores the answer only if the
-//! record's labels have the key and the caller.
+//! `run` asks the service about each open record. It stores the answer only if the record's labels
+//! have the key and the caller.
 
 use testkit::cli::settle::service::{CONTROL, PAID, SECRET, Service, with_control};
 use testkit::cli::settle::settling::value_of;
@@ -12,16 +12,16 @@ use testkit::files::read;
 use testkit::scratch::Scratch;
 use testkit::{FakeService, RawReply, Reply, Request, eventually, new_payment, refusal};
 
-/// An origin that fails each payment, the service that settles them, and the file of `init`, whose
+/// A service that fails each payment, the endpoint that settles them, and the file of `init`, whose
 /// labels lack `caller`.
-struct Site {
+struct SettleFixture {
     fake_service: FakeService,
     /// It says that each payment is complete, but never answers about `/hangs`.
     service: Service,
     scratch: Scratch,
 }
 
-impl Site {
+impl SettleFixture {
     async fn init() -> Self {
         let fake_service = FakeService::start().await;
         fake_service.respond("/pay", Reply::status(500));
@@ -135,9 +135,9 @@ async fn assert_stops_cleanly(mut running: Running, key: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn run_refuses_to_start_without_the_secret() {
-    let site = Site::init().await;
+    let fixture = SettleFixture::init().await;
 
-    Cli::new(&["run", "--config", &site.file(), "--json"])
+    Cli::new(&["run", "--config", &fixture.file(), "--json"])
         .env("ENVOY_PATH", binary())
         .env_remove("IDEMPOTENCY_SETTLE_SECRET")
         .run()
@@ -149,8 +149,8 @@ async fn run_refuses_to_start_without_the_secret() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn envoy_does_not_inherit_the_secret() {
-    let site = Site::init().await;
-    let running = site.run().await;
+    let fixture = SettleFixture::init().await;
+    let running = fixture.run().await;
 
     let environment = std::fs::read(running.envoy().join("environ")).unwrap();
     assert!(!String::from_utf8_lossy(&environment).contains(SECRET));
@@ -158,11 +158,11 @@ async fn envoy_does_not_inherit_the_secret() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
-    let site = Site::init().await;
-    let running = site.run().await;
+    let fixture = SettleFixture::init().await;
+    let running = fixture.run().await;
     let nameless = fail_without_caller(&running).await;
 
-    site.reload_with_caller(&running).await;
+    fixture.reload_with_caller(&running).await;
     let (key, payment) = fail_payment(&running, "/pay").await;
     wait_until_settled(&running).await;
 
@@ -175,7 +175,7 @@ async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
         ["location", "set-cookie", CONTROL].map(|name| retry.header(name)),
         [Some("/pay/1"), None, None]
     );
-    assert_eq!(site.fake_service.executions_of(&key), 1);
+    assert_eq!(fixture.fake_service.executions_of(&key), 1);
     assert_eq!(running.events("audit")[0]["rule"], "added");
 
     // The record from before the reload still lacks its caller, and stays failed.
@@ -185,11 +185,11 @@ async fn a_retry_gets_the_answer_of_the_service_once_the_rule_has_its_labels() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_question_that_hangs_counts_as_open_and_does_not_prevent_the_stop() {
-    let site = Site::init().await;
-    let running = site.run().await;
+    let fixture = SettleFixture::init().await;
+    let running = fixture.run().await;
     fail_without_caller(&running).await;
 
-    site.reload_with_caller(&running).await;
+    fixture.reload_with_caller(&running).await;
     let (key, _) = fail_payment(&running, "/pay").await;
     fail_payment(&running, "/hangs").await;
     wait_until_settled(&running).await;
@@ -199,7 +199,7 @@ async fn a_question_that_hangs_counts_as_open_and_does_not_prevent_the_stop() {
         let metrics = running.probe("/metrics").await.text();
         // The same page also has the filter's metrics.
         assert!(metrics.contains("\nidempotency_executed"));
-        site.has_hanging_question() && value_of(&metrics, "open_records") == Some(2)
+        fixture.has_hanging_question() && value_of(&metrics, "open_records") == Some(2)
     })
     .await;
     assert_stops_cleanly(running, &key).await;

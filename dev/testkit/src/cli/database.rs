@@ -1,4 +1,4 @@
-//! A database whose records the engine's own requests have made.
+//! A database filled with records by sending requests through the engine.
 
 use std::time::Duration;
 

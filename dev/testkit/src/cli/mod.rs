@@ -1,5 +1,5 @@
-//! Runs the `idempotency` command: [`Cli`] to its end or its prompt, and [`Running`] as a proxy.
-//! The modules have its inputs, and readers of what it shows.
+//! Runs the `idempotency` command: [`Cli`] until it exits or prompts, and [`Running`] as a proxy.
+//! The submodules build its inputs and parse its output.
 
 mod config;
 pub mod config_cases;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::case::{ClientProtocol, Probe};
 use super::forgery::forged_headers;
 use super::scenario::Scenario;
-use super::site::Site;
+use super::site::SharedFixture;
 use super::transport::{Connection, connector};
 use crate::client::{CLIENT_TIMEOUT, h1};
 use crate::{H1, Protocol, Request, Response, Server, send_once, unique_key};
@@ -31,12 +31,12 @@ pub struct Client<'s> {
 }
 
 impl<'s> Client<'s> {
-    pub fn new(site: &Site, scenario: &'s Scenario, probe: &'s Probe) -> Self {
+    pub fn new(fixture: &SharedFixture, scenario: &'s Scenario, probe: &'s Probe) -> Self {
         let connection = Connection {
             source: probe.source.parse().unwrap(),
-            listener: site.address_of(scenario),
+            listener: fixture.address_of(scenario),
             has_proxy_protocol: scenario.has_proxy_protocol(),
-            tls: scenario.has_tls().then(|| connector(&site.tls)),
+            tls: scenario.has_tls().then(|| connector(&fixture.tls)),
         };
 
         Self {

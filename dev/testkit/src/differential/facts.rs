@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::case::{Execution, FOLDER, load};
 use super::client::Exchange;
 use super::scenario::Scenario;
-use super::site::Site;
+use super::site::SharedFixture;
 use super::spans::{self, Span};
 use crate::Seen;
 use crate::client::message::HeaderLine;
@@ -42,9 +42,9 @@ pub struct Run {
 }
 
 impl Records {
-    pub fn read(site: &Site) -> Self {
+    pub fn read(fixture: &SharedFixture) -> Self {
         let mut runs: HashMap<String, Vec<Run>> = HashMap::new();
-        for (host, recorder) in site.services.hosts() {
+        for (host, recorder) in fixture.services.hosts() {
             for request in recorder.requests() {
                 let key = request.header("idempotency-key").unwrap().to_owned();
                 runs.entry(key).or_default().push(Run { host, request });
@@ -53,9 +53,9 @@ impl Records {
 
         Self {
             runs,
-            access_log: lines_by_key(&site.log("access.log")),
-            listeners_log: lines_by_key(&site.log("listeners.log")),
-            spans: spans::collected(&site.services.collector),
+            access_log: lines_by_key(&fixture.log("access.log")),
+            listeners_log: lines_by_key(&fixture.log("listeners.log")),
+            spans: spans::collected(&fixture.services.collector),
         }
     }
 

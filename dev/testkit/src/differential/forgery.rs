@@ -1,4 +1,4 @@
-//! The headers of our own that a client may forge.
+//! The filter's internal headers, which a client may forge.
 
 use envoy_config::blocks::{Pinning, Tracing};
 use idempotency::http::header_names::{

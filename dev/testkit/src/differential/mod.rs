@@ -27,7 +27,7 @@ use self::client::{Client, Exchange};
 use self::comparison::Trial;
 use self::facts::Records;
 use self::scenario::scenarios;
-use self::site::Site;
+use self::site::SharedFixture;
 use crate::envoy::binary_version;
 use crate::{Envoy, Protocol, Request, Seen, eventually, send_once, unique_key};
 
@@ -57,8 +57,8 @@ pub async fn assert_same_meaning(module: &Path) {
     assert!(!cases.is_empty(), "no case has `{wanted}` in its name");
 
     let scenarios = scenarios(&cases, seed);
-    let site = Site::start(&scenarios).await;
-    let bootstrap = site.bootstrap(&scenarios);
+    let fixture = SharedFixture::start(&scenarios).await;
+    let bootstrap = fixture.bootstrap(&scenarios);
     let mut trials = Vec::new();
     for scenario in &scenarios {
         trials.extend(scenario.probes().map(|probe| Trial {
@@ -70,11 +70,11 @@ pub async fn assert_same_meaning(module: &Path) {
         }));
     }
 
-    run_before(&site, bootstrap.clone(), &mut trials).await;
-    let protected = site.protect(&bootstrap, &scenarios, module);
-    run_after(&site, protected, &mut trials).await;
+    run_before(&fixture, bootstrap.clone(), &mut trials).await;
+    let protected = fixture.protect(&bootstrap, &scenarios, module);
+    run_after(&fixture, protected, &mut trials).await;
 
-    let records = Records::read(&site);
+    let records = Records::read(&fixture);
     let failures: Vec<String> = trials
         .iter()
         .filter_map(|trial| trial.failure(&records))
@@ -87,23 +87,23 @@ pub async fn assert_same_meaning(module: &Path) {
         trials.len()
     );
 
-    assert_no_payment_is_mirrored(&site, &trials);
+    assert_no_payment_is_mirrored(&fixture, &trials);
 }
 
-async fn run_before(site: &Site, bootstrap: Value, trials: &mut [Trial<'_>]) {
+async fn run_before(fixture: &SharedFixture, bootstrap: Value, trials: &mut [Trial<'_>]) {
     let envoy = Envoy::shipped(bootstrap).native(false).start().await;
 
     stream::iter(trials.iter_mut())
         .for_each_concurrent(CONCURRENT_REQUESTS, async |trial| {
-            let client = Client::new(site, trial.scenario, trial.probe);
-            trial.before = sample(site, &client, trial.scenario.draws_host()).await;
+            let client = Client::new(fixture, trial.scenario, trial.probe);
+            trial.before = sample(fixture, &client, trial.scenario.draws_host()).await;
         })
         .await;
 
-    wait_for_records(site, &envoy, trials).await;
+    wait_for_records(fixture, &envoy, trials).await;
 }
 
-async fn run_after(site: &Site, bootstrap: Value, trials: &mut [Trial<'_>]) {
+async fn run_after(fixture: &SharedFixture, bootstrap: Value, trials: &mut [Trial<'_>]) {
     let listeners = bootstrap["static_resources"]["listeners"]
         .as_array()
         .unwrap();
@@ -118,8 +118,8 @@ async fn run_after(site: &Site, bootstrap: Value, trials: &mut [Trial<'_>]) {
 
     stream::iter(trials.iter_mut())
         .for_each_concurrent(CONCURRENT_REQUESTS, async |trial| {
-            let client = Client::new(site, trial.scenario, trial.probe);
-            trial.after = sample(site, &client, trial.scenario.draws_host()).await;
+            let client = Client::new(fixture, trial.scenario, trial.probe);
+            trial.after = sample(fixture, &client, trial.scenario.draws_host()).await;
             trial.after.extend(client.send_forgeries().await);
 
             if trial.probe.is_covered() {
@@ -128,13 +128,13 @@ async fn run_after(site: &Site, bootstrap: Value, trials: &mut [Trial<'_>]) {
         })
         .await;
 
-    wait_for_records(site, &envoy, trials).await;
+    wait_for_records(fixture, &envoy, trials).await;
 }
 
 /// Sends the request once. Where Envoy draws the host, it goes on until both hosts have run it.
-async fn sample(site: &Site, client: &Client<'_>, draws_host: bool) -> Vec<Exchange> {
+async fn sample(fixture: &SharedFixture, client: &Client<'_>, draws_host: bool) -> Vec<Exchange> {
     let mut exchanges = vec![client.send().await];
-    if !draws_host || site.services.host_of(&exchanges[0].key).is_none() {
+    if !draws_host || fixture.services.host_of(&exchanges[0].key).is_none() {
         return exchanges;
     }
 
@@ -143,7 +143,7 @@ async fn sample(site: &Site, client: &Client<'_>, draws_host: bool) -> Vec<Excha
         assert!(exchanges.len() < MAX_DRAWS, "only {hosts:?} got requests");
 
         let exchange = client.send().await;
-        hosts.extend(site.services.host_of(&exchange.key));
+        hosts.extend(fixture.services.host_of(&exchange.key));
         exchanges.push(exchange);
     }
 
@@ -151,7 +151,7 @@ async fn sample(site: &Site, client: &Client<'_>, draws_host: bool) -> Vec<Excha
 }
 
 /// Waits until Envoy has written the lines and reported the spans of all requests so far.
-async fn wait_for_records(site: &Site, envoy: &Envoy, trials: &[Trial<'_>]) {
+async fn wait_for_records(fixture: &SharedFixture, envoy: &Envoy, trials: &[Trial<'_>]) {
     // Envoy has one worker, so the lines of this request are the last ones.
     let marker = unique_key();
     let last_request = Request::get(&format!("/{marker}"));
@@ -159,7 +159,7 @@ async fn wait_for_records(site: &Site, envoy: &Envoy, trials: &[Trial<'_>]) {
         .await
         .unwrap();
     for log in ["access.log", "listeners.log"] {
-        eventually("the last line", async || site.log(log).contains(&marker)).await;
+        eventually("the last line", async || fixture.log(log).contains(&marker)).await;
     }
 
     let mut traced: Vec<&Exchange> = trials
@@ -169,7 +169,7 @@ async fn wait_for_records(site: &Site, envoy: &Envoy, trials: &[Trial<'_>]) {
         .collect();
     let deadline = Instant::now() + SPAN_PATIENCE;
     eventually("the spans", async || {
-        let records = Records::read(site);
+        let records = Records::read(fixture);
         traced.retain(|exchange| !records.has_spans_of(exchange));
         traced.is_empty() || Instant::now() > deadline
     })
@@ -177,8 +177,8 @@ async fn wait_for_records(site: &Site, envoy: &Envoy, trials: &[Trial<'_>]) {
 }
 
 /// A mirror would run a payment a second time, so `--into` takes it from the covered requests.
-fn assert_no_payment_is_mirrored(site: &Site, trials: &[Trial<'_>]) {
-    let mirrored = site.services.mirror.requests();
+fn assert_no_payment_is_mirrored(fixture: &SharedFixture, trials: &[Trial<'_>]) {
+    let mirrored = fixture.services.mirror.requests();
     let keys: BTreeSet<&[u8]> = mirrored.iter().filter_map(Seen::key).collect();
 
     for trial in trials.iter().filter(|trial| trial.probe.is_covered()) {

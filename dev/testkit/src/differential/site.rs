@@ -24,14 +24,14 @@ const RULES: &str = "rules:
 ";
 
 /// What the two Envoys use one after the other, so that no address or path differs between them.
-pub struct Site {
+pub struct SharedFixture {
     pub services: Services,
     pub tls: Tls,
     ports: BTreeMap<String, Port>,
     folder: Scratch,
 }
 
-impl Site {
+impl SharedFixture {
     pub async fn start(scenarios: &[Scenario]) -> Self {
         let tls = Tls::new("DNS:shop.test");
         let ports = scenarios

@@ -244,7 +244,7 @@ impl Builder {
             .unwrap_or_else(|log| panic!("Envoy did not start:\n{}", tail(&log)))
     }
 
-    /// Starts Envoy in front of a new origin.
+    /// Starts Envoy in front of a new fake service.
     pub async fn with_service(self) -> (Envoy, FakeService) {
         let service = FakeService::start().await;
         (self.service_addr(service.addr()).start().await, service)

@@ -1,4 +1,4 @@
-//! Real servers that keep records, and the ways to them.
+//! Real servers that keep records, and the gateways and streams that reach them.
 
 pub mod gateway;
 pub mod hints;

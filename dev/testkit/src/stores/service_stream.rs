@@ -1,4 +1,4 @@
-//! A stream to the store service, on which a test sends what a filter would, or would not.
+//! A stream to the store service, on which a test sends valid or invalid messages in place of a filter.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

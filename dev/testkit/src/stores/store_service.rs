@@ -1,4 +1,4 @@
-//! Runs `idempotency serve-store`, and leads an Envoy to it.
+//! Runs `idempotency serve-store`, and connects an Envoy to it.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -276,7 +276,7 @@ fn audit_finds_a_run_without_a_licence() {
 }
 
 #[test]
-fn audit_finds_answers_that_are_not_the_keys() {
+fn audit_finds_answers_that_do_not_belong_to_the_key() {
     let body = |key: &str, nth, variant, length| Body::Made {
         key: key.into(),
         nth,
@@ -354,7 +354,7 @@ fn audit_finds_answers_that_are_not_the_keys() {
 }
 
 #[test]
-fn bytes_of_two_runs_are_strange() {
+fn a_body_that_mixes_two_runs_is_detected() {
     let one = made_body(&mark(KEY, 1, 0), 100);
     let header = mark(KEY, 1, 0);
     assert_eq!(

@@ -23,7 +23,7 @@ use crate::client::h2::{header_lines, header_map};
 use crate::client::message::{HeaderLine, first_value, lines_of};
 use crate::wait::poll_until;
 
-/// Numbers the executions of all origins in this process, so that no two answers look alike.
+/// Numbers the executions of all fake services in this process, so that no two answers look alike.
 static EXECUTION: AtomicU64 = AtomicU64::new(1);
 
 /// The usual backlog of 128 drops connections of a burst.
@@ -367,7 +367,7 @@ impl FakeService {
         Self::start_at(([127, 0, 0, 1], 0).into()).await
     }
 
-    /// Starts at `addr`, which an earlier origin may have used.
+    /// Starts at `addr`, which an earlier service may have used.
     pub async fn start_at(addr: SocketAddr) -> FakeService {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();

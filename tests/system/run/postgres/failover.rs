@@ -1,12 +1,9 @@
 //! `run` on a PostgreSQL primary whose commits wait for a synchronous standby.
-//!
-//! A `Shop` is one `run` with its service. `assert_refuses_new_keys` expects 503 and no execution.
-//! `assert_resumes` expects that the refused keys run once, and that earlier payments are replayed.
 
 use testkit::cli::run;
 use testkit::{Postgres, new_payment};
 
-use super::shop::Shop;
+use super::shop::PaymentsFixture;
 
 /// The server's processes whose commit waits for the standby.
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
@@ -24,28 +21,28 @@ async fn nothing_is_forwarded_before_the_standby_has_its_claim() {
     primary.sql("ALTER ROLE postgres SET client_min_messages = error; ALTER ROLE postgres SET synchronous_commit = local");
     primary.set("synchronous_standby_names", "*");
     // With both in the URL, `run` finds the primary.
-    let mut shop = Shop::open(&format!(
+    let mut fixture = PaymentsFixture::open(&format!(
         "postgres://postgres@{},{}/postgres",
         standby.addr(),
         primary.addr()
     ))
     .await;
 
-    assert_a_paused_standby_stops_new_keys(&mut shop, &primary, &standby).await;
+    assert_a_paused_standby_stops_new_keys(&mut fixture, &primary, &standby).await;
 
     // The standby is down, and a session cancels each wait for it.
     standby.kill();
     let _canceller = primary.hold(&format!(
         "DO $$ BEGIN LOOP PERFORM pg_stat_clear_snapshot(), pg_sleep(0.02); PERFORM pg_cancel_backend(pid) {WAITING}; END LOOP; END $$"
     ));
-    assert_an_unconfirmed_claim_does_not_run(&mut shop).await;
+    assert_an_unconfirmed_claim_does_not_run(&mut fixture).await;
 
     // The primary dies. Service resumes only once the standby is promoted, and nothing is lost.
     primary.kill();
     standby.restart();
-    shop.assert_refuses_new_keys().await;
+    fixture.assert_refuses_new_keys().await;
     standby.sql("SELECT pg_promote()");
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
 fn assert_a_standby_alone_is_refused(standby: &Postgres) {
@@ -65,29 +62,30 @@ fn assert_a_standby_alone_is_refused(standby: &Postgres) {
 
 /// The store gives up on a commit after some seconds, but the server's process goes on waiting.
 async fn assert_a_paused_standby_stops_new_keys(
-    shop: &mut Shop,
+    fixture: &mut PaymentsFixture,
     primary: &Postgres,
     standby: &Postgres,
 ) {
     standby.pause();
-    shop.assert_refuses_new_keys().await;
-    shop.running
+    fixture.assert_refuses_new_keys().await;
+    fixture
+        .running
         .wait_output("still waits for a synchronous standby")
         .await;
-    shop.assert_refuses_new_keys().await;
+    fixture.assert_refuses_new_keys().await;
     // The second refusal has not left a second process waiting.
     assert_eq!(primary.sql(&format!("SELECT count(*) {WAITING}")), "1");
 
     standby.resume();
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
 /// After a cancelled wait, PostgreSQL reports the commit as a success with a warning. The standby
 /// may lack that claim, so neither the request nor its retry may run.
-async fn assert_an_unconfirmed_claim_does_not_run(shop: &mut Shop) {
+async fn assert_an_unconfirmed_claim_does_not_run(fixture: &mut PaymentsFixture) {
     let (_, request) = new_payment("/pay");
-    shop.assert_refuses(request.clone()).await;
-    shop.running.wait_output("a standby may lack it").await;
-    assert!([409, 503].contains(&shop.running.ask(&request).await.status));
-    assert_eq!(shop.executions(&request), 0);
+    fixture.assert_refuses(request.clone()).await;
+    fixture.running.wait_output("a standby may lack it").await;
+    assert!([409, 503].contains(&fixture.running.ask(&request).await.status));
+    assert_eq!(fixture.executions(&request), 0);
 }

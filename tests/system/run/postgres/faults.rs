@@ -1,15 +1,10 @@
-//! A single server in trouble: new keys get 503, nothing is lost, and service resumes.
-//!
-//! The shop is one `run`, which has one payment already. `assert_refuses_new_keys` expects 503 and
-//! no execution. `assert_resumes` expects that the refused keys run once, and that all earlier
-//! payments are replayed. `service.hold` makes the service wait, and `postgres.hold` keeps a
-//! transaction open until `release`.
+//! Faults of a single PostgreSQL server: new keys get 503, nothing is lost, and service resumes.
 
 use testkit::cli::{Running, url};
 use testkit::postgres::PgBouncer;
 use testkit::{Client, FakeService, Postgres, Protocol, Reply, Rng, all_at_once, new_payment};
 
-use super::shop::Shop;
+use super::shop::PaymentsFixture;
 
 /// Functions that stand before the server's own in the search path, and add `fake.jump` to its time.
 const FAKE_CLOCK: &str = "CREATE SCHEMA fake;
@@ -40,35 +35,39 @@ async fn each_fault_gives_503_and_loses_nothing() {
     // With these settings, the kill would lose each commit that the store doesn't make synchronous.
     let mut postgres = Postgres::start_with(&["synchronous_commit=off", "wal_writer_delay=10s"]);
     postgres.sql(FAKE_CLOCK);
-    let mut shop = Shop::open(&postgres.url()).await;
-    shop.running
+    let mut fixture = PaymentsFixture::open(&postgres.url()).await;
+    fixture
+        .running
         .wait_output("it has synchronous_commit off")
         .await;
 
-    crash(&mut postgres, &mut shop).await;
-    crash_in_the_commit_of_a_result(&mut postgres, &mut shop).await;
-    stall(&postgres, &mut shop).await;
-    locked_row(&postgres, &mut shop).await;
-    locked_table(&postgres, &mut shop).await;
-    read_only(&postgres, &mut shop).await;
-    full_disk(&postgres, &mut shop).await;
-    jumps_of_the_clock(&postgres, &mut shop).await;
-    missing_schema(&postgres, &mut shop).await;
+    crash(&mut postgres, &mut fixture).await;
+    crash_in_the_commit_of_a_result(&mut postgres, &mut fixture).await;
+    stall(&postgres, &mut fixture).await;
+    locked_row(&postgres, &mut fixture).await;
+    locked_table(&postgres, &mut fixture).await;
+    read_only(&postgres, &mut fixture).await;
+    full_disk(&postgres, &mut fixture).await;
+    jumps_of_the_clock(&postgres, &mut fixture).await;
+    missing_schema(&postgres, &mut fixture).await;
 }
 
-async fn crash(postgres: &mut Postgres, shop: &mut Shop) {
-    shop.pay(new_payment("/pay").1).await;
+async fn crash(postgres: &mut Postgres, fixture: &mut PaymentsFixture) {
+    fixture.pay(new_payment("/pay").1).await;
     postgres.kill();
-    shop.assert_refuses_new_keys().await;
+    fixture.assert_refuses_new_keys().await;
     // Not even the retry of a completed payment can be answered.
-    assert_eq!(shop.running.ask(&shop.first_payment().0).await.status, 503);
+    assert_eq!(
+        fixture.running.ask(&fixture.first_payment().0).await.status,
+        503
+    );
     postgres.restart();
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
-async fn crash_in_the_commit_of_a_result(postgres: &mut Postgres, shop: &mut Shop) {
-    let (handler, (_, request)) = (shop.service.hold("/slow"), new_payment("/slow"));
-    let pending = shop.running.begin(&shop.service, &request).await;
+async fn crash_in_the_commit_of_a_result(postgres: &mut Postgres, fixture: &mut PaymentsFixture) {
+    let (handler, (_, request)) = (fixture.service.hold("/slow"), new_payment("/slow"));
+    let pending = fixture.running.begin(&fixture.service, &request).await;
 
     // The commit of the result sleeps until the server restarts.
     let start = postgres.sql("SELECT pg_postmaster_start_time()");
@@ -80,22 +79,23 @@ async fn crash_in_the_commit_of_a_result(postgres: &mut Postgres, shop: &mut Sho
     postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')");
     postgres.restart();
 
-    shop.assert_replayed(&request, &pending.finish().await.unwrap())
+    fixture
+        .assert_replayed(&request, &pending.finish().await.unwrap())
         .await;
     end_fault(postgres);
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
-async fn stall(postgres: &Postgres, shop: &mut Shop) {
+async fn stall(postgres: &Postgres, fixture: &mut PaymentsFixture) {
     postgres.pause();
-    shop.assert_refuses_new_keys().await;
+    fixture.assert_refuses_new_keys().await;
     postgres.resume();
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
-async fn locked_row(postgres: &Postgres, shop: &mut Shop) {
-    let (handler, (_, request)) = (shop.service.hold("/locked"), new_payment("/locked"));
-    let pending = shop.running.begin(&shop.service, &request).await;
+async fn locked_row(postgres: &Postgres, fixture: &mut PaymentsFixture) {
+    let (handler, (_, request)) = (fixture.service.hold("/locked"), new_payment("/locked"));
+    let pending = fixture.running.begin(&fixture.service, &request).await;
 
     let _holder =
         postgres.hold("SELECT FROM idempotency_v1.records WHERE open_since IS NOT NULL FOR UPDATE");
@@ -103,60 +103,62 @@ async fn locked_row(postgres: &Postgres, shop: &mut Shop) {
     postgres.wait_for("EXISTS (SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock')");
 
     // The result waits for its row, and another key still runs.
-    shop.pay(new_payment("/pay").1).await;
-    assert!([409, 503].contains(&shop.running.ask(&request).await.status));
+    fixture.pay(new_payment("/pay").1).await;
+    assert!([409, 503].contains(&fixture.running.ask(&request).await.status));
 
     postgres.release();
-    shop.assert_replayed(&request, &pending.finish().await.unwrap())
+    fixture
+        .assert_replayed(&request, &pending.finish().await.unwrap())
         .await;
 }
 
 /// A claim whose request has got 503 is not written when the lock ends.
-async fn locked_table(postgres: &Postgres, shop: &mut Shop) {
+async fn locked_table(postgres: &Postgres, fixture: &mut PaymentsFixture) {
     let rows =
         || postgres.sql("SELECT count(*) FROM idempotency_v1.records WHERE open_since IS NOT NULL");
     let _holder = postgres.hold("LOCK idempotency_v1.records IN SHARE MODE");
-    shop.assert_refuses_new_keys().await;
+    fixture.assert_refuses_new_keys().await;
 
     postgres.release();
-    shop.pay(new_payment("/pay").1).await;
+    fixture.pay(new_payment("/pay").1).await;
     assert_eq!(rows(), "0");
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
 /// A store that can only read still replays.
-async fn read_only(postgres: &Postgres, shop: &mut Shop) {
+async fn read_only(postgres: &Postgres, fixture: &mut PaymentsFixture) {
     postgres.set("default_transaction_read_only", "on");
-    shop.running.wait_output("read-only transaction").await;
-    shop.assert_refuses_new_keys().await;
-    let (request, first) = shop.first_payment();
-    shop.assert_replayed(request, first).await;
+    fixture.running.wait_output("read-only transaction").await;
+    fixture.assert_refuses_new_keys().await;
+    let (request, first) = fixture.first_payment();
+    fixture.assert_replayed(request, first).await;
 
     postgres.set("default_transaction_read_only", "off");
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
 /// A result that can't be committed is stored once there is room again.
-async fn full_disk(postgres: &Postgres, shop: &mut Shop) {
-    let (handler, (_, request)) = (shop.service.hold("/full"), new_payment("/full"));
-    let pending = shop.running.begin(&shop.service, &request).await;
+async fn full_disk(postgres: &Postgres, fixture: &mut PaymentsFixture) {
+    let (handler, (_, request)) = (fixture.service.hold("/full"), new_payment("/full"));
+    let pending = fixture.running.begin(&fixture.service, &request).await;
 
     at_each_commit(
         postgres,
         "RAISE disk_full USING MESSAGE = 'No space left on device'",
     );
     handler.open();
-    shop.assert_refuses_new_keys().await;
-    shop.running.wait_output("No space left on device").await;
+    fixture.assert_refuses_new_keys().await;
+    fixture.running.wait_output("No space left on device").await;
 
     end_fault(postgres);
-    shop.assert_replayed(&request, &pending.finish().await.unwrap())
+    fixture
+        .assert_replayed(&request, &pending.finish().await.unwrap())
         .await;
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
 /// The server's clock jumps while a payment runs, and neither its lease nor any record ends.
-async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
+async fn jumps_of_the_clock(postgres: &Postgres, fixture: &mut PaymentsFixture) {
     // A publication of all tables forbids updates of a table without a primary key or a replica
     // identity. The store must be able to correct its clock in such a database.
     postgres.sql(
@@ -164,14 +166,14 @@ async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
     );
     for days in [40, -40] {
         let path = format!("/jump/{days}");
-        let (handler, (_, request)) = (shop.service.hold(&path), new_payment(&path));
-        let pending = shop.running.begin(&shop.service, &request).await;
+        let (handler, (_, request)) = (fixture.service.hold(&path), new_payment(&path));
+        let pending = fixture.running.begin(&fixture.service, &request).await;
 
         postgres.sql(&format!(
             "UPDATE fake.jump SET length = '{} hours'",
             days * 24
         ));
-        let duplicate = Client::connect(shop.running.addr, Protocol::Http1)
+        let duplicate = Client::connect(fixture.running.addr, Protocol::Http1)
             .await
             .start(&request)
             .await
@@ -181,7 +183,7 @@ async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
             "round(correction / 864e5) = {} FROM idempotency_v1.clock",
             -days
         ));
-        shop.assert_resumes().await;
+        fixture.assert_resumes().await;
 
         handler.open();
         let first = pending.finish().await.unwrap();
@@ -189,21 +191,25 @@ async fn jumps_of_the_clock(postgres: &Postgres, shop: &mut Shop) {
             !duplicate.finish().await.unwrap().ran(),
             "the jump has ended the lease, and the duplicate has run"
         );
-        shop.assert_replayed(&request, &first).await;
+        fixture.assert_replayed(&request, &first).await;
     }
 }
 
-async fn missing_schema(postgres: &Postgres, shop: &mut Shop) {
+async fn missing_schema(postgres: &Postgres, fixture: &mut PaymentsFixture) {
     postgres.sql("ALTER SCHEMA idempotency_v1 RENAME TO gone");
-    shop.running
+    fixture
+        .running
         .wait_output("it has no table idempotency_v1.records")
         .await;
-    shop.assert_refuses_new_keys().await;
-    assert_eq!(shop.running.ask(&shop.first_payment().0).await.status, 503);
+    fixture.assert_refuses_new_keys().await;
+    assert_eq!(
+        fixture.running.ask(&fixture.first_payment().0).await.status,
+        503
+    );
 
     // This fails if the schema was created again.
     postgres.sql("ALTER SCHEMA gone RENAME TO idempotency_v1");
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
 /// The two checks share one PostgreSQL and one `run`.
@@ -259,36 +265,37 @@ async fn assert_a_stop_does_not_wait_for_a_dead_store(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_works_through_pgbouncer_in_transaction_mode() {
+async fn run_works_through_pgbouncer_in_transaction_mode() {
     let mut postgres = Postgres::start_with(&["default_transaction_isolation=serializable"]);
     let pooler = PgBouncer::start(&postgres);
-    let mut shop = Shop::open(&pooler.url()).await;
+    let mut fixture = PaymentsFixture::open(&pooler.url()).await;
 
-    assert_a_large_response_is_replayed(&mut shop).await;
-    assert_one_of_five_duplicates_runs(&shop).await;
+    assert_a_large_response_is_replayed(&mut fixture).await;
+    assert_one_of_five_duplicates_runs(&fixture).await;
 
     // The store also recovers from a crash of the server behind the pooler.
     postgres.kill();
-    shop.assert_refuses_new_keys().await;
+    fixture.assert_refuses_new_keys().await;
     postgres.restart();
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
-async fn assert_a_large_response_is_replayed(shop: &mut Shop) {
-    shop.service
+async fn assert_a_large_response_is_replayed(fixture: &mut PaymentsFixture) {
+    fixture
+        .service
         .respond("/large", Reply::ok(Rng::new(1).bytes(250_000)));
-    shop.pay(new_payment("/large").1).await;
+    fixture.pay(new_payment("/large").1).await;
 }
 
 /// The race is repeated with ten keys.
-async fn assert_one_of_five_duplicates_runs(shop: &Shop) {
+async fn assert_one_of_five_duplicates_runs(fixture: &PaymentsFixture) {
     for _ in 0..10 {
         let (_, request) = new_payment("/pay");
-        let answers = all_at_once((0..5).map(|_| shop.decided(&request))).await;
+        let answers = all_at_once((0..5).map(|_| fixture.decided(&request))).await;
         assert_eq!(
             (
                 answers.iter().filter(|answer| answer.ran()).count(),
-                shop.executions(&request)
+                fixture.executions(&request)
             ),
             (1, 1)
         );

@@ -41,7 +41,7 @@ fn executions_by_key(service: &FakeService) -> HashMap<Vec<u8>, usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_instances_run_each_of_10_000_raced_keys_once_while_it_crashes() {
+async fn two_instances_run_each_of_10_000_raced_keys_once_while_postgres_crashes() {
     let (service, mut postgres) = (FakeService::start().await, Postgres::start());
     let (upstream, store) = (url(&service), postgres.url());
     let arguments = ["--store", &store, "--scope", "shared"];

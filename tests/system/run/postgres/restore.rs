@@ -1,7 +1,4 @@
 //! A restore of PostgreSQL beside a running instance, with the commands of docs/deploy/sql.md.
-//!
-//! The shop is one `run`, which has one payment already. `assert_refuses_new_keys` expects 503, and
-//! `assert_resumes` that refused keys run once and earlier payments are replayed.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -13,7 +10,7 @@ use testkit::postgres::program;
 use testkit::scratch::Scratch;
 use testkit::{FakeService, Postgres, eventually, process};
 
-use super::shop::Shop;
+use super::shop::PaymentsFixture;
 use crate::run::key_age::{Payment, start};
 
 /// The command `name` as docs/deploy/sql.md shows it, with this server and this backup file.
@@ -50,21 +47,21 @@ fn dump_in(scratch: &Scratch) -> String {
 async fn no_restored_key_runs_again_at_any_step_of_a_restore() {
     let (postgres, scratch) = (Postgres::start(), Scratch::new());
     let dump = dump_in(&scratch);
-    let mut shop = Shop::open(&postgres.url()).await;
+    let mut fixture = PaymentsFixture::open(&postgres.url()).await;
     process::run(&mut command_from_manual("pg_dump", &postgres, &dump));
 
-    assert_each_section_of_a_restore_is_safe(&mut shop, &postgres, &dump).await;
-    assert_the_restore_of_the_manual_is_safe(&shop, &postgres, &dump).await;
+    assert_each_section_of_a_restore_is_safe(&mut fixture, &postgres, &dump).await;
+    assert_the_restore_of_the_manual_is_safe(&fixture, &postgres, &dump).await;
 }
 
 /// `pre-data` makes the tables, `data` fills them, and only `post-data` adds the primary key.
 /// Until then, requests get 503.
 async fn assert_each_section_of_a_restore_is_safe(
-    shop: &mut Shop,
+    fixture: &mut PaymentsFixture,
     postgres: &Postgres,
     dump: &str,
 ) {
-    let request = shop.first_payment().0.clone();
+    let request = fixture.first_payment().0.clone();
     let restore = |section: &str| {
         let mut command = program("pg_restore", "/".as_ref());
         process::run(command.args(["--section", section, "--dbname", &postgres.url(), dump]));
@@ -78,30 +75,34 @@ async fn assert_each_section_of_a_restore_is_safe(
     eventually("the table is found without its key", async || {
         assert_eq!(
             (
-                shop.running.ask(&request).await.status,
-                shop.executions(&request)
+                fixture.running.ask(&request).await.status,
+                fixture.executions(&request)
             ),
             (503, 1)
         );
-        shop.running.output().contains("has no primary key")
+        fixture.running.output().contains("has no primary key")
     })
     .await;
     postgres.sql("DELETE FROM idempotency_v1.clock");
 
     restore("data");
-    shop.assert_refuses_new_keys().await;
+    fixture.assert_refuses_new_keys().await;
     restore("post-data");
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
 /// The first payment is retried again and again while the restore runs, and never runs again.
-async fn assert_the_restore_of_the_manual_is_safe(shop: &Shop, postgres: &Postgres, dump: &str) {
-    let (request, first) = shop.first_payment().clone();
+async fn assert_the_restore_of_the_manual_is_safe(
+    fixture: &PaymentsFixture,
+    postgres: &Postgres,
+    dump: &str,
+) {
+    let (request, first) = fixture.first_payment().clone();
     let mut whole = command_from_manual("pg_restore", postgres, dump)
         .spawn()
         .unwrap();
     eventually("the restore ends", async || {
-        assert!(!shop.running.ask(&request).await.ran());
+        assert!(!fixture.running.ask(&request).await.ran());
         whole
             .try_wait()
             .unwrap()
@@ -109,18 +110,18 @@ async fn assert_the_restore_of_the_manual_is_safe(shop: &Shop, postgres: &Postgr
             .is_some()
     })
     .await;
-    shop.assert_replayed(&request, &first).await;
+    fixture.assert_replayed(&request, &first).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_clock_without_its_row_is_named_with_a_remedy_that_works() {
+async fn an_empty_clock_table_is_reported_with_a_remedy_that_works() {
     const CAUSE: &str = "idempotency_v1.clock lacks its row";
     let postgres = Postgres::start();
-    let mut shop = Shop::open(&postgres.url()).await;
+    let mut fixture = PaymentsFixture::open(&postgres.url()).await;
 
     postgres.sql("TRUNCATE idempotency_v1.clock");
-    shop.assert_refuses_new_keys().await;
-    shop.running.wait_output(CAUSE).await;
+    fixture.assert_refuses_new_keys().await;
+    fixture.running.wait_output(CAUSE).await;
 
     // A new start names it too, and doesn't add the row by itself.
     let location = Location::parse(&postgres.url(), ".".as_ref()).unwrap();
@@ -135,7 +136,7 @@ async fn a_clock_without_its_row_is_named_with_a_remedy_that_works() {
     // The message ends with the SQL that mends it.
     let (_, remedy) = message.rsplit_once(": ").unwrap();
     postgres.sql(remedy);
-    shop.assert_resumes().await;
+    fixture.assert_resumes().await;
 }
 
 /// Each key is a UUIDv7, which says when it was made. With `not_before`, an earlier key without a

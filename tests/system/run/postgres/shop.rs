@@ -3,7 +3,7 @@
 use testkit::cli::{Running, url};
 use testkit::{FakeService, PATIENCE, Request, Response, new_payment, poll_until};
 
-pub struct Shop {
+pub struct PaymentsFixture {
     pub service: FakeService,
     pub running: Running,
     /// Each was replayed, so the store has acknowledged its result.
@@ -12,20 +12,20 @@ pub struct Shop {
     refused: Vec<Request>,
 }
 
-impl Shop {
+impl PaymentsFixture {
     /// It has one payment already.
     pub async fn open(store: &str) -> Self {
         let service = FakeService::start().await;
         let running =
             Running::start(&url(&service), &["--store", store, "--scope", "shared"]).await;
-        let mut shop = Self {
+        let mut fixture = Self {
             service,
             running,
             paid: Vec::new(),
             refused: Vec::new(),
         };
-        shop.pay(new_payment("/pay").1).await;
-        shop
+        fixture.pay(new_payment("/pay").1).await;
+        fixture
     }
 
     /// Retries until the answer is neither 503 nor 409.

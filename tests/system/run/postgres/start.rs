@@ -28,7 +28,7 @@ fn assert_refused(store: &str, says: &str) -> Ended {
 
 /// The checks share one PostgreSQL.
 #[test]
-fn a_server_that_it_cannot_use_is_named_with_the_reason() {
+fn an_unusable_server_is_reported_with_the_reason() {
     let mut postgres = Postgres::start();
     // Only `postgres` needs no password. The server has no TLS, and has the schema of a later
     // version.

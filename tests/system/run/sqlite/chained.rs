@@ -1,6 +1,6 @@
 //! Moves to another store as docs/deploy/sql.md says.
 //!
-//! For a while, the `run` of the old store has that of the new store as its upstream. So earlier
+//! For a while, the `run` on the old store forwards to the `run` on the new store. So earlier
 //! payments are still replayed, and new ones get a record in both.
 
 use testkit::FakeService;

@@ -1,8 +1,4 @@
 //! Faults of the file and its disk, one after another under one `run`.
-//!
-//! `Disk` is a folder whose writes, flushes and clock the test controls. Each `Knob` takes an error
-//! number, `STALL`, or a shift of the clock; 0 is normal. A payment is *kept* if its retry is a
-//! replay.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -21,14 +17,14 @@ const A_WHILE: Duration = Duration::from_millis(300);
 const PAGE_BYTES: usize = 4096;
 
 /// A `run` on a disk that can fail, and the payments whose records it must keep.
-struct Site {
+struct FaultyDiskFixture {
     running: Running,
     service: FakeService,
     disk: Disk,
     paid: Vec<Paid>,
 }
 
-impl Site {
+impl FaultyDiskFixture {
     async fn start(service: FakeService, disk: Disk) -> Self {
         let options = [
             "--scope=shared",
@@ -175,8 +171,8 @@ impl Site {
 /// The faults share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
-    let mut site = Site::start(FakeService::start().await, Disk::new()).await;
-    site.assert_replies_follow_the_flush().await;
+    let mut fixture = FaultyDiskFixture::start(FakeService::start().await, Disk::new()).await;
+    fixture.assert_replies_follow_the_flush().await;
 
     for (knob, value, says) in [
         (Knob::Write, libc::ENOSPC, "its disk is full"),
@@ -188,28 +184,33 @@ async fn a_disk_in_trouble_gives_503_and_loses_nothing() {
         (Knob::Flush, libc::EIO, "its disk fails"),
         (Knob::Flush, STALL, "is a flush or a standby stalled?"),
     ] {
-        assert_disk_fault_loses_nothing(&mut site, knob, value, says).await;
+        assert_disk_fault_loses_nothing(&mut fixture, knob, value, says).await;
     }
-    assert_jumps_of_the_clock_lose_nothing(&mut site).await;
-    site.assert_all_survive_a_kill().await;
+    assert_jumps_of_the_clock_lose_nothing(&mut fixture).await;
+    fixture.assert_all_survive_a_kill().await;
 }
 
 /// The fault begins while a payment runs. Its result must be stored once the fault has ended.
-async fn assert_disk_fault_loses_nothing(site: &mut Site, knob: Knob, value: i32, says: &str) {
+async fn assert_disk_fault_loses_nothing(
+    fixture: &mut FaultyDiskFixture,
+    knob: Knob,
+    value: i32,
+    says: &str,
+) {
     let path = format!("/running/{value}/");
-    let ((key, request), barrier) = (new_payment(&path), site.service.hold(&path));
-    let pending = site.running.begin(&site.service, &request).await;
+    let ((key, request), barrier) = (new_payment(&path), fixture.service.hold(&path));
+    let pending = fixture.running.begin(&fixture.service, &request).await;
 
-    site.disk.set(knob, value);
+    fixture.disk.set(knob, value);
     barrier.open();
     let response = pending.finish().await.unwrap();
-    site.outage(says, |disk| disk.set(knob, 0)).await;
+    fixture.outage(says, |disk| disk.set(knob, 0)).await;
 
     eventually("the result is stored", async || {
-        site.running.ask(&request).await.is_replay()
+        fixture.running.ask(&request).await.is_replay()
     })
     .await;
-    site.paid.push(Paid {
+    fixture.paid.push(Paid {
         key,
         request,
         response,
@@ -217,84 +218,90 @@ async fn assert_disk_fault_loses_nothing(site: &mut Site, knob: Knob, value: i32
 }
 
 /// The clock jumps ahead, back, and to the right time.
-async fn assert_jumps_of_the_clock_lose_nothing(site: &mut Site) {
+async fn assert_jumps_of_the_clock_lose_nothing(fixture: &mut FaultyDiskFixture) {
     for days in [400, -400, 0] {
-        site.disk.set(Knob::Seconds, days * DAY);
-        site.assert_all_kept().await;
-        site.paid.push(Paid::at(&site.running, "/pay").await);
+        fixture.disk.set(Knob::Seconds, days * DAY);
+        fixture.assert_all_kept().await;
+        fixture.paid.push(Paid::at(&fixture.running, "/pay").await);
     }
 }
 
 /// The faults share one `run`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_in_trouble_gives_503_and_loses_nothing() {
-    let mut site = Site::start(FakeService::start().await, Disk::new()).await;
+    let mut fixture = FaultyDiskFixture::start(FakeService::start().await, Disk::new()).await;
     // This backup lacks all payments but the first.
-    let backup = site.disk.path("backup.db");
-    site.disk
+    let backup = fixture.disk.path("backup.db");
+    fixture
+        .disk
         .connect()
         .execute("VACUUM INTO ?", [backup.to_str()])
         .unwrap();
 
-    another_program_locks_the_file(&mut site).await;
-    the_file_is_moved_away(&mut site).await;
-    a_backup_is_renamed_over_the_file(&mut site, &backup).await;
-    the_file_is_emptied_or_overwritten(&mut site, &backup).await;
-    pages_of_the_file_are_zeroed(&mut site).await;
-    the_log_is_deleted(&mut site).await;
-    site.assert_all_survive_a_kill().await;
+    another_program_locks_the_file(&mut fixture).await;
+    the_file_is_moved_away(&mut fixture).await;
+    a_backup_is_renamed_over_the_file(&mut fixture, &backup).await;
+    the_file_is_emptied_or_overwritten(&mut fixture, &backup).await;
+    pages_of_the_file_are_zeroed(&mut fixture).await;
+    the_log_is_deleted(&mut fixture).await;
+    fixture.assert_all_survive_a_kill().await;
 }
 
 /// A lock stops new keys, but not replays.
-async fn another_program_locks_the_file(site: &mut Site) {
-    let lock = site.disk.lock();
-    site.assert_all_kept().await;
-    site.outage("another program has locked it", |_| drop(lock))
+async fn another_program_locks_the_file(fixture: &mut FaultyDiskFixture) {
+    let lock = fixture.disk.lock();
+    fixture.assert_all_kept().await;
+    fixture
+        .outage("another program has locked it", |_| drop(lock))
         .await;
 }
 
 /// `run` must not create a new, empty file in its place.
-async fn the_file_is_moved_away(site: &mut Site) {
-    let [file, aside] = ["records.db", "aside.db"].map(|name| site.disk.path(name));
+async fn the_file_is_moved_away(fixture: &mut FaultyDiskFixture) {
+    let [file, aside] = ["records.db", "aside.db"].map(|name| fixture.disk.path(name));
     fs::rename(&file, &aside).unwrap();
-    site.outage("it was deleted or moved", |_| {
-        assert!(!file.exists());
-        fs::rename(&aside, &file).unwrap();
-    })
-    .await;
+    fixture
+        .outage("it was deleted or moved", |_| {
+            assert!(!file.exists());
+            fs::rename(&aside, &file).unwrap();
+        })
+        .await;
 }
 
 /// `run` must not write to the backup.
-async fn a_backup_is_renamed_over_the_file(site: &mut Site, backup: &Path) {
-    let [file, aside] = ["records.db", "aside.db"].map(|name| site.disk.path(name));
+async fn a_backup_is_renamed_over_the_file(fixture: &mut FaultyDiskFixture, backup: &Path) {
+    let [file, aside] = ["records.db", "aside.db"].map(|name| fixture.disk.path(name));
     fs::hard_link(&file, &aside).unwrap();
-    fs::copy(backup, site.disk.path("copy.db")).unwrap();
-    fs::rename(site.disk.path("copy.db"), &file).unwrap();
-    site.outage("another file has taken its place", |_| {
-        assert!(fs::read(&file).unwrap() == fs::read(backup).unwrap());
-        fs::rename(&aside, &file).unwrap();
-    })
-    .await;
+    fs::copy(backup, fixture.disk.path("copy.db")).unwrap();
+    fs::rename(fixture.disk.path("copy.db"), &file).unwrap();
+    fixture
+        .outage("another file has taken its place", |_| {
+            assert!(fs::read(&file).unwrap() == fs::read(backup).unwrap());
+            fs::rename(&aside, &file).unwrap();
+        })
+        .await;
 }
 
 /// `run` must leave the foreign content as it is.
-async fn the_file_is_emptied_or_overwritten(site: &mut Site, backup: &Path) {
-    let file = site.disk.path("records.db");
+async fn the_file_is_emptied_or_overwritten(fixture: &mut FaultyDiskFixture, backup: &Path) {
+    let file = fixture.disk.path("records.db");
     for other in [Vec::new(), fs::read(backup).unwrap()] {
         let whole = fs::read(&file).unwrap();
         fs::write(&file, &other).unwrap();
-        site.outage("it was overwritten or damaged", |_| {
-            assert!(fs::read(&file).unwrap() == other);
-            overwrite(&file, &whole);
-        })
-        .await;
+        fixture
+            .outage("it was overwritten or damaged", |_| {
+                assert!(fs::read(&file).unwrap() == other);
+                overwrite(&file, &whole);
+            })
+            .await;
     }
 }
 
-async fn pages_of_the_file_are_zeroed(site: &mut Site) {
-    let file = site.disk.path("records.db");
+async fn pages_of_the_file_are_zeroed(fixture: &mut FaultyDiskFixture) {
+    let file = fixture.disk.path("records.db");
     // A checkpoint empties SQLite's log, whose copies of the pages would hide the damage.
-    site.disk
+    fixture
+        .disk
         .connect()
         .execute_batch("PRAGMA wal_checkpoint(TRUNCATE)")
         .unwrap();
@@ -304,21 +311,23 @@ async fn pages_of_the_file_are_zeroed(site: &mut Site) {
     overwrite(&file, &damaged);
 
     // A write from another connection makes `run` drop its cached pages.
-    site.disk
+    fixture
+        .disk
         .connect()
         .execute_batch("UPDATE clock SET wall = wall + 1")
         .unwrap();
-    site.outage("it is damaged", |_| overwrite(&file, &whole))
+    fixture
+        .outage("it is damaged", |_| overwrite(&file, &whole))
         .await;
 }
 
 /// A payment after the deletion of SQLite's log joins those that must survive the kill.
-async fn the_log_is_deleted(site: &mut Site) {
-    fs::remove_file(site.disk.path("records.db-wal")).unwrap();
+async fn the_log_is_deleted(fixture: &mut FaultyDiskFixture) {
+    fs::remove_file(fixture.disk.path("records.db-wal")).unwrap();
     let (key, request) = new_payment("/pay");
-    let runs = async || Some(site.running.ask(&request).await).filter(testkit::Response::ran);
+    let runs = async || Some(fixture.running.ask(&request).await).filter(testkit::Response::ran);
     let response = poll_until(PATIENCE, "a new key runs", runs).await;
-    site.paid.push(Paid {
+    fixture.paid.push(Paid {
         key,
         request,
         response,

@@ -1,7 +1,6 @@
 //! A wrong `--store` never creates an empty store, and a file that can't be served is left as it is.
 //!
-//! A *slip* is a mistake in the value of `--store`. If `run` created a new file for it, all retries
-//! would run again. Each test ends at a refusal, with the exit code 2.
+//! If `run` created a new file for a mistyped `--store`, all retries would run again.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -76,7 +75,7 @@ pub fn create(path: &Path) {
 }
 
 #[test]
-fn a_slip_creates_no_file() {
+fn a_mistyped_store_creates_no_file() {
     let scratch = Scratch::new();
     let folder = scratch.path();
     std::fs::create_dir(folder.join("data")).unwrap();
@@ -84,7 +83,7 @@ fn a_slip_creates_no_file() {
     scratch.put("lost.db-wal", "a log");
     let before = contents(folder);
 
-    for slip in [
+    for mistyped in [
         "127.0.0.1:1",
         "localhost:1",
         "localhost",
@@ -96,7 +95,7 @@ fn a_slip_creates_no_file() {
         "",
         " ",
     ] {
-        refused(folder, RUN, slip, "expected a file such as records.db");
+        refused(folder, RUN, mistyped, "expected a file such as records.db");
     }
 
     for (subcommand, store, says) in [
@@ -120,7 +119,7 @@ fn a_slip_creates_no_file() {
 }
 
 #[test]
-fn a_value_that_was_not_filled_in_creates_no_file_but_an_earlier_one_is_kept() {
+fn an_unexpanded_placeholder_creates_no_file_but_an_existing_file_is_kept() {
     let scratch = Scratch::new();
     let start = |value: &str| {
         let config = format!("run:\n  store: {value}\nrules: [{{ name: a, scope: shared }}]");

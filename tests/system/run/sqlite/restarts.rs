@@ -1,6 +1,4 @@
-//! What the next start of `run` finds in its SQLite file. `Paid::at` sends a new payment, and
-//! `assert_kept` checks that its retry is a replay. `Disk` is a folder whose clock the test
-//! controls.
+//! What the next start of `run` finds in its SQLite file.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -185,7 +183,7 @@ fn assert_no_file_contains(folder: &Path, response: &str, key: &str) {
 
 /// The check of the limit uses the process that has started on the restored backup.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_has_what_was_answered_before_it_and_a_file_stops_at_its_limit() {
+async fn a_backup_has_all_earlier_payments_and_the_file_stops_growing_at_its_limit() {
     let (service, disk, scratch) = (FakeService::start().await, Disk::new(), Scratch::new());
     // The quota of 1 GiB is far above `--store-limit`, so the file's limit is reached first.
     let config = json!({"store": {"redis": {"max_bytes": 1 << 30}}, "rules": [{"name": "all", "scope": "shared"}]});
@@ -259,7 +257,7 @@ async fn assert_full_file_refuses_only_new_keys(
 
 /// `IDEMPOTENCY_STORE_URL` names a file, but `--store` overrides it, so no file is created.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_option_also_takes_the_url_of_redis() {
+async fn the_store_option_also_takes_a_redis_url() {
     let (service, redis, scratch) = (
         FakeService::start().await,
         Redis::start().await,

@@ -1,6 +1,5 @@
-//! The size limit of the SQLite file. It counts only the pages in use, and one caller can't fill it
-//! for the others. `Paid::at` sends a new payment, and `assert_kept` checks that its retry is a
-//! replay.
+//! The size limit of the SQLite file. It counts only the pages in use, and one caller can't fill
+//! the file for the others.
 
 use rusqlite::Connection;
 use testkit::cli::{Running, after_script, url};

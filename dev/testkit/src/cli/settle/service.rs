@@ -1,4 +1,4 @@
-//! The endpoint that gets the questions. It checks each signature with another library than the command's.
+//! The endpoint for `settle`'s status queries. It checks each signature with a different library than the command uses.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
