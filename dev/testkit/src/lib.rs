@@ -50,7 +50,7 @@ pub use client::{
 pub use console::Console;
 pub use deployment::{
     Deployment, HeldRequest, Store, ask, ask_until_decided, assert_replayed, assert_runs_once,
-    begin, first_payment, linked, new_payment, on_redis,
+    begin, first_payment, linked, new_payment, on_redis, retry_until,
 };
 pub use envoy::shipped::{documents_of, move_cluster, replace_text, shipped};
 pub use envoy::{BodyWay, Envoy, FilterSpec, ListenerSpec, Wasm};

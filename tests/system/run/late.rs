@@ -7,7 +7,10 @@ use serde_json::Value;
 use testkit::cli::{Running, run_in, url};
 use testkit::files::read;
 use testkit::scratch::Scratch;
-use testkit::{FakeService, PATIENCE, Reply, Request, Response, new_payment, poll_until, refusal};
+use testkit::{
+    FakeService, PATIENCE, Protocol, Reply, Request, Response, new_payment, poll_until, refusal,
+    retry_until,
+};
 
 /// The two checks share one `run`.
 #[tokio::test(flavor = "multi_thread")]
@@ -184,10 +187,9 @@ fn announced_wait_in_seconds(output: &str) -> u32 {
 
 /// The first answer to a retry that is not 409.
 async fn final_answer(running: &Running, request: &Request) -> Response {
-    poll_until(PATIENCE, "the claim ends", async || {
-        Some(running.ask(request).await).filter(|answer| answer.status != 409)
-    })
-    .await
+    let is_final = |answer: &Response| answer.status != 409;
+    let (answer, _) = retry_until(running.addr, Protocol::Http1, request, is_final).await;
+    answer
 }
 
 /// The line that `run` prints for this request.

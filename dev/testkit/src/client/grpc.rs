@@ -5,9 +5,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost::Message;
 
 use crate::client::message::first_value;
-use crate::{
-    Envoy, FakeService, PATIENCE, Protocol, Reply, Request, Response, poll_until, unique_key,
-};
+use crate::{Envoy, FakeService, Protocol, Reply, Request, Response, retry_until, unique_key};
 
 pub const CONTENT_TYPE: &str = "application/grpc";
 /// The length of a message's prefix.
@@ -151,11 +149,9 @@ pub async fn call(envoy: &Envoy, request: &Request) -> Response {
 
 /// Retries while the key is in flight.
 pub async fn call_until_decided(envoy: &Envoy, request: &Request) -> Response {
-    poll_until(PATIENCE, "an answer but in-flight", async || {
-        Some(call(envoy, request).await)
-            .filter(|answer| answer.grpc_kind() != refusal(14, "in-flight"))
-    })
-    .await
+    let is_final = |answer: &Response| answer.grpc_kind() != refusal(14, "in-flight");
+    let (answer, _) = retry_until(envoy.addr(), Protocol::Http2, request, is_final).await;
+    answer
 }
 
 /// Asserts that a retry immediately replays `first`, and that the key executed once.

@@ -193,10 +193,23 @@ pub async fn ask_until_decided(
     proto: Protocol,
     request: &Request,
 ) -> (Response, usize) {
+    retry_until(envoy.addr(), proto, request, |answer| {
+        answer.kind() != (409, Some("in-flight".to_owned()))
+    })
+    .await
+}
+
+pub async fn retry_until(
+    addr: SocketAddr,
+    proto: Protocol,
+    request: &Request,
+    is_final: fn(&Response) -> bool,
+) -> (Response, usize) {
     let mut refused = 0;
-    let decided = poll_until(PATIENCE, "an answer but in-flight", async || {
-        let answer = ask(envoy, proto, request).await;
-        if answer.kind() != (409, Some("in-flight".to_owned())) {
+    let decided = poll_until(PATIENCE, "a final answer", async || {
+        let answer = send_once(addr, proto, request).await;
+        let answer = answer.unwrap_or_else(|e| panic!("{proto:?} {}: {e:?}", request.path));
+        if is_final(&answer) {
             return Some(answer);
         }
         refused += 1;

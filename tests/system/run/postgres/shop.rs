@@ -1,7 +1,7 @@
 //! One instance of `run`, and the payments that went through it.
 
 use testkit::cli::{Running, url};
-use testkit::{FakeService, PATIENCE, Request, Response, new_payment, poll_until};
+use testkit::{FakeService, Protocol, Request, Response, new_payment, retry_until};
 
 pub struct PaymentsFixture {
     pub service: FakeService,
@@ -30,11 +30,9 @@ impl PaymentsFixture {
 
     /// Retries until the answer is neither 503 nor 409.
     pub async fn decided(&self, request: &Request) -> Response {
-        poll_until(PATIENCE, "a final answer", async || {
-            Some(self.running.ask(request).await)
-                .filter(|answer| ![409, 503].contains(&answer.status))
-        })
-        .await
+        let is_final = |answer: &Response| ![409, 503].contains(&answer.status);
+        let (answer, _) = retry_until(self.running.addr, Protocol::Http1, request, is_final).await;
+        answer
     }
 
     /// Sends a request that must run, and whose retry must be a replay.
