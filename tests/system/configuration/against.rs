@@ -33,7 +33,7 @@ fn validate_against_base(new: &str, flags: &[&str]) -> Ended {
 }
 
 #[test]
-fn a_finding_has_its_line_and_the_safe_way_and_can_be_allowed() {
+fn a_finding_has_a_line_and_a_remedy_and_can_be_allowed() {
     let reordered = with_reordered_scope();
 
     validate_against_base(&reordered, &[])

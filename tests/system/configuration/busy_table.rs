@@ -1,9 +1,7 @@
 //! The README's table "What a retry gets" holds while other callers pay, and one sends unusual
 //! requests.
 //!
-//! `Table` sends the requests of each row, to paths such as `/fails` and `/hangs`, and checks the
-//! answers and the executions. The *unusual* requests of `testkit::unusual` are at the limits of
-//! HTTP.
+//! The unusual requests, from `testkit::unusual`, are at the limits of HTTP.
 
 use std::net::SocketAddr;
 
@@ -91,7 +89,7 @@ async fn keep_paying(proxy: SocketAddr, service: FakeService, payer: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_table_holds_through_run() {
+async fn the_readmes_retry_table_holds_under_run() {
     let service = FakeService::start().await;
     let scratch = Scratch::new();
     let config = scratch.put("idempotency.yaml", &rules());
@@ -105,7 +103,7 @@ async fn the_table_holds_through_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_table_holds_in_a_users_file_whose_routes_retry() {
+async fn the_readmes_retry_table_holds_in_a_users_file_whose_routes_retry() {
     let service = FakeService::start().await;
     let mut shop = value_of(SHOP);
     move_cluster(&mut shop, "shop", service.addr());

@@ -1,7 +1,7 @@
 //! `explain` explains the request that curl would send, or names the part that it can't read.
 //!
-//! The tests compare *claims*: the store key and the fingerprint that `explain` computes. Two
-//! requests with the same claim have the same host, path, body and selected headers.
+//! The tests compare the store key and the fingerprint that `explain` computes. If both are equal,
+//! two requests have the same host, path, body and selected headers.
 
 use serde_json::{Value, json};
 use testkit::cli::{Ended, run};
@@ -174,7 +174,7 @@ fn a_variable_in_a_header_that_the_filter_reads_is_an_error() {
 
 /// A HAR file is a browser's saved request. This one has the names of a form's fields, but no body.
 #[test]
-fn a_saved_request_without_the_text_of_its_body_needs_another() {
+fn a_har_request_without_body_text_needs_a_body_from_the_command_line() {
     let request =
         json!({"method": "POST", "url": "http://a.test/", "postData": {"params": [{"name": "a"}]}});
     let scratch = Scratch::new();

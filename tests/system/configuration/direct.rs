@@ -1,8 +1,8 @@
 //! `envoy-snippet`, `validate` and `explain` for direct execution.
 //!
 //! Under `detached_direct`, the filter sends a request straight to the route's cluster, without an
-//! execution listener. It so skips all later filters, and what the route would change. The tests
-//! patch a bootstrap that has no findings, and compare what `validate` then finds.
+//! execution listener. The request therefore skips all later filters, and the route's changes. The
+//! tests patch a bootstrap that has no findings, and compare what `validate` then finds.
 
 use serde_json::{Value, json};
 use testkit::cli::run;
@@ -295,7 +295,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
 }
 
 #[test]
-fn a_route_without_protection_that_a_client_selects_and_a_filter_can_leave_is_found() {
+fn an_unprotected_route_is_reported_if_a_client_can_select_it_and_a_filter_can_reroute() {
     let inline: Value = value_of(&read("envoy/embedded.yaml"));
     let pointer = format!("{MANAGER}/http_filters");
     let ours = inline.pointer(&pointer).unwrap()[0].clone();

@@ -26,7 +26,7 @@ fn plugin_with_execute_else() -> String {
 }
 
 #[test]
-fn only_the_commands_that_make_the_listener_refuse_further_ones() {
+fn only_commands_that_generate_the_execution_listener_refuse_execute_else() {
     let scratch = Scratch::new();
     let file = &scratch.put("plugin.json", &plugin_with_execute_else());
     let bootstrap = &scratch.put("envoy.yaml", &read("envoy/embedded.yaml"));

@@ -45,7 +45,7 @@ fn explain_with_key(arguments: &[&str]) -> Value {
 }
 
 #[test]
-fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
+fn explain_names_the_covering_rule_and_why_the_others_do_not_match() {
     let told = explain_with_key(&["--path", "/x?q=1", "-H", "x-account-id: a"]);
 
     assert_eq!(told["covered"]["rule"], "rest");
@@ -63,7 +63,7 @@ fn the_rule_that_covers_and_the_reasons_of_the_others_are_told() {
 }
 
 #[test]
-fn a_rule_that_matches_too_is_told_which_rule_comes_first() {
+fn a_second_matching_rule_is_shown_with_the_rule_that_precedes_it() {
     let told = explain_with_key(&["--path", "/orders/1", "--authority", "API.example.com:8443"]);
 
     assert_eq!(told["covered"]["rule"], "orders");
@@ -84,7 +84,7 @@ fn a_rule_that_is_off_covers_nothing() {
 }
 
 #[test]
-fn what_passes_and_what_is_refused_is_told_with_its_reason() {
+fn passed_and_refused_requests_are_shown_with_the_reason() {
     let account = ["-H", "x-account-id: a"];
 
     // The filter lets these pass without protection. Each row has the arguments and the reason.
@@ -246,7 +246,7 @@ fn the_same_key_in_two_spellings_is_one_record_and_another_body_is_another_reque
 }
 
 #[test]
-fn a_shadow_keeps_its_own_records_and_credentials_are_not_shown() {
+fn a_shadow_rule_has_separate_records_and_credentials_are_not_shown() {
     assert_a_shadow_rule_has_no_answers_and_its_own_store_key();
     assert_a_credential_in_the_scope_is_not_shown();
 }
@@ -415,7 +415,7 @@ fn the_default_port_of_a_url_is_not_part_of_the_fingerprint() {
 }
 
 #[test]
-fn a_rules_own_status_format_and_service_headers_are_told() {
+fn explain_shows_a_rules_custom_status_format_and_service_headers() {
     let plugin = json!({"store": {"shared_data": {}}, "rules": [{
         "name": "own", "scope": "shared", "statuses": {"missing_key": 428, "mismatch": 400},
         "refusals": {"default": {"body": {"detail": "${refusal}"}}}, "control": {},
@@ -481,7 +481,7 @@ fn a_part_of_the_scope_that_envoy_provides_is_named_with_its_flag() {
 /// In `falling-back.yaml`, a route that takes its cluster from a header runs inline. Those are
 /// `/chosen`, all of `old.test`, and `/either` if the request has that header.
 #[test]
-fn the_execution_is_that_of_the_route() {
+fn explain_shows_the_execution_mode_of_the_matching_route() {
     /// A request, and how two texts of its report begin.
     struct Case {
         host: &'static str,

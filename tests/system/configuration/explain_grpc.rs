@@ -1,7 +1,6 @@
 //! `explain` of gRPC calls, under a rule that takes the key from field 2 of the message.
 //!
-//! The rule compares messages as values, so the order of a map's entries doesn't count. `field`
-//! encodes a protobuf field, and `frame` puts gRPC's length prefix before a message.
+//! The rule compares messages as values, so the order of a map's entries doesn't count.
 
 use serde_json::{Value, json};
 use testkit::cli::{Config, Ended, run};

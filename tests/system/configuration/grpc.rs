@@ -1,8 +1,7 @@
 //! What `validate` finds around a rule with `grpc: protect`, and what `envoy-snippet` prints for one.
 //!
-//! The Wasm module needs a Lua filter right behind it for gRPC: "Lua" is that filter. A *call*
-//! is a gRPC request. `cases.add` takes a file and all the findings that it must have, each as
-//! `SEVERITY/CODE TEXT`, and `cases.check` runs `validate` on each file.
+//! For gRPC, the Wasm module needs a Lua filter right behind it, which the tests call "Lua". Each
+//! case is a file with all its findings, as `SEVERITY/CODE TEXT`.
 
 use envoy_config::lua_source;
 use serde_json::{Value, json};
@@ -347,7 +346,7 @@ fn direct_execution_needs_a_cluster_with_explicit_http2() {
 }
 
 #[test]
-fn a_rule_that_refuses_calls_is_found_beside_a_filter_that_is_there_for_them() {
+fn a_rule_that_rejects_grpc_is_reported_if_the_chain_has_a_grpc_filter() {
     let (protecting, mut cases) = (bootstrap(&["--inline"], &[]), Cases::default());
 
     // Inserts a filter at this place of the chain, and changes the rule to `grpc: reject`.

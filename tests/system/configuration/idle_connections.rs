@@ -69,7 +69,7 @@ async fn a_payment_after_the_services_keep_alive_time_runs_once() {
 
 /// Earlier releases shipped `idle_timeout: 4s`. `&[]` is the list of the expected findings.
 #[test]
-fn the_four_seconds_of_earlier_files_get_no_warning() {
+fn the_earlier_idle_timeout_of_four_seconds_gets_no_warning() {
     let file = read("envoy/embedded.yaml");
 
     let mut cases = Cases::default();

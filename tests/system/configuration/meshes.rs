@@ -1,8 +1,6 @@
-//! `envoy-snippet` prints the way to the store service, and `validate` finds mistakes in it.
+//! `envoy-snippet` prints the connection to the store service, and `validate` finds mistakes in it.
 //!
-//! The *store service* is `serve-store`, through which the filter reaches a database, here by the
-//! cluster `store`. `FILTER` is a configuration that needs a *body reader*, a second instance of
-//! the module in front. Each case is a file with all its findings, as `SEVERITY/CODE TEXT`.
+//! Each case is a file with all its findings, as `SEVERITY/CODE TEXT`.
 
 use testkit::cli::{Ended, run};
 use testkit::exit;

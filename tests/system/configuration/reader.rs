@@ -1,7 +1,6 @@
 //! The subcommands tell the body reader from the filter.
 //!
-//! In a mesh, the module is loaded twice. The first instance, the *body reader*, only hands the
-//! request's body to the second, the filter. `READER` and `FILTER` are their configurations.
+//! In a mesh, the module is loaded twice: first as the body reader, and then as the filter.
 
 use testkit::cli::{Ended, run};
 use testkit::exit;

@@ -1,8 +1,7 @@
 //! `envoy-snippet` compares its result with the file that it replaces, and says how it was made.
 //!
 //! The comparison finds changes that harm the retry of an earlier request. With `--output` alone
-//! they are warnings, and with `--against` an error leaves the old file in place. A *form* is a
-//! kind of output: `--into` a user's bootstrap, `--whole`, or only the parts. `SHOP` has the
+//! they are warnings, and with `--against` an error leaves the old file in place. `SHOP` has the
 //! listener `ingress`, and CORS that allows the header `authorization`.
 
 use serde_json::{Value, json};
@@ -99,7 +98,7 @@ impl Folder {
 }
 
 #[test]
-fn another_scope_is_the_last_warning_in_each_form() {
+fn a_changed_scope_is_the_last_warning_for_each_kind_of_output() {
     for form in [INTO, "--whole", ""] {
         let folder = Folder::generated(form);
         assert_eq!(folder.findings(form), "");
@@ -147,7 +146,7 @@ fn with_against_an_error_writes_nothing_until_it_is_allowed() {
 }
 
 #[test]
-fn rules_for_the_native_module_get_their_own_error() {
+fn into_refuses_rules_for_the_native_module_and_names_execute_cluster() {
     let folder = Folder::new();
     let native = "store: { redis: { url: 'redis://127.0.0.1:1' } }\n";
     let embedded = "store: { shared_data: {} }\nexecute_cluster: idempotency-execute\n";

@@ -1,9 +1,8 @@
-//! The schema and its Markdown tables agree with the loader.
+//! The JSON Schema that `idempotency schema` prints, and its Markdown tables, agree with the
+//! filter's configuration loader.
 //!
-//! The *schema* is the JSON Schema that `idempotency schema` prints, and the *loader* is the
-//! filter's own reader of a configuration. A *place* is the path to a setting, such as `["rules",
-//! "*", "scope"]`. `config_cases` has the configurations of `tests/config/`. The lower bounds on
-//! counts only make sure that a loop has had work.
+//! A setting's path looks like `["rules", "*", "scope"]`. The lower bounds on counts only make sure
+//! that a loop has had work.
 
 use std::collections::BTreeSet;
 
@@ -142,28 +141,28 @@ fn the_schema_refuses_every_bad_configuration_that_a_schema_can_refuse() {
 }
 
 /// Builds a configuration with `value` at a schema path, where `*` is the first item.
-fn with(place: &[&str], value: Value) -> Value {
+fn with(path: &[&str], value: Value) -> Value {
     let rule = json!({"name": "r", "scope": "shared"});
     let mut config = json!({"store": {"shared_data": {}}, "rules": [rule]});
 
     // Each setting of a store needs a store of its kind around it.
-    if place.first() == Some(&"store") {
-        config["store"] = if place.get(2) == Some(&"gateway") {
+    if path.first() == Some(&"store") {
+        config["store"] = if path.get(2) == Some(&"gateway") {
             json!({"redis": {"cluster": "c", "gateway": {"dialect": "upstash_resp2"}}})
-        } else if place.get(2) == Some(&"min_replicas") {
+        } else if path.get(2) == Some(&"min_replicas") {
             json!({"redis": {"url": "redis://127.0.0.1"}})
-        } else if place.get(2) == Some(&"url") {
+        } else if path.get(2) == Some(&"url") {
             json!({"redis": {}})
-        } else if place.get(1) == Some(&"redis") {
+        } else if path.get(1) == Some(&"redis") {
             json!({"redis": {"cluster": "c"}})
         } else {
             json!({"shared_data": {}})
         };
     }
 
-    // Walk to the place, and create what is missing on the way.
+    // Follow the path, and create what is missing on the way.
     let mut at = &mut config;
-    for (index, name) in place.iter().enumerate() {
+    for (index, name) in path.iter().enumerate() {
         at = if *name == "*" {
             if !at.is_array() {
                 *at = json!([{}]);
@@ -178,7 +177,7 @@ fn with(place: &[&str], value: Value) -> Value {
         // These two objects have a required member.
         if *name == "cors" {
             *at = json!({"origins": ["https://shop.example"]});
-        } else if place[..index].last() == Some(&"refusals") {
+        } else if path[..index].last() == Some(&"refusals") {
             *at = json!({"body": {}});
         }
     }
@@ -203,45 +202,45 @@ fn refusals(config: &Value) -> Vec<(String, String)> {
     }
 }
 
-/// Every object of the schema with its place.
+/// Every object of the schema with its path.
 fn objects(schema: &Value) -> Vec<(Vec<&str>, &Map<String, Value>)> {
     let mut found = Vec::new();
     let mut open = vec![(Vec::new(), schema)];
-    while let Some((place, node)) = open.pop() {
+    while let Some((path, node)) = open.pop() {
         for branch in node["anyOf"]
             .as_array()
             .into_iter()
             .flatten()
-            .filter(|_| !place.is_empty())
+            .filter(|_| !path.is_empty())
         {
-            open.push((place.clone(), branch));
+            open.push((path.clone(), branch));
         }
 
         if node["items"].is_object() {
-            open.push(([&place[..], &["*"]].concat(), &node["items"]));
+            open.push(([&path[..], &["*"]].concat(), &node["items"]));
         }
 
         if let Some(properties) = node["properties"]
             .as_object()
             .filter(|_| node["type"] == "object")
         {
-            open.extend(members(&place, properties));
-            found.push((place, properties));
+            open.extend(members(&path, properties));
+            found.push((path, properties));
         }
     }
     found
 }
 
-/// The members of an object in snake case, each with its place.
+/// The members of an object in snake case, each with its path.
 fn members<'a>(
-    place: &[&'a str],
+    path: &[&'a str],
     properties: &'a Map<String, Value>,
 ) -> Vec<(Vec<&'a str>, &'a Value)> {
     let members = properties
         .iter()
         .filter(|(name, _)| !name.contains(char::is_uppercase));
     members
-        .map(|(name, value)| ([place, &[name]].concat(), value))
+        .map(|(name, value)| ([path, &[name]].concat(), value))
         .collect()
 }
 
@@ -251,18 +250,18 @@ fn the_schema_names_exactly_the_fields_that_the_loader_knows() {
     let objects = objects(&schema);
     assert!(objects.len() > 12, "{}", objects.len());
 
-    for (place, properties) in objects {
+    for (path, properties) in objects {
         // The loader's refusal of an unknown field lists those that it knows.
-        let config = with(&place, json!({"quite_another_name": 1}));
+        let config = with(&path, json!({"quite_another_name": 1}));
         let refusals = refusals(&config);
         let known = refusals
             .iter()
-            .find_map(|(path, message)| {
+            .find_map(|(error_path, message)| {
                 message
                     .strip_prefix("unknown field, expected one of: ")
-                    .filter(|_| path.ends_with("quite_another_name"))
+                    .filter(|_| error_path.ends_with("quite_another_name"))
             })
-            .unwrap_or_else(|| panic!("{place:?}: {refusals:?}"));
+            .unwrap_or_else(|| panic!("{path:?}: {refusals:?}"));
         let known: BTreeSet<&str> = known.split(", ").collect();
 
         let described: BTreeSet<&str> = properties
@@ -270,14 +269,14 @@ fn the_schema_names_exactly_the_fields_that_the_loader_knows() {
             .map(String::as_str)
             .filter(|name| !name.contains(char::is_uppercase))
             .collect();
-        assert_eq!(described, known, "{place:?}");
+        assert_eq!(described, known, "{path:?}");
 
         // Each name with an underscore is also there in camel case.
         let camel = properties.len() - described.len();
         assert_eq!(
             camel,
             known.iter().filter(|name| name.contains('_')).count(),
-            "{place:?}"
+            "{path:?}"
         );
     }
 }
@@ -286,12 +285,12 @@ fn the_schema_names_exactly_the_fields_that_the_loader_knows() {
 fn settings(schema: &Value) -> Vec<(Vec<&str>, &Value)> {
     objects(schema)
         .iter()
-        .flat_map(|(place, properties)| members(place, properties))
+        .flat_map(|(path, properties)| members(path, properties))
         .collect()
 }
 
 /// Whether the loader rejects the value itself, rather than a combination.
-fn is_refused(place: &[&str], value: Value) -> bool {
+fn is_refused(path: &[&str], value: Value) -> bool {
     let own = [
         "expected an integer from",
         "expected a status from",
@@ -299,22 +298,24 @@ fn is_refused(place: &[&str], value: Value) -> bool {
         "expected a number and a unit",
         "expected \"",
     ];
-    let name = place.last().unwrap();
-    refusals(&with(place, value))
+    let name = path.last().unwrap();
+    refusals(&with(path, value))
         .iter()
-        .any(|(path, message)| path.ends_with(name) && own.iter().any(|own| message.contains(own)))
+        .any(|(error_path, message)| {
+            error_path.ends_with(name) && own.iter().any(|own| message.contains(own))
+        })
 }
 
 #[test]
-fn the_schemas_bounds_and_words_are_the_loaders() {
+fn the_schema_and_the_loader_have_the_same_bounds_and_enum_values() {
     let (mut integers, mut durations, mut choices) = (0, 0, 0);
 
-    for (place, setting) in settings(&schema()) {
+    for (path, setting) in settings(&schema()) {
         if let (Some(least), Some(most)) =
             (setting["minimum"].as_u64(), setting["maximum"].as_u64())
         {
             integers += 1;
-            assert_integer_bounds(&place, least, most);
+            assert_integer_bounds(&path, least, most);
         }
 
         // JSON Schema has no bounds for durations, so the schema has members of its own for them.
@@ -322,7 +323,7 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
             (setting["x-minimum"].as_str(), setting["x-maximum"].as_str())
         {
             durations += 1;
-            assert_duration_bounds(&place, least, most);
+            assert_duration_bounds(&path, least, most);
         }
 
         if let Some(words) = setting["enum"]
@@ -330,7 +331,7 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
             .filter(|_| setting["type"] != "boolean")
         {
             choices += 1;
-            assert_exactly_these_words(&place, words);
+            assert_exactly_these_words(&path, words);
         }
     }
 
@@ -341,23 +342,19 @@ fn the_schemas_bounds_and_words_are_the_loaders() {
 }
 
 /// The loader accepts an integer at its bounds, and refuses one just beyond them.
-fn assert_integer_bounds(place: &[&str], least: u64, most: u64) {
+fn assert_integer_bounds(path: &[&str], least: u64, most: u64) {
     for (value, refused) in [
         (json!(least), false),
         (json!(most), false),
         (json!(most + 1), true),
         (json!(i128::from(least) as i64 - 1), true),
     ] {
-        assert_eq!(
-            is_refused(place, value.clone()),
-            refused,
-            "{place:?} {value}"
-        );
+        assert_eq!(is_refused(path, value.clone()), refused, "{path:?} {value}");
     }
 }
 
 /// The loader accepts a duration at its bounds, and refuses one that is 1 ms beyond them.
-fn assert_duration_bounds(place: &[&str], least: &str, most: &str) {
+fn assert_duration_bounds(path: &[&str], least: &str, most: &str) {
     let millis = |text| parse_duration(text).unwrap().as_millis().cast_signed();
     let (below, above) = (millis(least) - 1, millis(most) + 1);
     for (value, refused) in [
@@ -366,22 +363,18 @@ fn assert_duration_bounds(place: &[&str], least: &str, most: &str) {
         (format!("{below}ms"), true),
         (format!("{above}ms"), true),
     ] {
-        assert_eq!(
-            is_refused(place, json!(value)),
-            refused,
-            "{place:?} {value}"
-        );
+        assert_eq!(is_refused(path, json!(value)), refused, "{path:?} {value}");
     }
 }
 
 /// The loader accepts each of these words, and knows no other.
-fn assert_exactly_these_words(place: &[&str], words: &[Value]) {
+fn assert_exactly_these_words(path: &[&str], words: &[Value]) {
     for word in words {
-        assert!(!is_refused(place, word.clone()), "{place:?} {word}");
+        assert!(!is_refused(path, word.clone()), "{path:?} {word}");
     }
 
     // The loader's refusal of another word lists those that it knows, each in quotes.
-    let listed = refusals(&with(place, json!("quite another word")));
+    let listed = refusals(&with(path, json!("quite another word")));
     let words: BTreeSet<&str> = words.iter().filter_map(Value::as_str).collect();
     let (_, message) = listed
         .iter()
@@ -389,7 +382,7 @@ fn assert_exactly_these_words(place: &[&str], words: &[Value]) {
         .unwrap();
     let expected = message.split("expected ").nth(1).unwrap();
     let known: BTreeSet<&str> = expected.split('"').skip(1).step_by(2).collect();
-    assert_eq!(words, known, "{place:?}");
+    assert_eq!(words, known, "{path:?}");
 }
 
 #[test]
@@ -402,16 +395,16 @@ fn a_default_that_is_written_out_changes_nothing() {
     };
 
     let mut count = 0;
-    for (place, setting) in settings(&schema()) {
+    for (path, setting) in settings(&schema()) {
         let Some(default) = setting.get("default") else {
             continue;
         };
 
         // Load the object that holds the setting once without it, and once with its default.
-        let (holder, name) = place.split_at(place.len() - 1);
+        let (holder, name) = path.split_at(path.len() - 1);
         let without = loaded(&with(holder, json!({})));
         let written = loaded(&with(holder, json!({ name[0]: default })));
-        assert_eq!(format!("{without:?}"), format!("{written:?}"), "{place:?}");
+        assert_eq!(format!("{without:?}"), format!("{written:?}"), "{path:?}");
         count += 1;
     }
 
@@ -432,12 +425,12 @@ fn the_markdown_has_seven_tables_with_a_row_for_each_setting() {
     );
     assert_eq!(tables.matches("<!-- end of settings -->\n").count(), 7);
 
-    for (place, _) in settings(&schema()) {
+    for (path, _) in settings(&schema()) {
         // The members of `refusals` share one table.
-        if place.iter().rev().nth(1) != Some(&"refusals") {
+        if path.iter().rev().nth(1) != Some(&"refusals") {
             assert!(
-                tables.contains(&format!("{}` | ", place.last().unwrap())),
-                "{place:?}"
+                tables.contains(&format!("{}` | ", path.last().unwrap())),
+                "{path:?}"
             );
         }
     }

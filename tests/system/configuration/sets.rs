@@ -1,7 +1,7 @@
-//! `validate` takes paths, places of `--allow` and modules from its working directory and its environment.
+//! How `validate` resolves file paths, `--allow` locations and modules from its working directory
+//! and its environment.
 //!
-//! Files that are given together are checked as one set. `filter()` is a `WasmPlugin` without
-//! findings, and `routes(NAME)` a `VirtualService` in the namespace `shop`, with unsafe retries on
+//! Files that are given together are checked as one set. `routes(NAME)` has its unsafe retries on
 //! line 7.
 
 use serde_json::json;
@@ -95,7 +95,7 @@ fn routes_that_are_checked_separately_belong_to_no_filter() {
 /// `a.yaml` takes its routes from `rds/routes.yaml`, so their retries count. Those of `x.yaml`
 /// don't.
 #[test]
-fn a_bootstrap_has_no_neighbours_but_its_xds_files() {
+fn a_bootstrap_is_checked_together_with_its_xds_files_only() {
     let scratch = Scratch::with_files(&[
         ("envoy/a.yaml", &read("envoy/detached-rds.yaml")),
         (
@@ -138,7 +138,7 @@ fn two_files_with_retries() -> Scratch {
 }
 
 #[test]
-fn allow_names_one_place_and_says_what_it_did_not_find() {
+fn allow_can_target_one_location_and_reports_a_location_that_matches_nothing() {
     let scratch = two_files_with_retries();
 
     // Each of these names the finding of a.yaml, so only that of b.yaml is left.

@@ -1,7 +1,6 @@
 //! What `envoy-snippet` prints passes `validate`, and a real Envoy loads it and serves a request.
 //!
-//! With `--whole` it prints a bootstrap, and otherwise only the *parts* to paste into one. A
-//! *topology* is the way to the store.
+//! With `--whole` it prints a bootstrap, and otherwise only the parts to paste into one.
 
 use std::process::Command;
 
@@ -101,7 +100,7 @@ fn a_rule_of_any_size_needs_no_larger_buffer() {
 /// `validated_bootstrap` asserts that the file passes `validate --strict`. Without
 /// `trust_route_retries`, the route gets no retry policy.
 #[test]
-fn the_snippet_of_the_quick_start_has_nothing_to_find() {
+fn the_snippet_of_the_quick_start_has_no_findings() {
     let smallest = r#"{"store": {"shared_data": {}}, "rules": [{"name": "p", "scope": [{"header": "x-account-id"}]}]}"#;
     let scratch = Scratch::new();
     let file = validated_bootstrap(&scratch, smallest, &[]);
@@ -374,7 +373,7 @@ struct PathCase {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_paths_that_no_spelling_makes_a_covered_one_skip_the_filter() {
+async fn a_path_skips_the_filter_only_if_it_cannot_normalize_to_a_covered_path() {
     const MARK: &str = "x-idempotency-attempt";
     let service = FakeService::start().await;
     let scratch = Scratch::new();

@@ -1,7 +1,7 @@
-//! A file gets the findings of what Envoy makes of it, which its `/config_dump` shows.
+//! `validate` reads a file as Envoy does.
 //!
-//! Envoy accepts many *spellings* of one value, such as `yes` for `true` or a number for an enum.
-//! `validate` must find the same in each as in Envoy's own, normalized form of it.
+//! Envoy accepts many spellings of one value, such as `yes` for `true` or a number for an enum.
+//! Each spelling must get the same findings as the normalized form in Envoy's `/config_dump`.
 
 use std::process::{Command, Stdio};
 
@@ -10,8 +10,7 @@ use testkit::cli::Cli;
 use testkit::scratch::Scratch;
 use testkit::{PATIENCE, exit, wait_until};
 
-/// A *mark* is a word in capitals that `DEFAULTS` lists. A case replaces one, and the others get
-/// their default.
+/// A case replaces one of the placeholders that `DEFAULTS` lists, and the others get their default.
 const LISTENER: &str = r#"{
   "@type": type.googleapis.com/envoy.config.listener.v3.Listener, name: main,
   filter_chains: [{ filters: [{ name: manager, typed_config: {
@@ -39,11 +38,11 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("RULE", "record_ttl: 24h"),
 ];
 
-/// Returns the listener on one line, with this text in place of the mark.
-fn listener(mark: &str, text: &str) -> String {
+/// Returns the listener on one line, with this text in place of the placeholder.
+fn listener(placeholder: &str, text: &str) -> String {
     let listener = LISTENER.replace('\n', " ");
     DEFAULTS.iter().fold(listener, |all, (name, default)| {
-        all.replace(name, if *name == mark { text } else { default })
+        all.replace(name, if *name == placeholder { text } else { default })
     })
 }
 
@@ -57,9 +56,9 @@ struct Case {
 
 fn cases() -> Vec<Case> {
     let mut cases = Vec::new();
-    let mut add = |mark, text: String, finding, is_expected| {
+    let mut add = |placeholder, text: String, finding, is_expected| {
         cases.push(Case {
-            listener: listener(mark, &text),
+            listener: listener(placeholder, &text),
             finding,
             is_expected,
         });

@@ -1,5 +1,5 @@
-//! The linter has no driver, so it has its own list of SQL servers. That must have each one that
-//! the store knows.
+//! The linter has no database driver, so it keeps its own list of SQL servers. That list must
+//! include every server that the store supports.
 
 use idempotency_sql_store::ServerKind;
 use serde_json::json;

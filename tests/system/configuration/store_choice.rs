@@ -2,9 +2,9 @@
 //!
 //! `store_choice.txt` has the results of 0.4.0. A test that fails prints the whole table as it is now.
 //!
-//! Its rows are all combinations of options in three *places*: flags, variables and the file.
-//! `store=file` is the option `store` with an SQLite file, `redis=url` the option `redis` with a
-//! URL, and `-` is none. A cell has a subcommand's exit code, and the store that its output shows.
+//! Its rows are all combinations of options from flags, variables and the file. `store=file` is the
+//! option `store` with an SQLite file, `redis=url` the option `redis` with a URL, and `-` is none.
+//! A cell has a subcommand's exit code, and the store that its output shows.
 
 use std::fmt::Write as _;
 

@@ -1,8 +1,8 @@
-//! No option of the store is ignored in silence: each has an effect, or gets a warning.
+//! No option of the store is silently ignored: each has an effect, or gets a warning.
 //!
-//! A *case* is a command line and a *sign*, a text in the output that shows either. An error about
-//! a missing file is a sign too, since the option was read. Two further tests follow `--redis` into
-//! real Envoys, and the store's address into `--against`.
+//! Each case is a command line and a text that its output must contain. An error about a missing
+//! file counts too, since it shows that the option was read. Two further tests check `--redis` on
+//! real Envoys, and the store's address under `--against`.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ const RULES: &str = "rules: [{ name: pay, scope: shared }]\n";
 const NOT_IN_MEMORY: &str = "\"sustained_keys_per_second\": null";
 const RECORD: &str = "idem:0000000000000000000000000000000000000000000000000000000000000000";
 
-/// The arguments, and the sign for the last option. `REDIS` is the address of a running Redis, and
+/// The arguments, and the expected text for the last option. `REDIS` is the address of a running Redis, and
 /// nothing listens at `NOWHERE`. `write_named_files` writes the files that exist.
 type Case = (&'static str, &'static str);
 
@@ -114,9 +114,9 @@ async fn each_option_of_the_store_has_an_effect_or_a_warning_in_each_subcommand(
     let cases = all_cases();
     assert_covers_the_help(&cases);
 
-    for (line, sign) in cases {
+    for (line, expected) in cases {
         let line = with_addresses(&line, &redis, &nowhere);
-        assert_shows_sign(&scratch, &line, sign).await;
+        assert_output_contains(&scratch, &line, expected).await;
     }
 }
 
@@ -128,8 +128,8 @@ fn with_addresses(line: &str, redis: &Redis, nowhere: &Port) -> String {
         .replace("NOWHERE", &nowhere.addr().to_string())
 }
 
-/// Runs a command line in `scratch`, and waits until its output has `sign`.
-async fn assert_shows_sign(scratch: &Scratch, line: &str, sign: &str) {
+/// Runs a command line in `scratch`, and waits until its output has `expected`.
+async fn assert_output_contains(scratch: &Scratch, line: &str, expected: &str) {
     // A line may begin with a variable, as in a shell.
     let mut words: Vec<&str> = line.split(' ').collect();
     let variable = words[0].split_once('=');
@@ -146,23 +146,23 @@ async fn assert_shows_sign(scratch: &Scratch, line: &str, sign: &str) {
         format!("whsec_{}", "a".repeat(44)),
     );
 
-    // Some subcommands keep running, so wait for the sign and not for their end.
+    // Some subcommands keep running, so wait for the expected text and not for their end.
     let mut process = Process::start(command, scratch.path().join(unique_key()));
-    poll_until(PATIENCE, &format!("{line}: {sign}"), async || {
+    poll_until(PATIENCE, &format!("{line}: {expected}"), async || {
         let (has_ended, mut said) = (process.exited().is_some(), process.output());
         // The console connects to its store only for a page, so fetch one.
         if let Some((_, url)) = said
             .trim_end()
             .split_once("The console is at ")
-            .filter(|_| !said.contains(sign))
+            .filter(|_| !said.contains(expected))
         {
             said = Operator::sign_in(url).await.get("/").await.html;
         }
         assert!(
-            said.contains(sign) || !has_ended,
-            "{line}: expected {sign:?}:\n{said}"
+            said.contains(expected) || !has_ended,
+            "{line}: expected {expected:?}:\n{said}"
         );
-        said.contains(sign).then_some(())
+        said.contains(expected).then_some(())
     })
     .await;
 
@@ -202,7 +202,7 @@ fn write_named_files(scratch: &Scratch, nowhere: &Port) {
     scratch.put("envoy.yaml", &read("envoy/minimal.yaml"));
 }
 
-/// Returns each whole command line with its sign.
+/// Returns each whole command line with its expected text.
 fn all_cases() -> Vec<(String, &'static str)> {
     let readers = [
         "list".to_owned(),
@@ -214,12 +214,12 @@ fn all_cases() -> Vec<(String, &'static str)> {
     ];
     let mut cases: Vec<(String, &str)> = OF_FILES
         .iter()
-        .map(|(line, sign)| ((*line).to_owned(), *sign))
+        .map(|(line, expected)| ((*line).to_owned(), *expected))
         .collect();
     let mut add = |subcommand: &str, own: &'static [Case]| {
         cases.extend(
             own.iter()
-                .map(|(options, sign)| (format!("{subcommand} {options}"), *sign)),
+                .map(|(options, expected)| (format!("{subcommand} {options}"), *expected)),
         );
     };
 

@@ -1,7 +1,7 @@
 //! The table of unusual requests and responses, through the bootstraps that `envoy-snippet` prints.
 //!
-//! `testkit::unusual` has those *cases*. Each is sent while another caller's payment runs. It must
-//! not harm that payment, and must end as it does in the same Envoy without the filter.
+//! Each case of `testkit::unusual` is sent while another caller's payment runs. It must not harm
+//! that payment, and must end as it does in the same Envoy without the filter.
 
 use serde_json::Value;
 use testkit::cli::run_in;

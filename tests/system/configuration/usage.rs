@@ -6,7 +6,7 @@ use testkit::exit;
 use testkit::scratch::Scratch;
 
 #[test]
-fn a_wrong_argument_is_a_usage_error_and_help_is_none() {
+fn a_wrong_argument_is_a_usage_error_but_help_is_not() {
     run(&["validate"]).expect(exit::USAGE, "FILE");
     run(&["frobnicate"]).expect(exit::USAGE, "frobnicate");
     run(&["validate", "/nowhere/at/all.json"]).expect(exit::USAGE, "/nowhere/at/all.json");

@@ -9,7 +9,7 @@ use testkit::files::read;
 use testkit::scratch::Scratch;
 
 #[test]
-fn a_file_without_the_filter_and_standard_input() {
+fn a_file_without_the_filter_fails_and_standard_input_is_read() {
     assert_a_file_without_the_filter_fails();
     assert_standard_input_is_read();
 }

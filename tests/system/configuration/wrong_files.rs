@@ -1,7 +1,6 @@
-//! A file that isn't the one needed: the message says what it is, and what to do.
+//! If a command gets the wrong kind of file, its message says what the file is, and what to do.
 //!
-//! The file under test is named `given`. `INTO` takes it for a user's bootstrap, and `EXPLAIN` for
-//! a configuration. `SHOP` is a valid bootstrap.
+//! The file under test is named `given`.
 
 use testkit::cli::{Ended, run_in};
 use testkit::exit;

@@ -1,6 +1,4 @@
 //! What `protect` says about the size of the store, and that the module takes the quotas of a large one.
-//!
-//! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy`.
 
 use testkit::{FakeService, Port, Redis, RedisServer, assert_runs_once};
 

@@ -1,9 +1,6 @@
 //! `protect` compares with its last output, and a change that harms retries is not written.
 //!
-//! `protect` adds the filter to a user's `envoy.yaml`, by the settings in `idempotency.yaml`, and
-//! writes the *output* `protected.yaml` and the module. A `Folder` has both inputs, with the given
-//! lines under `envoy` and one rule with `scope: shared`. In `Folder::protected`, it has run once.
-//! `without_writing` fails if any file changes. `REDIS` and `POSTGRES` name stores on port 1.
+//! `REDIS` and `POSTGRES` name stores on port 1.
 
 use testkit::exit;
 

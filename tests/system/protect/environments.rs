@@ -1,7 +1,4 @@
 //! Settings for several environments in one folder must not share an output, and so a store.
-//!
-//! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy`. In
-//! `Folder::protected`, `protect` has written the output `protected.yaml` from them.
 
 use std::fs;
 
@@ -36,7 +33,7 @@ fn each_file_of_init_gets_its_own_output_and_store() {
 }
 
 #[test]
-fn an_output_that_other_settings_wrote_is_refused_until_the_file_has_its_own() {
+fn a_second_settings_file_is_refused_until_it_names_a_separate_output() {
     for store in [REDIS, "store: embedded"] {
         let folder = Folder::protected(&[store]);
         folder

@@ -1,8 +1,6 @@
 //! The two files that `protect` writes, `protected.yaml` and the module: both, or neither.
 //!
-//! A `Folder` has the user's `envoy.yaml`, which is `SHOP`, and an `idempotency.yaml` with the
-//! given lines under `envoy`. In `Folder::protected`, `protect` has run once. `without_writing`
-//! fails if any file changes. `\0asm` begins every Wasm module.
+//! `\0asm` begins every Wasm module.
 
 use testkit::cli::run;
 use testkit::exit;

@@ -1,7 +1,7 @@
-//! `idempotency protect`, and the commands that go by its last output.
+//! `idempotency protect`, and the commands that read its last output.
 //!
-//! `protect` adds the filter to a user's `envoy.yaml`, by the settings in `idempotency.yaml`. It
-//! writes the *output* `protected.yaml`, and the module `idempotency.wasm`.
+//! `protect` adds the filter to a user's `envoy.yaml`, using the settings in `idempotency.yaml`. It
+//! writes the output `protected.yaml`, and the module `idempotency.wasm`.
 
 mod capacity;
 mod comparison;

@@ -1,8 +1,6 @@
-//! In the folder of `protect`, the commands of an operator need no flags, and go by the last output.
+//! In the folder where `protect` ran, an operator's commands need no flags, because they read its
+//! last output, `protected.yaml`.
 //!
-//! The *output* is `protected.yaml`, which `protect` makes of the user's `envoy.yaml` and the
-//! *settings* in `idempotency.yaml`. A `Folder` has both inputs, with the given lines under `envoy`
-//! and the rule `payments` with `scope: shared`. In `Folder::protected`, `protect` has run once.
 //! Nothing listens at `REDIS`.
 
 use testkit::cli::run;
@@ -16,7 +14,7 @@ const UNAPPLIED: &str =
     "has not applied the edits of idempotency.yaml, so this command goes by protected.yaml";
 
 #[test]
-fn before_the_first_run_they_ask_for_it() {
+fn operator_commands_ask_to_run_protect_first() {
     let folder = Folder::new(&[REDIS]);
 
     for command in [
@@ -59,7 +57,7 @@ fn a_real_drain_needs_its_url() {
 }
 
 #[test]
-fn without_an_admin_interface_they_say_how_to_get_one() {
+fn shadow_says_how_to_add_a_missing_admin_interface() {
     let folder = Folder::protected(&[REDIS]);
 
     folder
@@ -136,7 +134,7 @@ fn explain_names_a_key_after_its_store() {
 }
 
 #[test]
-fn explain_goes_by_the_output_unless_the_settings_are_named() {
+fn explain_reads_the_output_unless_the_settings_are_named() {
     let folder = Folder::protected(&[REDIS]);
     folder.edit(
         "idempotency.yaml",

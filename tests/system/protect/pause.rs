@@ -180,7 +180,7 @@ fn a_member_of_a_covered_aggregate_cluster_has_no_pause() {
 }
 
 #[test]
-fn a_listener_that_chooses_again_has_no_pause() {
+fn an_execution_listener_that_matches_routes_again_has_no_pause() {
     let mut bootstrap = shop_with_refunds(&json!({"cluster": "bank"}));
     bootstrap["header_prefix"] = json!("x-shop");
 

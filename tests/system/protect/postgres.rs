@@ -1,9 +1,6 @@
 //! `protect` and `serve-store` with PostgreSQL.
 //!
-//! `protect` writes the *output* `protected.yaml` from the settings in `idempotency.yaml`. In the
-//! same folder, `serve-store` takes its database from that output. A `Folder` has the settings,
-//! with the given lines under `envoy`. In `Folder::protected`, `protect` has run once. `POSTGRES`
-//! names the database `payments`.
+//! In the folder where `protect` ran, `serve-store` takes its database from `protected.yaml`.
 
 use testkit::cli::Cli;
 use testkit::{

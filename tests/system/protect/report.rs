@@ -1,9 +1,6 @@
 //! What `protect` prints.
 //!
-//! A `Folder` has a user's `envoy.yaml`, whose routes retry, and an `idempotency.yaml` with the
-//! given lines under `envoy` and one rule with `scope: shared` and `mode: enforce`. In
-//! `Folder::protected`, `protect` has run once. `expect` checks the exit code and a part of what
-//! was printed.
+//! The routes of the user's `envoy.yaml` retry, and the one rule has `mode: enforce`.
 
 use serde_json::json;
 use testkit::cli::Ended;
@@ -81,7 +78,7 @@ const BYTES_PER_KEY: u64 = 1280;
 const BYTES: u64 = KEYS_PER_SECOND * SECONDS_KEPT * BYTES_PER_KEY;
 
 #[test]
-fn it_says_what_the_store_sustains() {
+fn protect_prints_the_rate_that_redis_sustains() {
     let redis = Folder::new(&[REDIS]);
     let quota = format!("store: {{ redis: {{ max_bytes: {BYTES} }} }}\nrules:");
     redis.edit("idempotency.yaml", "rules:", &quota);
@@ -92,7 +89,7 @@ fn it_says_what_the_store_sustains() {
 }
 
 #[test]
-fn it_says_what_postgres_sustains() {
+fn protect_prints_the_rate_that_postgres_sustains() {
     // Responses may fill a third of `store_limit`.
     let postgres = Folder::new(&[POSTGRES, &format!("store_limit: {}", 3 * BYTES)]);
     postgres.protect_offline().expect(

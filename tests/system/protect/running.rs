@@ -1,9 +1,5 @@
 //! `protect` also compares with the running Envoy and store service, because the last output may
 //! never have been deployed.
-//!
-//! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy` and one enforced
-//! rule with `scope: shared`. `protect` writes the *output* `protected.yaml`. `without_writing` fails
-//! if any file changes.
 
 use testkit::cli::Ended;
 use testkit::merge::value_of;

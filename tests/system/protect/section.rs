@@ -1,10 +1,7 @@
 //! The settings under `envoy`: what they put into the output, and their errors.
 //!
-//! `protect` writes the *output* `protected.yaml` from the user's bootstrap `SHOP`, which has the
-//! listener `ingress` and no admin interface. `Folder::new` puts its lines under `envoy` in
-//! `idempotency.yaml`, from line 3 on, and `Folder::protected` also runs `protect`.
-//! `without_writing` fails if any file changes. An *admin layer* lets the admin interface change
-//! runtime values.
+//! The user's bootstrap `SHOP` has the listener `ingress` and no admin interface. The settings
+//! under `envoy` begin on line 3 of `idempotency.yaml`.
 
 use serde_json::{Value, json};
 use testkit::exit;
@@ -69,7 +66,7 @@ fn a_password_in_a_url_is_refused_and_not_repeated() {
 }
 
 #[test]
-fn a_file_is_for_run_or_for_protect() {
+fn a_settings_file_is_for_either_run_or_protect_but_not_both() {
     // The file has only the section `envoy`.
     let folder = Folder::new(&[REDIS]);
     folder
@@ -145,7 +142,7 @@ fn a_store_service_that_other_machines_reach_gets_a_token_by_the_name_of_its_var
 
 /// `seen_by_envoy` is for an Envoy in a container, which has other paths than the commands.
 #[test]
-fn envoy_gets_the_paths_and_the_address_that_it_sees() {
+fn the_output_uses_the_paths_and_the_address_of_seen_by_envoy() {
     let folder = Folder::protected(&[
         "store: rediss://shop@127.0.0.1:1",
         "store_password_file: password",

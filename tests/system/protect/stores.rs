@@ -1,8 +1,5 @@
 //! `protect` connects to the store, and so finds the mistakes that Envoy would find only with
 //! payments.
-//!
-//! A `Folder` has a user's `envoy.yaml`, and an `idempotency.yaml` with the given lines under
-//! `envoy`. `without_writing` fails if any file changes.
 
 use testkit::cli::Cli;
 use testkit::{Port, RedisCluster, RedisServer, exit};
@@ -31,7 +28,7 @@ fn a_store_that_does_not_answer_is_an_error_whose_remedy_works() {
 }
 
 #[test]
-fn it_logs_in_with_no_more_than_envoy_has() {
+fn protect_logs_in_with_only_the_credentials_that_envoy_has() {
     let redis = RedisServer::start_with(&["--requirepass", "s3cret", "--maxmemory", "100mb"]);
     let store = format!("store: {}", redis.url());
     let folder = Folder::new(&[&store]);

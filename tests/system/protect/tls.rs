@@ -1,6 +1,4 @@
 //! If `protect` reaches a Redis with TLS, Envoy reaches it too.
-//!
-//! A `Folder` has the settings `idempotency.yaml`, with the given lines under `envoy`.
 
 use testkit::cli::Cli;
 use testkit::{FakeService, Redis, Tls, assert_runs_once, exit};

@@ -1,8 +1,7 @@
-//! The names of each set-up, several proxies, and inputs that are no metrics of one proxy.
+//! `idempotency shadow` with the metric names of each set-up, with several proxies, and with inputs
+//! that aren't one proxy's metrics.
 //!
-//! `idempotency shadow -` reads a proxy's metrics, and says whether its rules can be enforced.
-//! `passing()` has 7 claimed requests, and 0 in each counter that would speak against it. The exit
-//! code is 0 for a pass, 1 for a failed check, and 3 for an unreadable input.
+//! The exit code is 0 for a pass, 1 for a failed check, and 3 for an unreadable input.
 
 use serde_json::json;
 use testkit::cli::{self, Cli, Ended};
@@ -65,7 +64,7 @@ fn as_text(metrics: &str) -> Ended {
 }
 
 #[test]
-fn it_takes_the_names_and_the_formats_of_all_set_ups() {
+fn shadow_reads_the_metric_names_and_formats_of_all_set_ups() {
     for template in [
         "# TYPE idempotency_NAME counter\nidempotency_NAME{} VALUE\n",
         "idempotency_NAME VALUE\r\n",
@@ -85,7 +84,7 @@ fn it_takes_the_names_and_the_formats_of_all_set_ups() {
 }
 
 #[test]
-fn each_counter_of_the_manual_fails_it_unless_it_is_there_and_zero() {
+fn each_documented_counter_fails_the_check_unless_present_and_zero() {
     for name in documented_counters() {
         assert_count_is_named(&name);
         assert_count_can_be_accepted(&name);
@@ -175,7 +174,7 @@ fn the_time_at_which_a_counter_was_created_is_no_crash() {
 }
 
 #[test]
-fn a_verdict_has_its_numbers() {
+fn the_report_shows_duplicates_requests_without_a_key_and_uptime() {
     let metrics = passing()
         + "idempotency_shadow_replayed 11\nidempotency_shadow_conflicts 2\n\
            idempotency_shadow_no_key 20\nenvoy_server_uptime{} 42\n";
@@ -331,7 +330,7 @@ fn lasting_traffic_must_fit_the_limits_but_a_burst_need_not() {
 }
 
 #[test]
-fn the_projection_stands_beside_what_the_quota_holds() {
+fn the_report_shows_projected_records_beside_the_quota() {
     let report = shadow(&after_traffic(72_000, 100, 3600, 3000)).json()["proxies"][0].take();
 
     assert_eq!(report["capacity"]["keys_per_second"], 20.0);

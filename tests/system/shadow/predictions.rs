@@ -1,15 +1,12 @@
-//! The same traffic goes through shadow mode and through `enforce`, and the verdict on the one must
-//! say what happens in the other.
-//!
-//! The *verdict* is what `idempotency shadow` makes of the counters. `traffic.rs` says what each
-//! client does.
+//! The same traffic goes through shadow mode and through `enforce`. The verdict of
+//! `idempotency shadow` must predict what happens under `enforce`.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 use testkit::{Response, cli};
 
-use super::traffic::{Site, Traffic};
+use super::traffic::{EnvoyWithService, Traffic};
 
 /// Clients that also work under `enforce`. They send 15 duplicates: 1 and 13 from `Repeats(2)` and
 /// `Repeats(14)`, and 1 from `ClicksTwice`. They also send 20 requests without a key.
@@ -126,8 +123,8 @@ mod also_native {
 /// `own_cases` are those whose result depends on the kind of `execution`.
 async fn assert_predicted(execution: &str, own_cases: &[Case]) {
     let (shadow, enforce) = tokio::join!(
-        Site::start("shadow", execution),
-        Site::start("enforce", execution)
+        EnvoyWithService::start("shadow", execution),
+        EnvoyWithService::start("enforce", execution)
     );
 
     assert_harmless_traffic_passes(&shadow, &enforce).await;
@@ -152,20 +149,24 @@ async fn assert_predicted(execution: &str, own_cases: &[Case]) {
     }
 }
 
-async fn assert_harmless_traffic_passes(shadow: &Site, enforce: &Site) {
+async fn assert_harmless_traffic_passes(shadow: &EnvoyWithService, enforce: &EnvoyWithService) {
     let (report, _) = compare(shadow, enforce, &HARMLESS).await;
     assert_eq!(report["verdict"], "pass", "{report}");
     assert_eq!(report["duplicates"], 15);
     assert_eq!(report["without_key"], 20);
     assert!(report["uptime_seconds"].is_u64(), "{report}");
-    for site in [shadow, enforce] {
-        assert_eq!(site.envoy.metric("bypassed.no_key").await, 20);
+    for proxy in [shadow, enforce] {
+        assert_eq!(proxy.envoy.metric("bypassed.no_key").await, 20);
     }
 }
 
 /// Sends the traffic to both, and asserts that the verdict has predicted each refusal and each
 /// saved run. Returns the verdict, and the responses of the last client under `enforce`.
-async fn compare(shadow: &Site, enforce: &Site, traffic: &[Traffic]) -> (Value, Vec<Response>) {
+async fn compare(
+    shadow: &EnvoyWithService,
+    enforce: &EnvoyWithService,
+    traffic: &[Traffic],
+) -> (Value, Vec<Response>) {
     let case = format!("{:?}", traffic.last().unwrap());
     let (observed, mut enforced) = tokio::join!(
         Run::send_traffic(shadow, traffic),
@@ -192,8 +193,8 @@ async fn compare(shadow: &Site, enforce: &Site, traffic: &[Traffic]) -> (Value, 
 }
 
 /// The report of `idempotency shadow`, with `--accept` for each of `accepted`.
-fn verdict(site: &Site, accepted: &[&str]) -> Value {
-    let address = format!("http://{}", site.envoy.admin_addr());
+fn verdict(proxy: &EnvoyWithService, accepted: &[&str]) -> Value {
+    let address = format!("http://{}", proxy.envoy.admin_addr());
     let mut arguments = vec!["shadow", "--json", &address];
     for name in accepted {
         arguments.extend(["--accept", name]);
@@ -218,18 +219,18 @@ struct Run {
 
 impl Run {
     /// Plays the clients one after another, with counters that begin at 0.
-    async fn send_traffic(site: &Site, traffic: &[Traffic]) -> Self {
-        site.envoy.admin_post("/reset_counters").await;
-        let earlier_runs = site.runs();
+    async fn send_traffic(proxy: &EnvoyWithService, traffic: &[Traffic]) -> Self {
+        proxy.envoy.admin_post("/reset_counters").await;
+        let earlier_runs = proxy.runs();
 
         let mut responses = Vec::new();
         for client in traffic {
-            responses.push(site.play(*client).await);
+            responses.push(proxy.play(*client).await);
         }
 
         Self {
             responses,
-            runs: (site.runs() - earlier_runs) as u64,
+            runs: (proxy.runs() - earlier_runs) as u64,
         }
     }
 

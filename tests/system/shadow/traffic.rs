@@ -31,12 +31,12 @@ pub enum Traffic {
     GetsHugeResponse,
 }
 
-pub struct Site {
+pub struct EnvoyWithService {
     pub envoy: Envoy,
     service: FakeService,
 }
 
-impl Site {
+impl EnvoyWithService {
     pub async fn start(mode: &str, execution: &str) -> Self {
         let builder = Envoy::builder().workers(1).plugin(plugin(mode, execution));
         let (envoy, service) = with_execution(builder, &default_routes())

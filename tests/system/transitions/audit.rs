@@ -1,8 +1,8 @@
 //! Judges a history by what the services and the clients have seen.
 //!
-//! A *version* is one file for Envoy. It is *live* from the beginning of its delivery until the
-//! end of the next one. A warning excuses only second runs, and only with the code of the harm
-//! that its change does.
+//! Each version of Envoy's file counts as live from the start of its delivery until the end of the
+//! next delivery. A warning excuses only second runs, and only if its code names the harm that the
+//! change does.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;

@@ -1,4 +1,5 @@
-//! The design of the shop: what the operator wants, the two files that say so, and what follows for a payment.
+//! The configuration that the operator wants, the two files that express it, and what it means for
+//! a payment.
 //!
 //! `shop.yaml` is an Envoy without the filter, whose listener `ingress` routes `/payments` to the
 //! cluster `ledger`. `rules.yaml` has one detached rule for those, with its records in Redis.

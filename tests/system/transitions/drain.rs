@@ -1,8 +1,8 @@
 //! The drain of the manual and that of the systemd unit, with clients that keep their connections.
 //!
-//! A *drain* closes Envoy's INBOUND listeners, and waits until no request runs and each result is
-//! stored. The shop's listener `ingress` routes `/payments` to the service `ledger`, under a
-//! detached rule on Redis. The number in `drain_command` is its time limit in seconds.
+//! A drain closes Envoy's INBOUND listeners, and waits until no request runs and each result is
+//! stored. The listener `ingress` routes `/payments` to the service `ledger`, under a detached rule
+//! on Redis.
 
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;

@@ -1,8 +1,4 @@
 //! `idempotency drain` on unusual admin interfaces, and what `--dry-run` says about them.
-//!
-//! The shop is a protected Envoy whose first listener, `ingress`, routes `/payments` to the service
-//! `ledger`. `shop.drain(flags, code, text)` and `shop.expect` assert a command's exit code and a
-//! part of its output. `assert_serves` shows that a listener has not been drained.
 
 use std::net::SocketAddr;
 
@@ -14,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
 
 use super::drain::{kept_connection, payment};
-use super::drain_shop::{Shop, list, manager};
+use super::drain_shop::{DrainFixture, list, manager};
 use super::manual;
 
 /// What the manual of 0.8.0 asks for, without `/quitquitquit`.
@@ -29,7 +25,7 @@ const NEEDED_PATHS: [&str; 5] = [
 /// The checks share one Envoy, whose admin interface is a Unix socket.
 #[tokio::test]
 async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
-    let mut shop = Shop::start(|file| {
+    let mut shop = DrainFixture::start(|file| {
         file["admin"]["address"] = json!({"pipe": {"path": "admin.sock"}});
         manager(&mut list(file, "listeners")[0])["stat_prefix"] = json!("shop:443");
     })
@@ -42,7 +38,7 @@ async fn a_unix_socket_and_a_colon_in_the_stat_prefix_work() {
 }
 
 /// A dry run lists the requests that a drain would send, and the listener still serves.
-async fn assert_dry_run_changes_nothing(shop: &Shop, address: &str) {
+async fn assert_dry_run_changes_nothing(shop: &DrainFixture, address: &str) {
     let dry_run = cli::command(&["drain", address, "--stop", "--dry-run"]);
     let output = shop.expect(dry_run, 0, "ready: nothing was changed").await;
     assert!(
@@ -53,12 +49,12 @@ async fn assert_dry_run_changes_nothing(shop: &Shop, address: &str) {
 }
 
 /// `shadow` reaches the socket too. It finds no evidence, because no rule is in shadow mode.
-async fn assert_shadow_reads_the_metrics(shop: &Shop, address: &str) {
+async fn assert_shadow_reads_the_metrics(shop: &DrainFixture, address: &str) {
     let shadow = cli::command(&["shadow", address]);
     shop.expect(shadow, exit::FINDINGS, "NO EVIDENCE").await;
 }
 
-async fn assert_drain_waits_for_a_payment(shop: &mut Shop, address: &str) {
+async fn assert_drain_waits_for_a_payment(shop: &mut DrainFixture, address: &str) {
     let barrier = shop.workplace.ledger().hold("/payments/held");
     let client = kept_connection(&shop.proxy, Protocol::Http1).await;
     let request = payment("/payments/held");
@@ -82,7 +78,8 @@ async fn assert_drain_waits_for_a_payment(shop: &mut Shop, address: &str) {
 #[tokio::test]
 async fn hidden_counters_are_not_taken_for_no_failure() {
     let hidden = json!({"exclusion_list": {"patterns": [{"suffix": "retained.reset"}]}});
-    let shop = Shop::start(|file| file["stats_config"] = json!({"stats_matcher": hidden})).await;
+    let shop =
+        DrainFixture::start(|file| file["stats_config"] = json!({"stats_matcher": hidden})).await;
 
     let says = "your stats_matcher hides wasmcustom.idempotency.retained.reset";
     shop.drain(&["--dry-run"], 0, says).await;
@@ -98,8 +95,8 @@ async fn allow_paths_is_named_before_anything_changes() {
     // The fixture polls this path to learn that Envoy has started.
     exact_paths.push(json!({"exact": "/stats?filter=_manager"}));
     let (exact, prefixes) = tokio::join!(
-        Shop::start(|file| file["admin"]["allow_paths"] = json!(exact_paths)),
-        Shop::start(|file| file["admin"]["allow_paths"] = json!(allow_paths("prefix"))),
+        DrainFixture::start(|file| file["admin"]["allow_paths"] = json!(exact_paths)),
+        DrainFixture::start(|file| file["admin"]["allow_paths"] = json!(allow_paths("prefix"))),
     );
 
     for flags in [&["--stop", "--dry-run"][..], &["--stop"]] {
@@ -125,8 +122,8 @@ fn allow_paths(kind: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn a_stop_that_does_not_reach_envoy_is_not_taken_for_one() {
-    let mut shop = Shop::start(|_| {}).await;
+async fn a_stop_that_does_not_reach_envoy_is_reported_as_failed() {
+    let mut shop = DrainFixture::start(|_| {}).await;
     let refusal = "HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n";
 
     // The request to stop gets no answer at all, or a refusal.
@@ -177,7 +174,7 @@ fn start_tunnel(
 
 #[tokio::test]
 async fn a_frozen_envoy_is_not_taken_for_a_wrong_address() {
-    let mut shop = Shop::start(|_| {}).await;
+    let mut shop = DrainFixture::start(|_| {}).await;
 
     shop.proxy.process().pause();
     let output = shop

@@ -1,12 +1,10 @@
 //! `idempotency drain` changes nothing unless the drain is safe.
 //!
-//! A drain closes the listeners that are *marked* INBOUND. A protected listener that still got
+//! A drain closes the listeners that are marked INBOUND. A protected listener that still got
 //! requests afterwards could be stopped in the middle of a payment.
 //!
-//! `Shop::start` edits and starts a file of `--into`. Its first listener, `ingress`, is INBOUND,
-//! has the filter, and routes `/payments` to the service `ledger`. The filter's own listeners, for
-//! executions and for Redis, follow. `shop.drain(flags, code, text)` asserts the exit code and a
-//! part of the output, and `assert_refused` also that nothing has changed.
+//! Envoy's first listener, `ingress`, is INBOUND and has the filter. The filter's own listeners,
+//! for executions and for Redis, follow.
 
 use std::net::TcpStream;
 
@@ -19,7 +17,7 @@ use testkit::{Client, FakeService, PATIENCE, Port, Protocol, Reply, Request, uni
 
 use super::design::Design;
 use super::drain::{kept_connection, payment};
-use super::drain_shop::{Shop, add_own_calls, list};
+use super::drain_shop::{DrainFixture, add_own_calls, list};
 
 /// The listener that has the filter, which is `ingress` unless a test renames it.
 fn protected_listener(file: &mut Value) -> &mut Value {
@@ -69,7 +67,7 @@ fn inner_addresses() -> [Value; 2] {
 
 #[tokio::test]
 async fn an_unmarked_listener_that_hands_over_by_the_original_destination_is_refused() {
-    let shop = Shop::start(|file| {
+    let shop = DrainFixture::start(|file| {
         // `ingress` has no port of its own, and gets its connections from `outer`.
         let mut outer = tcp_listener("outer", "UNSPECIFIED", "ledger");
         outer["use_original_dst"] = json!(true);
@@ -88,7 +86,9 @@ async fn an_unmarked_listener_that_hands_over_by_the_original_destination_is_ref
 #[tokio::test]
 async fn an_unmarked_listener_whose_cluster_leads_to_a_protected_one_is_refused() {
     for address in inner_addresses() {
-        let shop = Shop::start(|file| put_behind_tcp_listener(file, &address, "UNSPECIFIED")).await;
+        let shop =
+            DrainFixture::start(|file| put_behind_tcp_listener(file, &address, "UNSPECIFIED"))
+                .await;
 
         shop.assert_refused(
             "ingress is not INBOUND, and can hand connections to the listener inner",
@@ -99,9 +99,10 @@ async fn an_unmarked_listener_whose_cluster_leads_to_a_protected_one_is_refused(
 }
 
 #[tokio::test]
-async fn with_both_marked_the_drain_closes_both() {
+async fn a_drain_closes_two_chained_listeners_if_both_are_inbound() {
     for address in inner_addresses() {
-        let shop = Shop::start(|file| put_behind_tcp_listener(file, &address, "INBOUND")).await;
+        let shop =
+            DrainFixture::start(|file| put_behind_tcp_listener(file, &address, "INBOUND")).await;
         shop.assert_serves("ingress").await;
 
         shop.drain(&[], 0, "closed to new connections: inner, ingress")
@@ -114,7 +115,7 @@ async fn with_both_marked_the_drain_closes_both() {
 async fn a_protected_listener_stays_open_only_if_it_is_named() {
     // `own-calls` is a copy of `ingress`, for the service's own requests. It is not INBOUND, so a
     // drain leaves it open.
-    let shop = Shop::start(|file| add_own_calls(file, "OUTBOUND")).await;
+    let shop = DrainFixture::start(|file| add_own_calls(file, "OUTBOUND")).await;
     shop.assert_refused("--keep-open own-calls").await;
     shop.drain(
         &["--keep-open=other"],
@@ -151,7 +152,7 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
 #[tokio::test]
 async fn a_request_of_an_open_listener_with_the_same_stat_prefix_does_not_hold_the_drain() {
     // `own-calls` is a copy of `ingress`, so Envoy counts the requests of both in the same gauge.
-    let shop = Shop::start(|file| add_own_calls(file, "OUTBOUND")).await;
+    let shop = DrainFixture::start(|file| add_own_calls(file, "OUTBOUND")).await;
 
     // No rule covers this GET, and it never ends.
     let barrier = shop.workplace.ledger().hold("/payments/held");
@@ -172,7 +173,7 @@ async fn a_request_of_an_open_listener_with_the_same_stat_prefix_does_not_hold_t
 
 #[tokio::test]
 async fn a_stat_prefix_that_an_open_listener_shares_is_named() {
-    let shop = Shop::start(|file| add_own_calls(file, "OUTBOUND")).await;
+    let shop = DrainFixture::start(|file| add_own_calls(file, "OUTBOUND")).await;
 
     let flags = ["--keep-open=own-calls", "--dry-run"];
     shop.drain(&flags, 0, "shares the stat_prefix shop").await;
@@ -181,7 +182,7 @@ async fn a_stat_prefix_that_an_open_listener_shares_is_named() {
 #[tokio::test]
 async fn the_embedded_store_gets_a_warning() {
     let embedded = read("envoy/embedded.yaml").replace("dist/idempotency.wasm", "idempotency.wasm");
-    let shop = Shop::start(|file| *file = value_of(&embedded)).await;
+    let shop = DrainFixture::start(|file| *file = value_of(&embedded)).await;
 
     shop.drain(&[], 0, "retries of earlier requests will run again")
         .await;
@@ -189,7 +190,7 @@ async fn the_embedded_store_gets_a_warning() {
 
 #[tokio::test]
 async fn an_inbound_listener_cannot_be_kept_open() {
-    let shop = Shop::start(|file| add_own_calls(file, "INBOUND")).await;
+    let shop = DrainFixture::start(|file| add_own_calls(file, "INBOUND")).await;
 
     shop.drain(
         &["--keep-open=own-calls"],
@@ -202,7 +203,7 @@ async fn an_inbound_listener_cannot_be_kept_open() {
 
 #[tokio::test]
 async fn the_filters_own_listeners_must_not_be_inbound() {
-    let shop = Shop::start(|file| {
+    let shop = DrainFixture::start(|file| {
         for listener in list(file, "listeners") {
             listener["traffic_direction"] = json!("INBOUND");
         }
@@ -221,7 +222,8 @@ async fn a_hidden_gauge_is_not_taken_for_zero() {
     for gauge in ["downstream_rq_active", "idempotency.outbox"] {
         let hidden = json!({"exclusion_list": {"patterns": [{"suffix": gauge}]}});
         let shop =
-            Shop::start(|file| file["stats_config"] = json!({"stats_matcher": hidden})).await;
+            DrainFixture::start(|file| file["stats_config"] = json!({"stats_matcher": hidden}))
+                .await;
 
         shop.assert_refused(gauge).await;
         shop.drain(&["--dry-run"], exit::REFUSED, "let your stats_matcher keep")
@@ -235,10 +237,10 @@ async fn an_envoy_without_the_filter_is_drained_if_its_listener_is_marked() {
     let without_filter = Design::default().source();
 
     let source = without_filter.replace("INBOUND", "UNSPECIFIED");
-    let unmarked = Shop::start(|file| *file = value_of(&source)).await;
+    let unmarked = DrainFixture::start(|file| *file = value_of(&source)).await;
     unmarked.assert_refused("ingress is not INBOUND").await;
 
-    let marked = Shop::start(|file| *file = value_of(&without_filter)).await;
+    let marked = DrainFixture::start(|file| *file = value_of(&without_filter)).await;
     marked
         .drain(&["--stop", "--json"], 0, "\"stopped\": true")
         .await;

@@ -18,12 +18,12 @@ use super::proxy::{Proxy, Resources};
 use super::recording::Recording;
 use super::workplace::Workplace;
 
-pub struct Shop {
+pub struct DrainFixture {
     pub workplace: Workplace,
     pub proxy: Proxy,
 }
 
-impl Shop {
+impl DrainFixture {
     /// Starts an Envoy with the protected file, after `change`.
     pub async fn start(change: impl FnOnce(&mut Value)) -> Self {
         Self::start_with(manual::envoy_flags(), change).await

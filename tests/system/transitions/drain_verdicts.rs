@@ -1,8 +1,4 @@
 //! The report of `idempotency drain` must match what has really happened to the payments.
-//!
-//! The shop is a protected Envoy whose first listener, `ingress`, routes `/payments` to the service
-//! `ledger`. `shop.drain(flags, code, text)` asserts the exit code and a part of the output.
-//! `shop.retry` sends a request, and returns its status and how often it has run.
 
 use std::time::Duration;
 
@@ -19,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::design::Design;
 use super::drain::{SHORTEST_DRAIN, kept_connection, payment};
-use super::drain_shop::{Shop, add_own_calls, list, manager};
+use super::drain_shop::{DrainFixture, add_own_calls, list, manager};
 use super::proxy::Proxy;
 use super::recording::Recording;
 use super::workplace::Workplace;
@@ -37,7 +33,7 @@ async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
     let unmarked = edit(&design.source(), "    traffic_direction: INBOUND\n", "");
     let file = workplace.protect(&unmarked, &design.rules(), &[]);
     let proxy = Proxy::start_by_manual(workplace.path(), &file.text).await;
-    let mut shop = Shop { workplace, proxy };
+    let mut shop = DrainFixture { workplace, proxy };
 
     let barrier = call_ledger_through_envoy(&shop);
     let service = shop.workplace.ledger();
@@ -77,7 +73,7 @@ async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
 
 /// After a restart, each failed order gets 424. The payment that got 503 runs a second time.
 async fn assert_only_the_released_key_runs_again(
-    shop: &mut Shop,
+    shop: &mut DrainFixture,
     orders: &[Request],
     released: &Request,
 ) {
@@ -89,7 +85,7 @@ async fn assert_only_the_released_key_runs_again(
 }
 
 /// Makes each order wait at the barrier, and then fail unless it reaches the ledger.
-fn call_ledger_through_envoy(shop: &Shop) -> Barrier {
+fn call_ledger_through_envoy(shop: &DrainFixture) -> Barrier {
     let barrier = Barrier::new();
     let (held, envoy) = (barrier.clone(), shop.proxy.addr());
 
@@ -114,7 +110,7 @@ fn call_ledger_through_envoy(shop: &Shop) -> Barrier {
 #[tokio::test]
 async fn a_worker_that_pays_through_an_open_listener_is_reported() {
     const PAYMENTS_WHILE_HELD: usize = 4;
-    let shop = Shop::start(|file| {
+    let shop = DrainFixture::start(|file| {
         add_own_calls(file, "OUTBOUND");
         let own_calls = list(file, "listeners").last_mut().unwrap();
         manager(own_calls)["stat_prefix"] = json!("own");
@@ -146,15 +142,15 @@ async fn a_worker_that_pays_through_an_open_listener_is_reported() {
 }
 
 #[tokio::test]
-async fn a_load_balancer_is_told_unless_that_would_close_the_link_to_redis() {
+async fn a_drain_fails_the_health_check_unless_the_link_to_redis_would_close() {
     // `--into` adds a runtime key, `redis.drain_close_enabled`, that keeps the link open when the
     // health check fails.
     let with_key = async {
-        let shop = Shop::start(|_| {}).await;
+        let shop = DrainFixture::start(|_| {}).await;
         assert!(!is_ready_during_drain(&shop, "the health check fails").await);
     };
     let without_key = async {
-        let shop = Shop::start(|file| file["layered_runtime"] = Value::Null).await;
+        let shop = DrainFixture::start(|file| file["layered_runtime"] = Value::Null).await;
         assert!(is_ready_during_drain(&shop, "set `redis.drain_close_enabled: 0`").await);
     };
 
@@ -164,7 +160,7 @@ async fn a_load_balancer_is_told_unless_that_would_close_the_link_to_redis() {
 /// Drains the shop, whose output must contain `says`, and returns whether `/ready` succeeded
 /// meanwhile. Also asserts that a payment during the drain runs, and that no connection to the
 /// Redis proxy is closed.
-async fn is_ready_during_drain(shop: &Shop, says: &str) -> bool {
+async fn is_ready_during_drain(shop: &DrainFixture, says: &str) -> bool {
     let mut idle = kept_connection(&shop.proxy, Protocol::Http1).await;
 
     let balancer = async {
@@ -185,7 +181,7 @@ async fn is_ready_during_drain(shop: &Shop, says: &str) -> bool {
 async fn a_websocket_counts_as_idle_and_a_request_beside_it_does_not() {
     let accepted = format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}");
     let chat = RawService::start(RawReply::new(accepted, End::HangForever)).await;
-    let mut shop = Shop::start(|file| {
+    let mut shop = DrainFixture::start(|file| {
         move_cluster(file, "members", chat.addr());
         let manager = manager(&mut list(file, "listeners")[0]);
         manager["upgrade_configs"] = json!([{"upgrade_type": "websocket"}]);
@@ -217,7 +213,7 @@ async fn a_websocket_counts_as_idle_and_a_request_beside_it_does_not() {
     assert!(next_byte.is_err());
 }
 
-async fn open_websocket(shop: &Shop) -> TcpStream {
+async fn open_websocket(shop: &DrainFixture) -> TcpStream {
     let mut socket = TcpStream::connect(shop.proxy.addr()).await.unwrap();
     let handshake = format!("GET /chat HTTP/1.1\r\nhost: shop\r\n{UPGRADE}");
     socket.write_all(handshake.as_bytes()).await.unwrap();
@@ -235,7 +231,7 @@ async fn open_websocket(shop: &Shop) -> TcpStream {
 async fn a_stop_spares_the_payment_of_a_hot_restarts_old_process() {
     let flags = "--drain-strategy immediate --drain-time-s 11 --parent-shutdown-time-s 12 \
                  --skip-hot-restart-parent-stats";
-    let mut shop = Shop::start_with(shlex::split(flags).unwrap(), |_| {}).await;
+    let mut shop = DrainFixture::start_with(shlex::split(flags).unwrap(), |_| {}).await;
 
     let barrier = shop.workplace.ledger().hold("/payments/held");
     let client = kept_connection(&shop.proxy, Protocol::Http1).await;

@@ -1,8 +1,7 @@
 //! The runtime key by which the link to Redis stays open while Envoy drains.
 //!
 //! A drain also closes the connections of Envoy's Redis proxy, which the filter still needs. So
-//! `envoy-snippet` adds a runtime layer that sets the key to 0. `workplace.protect` runs it with
-//! `--into`, and `design.source()` is a bootstrap without a runtime.
+//! `envoy-snippet` adds a runtime layer that sets the key to 0.
 
 use serde_json::{Value, json};
 use testkit::files::{files, read};
@@ -47,7 +46,7 @@ async fn assert_link_stays_open(workplace: &Workplace, file: &str) {
 }
 
 #[tokio::test]
-async fn the_link_stays_open_after_into_and_whole() {
+async fn the_redis_link_stays_open_in_files_generated_by_into_and_whole() {
     let workplace = Workplace::start(&Recording::start()).await;
     let design = Design::default();
 

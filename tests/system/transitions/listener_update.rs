@@ -2,9 +2,9 @@
 //! detached requests reach the new execution listener.
 //!
 //! `--into` gives each route an ID, a hash. The execution listener normally has a copy of each
-//! route under its ID, so a request is *pinned* to the route that the clients' listener chose. For
-//! an unknown ID it answers 503. Payments are meant for the service `payments`, and must never
-//! reach `refunds`.
+//! route under its ID, so a request is pinned to the route that the clients' listener chose. For an
+//! unknown ID it answers 503. Payments are meant for the service `payments`, and must never reach
+//! `refunds`.
 
 use serde_json::{Value, json};
 use testkit::cli::run_in;
@@ -176,7 +176,7 @@ async fn an_old_connection_is_refused_and_closed_if_its_route_is_gone() {
 }
 
 #[tokio::test]
-async fn a_listener_that_chooses_again_serves_only_its_own_routes() {
+async fn an_execution_listener_that_matches_routes_again_serves_only_its_own_routes() {
     let services = Services::start().await;
     let routes = [route("/", "payments")];
     let old = services.choosing_again(&routes);
@@ -209,7 +209,7 @@ fn as_legacy(mut bootstrap: Value) -> Value {
 }
 
 #[tokio::test]
-async fn ids_of_positions_and_hashes_never_match() {
+async fn legacy_positional_route_ids_never_match_hashed_ids() {
     let services = Services::start().await;
     let payments = services.pinned(&[route("/", "payments")]);
     let refunds = services.pinned(&[denied(route("/", "refunds"))]);

@@ -3,9 +3,9 @@
 //! `TRANSITIONS_SEED` chooses the order, and `TRANSITIONS_MINUTES` adds rounds for that long. The run
 //! begins with a file of 0.6.0, which loads today's module unless `TRANSITIONS_OLD_MODULE` names another.
 //!
-//! A *design* is what the operator wants, and a *step* delivers its file to both Envoys. At the
-//! end, `audit.rs` judges all that the clients and the services have seen. The other test files
-//! here are about draining and updating an Envoy.
+//! Each step delivers a configuration to both Envoys. At the end, `audit.rs` judges all that the
+//! clients and the services have seen. The other test files here are about draining and updating an
+//! Envoy.
 
 mod audit;
 mod clients;
@@ -39,7 +39,7 @@ use self::proxy::{Proxy, Resources};
 use self::recording::Recording;
 use self::workplace::{Prepared, Workplace};
 
-struct Shop {
+struct Simulation {
     clients: Clients,
     /// It has a static file, and restarts for each change.
     static_proxy: Proxy,
@@ -53,7 +53,7 @@ struct Shop {
     files: Vec<Prepared>,
 }
 
-impl Shop {
+impl Simulation {
     async fn open(rng: &mut Rng) -> Self {
         let recording = Recording::start();
         let workplace = Workplace::start(&recording).await;
@@ -125,21 +125,21 @@ mod under_load {
         println!("seed {seed}");
 
         let mut rng = Rng::new(seed);
-        let mut shop = Shop::open(&mut rng).await;
+        let mut simulation = Simulation::open(&mut rng).await;
         for step in plan::first_round(workplace::old_module().is_some(), &mut rng) {
-            shop.take(step).await;
+            simulation.take(step).await;
         }
-        while shop.recording.now() < duration {
+        while simulation.recording.now() < duration {
             for step in plan::further_round(&mut rng) {
-                shop.take(step).await;
+                simulation.take(step).await;
             }
         }
 
         // Both Envoys still serve after the last step.
-        shop.clients.sample().await;
-        shop.clients.stop().await;
+        simulation.clients.sample().await;
+        simulation.clients.stop().await;
 
-        let history = shop.recording.finish();
+        let history = simulation.recording.finish();
         println!(
             "{} answers, {} runs",
             history.answers.len(),

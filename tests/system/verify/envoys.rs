@@ -1,10 +1,8 @@
-//! The filter in Envoy: set up well, and in the ways that leave a service unprotected.
+//! `idempotency verify` against the filter in Envoy: set up correctly, and in the ways that leave a
+//! service unprotected.
 //!
-//! `idempotency verify` sends a curl command and its variations to a server, and reports on each
-//! check. `has` and `fails` assert a check's result and a part of its text. `ended(code, runs)`
-//! asserts the exit code, and how often the service ran. `COUNT` stands for the options that let
-//! `verify` read the service's counter. Each new key that `verify` tries runs once, so `runs` grows
-//! with the checks that are made, and with each run that a flaw lets through.
+//! Each new key that `verify` tries runs once. So the expected number of executions grows with the
+//! number of checks, and with each duplicate that a flaw lets through.
 
 use std::net::SocketAddr;
 

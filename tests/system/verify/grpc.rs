@@ -1,8 +1,4 @@
 //! `verify` with a unary gRPC call.
-//!
-//! `has` and `fails` assert a check's result and a part of its text. `ended(code, runs)` asserts
-//! the exit code, and how often the service ran. `COUNT` stands for the options that let `verify`
-//! read the service's counter.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -165,7 +161,7 @@ async fn a_call_is_judged_by_its_trailers_although_its_http_status_is_200() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_no_unary_call_is_not_sent() {
+async fn a_request_that_is_not_a_unary_call_is_not_sent() {
     let server = FakeService::start().await;
     // One message behind its prefix, one without the prefix, and two messages.
     let calls =

@@ -1,8 +1,7 @@
 //! What `idempotency verify` sends, when it sends it, and what it shows of it.
 //!
-//! The service is a service without protection, so a run ends after two requests: the first, and a
-//! retry that runs again. `curl` makes the command of a payment by `x-account-id: alice`. `expect`
-//! takes the exit code, and words of the output.
+//! The service is unprotected, so a run ends after two requests: the first, and a retry that runs
+//! again.
 
 use testkit::cli::{Cli, run};
 use testkit::files::read;

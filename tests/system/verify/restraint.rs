@@ -1,10 +1,7 @@
 //! Where a run of `verify` must stop, refuse or hold back, because its requests are real.
 //!
-//! `service.service` is unprotected. The mock in front of it takes keys, and words in the path
-//! select its faults. `COUNT` stands for the flags that let `verify` read the service's number of
-//! executions. `has` takes a check, its verdict and words of its report, and `fails` asserts that
-//! this check alone fails. `ended` takes the exit code and the number of executions, of which the
-//! checks `retry` and `new-key` cause one each.
+//! The service is unprotected. The mock in front of it takes keys, and words in the path select its
+//! faults. The checks `retry` and `new-key` cause one execution each.
 
 use testkit::cli::run;
 use testkit::verify::{Run, Service, curl, mock};
@@ -237,7 +234,7 @@ async fn only_the_counter_shows_that_a_retry_with_a_502_ran() {
         .ended(exit::FINDINGS, 4);
 }
 
-/// What `verify` does with a curl command for the unprotected origin.
+/// What `verify` does with a curl command for the unprotected service.
 #[derive(Clone, Copy)]
 enum Outcome {
     /// It sends the request and one retry, which runs again and ends the run.

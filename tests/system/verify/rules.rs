@@ -1,8 +1,6 @@
 //! With `--config`, the checks expect what the request's rule promises.
 //!
-//! The service is an unprotected service unless a test scripts its replies. `has` takes a check, its
-//! verdict and words of its report, and `fails` asserts that this check alone fails. `ended` takes
-//! the exit code and the number of requests that reached the service.
+//! The service is unprotected, unless a test scripts its replies.
 
 use serde_json::json;
 use testkit::cli::run;
@@ -114,7 +112,7 @@ async fn nothing_is_sent_if_key_header_names_a_place_that_the_rule_does_not_read
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_keys_form_and_the_marker_are_the_rules_and_a_broken_promise_fails() {
+async fn verify_uses_the_rules_key_format_and_replay_header_and_fails_on_a_deviation() {
     let (service, scratch) = (Service::start(command).await, Scratch::new());
     let rule = json!({
         "name": "a", "scope": "shared", "header": "x-op", "replay_header": "x-again", "missing_key": "pass",

@@ -1,7 +1,7 @@
 //! How `verify` reaches a server: TLS, HTTP/2, redirects and proxies.
 //!
 //! No server here is protected, so a run that gets through fails the check `retry` after two
-//! executions. `ended` takes the exit code and that number.
+//! executions.
 
 use serde_json::json;
 use testkit::cli::Cli;

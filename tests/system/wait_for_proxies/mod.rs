@@ -62,7 +62,7 @@ fn wait(timeout: &str, hosts: &[&str]) -> Ended {
 }
 
 #[test]
-fn it_ends_once_every_proxy_is_ready_twice_in_a_row() {
+fn the_wait_ends_once_every_proxy_is_ready_twice_in_a_row() {
     let draining = READY.replace("chains_draining{} 0", "chains_draining{} 1");
     let early = Proxy::serve(200, &[READY]);
 
@@ -75,7 +75,7 @@ fn it_ends_once_every_proxy_is_ready_twice_in_a_row() {
 }
 
 #[test]
-fn it_fails_while_a_listener_lacks_its_backstop() {
+fn the_wait_fails_while_a_listener_lacks_its_backstop() {
     // The backstop refuses covered requests while our filter is missing. `--backstop` takes
     // a listener and the name in its backstop's metric. The proxy has only the metric of `first`.
     let body = format!("{READY}envoy_http_rbac_first_shadow_denied{{}} 0\n");
@@ -89,7 +89,7 @@ fn it_fails_while_a_listener_lacks_its_backstop() {
 }
 
 #[test]
-fn at_the_deadline_it_says_what_each_proxy_lacks() {
+fn a_timeout_reports_what_each_proxy_lacks() {
     // 6 MiB of comment lines exceed the limit of 4 MiB.
     let oversized = format!("{READY}{}", "#\n".repeat(3 << 20));
 
@@ -132,7 +132,7 @@ fn at_the_deadline_it_says_what_each_proxy_lacks() {
 }
 
 #[test]
-fn no_proxy_is_never_a_pass() {
+fn the_wait_fails_if_no_proxy_is_found() {
     // An address without a port resolves to no proxy, and needs no DNS server.
     wait("1s", &["127.0.0.1"]).expect(exit::FINDINGS, "no proxy was found");
     wait("1s", &[]).expect(exit::USAGE, "HOST:PORT");
@@ -149,7 +149,7 @@ fn a_proxy_that_never_answers_is_never_a_pass() {
 }
 
 #[test]
-fn only_the_chart_knows_the_subcommand() {
+fn the_subcommand_is_hidden_from_help_and_completions() {
     for arguments in [&["--help"][..], &["completions", "bash"]] {
         let ended = run(arguments).expect(0, "verify");
         assert!(!ended.out.contains("wait-for-proxies"), "{arguments:?}");

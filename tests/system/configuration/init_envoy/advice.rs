@@ -1,6 +1,4 @@
 //! The advice of `init --envoy`, tested by following it.
-//!
-//! `SHOP` is a bootstrap with one listener, `ingress`.
 
 use serde_json::{Value, json};
 use testkit::cli::Cli;

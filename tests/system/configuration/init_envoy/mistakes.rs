@@ -1,7 +1,6 @@
 //! Each mistake in a call of `init --envoy` gets an error with its remedy, and no file.
 //!
-//! `SHOP` is a bootstrap with the one listener `ingress`. `PAYMENTS` has the options for a rule,
-//! and `REDIS` and `POSTGRES` have a `--store`. `hunter2` is a password that no message may show.
+//! `hunter2` is a password that no message may show.
 
 use testkit::exit::{REFUSED, USAGE};
 
@@ -20,7 +19,7 @@ fn assert_refused(bootstrap: &str, line: &str, code: i32, remedy: &str) {
 }
 
 #[test]
-fn wrong_options() {
+fn each_wrong_option_gets_an_error_with_a_remedy() {
     // The options after `init --envoy envoy.yaml`, and a part of the error message.
     #[rustfmt::skip]
     let rows = [
@@ -65,7 +64,7 @@ fn listener_and_rate_are_refused_without_the_option_envoy() {
 }
 
 #[test]
-fn a_wrong_file_or_listener() {
+fn a_wrong_file_or_listener_gets_an_error_with_a_remedy() {
     let init = |more: &str| format!("init {REDIS} {PAYMENTS} --envoy {more}");
     let two_listeners = with_second_listener();
 

@@ -1,8 +1,7 @@
 //! What `init --envoy` writes into `idempotency.yaml`, and that `protect` and Envoy take it.
 //!
 //! `SHOP` is a bootstrap with the listener `ingress`, a service on port 3000, and no admin
-//! interface. `PAYMENTS` has the options for a rule. The "one word" is the edit from `mode: shadow`
-//! to `enforce`.
+//! interface.
 
 use idempotency::config::{Config, Mode, load};
 use serde_json::{Value, json};
@@ -18,7 +17,7 @@ fn config_of(bootstrap: &Value) -> Config {
 }
 
 #[test]
-fn envoy_accepts_the_output_for_each_store_and_one_word_enforces_the_rule() {
+fn envoy_accepts_the_output_for_each_store_and_only_the_mode_must_change_to_enforce() {
     for store in [REDIS, POSTGRES, "--store embedded"] {
         let folder = Folder::with(SHOP);
         folder.settings(&format!("{store} {PAYMENTS}"));
@@ -41,7 +40,7 @@ fn envoy_accepts_the_output_for_each_store_and_one_word_enforces_the_rule() {
 }
 
 #[test]
-fn the_rule_is_the_one_for_payments() {
+fn init_writes_a_rule_with_the_settings_for_payments() {
     let options = format!("{REDIS} --scope header:x-account-id --path /payments");
 
     let settings = Folder::with(SHOP).settings(&options);
@@ -67,7 +66,7 @@ fn the_rule_is_the_one_for_payments() {
 }
 
 #[test]
-fn each_recipe_begins_in_shadow_mode_and_one_word_enforces_them_all() {
+fn each_recipe_begins_in_shadow_mode_and_one_mode_change_enforces_them_all() {
     let recipes: Vec<String> = envoy_config::recipe::all()
         .map(|recipe| format!("--recipe {}", recipe.name))
         .collect();
@@ -186,7 +185,7 @@ fn the_admin_settings_fill_only_what_is_missing_and_safe() {
 }
 
 #[test]
-fn no_new_port_is_one_of_a_listener_or_a_service() {
+fn new_ports_do_not_collide_with_a_listener_or_a_service() {
     // The admin interface defaults to port 9901, which the second listener has. The store service
     // defaults to 9000, to which this edit moves the shop's service.
     let folder = Folder::with(&edit(&with_second_listener(), "3000", "9000"));

@@ -1,10 +1,10 @@
 //! The retry guard on a real Envoy, in front of aggregate, composite and HTTP/3 clusters.
 //!
 //! A path is `/RULE/ROUTE/FAULT`: it chooses the rule, the way of retrying, and what the service
-//! does. A *member* is a cluster from which an aggregate or composite cluster takes its hosts.
+//! does.
 //!
-//! The routes retry twice, so a failing request that nothing protects runs three times. The *guard*
-//! stops such a retry of a claimed request, and answers 502.
+//! The routes retry twice, so a failing request that nothing protects runs three times. The retry
+//! guard stops such a retry of a claimed request, and answers 502.
 
 use std::net::SocketAddr;
 

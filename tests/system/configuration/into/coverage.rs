@@ -1,9 +1,8 @@
 //! A rule that covers less than it seems to gets a warning, whose advice leads to one execution.
 //!
-//! `DETACHED_RULE` covers POST below `/payments`. A request escapes it if its path is changed
-//! before or after the filter, or if it takes another listener: the warning for the latter two is
-//! `[bypassed]`. `Protected::new` runs `--into` with rules, a bootstrap and flags, and keeps its
-//! messages.
+//! `DETACHED_RULE` covers POST below `/payments`. A request escapes the rule if its path is changed
+//! before the filter. It also escapes if its path is changed after the filter, or if it takes
+//! another listener: those two cases get the warning `[bypassed]`.
 
 use serde_json::{Value, json};
 use testkit::cli::run_in;
@@ -89,7 +88,7 @@ async fn executions(protected: Protected) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_script_cuts_the_prefix_off_a_path() {
+async fn a_script_that_strips_a_path_prefix_gets_a_warning() {
     // The filter sees the path after the cut, so a rule for the client's path never matches.
     let mistaken = Protected::new(&rule_for("/api/payments"), &with_script(), &[]);
     mistaken.assert_says("line 19: cut changes the path before the idempotency filter");
@@ -103,7 +102,7 @@ async fn a_script_cuts_the_prefix_off_a_path() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_route_rewrites_a_path_into_the_rules() {
+async fn a_route_that_rewrites_to_a_covered_path_gets_a_warning() {
     let rewriting = "routes:\n              - { match: { prefix: /api/ }, route: { cluster: shop, prefix_rewrite: / } }\n";
     let source = edit(PLAIN, "routes:\n", rewriting);
 
@@ -128,7 +127,7 @@ fn with_first_route(route: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_kind_of_rewrite_counts() {
+async fn regex_and_template_rewrites_to_a_covered_path_get_a_warning() {
     let by_regex = "{ match: { prefix: /api/ }, route: { cluster: shop, regex_rewrite: { pattern: { regex: '^/api' }, substitution: '' } } }";
     let with_group = r"{ match: { safe_regex: { regex: '/api/.*' } }, route: { cluster: shop, regex_rewrite: { pattern: { regex: '^/api/(.*)$' }, substitution: '/\1' } } }";
     let by_template =
@@ -326,7 +325,7 @@ fn a_listener_that_is_left_out_is_named_unless_it_forwards_nothing() {
 
 /// No `[bypassed]` warning names a listener that forwards no covered request, or has the filter.
 #[test]
-fn a_listener_without_covered_requests_or_with_the_filter_is_not() {
+fn a_listener_without_covered_requests_or_with_the_filter_gets_no_bypass_warning() {
     let only_ingress = ["--listener=ingress"];
     let both = ["--listener=ingress", "--listener=other"];
 

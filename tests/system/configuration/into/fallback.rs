@@ -1,9 +1,8 @@
-//! A route that isn't known to keep its meaning runs inline, and is still protected.
+//! A route falls back to inline execution if detaching it might change its behaviour. The route is
+//! still protected, and `--vouch-for` overrules the fallback.
 //!
-//! That is a *fallback* from `DETACHED_RULE`, which covers POST below `/payments`. With
-//! `--vouch-for`, the user overrules it. In `mixed.yaml`, all routes retry twice on 5xx. Those
-//! below `/payments/inline` use `%PROTOCOL%`, which needs the client's connection, and `…/hurried`
-//! times out after 1 s.
+//! In `mixed.yaml`, all routes retry twice on 5xx. Those below `/payments/inline` use `%PROTOCOL%`,
+//! which needs the client's connection, and `…/hurried` times out after 1 s.
 
 use serde_json::Value;
 use testkit::manifests::edit;

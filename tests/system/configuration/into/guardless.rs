@@ -1,8 +1,8 @@
-//! Files without the retry guard on a real Envoy, and what happens if one lacks it wrongly.
+//! Files without the retry guard on a real Envoy, including a file that needs the guard.
 //!
 //! `--into` leaves the guard out where the routes alone can prevent a second try. `DETACHED_RULE`
-//! covers POST below `/payments`, and has `execute_timeout: 2m`. In its output, listener 0 is the
-//! user's, and 1 the execution listener. A line of the shop's log is `STATUS FLAGS HOST`.
+//! has `execute_timeout: 2m`. In the output, listener 0 is the user's, and 1 the execution
+//! listener. A line of the access log is `STATUS FLAGS HOST`.
 
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;

@@ -85,8 +85,7 @@ async fn runs_of(envoy: &Envoy, service: &FakeService, path: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_a_note_on_normalization_each_spelling_runs_once_and_a_word_class_misses_what_its_note_says()
- {
+async fn normalized_paths_run_once_but_a_regex_word_class_misses_non_ascii_paths() {
     let service = FakeService::start().await;
     let protected = protect(RULES, &[]);
     protected

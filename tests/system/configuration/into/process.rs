@@ -1,9 +1,8 @@
 //! The limits that the filter shares with the rest of a user's Envoy.
 //!
 //! Those are the overload manager, the limit of connections, and a cluster's circuit breakers. A
-//! detached payment passes a second listener, and must not be harmed by them there. `PLAIN_SHOP`
-//! has the listener `ingress` and the cluster `shop`. In the output of `--into`, listener 1 is the
-//! execution listener.
+//! detached payment passes a second listener, and must not be harmed by them there. In the output
+//! of `--into`, listener 1 is the execution listener.
 
 use serde_json::{Value, json};
 use testkit::merge::{deep_merge, value_of};

@@ -1,7 +1,7 @@
 //! Runs `--into` on a bootstrap, such as one of `shops/`, and observes the result on a real Envoy.
 //!
 //! The helpers expect the service's cluster, and the `stat_prefix` of the user's listener, to be
-//! `shop`. A *fallback* is a route or a rule that runs inline, although detached was asked for.
+//! `shop`.
 
 use std::net::SocketAddr;
 

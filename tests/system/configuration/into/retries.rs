@@ -1,9 +1,7 @@
 //! The retry guard on a real Envoy: after `--into`, no retry of the router runs a payment twice.
 //!
-//! `RetryingShop` has routes that retry in each way that Envoy has, and the assertions for them.
-//! `Guards` chooses routes and rules for which `--into` gives the guard to both listeners, one, or
-//! none. The other tests use `PLAIN_SHOP`, where a failing request that nothing protects runs three
-//! times. The guard answers 502 when it stops the retry of a reset.
+//! In `PLAIN_SHOP`, a failing request that nothing protects runs three times. The guard answers 502
+//! when it stops the retry of a reset.
 
 use serde_json::{Value, json};
 use testkit::manifests::edit;

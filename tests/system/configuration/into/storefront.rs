@@ -86,7 +86,7 @@ impl Storefront {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_stays_detached_and_validate_agrees() {
+async fn the_storefront_stays_detached_and_validate_agrees() {
     let protected = Storefront::new(RULES).await.protect(&Port::new());
     protected.assert_no_fallback();
 

@@ -1,9 +1,8 @@
 //! What `envoy-snippet --into` prints, and what it refuses. No Envoy runs here.
 //!
 //! `SHOP` has the listener `ingress`, the filters `cors`, `jwt_authn` and `router`, and three
-//! routes that retry twice on 5xx. `RULES` detaches the payments below `/payments`. In the output,
-//! the user's listeners come before the execution listeners. A route is *split* if covered requests
-//! get a copy of it without its unsafe retries.
+//! routes that retry twice on 5xx. In the output, the user's listeners come before the execution
+//! listeners. Splitting a route gives covered requests a copy of it without its unsafe retries.
 
 use serde_json::Value;
 use testkit::cli::{command, run};
@@ -177,7 +176,7 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
 }
 
 #[test]
-fn every_line_stays_but_those_that_it_lists() {
+fn into_keeps_every_source_line_except_those_listed_as_changed() {
     let ended = insert(RULES, SHOP, &[]).expect(0, "");
 
     let missing = fields_of_lost_lines(&ended.out);
@@ -405,7 +404,7 @@ fn assert_listeners_share_an_execution_listener(both: &str) {
 }
 
 #[test]
-fn a_rate_limit_keeps_its_one_count_and_the_transcoder_moves_with_the_execution() {
+fn a_rate_limit_stays_in_front_and_the_transcoder_moves_to_the_execution_listener() {
     assert_a_rate_limit_stays_in_front_of_a_detached_rule();
     assert_the_transcoder_moves_to_the_execution_listener();
 }
@@ -530,7 +529,7 @@ fn rules_whose_store_only_run_knows_are_refused() {
 
 /// As after `>> envoy.yaml`, the command's standard output is its source. It must write nothing.
 #[test]
-fn the_source_is_not_its_own_output() {
+fn redirecting_the_output_into_the_source_file_is_refused() {
     let scratch = Scratch::new();
     let (rules, source) = (
         scratch.put("idempotency.yaml", RULES),

@@ -1,10 +1,10 @@
 //! A payment is in its trace, with OpenTelemetry and with Zipkin.
 //!
 //! The filter sends a detached request before Envoy's router has added the trace headers. So a
-//! script fetches them from the *echo*, an internal listener that returns the headers which it
-//! gets. `DETACHED_RULE` covers POST below `/payments`. In `tracing.yaml`, `/payments/unsampled` is
-//! never sampled, `/payments/inline` runs inline, and the log has the trace of each listener's
-//! span.
+//! script fetches them from an internal echo listener, which returns the headers that it gets.
+//!
+//! In `tracing.yaml`, `/payments/unsampled` is never sampled, `/payments/inline` runs inline, and
+//! the log has the trace of each listener's span.
 
 use testkit::manifests::edit;
 use testkit::{
@@ -341,7 +341,7 @@ async fn only_a_request_that_may_be_detached_calls_the_echo() {
 }
 
 #[test]
-fn a_listener_without_tracing_has_no_part_for_it() {
+fn a_listener_without_tracing_gets_no_tracing_configuration() {
     let traced = Tracer::Zipkin.protect(DETACHED_RULE).bootstrap.to_string();
 
     let source = edit(&shop("tracing.yaml"), "tracing: { provider: TRACER }", "");

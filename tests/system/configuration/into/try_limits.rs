@@ -1,7 +1,7 @@
-//! What becomes of a route with a time limit for each try, on a real Envoy.
+//! What `--into` does to a route with per-try timeouts, on a real Envoy.
 //!
-//! A try that is given up may have run, so `--into` takes the limits and the unsafe retries from
-//! covered requests. `DETACHED_RULE` covers POST below `/payments`.
+//! A try that timed out may have run, so `--into` removes those timeouts and the unsafe retries for
+//! covered requests.
 
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;

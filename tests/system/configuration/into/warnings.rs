@@ -67,7 +67,7 @@ fn the_guides_file_needs_no_edit_but_an_idle_timeout() {
 }
 
 #[test]
-fn each_cause_comes_once_and_the_most_harmful_one_last() {
+fn each_cause_gets_one_warning_and_the_most_harmful_is_printed_last() {
     // Undo the preparations, and add two settings that force inline, and a second route.
     let mut source = PREPARED.to_owned();
     for (from, to) in [

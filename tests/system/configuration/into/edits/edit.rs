@@ -1,6 +1,5 @@
-//! Reads `edits.yaml`, and applies an edit to the files of `shop.yaml`.
-//!
-//! An *edit* is a change that a team makes to its bootstrap or its rules, written as patches.
+//! Reads `edits.yaml`, whose patches change a team's bootstrap or rules, and applies an edit to the
+//! files of `shop.yaml`.
 
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,8 +1,8 @@
-//! `envoy-snippet --against` says rightly what an edit of a team's files does to a retry.
+//! `envoy-snippet --against` correctly predicts what an edit of a team's files does to a retry.
 //!
-//! For each edit of `edits.yaml`, a payment is made through the *running* file, and retried through
-//! the edited one. The comparison's *verdict* must fit the retry's *outcome*: see [`judge`]. A
-//! *fleet* is one Envoy that serves many such files, and both fleets share one Redis.
+//! For each edit of `edits.yaml`, a payment is made through the original file, and retried through
+//! the edited one. The prediction must match what happens to the retry: see [`judge`]. One Envoy
+//! serves the original files and another the edited ones, and both share one Redis.
 
 mod edit;
 mod fleet;

@@ -1,4 +1,5 @@
-//! The servers that outlive each edit: Redis, the service, and mocks of those that Envoy asks.
+//! The servers that outlive each edit: Redis, the service, and mocks of the other servers that
+//! Envoy calls.
 
 use serde_json::Value;
 use testkit::envoy::config::cluster;

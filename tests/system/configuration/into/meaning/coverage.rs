@@ -1,9 +1,7 @@
-//! Each setting that the table keeps occurs in a case that stays detached.
+//! Each Envoy setting that `TABLE` lists as unaffected by detached execution occurs in a file of
+//! `cases/` that stays detached.
 //!
-//! `TABLE` lists Envoy's settings by their *place*, such as a route or a cluster. A setting is
-//! *kept* if it means the same for a detached request, and *lost* otherwise. A *case* is a file of
-//! `cases/`, with which the test in `mod.rs` proves that. [`Used`] walks each case, and collects
-//! the table's entries in it.
+//! The test in `mod.rs` uses those files to prove that the settings are unaffected.
 
 use idempotency_model::meaning::table::{ApiMessage, Class, Row, Source, TABLE};
 use serde_json::Value;

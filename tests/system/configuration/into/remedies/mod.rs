@@ -1,7 +1,7 @@
 //! Follows each remedy that `--into` and `validate` print for a bootstrap, as the files in `rows/` say.
 //!
-//! A *row* has a mistake, the message that it causes, and the change that the message advises: see
-//! [`Row`]. With that change, the message must go, and no new one may come.
+//! Each [`Row`] has a mistake, the message that it causes, and the change that the message advises.
+//! With that change, the message must disappear, and no new one may appear.
 
 mod row;
 

@@ -1,7 +1,8 @@
 //! The format of the files in `rows/`, and the commands that a row runs.
 //!
-//! A *slot* is a line `$NAME` of `envoy.yaml` or `idempotency.yaml` in this folder. The slot `flags`
-//! has flags of `--into`, and one with a dot in its name is a further file.
+//! A row fills slots, which are the lines `$NAME` of `envoy.yaml` and `idempotency.yaml` in this
+//! folder. The slot `flags` holds flags of `--into`, and a slot with a dot in its name is another
+//! file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
