@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_prefix_makes_a_socket() {
+    fn only_the_unix_prefix_makes_an_address_a_socket() {
         for path in ["/run/envoy/admin.sock", "admin.sock", "@admin"] {
             let address = Address::parse(&format!("unix:{path}"));
             assert_eq!(address, Ok(Address::Socket(path.into())));

@@ -2,9 +2,6 @@
 //!
 //! Each page connects to the store as a command would, and uses the command's code. So the console
 //! can do nothing that the command can't.
-//!
-//! The code names a record by its *digits*: the hexadecimal hash that follows the key prefix in its
-//! store key.
 
 #![forbid(unsafe_code)]
 

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn old_samples_are_dropped_and_a_failure_is_told() {
+    fn old_samples_are_dropped_and_a_failure_is_reported() {
         let (traffic, start) = (Traffic::default(), clock::now());
         for second in 0..1_000 {
             traffic.add(stats(second), start + Duration::from_secs(second));

@@ -19,8 +19,8 @@
 //! `validation` checks the result: an error there is a refusal, with the line of the user's
 //! file. `warnings` orders all that is no error.
 //!
-//! The first reading is the *manifest*, and a node of the editable text is a `Part`. The manifest
-//! never changes, so its paths and indexes describe the file as the user wrote it.
+//! The manifest, which is the result of the first reading, never changes, so its paths and indexes
+//! describe the file as the user wrote it.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,4 @@
-//! Gives a cluster a pause route in the execution listeners, if that holds all its payments.
+//! Gives a cluster a pause route in the execution listeners, if the route catches all its payments.
 //!
 //! Without the route, `restart-service` falls back to maintenance mode. With a route that misses
 //! some payments, it would restart the service under them. So any doubt means no route.

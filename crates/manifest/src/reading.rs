@@ -1,7 +1,7 @@
 //! Makes nodes of a document as its reader does, with that reader's rules for repeated, merged and
 //! ignored names.
 //!
-//! A *reader* is the program that will parse the file in production: Envoy, kubectl or this
+//! The reader is the program that will parse the file in production: Envoy, kubectl or this
 //! command. They give the same YAML different types.
 
 use std::collections::BTreeMap;

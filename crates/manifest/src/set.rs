@@ -1,9 +1,8 @@
 //! Reads files and folders as one set, and tells which file a part of it comes from.
 //!
 //! A set is all files of one command. A group is those that are checked together, and a file can be
-//! in several. Its *home* is the first of them. A *path* of a manifest is a place in a document,
-//! such as `routes.yaml: spec.http[0]`; it begins with the file's name if the file is checked with
-//! others.
+//! in several. The first of those groups is the file's home. A path, such as
+//! `routes.yaml: spec.http[0]`, begins with the file's name if the file is checked with others.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,6 @@
 //! The native module's embedded store stays within its limits under a million keys.
 //!
-//! The test has a process of its own, because it measures memory. `claim` and `complete` take the
-//! numbers of a key and an owner, and `at` takes a time in seconds.
+//! The test has a process of its own, because it measures memory.
 
 #![allow(
     clippy::unwrap_used,

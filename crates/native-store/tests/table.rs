@@ -1,8 +1,6 @@
 //! The embedded store of the native module: the contract of all stores, and what it does when full.
 //!
-//! A table is opened with its `max_records`, its `max_bytes`, and what to do when it is full. Each
-//! possible record reserves `MIN_BYTES_PER_RECORD`, and responses share the remaining bytes. Keys
-//! and owners are numbers. A tombstone is a completed record without its response's body.
+//! Each possible record reserves `MIN_BYTES_PER_RECORD`, and responses share the remaining bytes.
 
 #![allow(
     clippy::unwrap_used,
@@ -209,7 +207,7 @@ fn a_full_table_refuses_new_keys_until_a_record_expires() {
 }
 
 #[test]
-fn completed_records_make_room_where_they_may_and_running_ones_never_do() {
+fn evict_completed_evicts_completed_records_but_never_running_ones() {
     let mut workers = Workers::open(100, 1 << 20, WhenFull::EvictCompleted);
 
     // The first 50 keys stay in flight.
@@ -346,7 +344,7 @@ fn many_callers_together_get_what_the_limits_say() {
 }
 
 #[test]
-fn of_many_threads_one_executes() {
+fn only_one_of_many_racing_threads_executes() {
     let settings = SharedDataConfig {
         namespace: None,
         max_records: 1_000,

@@ -1,7 +1,4 @@
 //! The result of a callout or of a Redis command, on its way to the worker.
-//!
-//! A callout is an HTTP request that the filter itself sends through Envoy. A head is a response's
-//! status and headers.
 
 use idempotency::http::headers::HeaderBlock;
 use idempotency::worker::host::{CalloutError, CalloutId};

@@ -1,7 +1,4 @@
 //! The native module's connections to Redis in a real Envoy: lost handshakes, stray replies, TLS and passwords.
-//!
-//! The service is the service. `first_payment` pays with new keys until the store works, and
-//! `assert_runs_once` checks a new payment and its replay. A `Port` refuses connections.
 
 #![allow(
     clippy::unwrap_used,

@@ -1,8 +1,6 @@
 //! The native module in a real Envoy: `make native` builds it.
 //!
-//! The service is the service, and counts the executions of each key. The default rule covers every
-//! POST, on the embedded store. `ran()` means a 200 that is no replay. `first_waits` holds a path's
-//! first request until its barrier opens, and a `Port` refuses connections.
+//! The default rule covers every POST, on the embedded store.
 
 #![allow(
     clippy::unwrap_used,
@@ -90,7 +88,7 @@ async fn a_request_runs_once_and_its_retry_is_replayed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replay_has_once_what_the_route_adds() {
+async fn a_header_that_the_route_adds_appears_once_in_a_replay() {
     let service = FakeService::start().await;
     let route = json!({"match": {"prefix": "/"}, "route": {"cluster": "origin"},
         "response_headers_to_add": [{"header": {"key": "x-route", "value": "%REQ(x-number)%"}}]});
@@ -163,7 +161,7 @@ async fn a_key_whose_client_left_is_not_run_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_fifty_racers_on_two_workers_one_executes() {
+async fn only_one_of_fifty_concurrent_requests_on_two_workers_executes() {
     let service = FakeService::start().await;
     let envoy = start(&service, json!({"in_flight": "wait"})).await;
     for round in 0..5 {
@@ -186,7 +184,7 @@ async fn of_fifty_racers_on_two_workers_one_executes() {
 
 /// Both checks need the module's clock, which is a thread of its own. They share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
-async fn time_passes_for_held_requests_and_for_leases() {
+async fn a_stalled_body_times_out_and_a_running_request_keeps_its_lease() {
     let (service, barrier) = (FakeService::start().await, Barrier::new());
     service.on("/slow", Behaviour::first_waits(&barrier));
     let envoy = start(
@@ -403,7 +401,7 @@ const TOKEN: &str = "Bearer \
 /// Both modules must turn a JWT claim into the same store key. Each claim has a rule of its own,
 /// which covers the path `/CLAIM` and has that claim as its scope.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_ran_under_a_claim_on_wasm_is_replayed_natively() {
+async fn a_request_scoped_by_a_jwt_claim_on_wasm_is_replayed_natively() {
     // Both modules take the first list of claims as a scope, and refuse the second.
     let taken = [
         "sub", "eight", "digits", "escapes", "number", "round", "largest", "flag",

@@ -1,4 +1,4 @@
-//! The one value that every subcommand reads.
+//! The merged flags, variables and file options that every subcommand reads.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,7 @@ pub struct Settings {
     pub handling: Handling,
     /// The options that have no effect, or a risk. The subcommand must print them.
     pub warnings: Vec<ConfigWarning>,
-    origins: BTreeMap<&'static str, OptionSource>,
+    sources: BTreeMap<&'static str, OptionSource>,
 }
 
 impl Settings {
@@ -102,18 +102,18 @@ impl Settings {
             given.handling.given(),
         ];
 
-        let mut origins = BTreeMap::new();
+        let mut sources = BTreeMap::new();
         for name in in_file.concat() {
-            origins.insert(name, OptionSource::File);
+            sources.insert(name, OptionSource::File);
         }
         for name in overrides.concat() {
-            origins.insert(name, given.store.origin(name).unwrap_or(OptionSource::Flag));
+            sources.insert(name, given.store.source(name).unwrap_or(OptionSource::Flag));
         }
 
         Self {
             options: given.proxy.or(&file.proxy),
             handling: given.handling.or(&file.handling),
-            origins,
+            sources,
             ..Self::default()
         }
     }
@@ -124,8 +124,8 @@ impl Settings {
     }
 
     /// Where the option of this name under `run` was given, if at all.
-    pub fn origin(&self, name: &str) -> Option<OptionSource> {
-        self.origins.get(name).copied()
+    pub fn source(&self, name: &str) -> Option<OptionSource> {
+        self.sources.get(name).copied()
     }
 
     /// Checks that the options of `run` fit together. It reads no file.
@@ -161,9 +161,9 @@ impl Settings {
             .options
             .given()
             .iter()
-            .any(|name| self.origin(name) == Some(OptionSource::Flag));
+            .any(|name| self.source(name) == Some(OptionSource::Flag));
 
-        match self.origin(error.setting) {
+        match self.source(error.setting) {
             Some(OptionSource::File) => file.describe_errors(&[error.in_file()]),
             None if file.run.is_some() && !has_flags => file.describe_errors(&[error.in_file()]),
             Some(OptionSource::Flag | OptionSource::Variable) | None => error.on_command_line(),

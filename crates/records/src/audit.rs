@@ -1,4 +1,4 @@
-//! The line that each change leaves behind, because a deleted record can't keep who and why.
+//! The audit line of each change. A deleted record can't say who deleted it, or why.
 
 use std::io;
 

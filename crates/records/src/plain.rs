@@ -1,4 +1,5 @@
-//! Keeps a client's text from steering a terminal, or from changing how the text around it reads.
+//! Keeps a client's text from controlling a terminal, or from changing how the text around it
+//! reads.
 
 use std::fmt::Write as _;
 

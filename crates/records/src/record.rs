@@ -179,7 +179,7 @@ impl State {
 #[derive(Debug, Clone)]
 pub struct Found {
     pub store: Kind,
-    /// The `key_prefix` and the digits, in any store.
+    /// The `key_prefix` and the record's ID, in any store.
     pub name: String,
     pub form: RecordFormat,
     pub state: State,

@@ -1,4 +1,4 @@
-//! Passes over a store's records, and the digits by which operators name them.
+//! Passes over a store's records, and the IDs by which operators name them.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::kind::Kind;
 use crate::record::Found;
 pub use crate::record::RECORD_ID_LEN;
 
-/// What the `instance` of a refusal has in front of its digits.
+/// What the `instance` of a refusal has in front of the record's ID.
 pub const INSTANCE: &str = "urn:envoy-idempotency:records/";
 /// With fewer digits, a key says too little.
 pub const MIN_ID_LEN: usize = 4;
@@ -78,17 +78,17 @@ pub fn is_hexadecimal(text: &str) -> bool {
         .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Whether a text is all digits of a store key, in lower case.
+/// Whether a text is a full record ID, in lower case.
 pub fn is_full_record_id(text: &str) -> bool {
     text.len() == RECORD_ID_LEN && is_hexadecimal(text)
 }
 
-/// How a refusal names its record. The digits may be in upper case.
+/// How a refusal names its record. The ID may be in upper case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameInRefusal<'a> {
-    /// All digits, from a field of the body.
+    /// The full ID, from a field of the body.
     Whole(&'a str),
-    /// Only the digits of `instance`. They are too few if the paste was cut off.
+    /// Only the ID in `instance`. It is incomplete if the paste was cut off.
     Instance(&'a str),
 }
 
@@ -110,7 +110,7 @@ pub fn read_refusal(text: &str) -> Option<NameInRefusal<'_>> {
     }
 }
 
-/// All digits in the field `record`. The quotes at both ends of the text may have been trimmed.
+/// The full ID in the field `record`. The quotes at both ends of the text may have been trimmed.
 fn record_field(text: &str) -> Option<&str> {
     let rest = match text.rsplit_once("\"record\":") {
         Some((_, rest)) => rest,
@@ -121,7 +121,7 @@ fn record_field(text: &str) -> Option<&str> {
     is_full_record_id(&record_id.to_ascii_lowercase()).then_some(record_id)
 }
 
-/// Finds all digits by their `beginning`, since a template may give `record` another name.
+/// Finds the full ID by its `beginning`, since a template may give `record` another name.
 fn renamed_field<'a>(text: &'a str, beginning: &str) -> Option<&'a str> {
     if !(MIN_ID_LEN..RECORD_ID_LEN).contains(&beginning.len()) {
         return None;
@@ -137,7 +137,7 @@ fn digit_runs(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_hexdigit())
 }
 
-/// Reduces a command's argument to the record's digits, if it is the body of a refusal, or its
+/// Reduces a command's argument to the record's ID, if it is the body of a refusal, or its
 /// `instance` with or without quotes. Any other text is returned as it is.
 pub fn pasted(text: &str) -> &str {
     if let Some(NameInRefusal::Whole(record_id)) = read_refusal(text) {
@@ -149,7 +149,7 @@ pub fn pasted(text: &str) -> &str {
     urn.strip_prefix(INSTANCE).unwrap_or(text)
 }
 
-/// If `text` is the `record` of a refusal, pasted with or without its quotes, returns its digits in
+/// If `text` is the `record` of a refusal, pasted with or without its quotes, returns the ID in
 /// lower case.
 pub fn bare_id(text: &str) -> Option<String> {
     let record_id = text
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_guesses_no_record() {
+    fn a_command_does_not_guess_a_record_id_from_ambiguous_text() {
         let record_id = "eb19260d".repeat(8);
 
         for text in [

@@ -1,4 +1,4 @@
-//! Where a Redis is, and what it takes to be let in.
+//! The address and the credentials of a Redis.
 
 use std::path::{Path, PathBuf};
 

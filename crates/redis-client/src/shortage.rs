@@ -1,8 +1,9 @@
 //! Remembers which primaries have too few replicas, and watches for their return. A shortage is the
 //! time in which fewer than `min_replicas` replicas confirm a primary's writes.
 //!
-//! A shortage outlives the connection that found it, because a timeout replaces that connection. It
-//! only saves waits and writes: no reply counts as replicated because there is none.
+//! A shortage outlives the connection that found it, because a timeout replaces that connection.
+//! Remembering it only saves waits and writes: a reply never counts as replicated merely because no
+//! shortage is known.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,6 @@
 //! Runs the library's Redis store tests and server fault tests against the native Redis client.
 //!
 //! A command's outcome is a reply, `Unsent` if it can't have run, or `Missing` if it may have. A
-//! `Relay` stands between the client and a server: `cut` closes its connections, `mute` drops the
-//! replies, and `lead_to` mends it. `pause` stops a server, and leaves its connections open. A
 //! cluster has three primaries, and then their three replicas. The keys `a` and `b` are on
 //! different shards.
 

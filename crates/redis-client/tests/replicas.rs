@@ -1,9 +1,7 @@
 //! `min_replicas` with the filter's scripts, on a single primary, behind a Sentinel and in a cluster.
 //!
-//! With it, the client answers a write only once so many replicas have it, which it learns from
-//! `WAIT`. A shortage is the time in which too few confirm. A watcher then keeps asking for them.
-//! `Replicated` is a primary with one replica, and `pause` stops a server without closing its
-//! connections. `claim` and `complete` take a key and an owner.
+//! The client answers a write only once `WAIT` says that `min_replicas` replicas have it. While too
+//! few replicas confirm (a shortage), a watcher keeps asking for them.
 
 #![allow(
     clippy::unwrap_used,
@@ -130,7 +128,7 @@ async fn calls(server: &testkit::Redis, command: &str) -> usize {
 /// The script of `ring` notes an open record in a hash, from which operators list such records. The
 /// note is only a hint, so the client sends no `WAIT` for it.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_note_waits_for_no_replica() {
+async fn a_write_to_the_ring_does_not_wait_for_replicas() {
     let alone = testkit::Redis::start().await;
     let client = open(alone.blocking().url(), None, 1);
     let script = Script {

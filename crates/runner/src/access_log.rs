@@ -58,7 +58,7 @@ pub struct Request<'a> {
     pub outcome: &'a str,
     pub rule: Option<&'a str>,
     pub attempt: Option<u32>,
-    /// The digits by which `inspect` finds the record.
+    /// The ID by which `inspect` finds the record.
     pub record: Option<&'a str>,
     /// In shadow mode: the status of the first try, if this retry has got another.
     #[serde(skip_serializing_if = "Option::is_none")]

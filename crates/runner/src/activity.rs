@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_shows_no_work() {
+    fn unreadable_proc_files_count_as_no_activity() {
         let proc_folder = TempDir::new().unwrap();
         add(&proc_folder, LEADER, 1, LEADER, "R");
         fs::write(proc_folder.path().join("50/stat"), "50 (envoy) R 1").unwrap();

@@ -1,4 +1,4 @@
-//! What the caller decides.
+//! The options that the caller passes to the runner.
 
 use std::path::PathBuf;
 

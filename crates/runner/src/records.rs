@@ -1,4 +1,4 @@
-//! The way to the records, for the console and for `settle`.
+//! Access to the records, for the console and for `settle`.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The *settler* of `run --settle` asks the service what became of failed requests, and stores its
-//! answers. It has its own thread, and queues its warnings for the supervisor's.
+//! `run --settle`: asks the service what became of failed requests, and stores its answers. It has
+//! its own thread, and queues its warnings for the supervisor's.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};

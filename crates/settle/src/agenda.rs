@@ -1,18 +1,17 @@
 //! Says which record is asked about next. Callers take turns, and each has a share of the open
-//! questions and of the memory.
+//! status queries and of the memory.
 //!
-//! A question is a webhook request about one record, and its subject is the ID of that record's
-//! attempt and state. A caller is the client whose request made the record. A pass is one scan of
-//! the whole store.
+//! The subject of a query is the ID of its record's attempt and state. A caller is the client
+//! whose request made the record. A pass is one scan of the whole store.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use crate::query::Subject;
 
-/// The time between two questions: 20 a second.
+/// The time between two queries: 20 a second.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// Questions that wait for their reply.
+/// Queries that wait for their reply.
 const MAX_ASKED: usize = 32;
 const MAX_ASKED_OF_CALLER: usize = 4;
 /// Records in memory. Beyond these limits, each pass lets a few in at random: see `make_room`.
@@ -21,7 +20,7 @@ const MAX_RECORDS_OF_CALLER: usize = 10_000;
 const EVICTIONS_PER_PASS: usize = 64;
 /// Recent failures that wait to overtake the backlog.
 const MAX_RECENT: usize = 32;
-/// The wait after a record's first question. Each further one is half as long again.
+/// The wait after a record's first query. Each further one is half as long again.
 const FIRST_WAIT: Duration = Duration::from_secs(2);
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
@@ -38,13 +37,13 @@ pub struct Item {
 pub struct Agenda {
     entries: HashMap<Subject, ScheduledItem>,
     queues: HashMap<Caller, Queue>,
-    /// When each caller that may get a question is next.
+    /// When each caller that may get a query is next.
     turns: BTreeSet<(Instant, Caller)>,
-    /// Oldest first. They get at most every other question, so that the others go on.
+    /// Oldest first. They get at most every other query, so that the others go on.
     recent: VecDeque<Subject>,
     was_last_recent: bool,
     asked: usize,
-    next_question: Instant,
+    next_query: Instant,
     /// How many records had no room in this pass, and in the one before.
     surplus: usize,
     last_surplus: usize,
@@ -52,7 +51,7 @@ pub struct Agenda {
 
 struct ScheduledItem {
     item: Item,
-    /// `None` while its question waits for the reply.
+    /// `None` while its query waits for the reply.
     due: Option<Instant>,
     wait: Duration,
     /// Whether the current pass has found the record.
@@ -75,7 +74,7 @@ impl Agenda {
             recent: VecDeque::new(),
             was_last_recent: false,
             asked: 0,
-            next_question: now,
+            next_query: now,
             surplus: 0,
             last_surplus: 0,
         }
@@ -104,12 +103,11 @@ impl Agenda {
         });
     }
 
-    /// Like `note_found`, for a record that has just failed. Its first question overtakes the
-    /// backlog.
+    /// Like `note_found`, for a record that has just failed. Its first query overtakes the backlog.
     pub fn note_recent(&mut self, item: Item, now: Instant) {
         self.note_found(item, now);
 
-        if self.awaits_first_question(&item.subject) {
+        if self.awaits_first_query(&item.subject) {
             if self.recent.len() == MAX_RECENT {
                 self.recent.pop_front();
             }
@@ -117,7 +115,7 @@ impl Agenda {
         }
     }
 
-    /// Forgets the records that a whole pass has not found, except those whose question still waits
+    /// Forgets the records that a whole pass has not found, except those whose query still waits
     /// for its reply.
     pub fn end_pass(&mut self) {
         let mut closed = Vec::new();
@@ -142,10 +140,10 @@ impl Agenda {
         }
 
         let (turn, _) = self.turns.first()?;
-        Some(self.next_question.max(*turn))
+        Some(self.next_query.max(*turn))
     }
 
-    /// Returns the record to ask about now, if one is due, and counts its question as open until
+    /// Returns the record to ask about now, if one is due, and counts its query as open until
     /// `postpone` or `forget` is called.
     pub fn take(&mut self, now: Instant) -> Option<Item> {
         if self.next_due()? > now {
@@ -170,7 +168,7 @@ impl Agenda {
             queue.waiting.remove(&(due, subject))
         });
         self.asked += 1;
-        self.next_question = now + INTERVAL;
+        self.next_query = now + INTERVAL;
         Some(item)
     }
 
@@ -180,10 +178,10 @@ impl Agenda {
         Some(*subject)
     }
 
-    /// Removes and returns the newest of the recent records whose caller may get a question.
+    /// Removes and returns the newest of the recent records whose caller may get a query.
     fn take_recent(&mut self) -> Option<Subject> {
         let mut recent = std::mem::take(&mut self.recent);
-        recent.retain(|subject| self.awaits_first_question(subject));
+        recent.retain(|subject| self.awaits_first_query(subject));
         self.recent = recent;
 
         let index = self.recent.iter().rposition(|subject| {
@@ -194,13 +192,13 @@ impl Agenda {
         self.recent.remove(index)
     }
 
-    fn awaits_first_question(&self, subject: &Subject) -> bool {
+    fn awaits_first_query(&self, subject: &Subject) -> bool {
         self.entries
             .get(subject)
             .is_some_and(|entry| entry.due.is_some() && entry.wait == FIRST_WAIT)
     }
 
-    /// Ends a record's open question and schedules the next one, after a wait that grows each time.
+    /// Ends a record's open query and schedules the next one, after a wait that grows each time.
     pub fn postpone(&mut self, subject: &Subject, now: Instant) {
         let Some(entry) = self
             .entries
@@ -290,7 +288,7 @@ impl Queue {
         self.waiting.len() + self.asked
     }
 
-    /// Returns when this caller may get its next question, or `None` if it has too many open or no
+    /// Returns when this caller may get its next query, or `None` if it has too many open or no
     /// record waiting. A caller that was just served comes after all others that are due, however
     /// long its own records have waited.
     fn next_turn(&self) -> Option<Instant> {
@@ -323,7 +321,7 @@ mod tests {
         (0..records).for_each(|number| agenda.note_found(item(caller, number), now));
     }
 
-    /// Moves the clock to the next question.
+    /// Moves the clock to the next query.
     fn next(agenda: &mut Agenda, now: &mut Instant) -> Option<Item> {
         *now = agenda.next_due()?.max(*now);
         agenda.take(*now)
@@ -351,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn twenty_questions_begin_in_a_second_and_thirty_two_wait_at_once() {
+    fn queries_are_limited_to_twenty_a_second_and_thirty_two_in_flight() {
         let start = clock::now();
         let (mut agenda, mut now) = (Agenda::new(start), start);
         (0..100).for_each(|caller| see(&mut agenda, caller, 1, now));
@@ -361,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_with_many_records_or_hanging_questions_delays_another_by_one_question() {
+    fn a_caller_with_many_records_or_hanging_queries_delays_another_by_one_query() {
         for hangs in [false, true] {
             let mut now = clock::now();
             let (mut agenda, mut asked) = (Agenda::new(now), 0);
@@ -382,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn recent_failures_overtake_the_backlog_with_every_other_question() {
+    fn recent_failures_overtake_the_backlog_with_every_other_query() {
         let mut now = clock::now();
         let mut agenda = Agenda::new(now);
         (0..100).for_each(|caller| see(&mut agenda, caller, 5, now));
@@ -401,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn records_beyond_the_memory_get_their_question_although_the_others_stay_open() {
+    fn records_beyond_the_memory_limit_are_queried_although_the_others_stay_open() {
         let mut now = clock::now();
         let (mut agenda, mut asked) = (Agenda::new(now), HashSet::new());
         let records = MAX_RECORDS_OF_CALLER + 10;
@@ -433,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_a_pass_misses_is_forgotten_once_its_question_has_ended() {
+    fn a_record_that_a_pass_misses_is_forgotten_once_its_query_has_ended() {
         let now = clock::now();
         let mut agenda = Agenda::new(now);
         see(&mut agenda, 1, 2, now);

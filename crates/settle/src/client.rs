@@ -1,4 +1,4 @@
-//! Sends a question, and reads its reply within a time and a size.
+//! Sends a status query, and reads its reply within a time and a size.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::secret::Secret;
 use crate::start_error::StartError;
 
 pub const CONTROL: &str = "x-idempotency-control";
-/// For a question and its whole reply.
+/// For a status query and its whole reply.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
@@ -75,14 +75,15 @@ impl Client {
         })
     }
 
-    /// Sends a question and returns the reply, with at most `max_bytes` of body. The error says why
-    /// there is no whole reply.
+    /// Sends a status query and returns the reply, with at most `max_bytes` of body. The error says
+    /// why there is no whole reply.
     pub(crate) async fn ask(&self, query: StatusQuery, max_bytes: u64) -> Result<Reply, String> {
         let reply = self.exchange(query, max_bytes).await;
         reply.map_err(|error| format!("no answer from {}: {}", self.endpoint, describe(error)))
     }
 
-    /// Signs and posts the question. The reply's body is read only if it says `outcome=complete`.
+    /// Signs and posts the status query. The reply's body is read only if it says
+    /// `outcome=complete`.
     async fn exchange(&self, query: StatusQuery, max_bytes: u64) -> reqwest::Result<Reply> {
         let StatusQuery {
             id,

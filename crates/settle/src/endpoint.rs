@@ -1,4 +1,4 @@
-//! The URL that gets the questions of `settle`.
+//! The URL that gets the status queries of `settle`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -26,8 +26,8 @@ impl Endpoint {
         Ok(Self(url))
     }
 
-    /// Fails if the questions would come to this listener of the filter, which would take them for
-    /// requests of clients.
+    /// Fails if the status queries would come to this listener of the filter, which would take them
+    /// for requests of clients.
     pub fn check_not(&self, listen: SocketAddr) -> Result<(), String> {
         if self.0.port_or_known_default() != Some(listen.port()) {
             return Ok(());

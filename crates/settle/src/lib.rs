@@ -10,7 +10,7 @@
 //!
 //! **It only ever completes a record.** That the service knows nothing of a request proves nothing
 //! while the request may still run. All state is in the store, so a restart, or a second instance,
-//! only repeats questions.
+//! only repeats status queries.
 
 #![forbid(unsafe_code)]
 

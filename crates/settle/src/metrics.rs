@@ -10,14 +10,14 @@ use idempotency_store_service::Probed;
 
 pub const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// How a question has ended.
+/// How a status query has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     Completed,
     Open,
     Declined,
     Error,
-    /// The record has changed since the question, or the store has failed.
+    /// The record has changed since the status query, or the store has failed.
     NotStored,
 }
 

@@ -1,7 +1,5 @@
-//! One pass over the store, a step at a time, and as slow on Redis as the console's.
-//!
-//! A pass scans all records once, and a step reads the next page of one server. `Pace` makes a
-//! Redis rest between steps.
+//! Scans all records of the store once, a page at a time. On Redis it rests between pages, as the
+//! console does.
 
 use std::time::{Duration, Instant};
 

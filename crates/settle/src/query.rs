@@ -1,6 +1,4 @@
-//! What the service is told about a record.
-//!
-//! A question is the webhook request that asks the service how one request has ended.
+//! The status query: a webhook request that asks the service how one request has ended.
 
 use idempotency_records::record::{Found, State};
 use idempotency_records::time::moment;
@@ -16,13 +14,13 @@ pub struct StatusQuery {
     pub body: String,
 }
 
-/// What a question is about: a hash that identifies one attempt of one record, in one state. It is
-/// the same in every instance, and after a restart.
+/// What a status query is about: a hash that identifies one attempt of one record, in one state. It
+/// is the same in every instance, and after a restart.
 pub type Subject = [u8; 16];
 
 impl StatusQuery {
-    /// Builds the question about a record, dated `unix_ms`. Its ID stays the same as long as the
-    /// record does.
+    /// Builds the status query about a record, dated `unix_ms`. Its ID stays the same as long as
+    /// the record does.
     pub fn about(found: &Found, unix_ms: u64) -> Self {
         let reason = if let State::Failed { reason } = found.state {
             Some(reason)

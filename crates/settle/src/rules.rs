@@ -51,9 +51,9 @@ impl Rules {
             .filter(|rule| rule.mode == Mode::Enforce)
     }
 
-    /// Whether retries are refused until someone decides. A question may make the service close the
-    /// key, which would break a retry that is allowed to run: a takeover, or one under a rule that
-    /// is not enforced.
+    /// Whether retries are refused until someone decides. A status query may make the service close
+    /// the key, which would break a retry that is allowed to run: a takeover, or one under a rule
+    /// that is not enforced.
     pub fn is_open(&self, found: &Found) -> bool {
         match found.state {
             // A failed record is open unless its rule exists and is not enforced.

@@ -29,13 +29,13 @@ pub struct Options {
     pub warn: Warn,
 }
 
-/// Settles records until it is dropped. The drop gives up open questions, and waits until a change
-/// that is under way has its audit line.
+/// Settles records until it is dropped. The drop gives up open status queries, and waits until a
+/// change that is under way has its audit line.
 pub struct Settler {
     outbox: Sender<Message>,
     is_stopping: Arc<AtomicBool>,
     worker: Option<JoinHandle<()>>,
-    /// Its drop ends the thread of the questions.
+    /// Its drop ends the thread of the status queries.
     _keep_running: oneshot::Sender<()>,
 }
 
@@ -117,8 +117,8 @@ impl Drop for Settler {
     }
 }
 
-/// Starts the thread that sends the questions, which runs until the returned sender is dropped.
-/// They need a thread of their own, because the stores' clients block.
+/// Starts the thread that sends the status queries, which runs until the returned sender is
+/// dropped. They need a thread of their own, because the stores' clients block.
 fn start_runtime() -> io::Result<(Handle, oneshot::Sender<()>)> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -28,7 +28,7 @@ pub enum Verdict {
     Complete(Box<Answer>),
     /// The service has answered without a response to store, so the record stays as it is.
     Open,
-    /// The status says that the question has failed.
+    /// The HTTP status says that the query has failed.
     Error(u16),
     /// The service wants something that is not done, for this reason.
     Declined(String),

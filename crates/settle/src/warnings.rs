@@ -1,4 +1,4 @@
-//! Warnings that would otherwise come with every question.
+//! Warnings that would otherwise come with every status query.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -29,8 +29,8 @@ impl Warnings {
         (self.show)(text);
     }
 
-    /// Shows a warning, unless it or too many others were shown within `QUIET`. `record` has the
-    /// digits of a record that it is about, and doesn't make it a different warning.
+    /// Shows a warning, unless it or too many others were shown within `QUIET`. `record` has the ID
+    /// of a record that it is about, and doesn't make it a different warning.
     pub fn warn_throttled(&mut self, text: &str, record: Option<&str>) {
         let now = clock::now();
         self.given.retain(|_, at| now.duration_since(*at) < QUIET);

@@ -2,8 +2,7 @@
 //! messages.
 //!
 //! An open record is a failed or abandoned one whose retries are refused until someone decides its
-//! outcome. A pass scans the store for such records, in steps, and puts them on the agenda. A
-//! question is the webhook request about one of them.
+//! outcome. A pass scans the store for such records, in steps, and puts them on the agenda.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
@@ -84,8 +83,8 @@ impl Worker {
         }
     }
 
-    /// Handles messages until it is stopped. Whenever none is waiting, it asks the questions and
-    /// takes the steps that are due.
+    /// Handles messages until it is stopped. Whenever none is waiting, it sends the status queries
+    /// and takes the steps that are due.
     pub fn run(mut self, inbox: &Receiver<Message>) {
         while !self.links.is_stopping.load(Ordering::Relaxed) {
             let step_at = self.next_step_at();
@@ -107,7 +106,8 @@ impl Worker {
         }
     }
 
-    /// Asks the next question and takes the next steps of the pass and the ring, each if it is due.
+    /// Sends the next status query and takes the next steps of the pass and the ring, each if it is
+    /// due.
     fn do_due_work(&mut self, step_at: Instant, ring_at: Option<Instant>) {
         if let Some(item) = self.agenda.take(clock::now()) {
             self.ask(item);
@@ -258,8 +258,8 @@ impl Worker {
         })
     }
 
-    /// Sends the question about a record. It reads the record again, because the pass may be long
-    /// ago.
+    /// Sends the status query about a record. It reads the record again, because the pass may be
+    /// long ago.
     fn ask(&mut self, item: Item) {
         let key = [&*self.rules.key_prefix, &hex::encode(item.store_key)].concat();
         let mut found = match self.ledger.read(&key) {
@@ -298,8 +298,8 @@ impl Worker {
         });
     }
 
-    /// Acts on the reply to a question: stores the answer or warns, and counts the outcome. Unless
-    /// the record is completed, it is asked about again later.
+    /// Acts on the reply to a status query: stores the answer or warns, and counts the outcome.
+    /// Unless the record is completed, it is asked about again later.
     fn handle_reply(&mut self, asked: &Found, reply: Result<Reply, String>) {
         let verdict = reply.map(|reply| decide(reply, asked, self.rules.enforced_rule(asked)));
         let outcome = match verdict {

@@ -1,4 +1,5 @@
-//! What a database has to do. It knows rows, and no rule.
+//! The operations that a database must provide. It stores rows, and knows nothing of the rules for
+//! records.
 //!
 //! A row has a record's head, which is all of it but the response, and the response. A swap is a
 //! compare-and-swap of one row.

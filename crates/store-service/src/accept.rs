@@ -1,4 +1,4 @@
-//! Accepts a connection, however long that takes.
+//! Waits without a time limit until a connection is accepted.
 
 use std::io;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Says in the log, the readiness and a gauge how the database fares.
+//! Reports the database's health in the log, the readiness probe and a gauge.
 
 use std::sync::atomic::Ordering;
 

@@ -1,7 +1,6 @@
 //! Reads the gRPC messages of a stream, and the commands in them.
 //!
-//! A budget is a semaphore that bounds bytes or commands, and a permit is a share of it that
-//! returns when it is dropped.
+//! A budget is a semaphore that bounds bytes or commands.
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;

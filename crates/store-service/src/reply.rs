@@ -1,7 +1,6 @@
 //! Turns the outcomes of commands into replies, and sends them in the order of the commands.
 //!
-//! A budget is a semaphore that bounds bytes or commands, and a permit is a share of it that
-//! returns when it is dropped.
+//! A budget is a semaphore that bounds bytes or commands.
 
 use std::convert::Infallible;
 use std::pin::Pin;

@@ -2,8 +2,7 @@
 //!
 //! A retired connection is about to close: it admits no new stream, and its streams are asked to
 //! move to another. The greeting is the stream's first message, and the farewell is the one that
-//! asks the filter to move. A budget is a semaphore that bounds bytes or commands, and a permit is
-//! a share of it that returns when it is dropped.
+//! asks the filter to move. A budget is a semaphore that bounds bytes or commands.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! A *pinned* certificate, which is self-signed and trusted as it is, still needs the right name,
+//! A pinned certificate, which is self-signed and trusted as it is, still needs the right name,
 //! dates and purpose.
 
 #![allow(clippy::unwrap_used, missing_docs)]
@@ -64,7 +64,7 @@ fn a_pinned_certificate_needs_its_name_and_its_dates() {
 }
 
 #[test]
-fn without_alternative_names_its_common_name_counts() {
+fn the_common_name_counts_if_a_pinned_certificate_has_no_alternative_names() {
     let own = self_signed(&[]);
 
     assert!(accepts(&own, &own, "subject.test", 0));

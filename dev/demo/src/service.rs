@@ -15,10 +15,10 @@ type Ledger = Mutex<Vec<(String, Value)>>;
 
 pub struct Service {
     fake_service: FakeService,
-    /// Gets the questions of `settle`. Envoy forwards nothing to it.
+    /// Gets the status queries of `settle`. Envoy forwards nothing to it.
     back_office: FakeService,
     ledger: Arc<Ledger>,
-    /// While it is true, `/payments` executes and does not answer, and questions wait.
+    /// While it is true, `/payments` executes and does not answer, and status queries wait.
     held: watch::Sender<bool>,
 }
 

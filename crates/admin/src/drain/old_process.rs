@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_counts_from_the_end_of_the_start_up() {
+    fn the_old_process_lifetime_counts_from_the_end_of_the_start_up() {
         let slow = "server.initialization_time_ms: P0(nan,1e+05) P100(nan,1e+05)\n";
 
         assert_eq!(seconds_left("1000s", slow), Some(12));

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_rise_counts_and_no_counter_by_rule() {
+    fn outcomes_count_only_increases_and_ignore_per_rule_counters() {
         let before = Stats::parse("wasmcustom.idempotency.retained.status: 5");
         let after = Stats::parse(
             "wasmcustom.idempotency.retained.status: 6\n\

@@ -354,8 +354,7 @@ impl Args {
         })
     }
 
-    /// Parses `SHORT_ID` into the digits with which the wanted store keys begin. Empty if none is
-    /// given.
+    /// Parses `SHORT_ID` into the beginnings of the wanted record IDs. Empty if none is given.
     fn parse_short_id(&self, prefix: &str) -> Result<String, Failure> {
         let Some(record_id) = &self.record_id else {
             return Ok(String::new());

@@ -1,6 +1,4 @@
 //! `idempotency settle`: its arguments, its signals, and the changes of its configuration.
-//!
-//! The *settler* asks the service what became of failed requests, and stores its answers.
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;

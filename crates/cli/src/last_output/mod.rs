@@ -1,6 +1,6 @@
-//! The *last output* is the file that `protect` wrote last, which Envoy loads.
+//! Reads the last output: the file that `protect` wrote last, which Envoy loads.
 //!
-//! The commands of an operator go by it, and not by `idempotency.yaml`, which may have edits that
+//! An operator's commands use this file, and not `idempotency.yaml`, which may have edits that
 //! nobody has applied. Otherwise `serve-store` could serve an empty database that `protect` has
 //! refused, and retries would run again.
 

@@ -1,4 +1,4 @@
-//! What `protect` notes in its output, for the commands that go by it.
+//! What `protect` notes in its output, for the commands that read it.
 //!
 //! The notes are metadata of the store's cluster, because a file of JSON has no comments, and the
 //! module reads no metadata of a cluster. An output for the embedded store has none.

@@ -107,7 +107,7 @@ fn lines(text: &str) -> Result<impl Iterator<Item = &str>, Failure> {
 }
 
 /// Reads a line under the known prefix. Failing that, it may begin with a key of another prefix,
-/// which only the store can tell from text in front of a record's digits.
+/// which only the store can tell from text in front of a record's ID.
 fn read_line(
     line: &str,
     source: &Source,

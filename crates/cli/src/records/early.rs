@@ -1,6 +1,7 @@
-//! Shows the matches that the ring of open records names, while the scan is still to come.
+//! Shows the matches from the ring of open records, before the full scan begins.
 //!
-//! They go to standard error, and change no result. That is often a log, so they have no labels.
+//! They go to standard error and don't affect the result. They omit labels, because standard error
+//! is often logged.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
 //! `--find`: searches for records by what people know, and says where it could not look.
 //!
-//! Each searched value is a *clue*. A *blind spot* is a group of records of which the search can't
-//! tell whether they fit, such as those without labels.
+//! A blind spot is a group of records that the search could not check, such as those without
+//! labels.
 
 use idempotency_records::blind_spot::BlindSpot;
 use idempotency_records::record::{Found, State};

@@ -1,6 +1,6 @@
-//! The name of a record, as opposed to the *key* that its client sent.
+//! A record's name in the store, as opposed to the idempotency key that its client sent.
 
-/// What any store is asked for: the `key_prefix`, then the digits of a hash. There may be no such
+/// What any store is asked for: the `key_prefix`, then the record's ID. There may be no such
 /// record. Flags and JSON call it `redis_key`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordName(pub String);

@@ -1,8 +1,8 @@
 //! Reads the names of records from a line that was pasted, or that a program or a spreadsheet
 //! wrote.
 //!
-//! A line is a JSON object, a *list* of nothing but names, or a *row* whose first cell is a name.
-//! A *short ID* is the first digits of the hash in a store key, as the access log shows them.
+//! A line is a JSON object, a list of names, or a row whose first cell is a name. A short ID is the
+//! beginning of a record's ID, as the access log shows it.
 
 use idempotency_records::scan::{INSTANCE, MIN_ID_LEN, RECORD_ID_LEN, is_hexadecimal, pasted};
 use serde_json::Value;
@@ -22,7 +22,7 @@ const QUOTES: [char; 15] = [
 pub enum GivenName {
     /// A whole name, to which no prefix may be added.
     Whole(String),
-    /// All digits of a name, without its prefix.
+    /// A full record ID, without the prefix.
     RecordId(String),
     ShortId(String),
 }
@@ -127,8 +127,7 @@ pub fn cells<'a>(line: &'a str, key_prefix: &'a str) -> impl Iterator<Item = &'a
 }
 
 impl Candidate {
-    /// Reads a key, the `instance` of a refusal, or digits, even those of a short ID that lacks
-    /// one.
+    /// Reads a key, the `instance` of a refusal, or a record ID, even a short ID that lacks a digit.
     fn read(cell: &str, key_prefix: &str) -> Option<Self> {
         let behind_prefix = cell
             .strip_prefix(key_prefix)

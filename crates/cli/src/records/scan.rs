@@ -33,7 +33,7 @@ pub fn scan(
     scan_where(records, selection, |_| true, take)
 }
 
-/// Like [`scan`], but shows the [early matches](early) first. If the selection has all digits of a
+/// Like [`scan`], but shows the [early matches](early) first. If the selection has the full ID of a
 /// record in Redis, it reads only that.
 pub fn read_or_scan(
     source: &Source,

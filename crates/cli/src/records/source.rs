@@ -1,5 +1,5 @@
-//! A *source* is the store that a record command reads, with the configuration that made its
-//! records, if one is given.
+//! The store that a record command reads, with the configuration that made its records, if one is
+//! given.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -266,13 +266,13 @@ impl Source {
 }
 
 impl Lookup<'_> {
-    /// Adds the `key_prefix` to the 64 digits of a record. Returns `None` for any other text.
+    /// Adds the `key_prefix` to a full record ID. Returns `None` for any other text.
     pub fn name_for_bare_id(&mut self, text: &str) -> Result<Option<RecordName>, Failure> {
         let Some(record_id) = bare_id(text) else {
             return Ok(None);
         };
 
-        // Without a configuration, the digits may be a whole name under an empty `key_prefix`.
+        // Without a configuration, the ID may be a whole name under an empty `key_prefix`.
         if self.source.rules.is_none() && self.has_record(&record_id)? {
             return Ok(Some(RecordName(record_id)));
         }

@@ -292,7 +292,7 @@ fn read_name(text: &str, source: &Source) -> Result<RecordName, Failure> {
     }
 }
 
-/// Makes a name of a record's digits, or of their beginning. `None` for any other text.
+/// Makes a name of a record's ID, or of its beginning. `None` for any other text.
 fn complete_record_id(record_id: &str, source: &Source) -> Result<Option<RecordName>, Failure> {
     match complete_short_id(record_id, source)? {
         Some(whole) => Ok(Some(whole)),

@@ -1,4 +1,4 @@
-//! Makes one change, and accounts for it.
+//! Makes one change, and records that it was made.
 
 use axum::http::StatusCode;
 use idempotency_records::audit;

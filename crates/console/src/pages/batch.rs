@@ -20,7 +20,7 @@ use crate::survey::{MAX_MATCHES, Row};
 
 /// The form of a list, or of the preview.
 pub struct Batch {
-    /// The digits of each record, and [what the operator has seen](fence::state_tag) of it.
+    /// The ID of each record, and [what the operator has seen](fence::state_tag) of it.
     chosen: Vec<(String, String)>,
     fields: Fields,
 }
@@ -181,7 +181,7 @@ fn has_forgotten_keys(entries: &[BatchEntry<'_>]) -> bool {
 
 impl Batch {
     /// Parses the form, and checks its CSRF token and the number of records. Each chosen record is
-    /// a field named after its digits.
+    /// a field named after its ID.
     pub fn parse(console: &Console, form: Vec<(String, String)>) -> Result<Self, Notice> {
         let mut fields = Fields::default();
         let mut chosen = Vec::new();

@@ -67,8 +67,7 @@ pub fn show(console: &Console, record_id: &str) -> Page {
 }
 
 impl<'a> Subject<'a> {
-    /// Reads the record with these digits and the configuration, and decrypts the labels that it
-    /// can.
+    /// Reads the record with this ID and the configuration, and decrypts the labels that it can.
     pub fn read(console: &'a Console, record_id: &'a str) -> Result<Self, Notice> {
         if record_id.len() != RECORD_ID_LEN || !is_hexadecimal(record_id) {
             return Err(Notice::no_page());

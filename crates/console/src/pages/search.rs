@@ -62,7 +62,7 @@ pub fn show(console: &Console, params: &Params) -> Page {
         text: query.text(),
         kind: console.store.kind(),
         gaps: gaps(&query, &findings),
-        thorough: (findings.reach != SearchArea::All).then(|| thorough_url(params)),
+        thorough: (findings.search_area != SearchArea::All).then(|| thorough_url(params)),
         is_only_record_id: query.is_only_record_id(),
         choices: Choices {
             text: &params.q,
@@ -76,7 +76,7 @@ pub fn show(console: &Console, params: &Params) -> Page {
     Ok(render(page.survey.code(), &page))
 }
 
-/// Whether a record has these digits. If none has, they may be the value of a label, and the search
+/// Whether a record has this ID. If none has, the text may be the value of a label, and the search
 /// also reports a store that is down.
 fn exists(console: &Console, record_id: &str) -> bool {
     let key = [&console.key_prefix, record_id].concat();
@@ -117,7 +117,7 @@ fn thorough_url(params: &Params) -> String {
 
 /// Lists what the search could not look at, in words for the operator.
 fn gaps(query: &Query, findings: &Findings) -> Vec<String> {
-    let is_only_open = findings.reach == SearchArea::Open;
+    let is_only_open = findings.search_area == SearchArea::Open;
     if query.clues.is_empty() {
         return if is_only_open {
             vec!["completed records".to_owned()]
@@ -132,7 +132,7 @@ fn gaps(query: &Query, findings: &Findings) -> Vec<String> {
         .blind_spots(findings.moved, is_only_open);
     let mut gaps = Vec::new();
     for mut spot in spots {
-        if spot == BlindSpot::OtherRules && findings.reach != SearchArea::Computed {
+        if spot == BlindSpot::OtherRules && findings.search_area != SearchArea::Computed {
             spot = BlindSpot::Completed { were_read: true };
         }
         if matches!(spot, BlindSpot::Completed { .. }) && query.filter.admits_only_open() {

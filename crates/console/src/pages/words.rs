@@ -1,4 +1,4 @@
-//! How the pages put states, times and numbers.
+//! Formats states, times and numbers for the pages.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ pub use idempotency_records::plain::text as visible;
 use idempotency_records::record::State;
 use idempotency_records::time::{moment, span};
 
-/// The digits by which the access log names a record.
+/// The short ID by which the access log names a record.
 pub fn short(record_id: &str) -> &str {
     record_id.get(..8).unwrap_or(record_id)
 }

@@ -1,6 +1,5 @@
-//! A *survey* is one pass over the store's records on a background thread, for the overview or for
-//! a search. It is slow enough for a Redis that serves payments. Pages poll its *findings*: its
-//! progress, and its *tally* of counts and listed rows.
+//! Surveys: background scans of the store, for the overview or a search. They are throttled, so
+//! that Redis can still serve payments. Pages poll their progress and their results.
 
 pub mod filter;
 mod head_start;
@@ -92,7 +91,7 @@ impl Surveys {
     }
 
     /// Discards the `previous` tally of every survey, which can't be updated after a change.
-    /// Returns the surveys that list the record with these digits.
+    /// Returns the surveys that list the record with this ID.
     fn drop_previous_and_find(&self, record_id: &str) -> Vec<Arc<Survey>> {
         for survey in self.kept().iter() {
             survey.findings().previous = None;

@@ -1,7 +1,4 @@
 //! Reads what an operator has pasted into the search field.
-//!
-//! *Digits* are the hexadecimal hash in a store key, or its beginning. A *clue* is one searched
-//! value, such as a label or a request id.
 
 use idempotency_records::record::Found;
 use idempotency_records::scan::{
@@ -38,7 +35,8 @@ pub struct Query {
 
 impl Query {
     /// Interprets the text of the search field. Text that names a record is searched for only as
-    /// that; other text as digits, an id and a label at once. An error is advice for the operator.
+    /// that; other text as a record ID, a request id and a label at once. An error is advice for
+    /// the operator.
     pub fn parse(text: &str, key_prefix: &str) -> Result<Self, &'static str> {
         let word = unquoted(text);
         let prefixed_id = match word.strip_prefix(key_prefix) {
@@ -90,7 +88,8 @@ impl Query {
         self.record_id.is_some() && self.id.is_none()
     }
 
-    /// The searched digits, unless the text may also be an id and has the length of a trace id.
+    /// The searched record ID, unless the text may also be a request id and has the length of a
+    /// trace id.
     pub fn likely_record_id(&self) -> Option<&str> {
         self.record_id
             .as_deref()
@@ -151,8 +150,8 @@ fn traceparent_id(word: &str) -> Option<&str> {
     (version.len() == 2 && trace.len() == TRACE_ID_LEN && parent.len() == 16).then_some(trace)
 }
 
-/// Extracts a record's digits from a pasted refusal or log line. There, `key=` is the store key,
-/// and not the idempotency key. Fails if such a text names no record.
+/// Extracts a record's ID from a pasted refusal or log line. There, `key=` is the store key, and
+/// not the idempotency key. Fails if such a text names no record.
 fn named_record(text: &str) -> Result<Option<String>, &'static str> {
     const NO_RECORD: &str =
         "This names no record: the request was refused before it got one, or no rule covers it.";
@@ -209,7 +208,7 @@ fn clues(text: &str) -> Vec<Clue> {
     clues
 }
 
-/// Returns `text` in lower case, if it can be the beginning of a record's digits.
+/// Returns `text` in lower case, if it can be the beginning of a record's ID.
 fn parse_record_id(text: &str) -> Option<String> {
     let record_id = text.to_ascii_lowercase();
     let is_valid =

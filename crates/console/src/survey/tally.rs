@@ -1,5 +1,5 @@
-//! A *tally* is what a pass over the store keeps of the records: counts, and a few short lists. Its
-//! size doesn't depend on the number of records.
+//! The counts and the few short lists that a scan of the store collects. Their size doesn't depend
+//! on the number of records.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
@@ -33,7 +33,7 @@ pub struct Tally {
     pub listed: Shortlist,
     /// Oldest first.
     pub running: Shortlist,
-    /// Newest first: the records whose digits merely begin like a value, as some do for any order
+    /// Newest first: the records whose IDs merely begin like a value, as some do for any order
     /// number.
     pub alike: Shortlist,
     /// The search, which notes the records of which it can't tell whether they match.

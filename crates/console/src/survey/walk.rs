@@ -1,6 +1,5 @@
-//! The thread of a *survey*: one pass over the records, for the overview or a search. It goes on
-//! only while a page polls it. All surveys share a *pace*, which lets each server rest in
-//! proportion to the time for which they kept it busy.
+//! The thread that scans the records for a survey. It runs only while a page polls it. All surveys
+//! share one throttle, which lets each server rest in proportion to how long they kept it busy.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -50,7 +49,7 @@ pub struct Survey {
 pub struct Findings {
     pub tally: Tally,
     pub progress: Progress,
-    pub reach: SearchArea,
+    pub search_area: SearchArea,
     /// Records that moved to another server while they were read.
     pub moved: usize,
     pub began_ms: u64,
@@ -135,7 +134,7 @@ impl Survey {
         let findings = Findings {
             tally,
             progress: Progress::Running { percent: 0 },
-            reach: SearchArea::All,
+            search_area: SearchArea::All,
             moved: 0,
             began_ms: clock::unix_ms(),
             previous: None,
@@ -195,7 +194,7 @@ impl Survey {
     }
 
     /// Reads the records for this survey. A search takes the quickest ways first: computed store
-    /// keys, the `hints`, a scan for its digits, and then all records, as far as each is needed.
+    /// keys, the `hints`, a scan for its record ID, and then all records, as far as each is needed.
     fn walk(&self, shared: &Shared, hints: &[String]) -> Result<(), Error> {
         let Some(query) = &self.query else {
             return self.read_all(shared, |percent| percent);
@@ -204,7 +203,7 @@ impl Survey {
         let search = self.findings().tally.search.clone();
         self.read_and_list(shared, &search.store_keys())?;
         if !query.is_thorough && !search.needs_scan() {
-            self.findings().reach = SearchArea::Computed;
+            self.findings().search_area = SearchArea::Computed;
             return Ok(());
         }
 
@@ -212,10 +211,10 @@ impl Survey {
         self.scan_for(shared, query)
     }
 
-    /// Scans for the query's digits, if it has any, and then reads all records if it has more.
+    /// Scans for the query's record ID, if it has one, and then reads all records if it has more.
     fn scan_for(&self, shared: &Shared, query: &Query) -> Result<(), Error> {
-        // Digits get a pass of their own, which is several times as quick: the store compares the
-        // keys, and few records are read.
+        // A record ID gets a pass of its own, which is several times as quick: the store compares
+        // the keys, and few records are read.
         let is_redis = shared.store.kind() == Kind::Redis;
         let record_id = if is_redis {
             query.likely_record_id()
@@ -287,7 +286,7 @@ impl Survey {
         match &self.query {
             Some(query) if query.filter.admits_only_open() => Ok(()),
             Some(query) if !query.is_thorough && !query.filter.admits_no_open() => {
-                self.findings().reach = SearchArea::Open;
+                self.findings().search_area = SearchArea::Open;
                 Ok(())
             }
             Some(_) | None => {

@@ -1,5 +1,4 @@
-//! A *gate* is a composite filter that creates one of our filters only for the requests that need
-//! it.
+//! A gate is a composite filter that creates one of our filters only for the requests that need it.
 //!
 //! The module itself never gets one: a route's own matcher could replace the gate's action, and
 //! with it the module. Nor does `idempotency-grpc`, which would lose the message of a replay.

@@ -1,9 +1,9 @@
-//! The *context* of a detached request: the route and the cluster that Envoy has chosen for it, and
+//! The context of a detached request: the route and the cluster that Envoy has chosen for it, and
 //! its client's address.
 //!
 //! A filter in front of the idempotency filter writes the context into headers. The execution
-//! listener has a *pinned* copy of each detached route, which matches by these headers and not by
-//! the route's own conditions. So the route is chosen once.
+//! listener has a pinned copy of each detached route, which matches by these headers and not by the
+//! route's own conditions. So the route is chosen once.
 //!
 //! An execution listener that chooses the route again gets only the ID of the whole route table.
 //! Both kinds refuse an ID that they don't know, which an update of the listeners leaves on open

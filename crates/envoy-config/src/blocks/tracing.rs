@@ -2,7 +2,7 @@
 //!
 //! Envoy's router adds the trace headers, and a detached request doesn't pass the router of the
 //! listener that traces. But a call from Lua gets them too. So a script calls a listener that
-//! echoes them, and puts each into a *carrier*, a header of our own, which leaves the request's
+//! echoes them, and puts each into a carrier header of our own, which leaves the request's
 //! fingerprint as it is. The execution listener turns the carriers back into trace headers.
 
 use std::fmt::{Display, Write as _};

@@ -1,4 +1,4 @@
-//! The ways from `run`'s Envoy to the service, to Redis and to the keys of tokens.
+//! The clusters of `run`'s Envoy: the service, Redis, and the keys that verify tokens.
 
 use std::path::{Path, PathBuf};
 

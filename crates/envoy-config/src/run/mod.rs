@@ -1,5 +1,5 @@
 //! What `idempotency run` gives to Envoy. The runner fills in a [`Run`] at its start, and writes
-//! its texts to files:
+//! its texts to files.
 //!
 //! When each text is written:
 //!

@@ -1,8 +1,6 @@
-//! What changes a request in front of the filter gets one warning, and what doesn't gets none.
+//! A filter that changes a request in front of ours gets one warning, and other filters get none.
 //!
-//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
-//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
-//! `detached()`. The filter under test has the name `front`, and stands before ours.
+//! The filter under test has the name `front`, and stands before ours.
 
 use serde_json::{Value, json};
 
@@ -195,7 +193,7 @@ fn an_ordinary_filter_gets_no_warning() {
 }
 
 #[test]
-fn a_script_of_a_route_counts() {
+fn a_per_route_script_that_changes_the_path_gets_a_warning() {
     let script = format!("function envoy_on_request(h) {CUTS_PATH} end");
     let mut bootstrap = shop_behind(&typed("lua.v3.Lua", json!({})));
     first_route(&mut bootstrap, FOR_CLIENTS)["typed_per_filter_config"]["front"] = typed(

@@ -1,7 +1,5 @@
 //! A drain closes only `INBOUND` listeners, so `insert` marks the listener for clients. It knows
 //! which that is only if the file has one listener.
-//!
-//! `shop` is a bootstrap with one listener, which has no direction.
 
 use serde_json::{Value, json};
 
@@ -49,7 +47,7 @@ fn listeners(bootstrap: &mut Value) -> &mut Vec<Value> {
 }
 
 #[test]
-fn the_only_listener_is_marked() {
+fn a_single_listener_is_marked_inbound() {
     let marked = Outcome {
         direction: json!("INBOUND"),
         has_change: true,
@@ -66,7 +64,7 @@ fn the_only_listener_is_marked() {
 }
 
 #[test]
-fn a_direction_stays() {
+fn an_existing_traffic_direction_is_kept() {
     for direction in ["INBOUND", "OUTBOUND", "${DIRECTION}"] {
         let outcome =
             direction_after(|file| listeners(file)[0]["traffic_direction"] = json!(direction));
@@ -78,7 +76,7 @@ fn a_direction_stays() {
 }
 
 #[test]
-fn where_another_listener_may_face_the_clients_it_only_warns() {
+fn insert_only_warns_if_another_listener_may_face_the_clients() {
     // The listener has no port of its own, a server may send more, or the file has a second one.
     let changes: [fn(&mut Value); 3] = [
         |file| listeners(file)[0]["bind_to_port"] = json!(false),

@@ -1,10 +1,6 @@
 //! A route falls back to inline execution unless each of its settings is known to work the same in
 //! the execution listener. The user may vouch for an unknown setting by its name (`--vouch-for`),
 //! but not for one that is known to be lost.
-//!
-//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
-//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
-//! `detached()`.
 
 use idempotency_insert::{Error, Inserted};
 use serde_json::{Value, json};
@@ -85,7 +81,7 @@ fn a_user_vouches_for_one_unknown_thing_by_its_name() {
 }
 
 #[test]
-fn nobody_vouches_for_what_is_lost() {
+fn vouching_has_no_effect_on_a_setting_that_is_known_to_be_lost() {
     let mut bootstrap = shop(&json!({}), &http1());
 
     // With a `ttl`, Envoy generates the cookie, which is known to be lost.

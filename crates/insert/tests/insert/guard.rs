@@ -1,10 +1,7 @@
 //! Where `insert` leaves the retry guard out, and that `validate` finds an edit which needs it.
 //!
-//! The guard is a Lua filter that keeps Envoy's own retries from sending a claimed request twice.
-//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
-//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
-//! `detached()`. A pinned route is a detached one, which has a copy in the execution listener.
-//! `guards` says whether the listener for clients and the execution listener have the guard.
+//! The guard is a Lua filter that keeps Envoy's own retries from sending a claimed request twice. A
+//! pinned route is a detached one, which has a copy in the execution listener.
 
 use idempotency_lint::Code;
 use serde_json::{Value, json};
@@ -93,7 +90,7 @@ fn only_a_route_that_runs_inline_gives_the_listener_for_clients_a_guard() {
 }
 
 #[test]
-fn all_that_can_touch_retries_keeps_the_guard_in_both_listeners() {
+fn any_setting_that_can_affect_retries_keeps_the_guard_in_both_listeners() {
     // The file doesn't show what these do: a cluster that it lacks, and an unknown field.
     let unseen: [Edit; 2] = [
         |file, _| first_route(file, FOR_CLIENTS)["route"]["cluster"] = json!("elsewhere"),

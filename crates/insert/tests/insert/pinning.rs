@@ -2,8 +2,7 @@
 //!
 //! A pinned route is a detached one. It has a copy in the execution listener, and an ID that links
 //! the two and hashes their settings. Under a `header_prefix`, the whole table is repeated under
-//! one ID instead. A generated file is a shop, whose one route takes `/`, after `protect` has added
-//! a detached rule for `/payments/` with an `execute_timeout` of 60 s.
+//! one ID instead.
 
 use idempotency_lint::{Code, Finding, Severity};
 use serde_json::{Value, json};
@@ -212,7 +211,7 @@ fn a_route_that_is_edited_on_both_sides_needs_a_new_id() {
 }
 
 #[test]
-fn the_ids_of_released_files_get_a_note() {
+fn legacy_route_ids_get_a_note() {
     // These are IDs in the forms that earlier releases wrote.
     for legacy_id in ["host0-route0", "route-bfff41f03939780e"] {
         let stale = stale_after(|bootstrap| {
@@ -226,7 +225,7 @@ fn the_ids_of_released_files_get_a_note() {
 }
 
 #[test]
-fn the_id_of_a_released_table_gets_a_note() {
+fn a_legacy_table_id_gets_a_note() {
     let mut source = shop(&json!({}), &http1());
     source["header_prefix"] = json!("x-shop");
     let current = generate(&source);

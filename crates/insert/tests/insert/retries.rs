@@ -1,10 +1,6 @@
 //! What `insert` does to routes that would send a covered request twice. Where the retry guard is
 //! not enough, it splits the route: a new one for covered requests comes first, and the original
 //! second. The guard is a Lua filter that stops Envoy's own retries of a claimed request.
-//!
-//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
-//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
-//! `detached()`. A detached route has a copy in the execution listener.
 
 use idempotency_insert::Error;
 use serde_json::{Value, json};
@@ -197,7 +193,7 @@ fn a_cluster_with_members_is_judged_by_them_and_is_unknown_if_one_is() {
 
 /// The warning about idle connections names the member with HTTP/1, and not the aggregate.
 #[test]
-fn the_member_needs_the_idle_timeout() {
+fn the_idle_timeout_warning_names_the_member_cluster() {
     let inserted = protect(&shop_with_members(&json!(["one", "two"])), json!({})).unwrap();
 
     let warnings = format!("{:?}", inserted.warnings);

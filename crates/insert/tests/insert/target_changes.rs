@@ -1,9 +1,5 @@
 //! A filter in front of ours may rewrite a path to `/payments/` after Envoy has chosen the route. So
 //! `insert` must treat every route as covered, even the one for `/checkout` in these tests.
-//!
-//! `protect_vouching` adds a rule for `/payments/`, and takes the names for `--vouch-for`: unknown
-//! things that the user declares safe to detach. A pinned route has a copy in the execution
-//! listener.
 
 use idempotency_insert::Error;
 use serde_json::{Value, json};

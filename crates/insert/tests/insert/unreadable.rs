@@ -1,10 +1,5 @@
 //! A value that can't be read, such as a template's variable, must not be taken for a harmless one.
 //! The first two tests replace each value of a few bootstraps in turn.
-//!
-//! `shop` is a bootstrap with one listener, and one route for `/` with the given retry policy.
-//! `protect` adds the filter with one rule for `/payments/`, which is inline unless it is
-//! `detached()`. That gives the route a pinned copy in the execution listener. `guards` says for
-//! both listeners whether they have the retry guard.
 
 use idempotency_insert::Inserted;
 use idempotency_lint::{Code, Severity};

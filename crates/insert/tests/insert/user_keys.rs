@@ -1,8 +1,7 @@
 //! A key that the user has chosen is no field of Envoy, whatever its name.
 //!
 //! Here a key is a name in one of the user's maps, such as a log format, and no idempotency key.
-//! `protect` adds the filter with a rule for `/payments/`. It warns with `[unread-value]` if a
-//! field's value has the wrong shape or is a variable.
+//! `protect` warns with `[unread-value]` if a field's value has the wrong shape or is a variable.
 
 use serde_json::{Value, json};
 

@@ -1,7 +1,4 @@
-//! A value of a document, and the changes that it allows.
-//!
-//! A *part* is a node of the editable tree: a scalar, a list or a map. The *source* is the text
-//! that the document was parsed from, and a *place* is where a part stands in it.
+//! A node of an editable document (a scalar, a list or a map), and the changes that it allows.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +12,7 @@ const END: usize = usize::MAX;
 #[derive(Debug, Clone)]
 pub struct Part {
     pub(super) content: Content,
-    pub(super) origin: TextSource,
+    pub(super) text_source: TextSource,
     /// As [`Node::line`](crate::Node::line); `None` for a new part.
     pub(super) line: Option<usize>,
 }
@@ -57,7 +54,7 @@ pub(super) enum TextSource {
     Text(String),
 }
 
-/// Byte offsets in the source.
+/// Byte offsets in the text that the document was parsed from.
 #[derive(Debug, Clone)]
 pub(super) struct SourceOffsets {
     /// Where its name or its dash is, or else the value.
@@ -137,7 +134,7 @@ impl Part {
     const fn new(content: Content) -> Self {
         Self {
             content,
-            origin: TextSource::NEW,
+            text_source: TextSource::NEW,
             line: None,
         }
     }
@@ -158,15 +155,15 @@ impl Part {
             }
         };
 
-        let origin = if let TextSource::New(_) = self.origin {
-            self.origin.clone()
+        let text_source = if let TextSource::New(_) = self.text_source {
+            self.text_source.clone()
         } else {
             TextSource::NEW
         };
 
         Self {
             content,
-            origin,
+            text_source,
             line: self.line,
         }
     }
@@ -175,7 +172,9 @@ impl Part {
     #[must_use]
     pub fn with_comment(self, comment: &str) -> Self {
         Self {
-            origin: TextSource::New(comment.lines().map(|line| format!("# {line}\n")).collect()),
+            text_source: TextSource::New(
+                comment.lines().map(|line| format!("# {line}\n")).collect(),
+            ),
             ..self
         }
     }
@@ -183,7 +182,7 @@ impl Part {
     /// Returns a copy that is printed as `text` wherever YAML's block style is allowed.
     pub(super) fn with_text(self, text: &str) -> Self {
         Self {
-            origin: TextSource::Text(text.to_owned()),
+            text_source: TextSource::Text(text.to_owned()),
             ..self.copy()
         }
     }
@@ -191,8 +190,8 @@ impl Part {
     /// Clears the line numbers of the parts that this document's own text provides. Inserted and
     /// replaced parts keep theirs.
     pub(super) fn forget_source_lines(&mut self) {
-        if let TextSource::Source(place) = &self.origin
-            && !place.is_replaced
+        if let TextSource::Source(offsets) = &self.text_source
+            && !offsets.is_replaced
         {
             self.line = None;
             for child in self.children_mut() {
@@ -345,16 +344,16 @@ impl Part {
 
     /// Replaces this part's value. A part of the source keeps its place and its anchor.
     pub fn replace(&mut self, value: Self) {
-        let origin = match &self.origin {
-            TextSource::Source(place) => TextSource::Source(SourceOffsets {
+        let text_source = match &self.text_source {
+            TextSource::Source(offsets) => TextSource::Source(SourceOffsets {
                 is_replaced: true,
-                ..place.clone()
+                ..offsets.clone()
             }),
-            TextSource::New(_) | TextSource::Text(_) => value.origin,
+            TextSource::New(_) | TextSource::Text(_) => value.text_source,
         };
         *self = Self {
             content: value.content,
-            origin,
+            text_source,
             line: value.line,
         };
     }
@@ -440,9 +439,9 @@ impl Part {
     }
 
     /// Returns where this part is in the source text; `None` for a new part.
-    pub(super) const fn source_place(&self) -> Option<&SourceOffsets> {
-        if let TextSource::Source(place) = &self.origin {
-            Some(place)
+    pub(super) const fn source_offsets(&self) -> Option<&SourceOffsets> {
+        if let TextSource::Source(offsets) = &self.text_source {
+            Some(offsets)
         } else {
             None
         }

@@ -76,7 +76,7 @@ struct Reader<'t> {
 /// A list or a map that has not ended yet.
 struct Open {
     content: Content,
-    place: SourceOffsets,
+    offsets: SourceOffsets,
     line: usize,
     name: Option<PendingName>,
 }
@@ -101,14 +101,14 @@ impl Reader<'_> {
                 ));
             }
             Event::Scalar(text, style, anchor, tag) => {
-                let place = self.begin_value(span.start, Form::Scalar, anchor);
-                self.add_scalar(&text, style, tag.map(Cow::into_owned), place, line, span);
+                let offsets = self.begin_value(span.start, Form::Scalar, anchor);
+                self.add_scalar(&text, style, tag.map(Cow::into_owned), offsets, line, span);
             }
             Event::Alias(anchor) => {
-                let place = self.begin_value(span.start, Form::Alias(anchor), 0);
+                let offsets = self.begin_value(span.start, Form::Alias(anchor), 0);
                 self.cursor = span.end;
                 if let Some(content) = self.anchors.get(&anchor).map(|part| part.content.clone()) {
-                    self.add(content, place, line);
+                    self.add(content, offsets, line);
                 }
             }
             Event::SequenceStart(anchor, _) => {
@@ -142,17 +142,17 @@ impl Reader<'_> {
         line: usize,
         span: Range<usize>,
     ) {
-        let mut place = self.begin_value(span.start, Form::Block, anchor);
+        let mut offsets = self.begin_value(span.start, Form::Block, anchor);
 
         let bracket = next_token(self.text, span.start);
         if bracket < span.end && self.rest(bracket).starts_with(['[', '{']) {
             self.cursor = bracket + 1;
-            place.form = Form::Flow(self.cursor);
+            offsets.form = Form::Flow(self.cursor);
         }
 
         self.open.push(Open {
             content,
-            place,
+            offsets,
             line,
             name: None,
         });
@@ -164,10 +164,10 @@ impl Reader<'_> {
             return;
         };
 
-        if open.place.form != Form::Block {
+        if open.offsets.form != Form::Block {
             self.cursor = find_token(self.text, self.cursor, |c| matches!(c, ']' | '}')) + 1;
         }
-        self.add(open.content, open.place, open.line);
+        self.add(open.content, open.offsets, open.line);
     }
 
     /// Finds where a value and its entry begin, given the parser's offset `start`. Moves the cursor
@@ -182,7 +182,7 @@ impl Reader<'_> {
                     entry = name.offset;
                     follows_indicator = true;
                 }
-                (None, Content::List(_)) if open.place.form == Form::Block => {
+                (None, Content::List(_)) if open.offsets.form == Form::Block => {
                     entry = find_token(self.text, self.cursor, |c| c == '-');
                     self.cursor = entry + 1;
                     follows_indicator = true;
@@ -219,15 +219,15 @@ impl Reader<'_> {
         text: &str,
         style: ScalarStyle,
         tag: Option<Tag>,
-        mut place: SourceOffsets,
+        mut offsets: SourceOffsets,
         line: usize,
         span: Range<usize>,
     ) {
         let is_plain = style == ScalarStyle::Plain;
-        let is_absent = is_plain && text.is_empty() && place.anchor == 0 && tag.is_none();
+        let is_absent = is_plain && text.is_empty() && offsets.anchor == 0 && tag.is_none();
         if is_absent {
             // The parser reports an absent value at the next token, which may be lines later.
-            place.value.start = self.cursor;
+            offsets.value.start = self.cursor;
         } else {
             self.cursor = self.end_of_scalar(style, span);
         }
@@ -241,7 +241,7 @@ impl Reader<'_> {
             };
             self.add_name(PendingName {
                 name,
-                offset: place.entry,
+                offset: offsets.entry,
                 line,
             });
             return;
@@ -255,7 +255,7 @@ impl Reader<'_> {
             plain,
             variable,
         };
-        self.add(Content::Scalar(spelling), place, line);
+        self.add(Content::Scalar(spelling), offsets, line);
     }
 
     /// Returns the offset behind the scalar that the parser reports at `span`.
@@ -303,12 +303,12 @@ impl Reader<'_> {
     }
 
     /// Ends a value at the cursor, and adds it to the open list or map, or else as a document.
-    fn add(&mut self, content: Content, mut place: SourceOffsets, line: usize) {
-        place.value.end = self.cursor.max(place.value.start);
-        let anchor = place.anchor;
+    fn add(&mut self, content: Content, mut offsets: SourceOffsets, line: usize) {
+        offsets.value.end = self.cursor.max(offsets.value.start);
+        let anchor = offsets.anchor;
         let mut part = Part {
             content,
-            origin: TextSource::Source(place),
+            text_source: TextSource::Source(offsets),
             line: Some(line),
         };
         if anchor > 0 {

@@ -42,7 +42,7 @@ impl Style {
     /// Renders a value: on one line if it is short and its children have no comments, and otherwise
     /// with one entry per line.
     pub fn value(self, part: &Part) -> String {
-        let comment = match &part.origin {
+        let comment = match &part.text_source {
             TextSource::Text(text) if self == Self::Block => return text.clone(),
             TextSource::New(comment) if self == Self::Block => comment,
             TextSource::Source(_) | TextSource::New(_) | TextSource::Text(_) => "",
@@ -140,7 +140,7 @@ pub fn indent(text: &str, columns: usize) -> String {
 }
 
 fn has_comment(part: &Part) -> bool {
-    matches!(&part.origin, TextSource::New(comment) if !comment.is_empty())
+    matches!(&part.text_source, TextSource::New(comment) if !comment.is_empty())
 }
 
 fn has_variable(part: &Part) -> bool {

@@ -1,8 +1,7 @@
 //! Turns the differences between a tree and its source into changes of that text.
 //!
-//! A *splice* replaces a byte range of the source, the text that the tree was parsed from; an empty
-//! range makes it an insertion. An *entry* is an item of a list, or a name with its value. *Flow*
-//! is YAML's word for the style with brackets.
+//! A splice replaces a byte range of the source text; an empty range makes it an insertion. An
+//! entry is an item of a list, or a name with its value.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -34,8 +33,8 @@ impl<'d> Splicer<'d> {
             anchors: BTreeMap::new(),
             written_out: Vec::new(),
         };
-        if let Some(place) = root.source_place() {
-            splicer.visit(root, place, false);
+        if let Some(offsets) = root.source_offsets() {
+            splicer.visit(root, offsets, false);
         }
 
         // The splices are in the order of the text. Should two overlap, both replacements are
@@ -53,26 +52,29 @@ impl<'d> Splicer<'d> {
     }
 
     /// Collects the splices for a part of the source, and for everything below it.
-    fn visit(&mut self, part: &'d Part, place: &SourceOffsets, is_in_brackets: bool) {
-        self.anchors.insert(place.anchor, part);
-        match place.form {
-            _ if place.is_replaced => self.replace(part, place, is_in_brackets),
+    fn visit(&mut self, part: &'d Part, offsets: &SourceOffsets, is_in_brackets: bool) {
+        self.anchors.insert(offsets.anchor, part);
+        match offsets.form {
+            _ if offsets.is_replaced => self.replace(part, offsets, is_in_brackets),
             // The alias no longer has the value of its anchor, so it is written out.
             Form::Alias(anchor) if self.anchors.get(&anchor) != Some(&part) => {
                 // Records the line of the alias, if it has one.
                 self.written_out.extend(part.line);
-                self.replace(part, place, is_in_brackets);
+                self.replace(part, offsets, is_in_brackets);
             }
             Form::Alias(_) | Form::Scalar => {}
-            Form::Block => self.visit_block(part, place),
+            Form::Block => self.visit_block(part, offsets),
             Form::Flow(after_bracket) => self.visit_flow(part, after_bracket),
         }
     }
 
     /// Inserts the new entries of a list or a map in block style, and visits its other entries.
-    fn visit_block(&mut self, part: &'d Part, place: &SourceOffsets) {
+    fn visit_block(&mut self, part: &'d Part, offsets: &SourceOffsets) {
         let children = part.children();
-        let Some(first) = children.iter().find_map(|(_, child)| child.source_place()) else {
+        let Some(first) = children
+            .iter()
+            .find_map(|(_, child)| child.source_offsets())
+        else {
             return;
         };
         let column = self.column(first.entry);
@@ -80,7 +82,7 @@ impl<'d> Splicer<'d> {
 
         let mut new = Vec::new();
         for (name, child) in children {
-            let Some(next) = child.source_place() else {
+            let Some(next) = child.source_offsets() else {
                 new.push(indent(&Style::Block.entry(name, child), column));
                 continue;
             };
@@ -93,7 +95,7 @@ impl<'d> Splicer<'d> {
         }
 
         // The remaining new entries go behind the block's last line.
-        let end = place.value.end;
+        let end = offsets.value.end;
         let at = self
             .rest(end)
             .find('\n')
@@ -108,7 +110,7 @@ impl<'d> Splicer<'d> {
         let mut new = Vec::new();
         let mut last = None;
         for (name, child) in part.children() {
-            let Some(next) = child.source_place() else {
+            let Some(next) = child.source_offsets() else {
                 new.push((name, child));
                 continue;
             };
@@ -142,7 +144,7 @@ impl<'d> Splicer<'d> {
         name: Option<&Name>,
         part: &Part,
     ) -> (String, String) {
-        let margin = neighbour.map(|place| self.line_before(place.entry));
+        let margin = neighbour.map(|offsets| self.line_before(offsets.entry));
         match margin {
             Some(margin) if margin.trim().is_empty() => {
                 let line_break = format!("\n{margin}");
@@ -153,10 +155,10 @@ impl<'d> Splicer<'d> {
         }
     }
 
-    /// Replaces the source text at `place` with a rendering of `part`, and keeps its anchor.
-    fn replace(&mut self, part: &Part, place: &SourceOffsets, is_in_brackets: bool) {
-        let column = self.column(place.entry) + 2;
-        let anchor = self.anchor_at(place);
+    /// Replaces the source text at `offsets` with a rendering of `part`, and keeps its anchor.
+    fn replace(&mut self, part: &Part, offsets: &SourceOffsets, is_in_brackets: bool) {
+        let column = self.column(offsets.entry) + 2;
+        let anchor = self.anchor_at(offsets);
 
         let text = if is_in_brackets {
             self.flow.one_line(part)
@@ -165,11 +167,11 @@ impl<'d> Splicer<'d> {
         };
         let is_on_this_line = is_in_brackets
             || is_inline(&text, part)
-            || (anchor.is_none() && self.rest(place.entry).starts_with('-'));
+            || (anchor.is_none() && self.rest(offsets.entry).starts_with('-'));
 
-        let (start, space) = match self.end_of_indicator(place) {
+        let (start, space) = match self.end_of_indicator(offsets) {
             Some(end) => (end, " "),
-            None => (place.value.start, ""),
+            None => (offsets.value.start, ""),
         };
         let replacement = match anchor {
             Some(anchor) if is_on_this_line => format!("{space}{anchor} {text}"),
@@ -178,25 +180,25 @@ impl<'d> Splicer<'d> {
             None => format!("\n{text}"),
         };
         self.splices
-            .push((start..place.value.end, indent(&replacement, column)));
+            .push((start..offsets.value.end, indent(&replacement, column)));
     }
 
-    /// Returns the anchor of the value at `place`, with its `&`.
-    fn anchor_at(&self, place: &SourceOffsets) -> Option<&str> {
-        if place.anchor == 0 {
+    /// Returns the anchor of the value at `offsets`, with its `&`.
+    fn anchor_at(&self, offsets: &SourceOffsets) -> Option<&str> {
+        if offsets.anchor == 0 {
             return None;
         }
-        self.rest(place.value.start)
+        self.rest(offsets.value.start)
             .split_whitespace()
             .find(|word| word.starts_with('&'))
     }
 
     /// Returns the offset behind the colon or the dash before a value, unless a comment is in
     /// between.
-    fn end_of_indicator(&self, place: &SourceOffsets) -> Option<usize> {
-        let start = place.value.start;
+    fn end_of_indicator(&self, offsets: &SourceOffsets) -> Option<usize> {
+        let start = offsets.value.start;
         let before = self.text.get(..start).unwrap_or_default().trim_end();
-        let follows_indicator = place.entry < start
+        let follows_indicator = offsets.entry < start
             && before.ends_with([':', '-'])
             && !self.line_before(before.len()).contains('#');
         follows_indicator.then_some(before.len())

@@ -1,6 +1,4 @@
 //! An edit of a YAML or JSON document keeps the comments, quotes and layout of the text around it.
-//!
-//! A `Part` is a node of the document. `push` and `insert` take the name of a list, and add an item.
 
 use idempotency_manifest::edit::{Document, Part};
 

@@ -2,9 +2,7 @@
 //!
 //! Each input has its expected output beside it, in `NAME.snap`. `INSTA_UPDATE=always` writes the outputs anew.
 //!
-//! A set is all files of a run, and a group is those that are applied together. Files are numbered
-//! from 0 in the order of their names. A span is a line, with the number of its file.
-//! `wasm_plugin()` has its rules on line 7, and `retrying_routes` has its retries on line 7 too.
+//! Files are numbered from 0 in the order of their names.
 
 #![allow(
     clippy::disallowed_names,
@@ -129,9 +127,9 @@ fn resources_share_a_group_and_their_spans_keep_their_files() {
 
     // A path in the group leads back to the file, and to the path within it.
     let path = format!("{}spec.http[0]", group.path_prefix(1));
-    let origin = group.origin(&path, retries);
+    let location = group.origin(&path, retries);
     assert_eq!(
-        (origin.file, origin.path, origin.line),
+        (location.file, location.path, location.line),
         (1, "spec.http[0]", 7)
     );
 }

@@ -1,10 +1,7 @@
 //! A detached request's response, which Envoy delivers in parts.
 //!
-//! The module sends such a request as a callout, which is an HTTP request of its own.
-//! `Envoy::start` takes the name of a table, and more settings for the rule. `ask` takes a key and
-//! the body's pieces, and returns the status and the body of the answer. `envoy.response` is what
-//! each callout gets, and `Head` is a 201. `runs` counts executions, and `resets` the callouts that
-//! the module has reset. A 424 says that the key has failed, and is not run again.
+//! The module sends such a request as a callout. A 424 says that the key has failed, and is not run
+//! again.
 
 use super::mock_envoy::Envoy;
 use super::mock_envoy::Part::{Body, Complete, Head, Reset, Trailers};

@@ -1,11 +1,8 @@
 //! Runs the hooks against a mock Envoy so that Miri can check their `unsafe` code:
 //! `make native-miri`.
 //!
-//! `Envoy::start` takes the name of a table, and more settings for the rule. `post` sends a head
-//! with a key, and names a hook that is to panic, if any. `send` adds the body's pieces, and says
-//! whether the request is forwarded. `ask` makes a whole request. It returns `ran` if that was
-//! forwarded, and otherwise the status and the body: `201 paid` is a replay or a detached response.
-//! A 409 says that the key is in flight, and a 424 that it has failed. `runs` counts executions.
+//! In the answers, `ran` means that the request was forwarded, and `201 paid` is a replay or a
+//! detached response. A 409 says that the key is in flight, and a 424 that it has failed.
 
 #![allow(
     clippy::undocumented_unsafe_blocks,

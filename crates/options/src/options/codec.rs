@@ -1,4 +1,4 @@
-//! How an option stands under `run` in a file: how it is read, and how `init` writes it.
+//! Reads an option from the field `run` of a file, and writes it there for `init`.
 
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

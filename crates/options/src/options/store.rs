@@ -170,7 +170,7 @@ impl StoreArgs {
     }
 
     /// `None` if the option is not given.
-    pub fn origin(&self, name: &str) -> Option<OptionSource> {
+    pub fn source(&self, name: &str) -> Option<OptionSource> {
         if !self.options.given().contains(&name) {
             None
         } else if self.variables.contains(&name) {
@@ -182,7 +182,7 @@ impl StoreArgs {
 
     /// Returns the flag, variable or setting that has given `store` or `redis`, for messages.
     pub(crate) fn named_by(&self, name: &str) -> &'static str {
-        match (self.origin(name), name) {
+        match (self.source(name), name) {
             (Some(OptionSource::Variable), _) => variable_name(name),
             (Some(OptionSource::Flag), "store") => "--store",
             (Some(OptionSource::Flag), _) => "--redis",

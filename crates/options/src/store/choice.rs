@@ -115,7 +115,7 @@ impl Choice<'_> {
         let in_file = file.and_then(|file| file.store.as_deref());
         let differs_from_file = in_file.is_some_and(|url| self.given.options.redis != [url]);
 
-        match (self.given.origin("store"), self.given.origin("redis")) {
+        match (self.given.source("store"), self.given.source("redis")) {
             (Some(OptionSource::Flag), Some(OptionSource::Flag)) => Err(usage(
                 "--store and --redis name a store each: leave out one",
             )),
@@ -140,7 +140,7 @@ impl Choice<'_> {
 
         for name in file.given() {
             let is_for_writers = name == "store_limit" && self.client == Client::Reader;
-            if !ADDRESSES.contains(&name) && !is_for_writers && self.given.origin(name).is_none() {
+            if !ADDRESSES.contains(&name) && !is_for_writers && self.given.source(name).is_none() {
                 self.warnings.push(ConfigWarning {
                     path: self.section.path(name),
                     message: why.clone(),
@@ -152,7 +152,7 @@ impl Choice<'_> {
     /// Builds the Redis store at `urls`, and refuses or warns of options that don't fit it.
     /// `address` is the option that has the URLs: `store` or `redis`.
     fn build_redis(&mut self, address: &'static str, urls: &[String]) -> Result<Store, InputError> {
-        let is_in_arguments = self.given.origin(address) == Some(OptionSource::Flag);
+        let is_in_arguments = self.given.source(address) == Some(OptionSource::Flag);
         let redis = RedisStore::new(
             urls,
             &self.options,
@@ -201,7 +201,7 @@ impl Choice<'_> {
         match &mut location {
             Location::Postgres(server)
                 if server.has_password()
-                    && self.given.origin("store") == Some(OptionSource::Flag) =>
+                    && self.given.source("store") == Some(OptionSource::Flag) =>
             {
                 return Err(exposed_password(PASSWORD));
             }
@@ -224,7 +224,7 @@ impl Choice<'_> {
             }
         }
 
-        if self.client == Client::Reader && self.given.origin("store_limit").is_some() {
+        if self.client == Client::Reader && self.given.source("store_limit").is_some() {
             self.warn(
                 "store_limit",
                 "has no effect here: give it to `run` or `serve-store`",
@@ -265,7 +265,7 @@ impl Choice<'_> {
 
     /// The flag, variable or setting that has given `store` or `redis`, for messages.
     fn named_by(&self, address: &str) -> &'static str {
-        if self.section == Section::Envoy && self.given.origin(address).is_none() {
+        if self.section == Section::Envoy && self.given.source(address).is_none() {
             return "envoy.store";
         }
 
@@ -274,7 +274,7 @@ impl Choice<'_> {
 
     /// Adds a warning about an option, under its flag or its name in the file, whichever gave it.
     fn warn(&mut self, name: &str, message: &str) {
-        let path = if self.given.origin(name).is_some() {
+        let path = if self.given.source(name).is_some() {
             flag_name(name)
         } else {
             self.section.path(name)

@@ -1,4 +1,4 @@
-//! The store that the options mean.
+//! The store that the options select.
 
 mod choice;
 mod envoy;

@@ -1,7 +1,7 @@
 //! Reads the ring of open records, in which the proxies note each failure and each 424.
 //!
 //! Its entries are hints. They may be missing, repeated or garbage, so each record is read, and a
-//! scan stays behind every use of the ring.
+//! full scan backs up every use of the ring.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The note in PostgreSQL: one row of the records' table, for all values of `key_prefix`.
+//! The history in PostgreSQL: one row of the records' table, for all values of `key_prefix`.
 
 use std::time::Duration;
 

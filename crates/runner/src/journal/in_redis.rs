@@ -1,4 +1,4 @@
-//! The note in Redis: a hash under the `key_prefix`, whose name doesn't end like a record's.
+//! The history in Redis: a hash under the `key_prefix`, whose name doesn't end like a record's.
 //!
 //! Reading and writing it takes only commands that the filter needs for records of either format.
 
@@ -28,7 +28,7 @@ pub struct Hash {
     session: Session,
     key: String,
     latest: Vec<u8>,
-    /// The keys of the other notes, once they were searched for.
+    /// The keys of the other histories, once they were searched for.
     other_keys: Option<BTreeSet<String>>,
 }
 
@@ -65,7 +65,7 @@ impl Hash {
         Ok(Session::open(self.store.clone())?.into_nodes()?)
     }
 
-    /// The key of the note under the default prefix, and those that a short scan finds. The user
+    /// The key of the history under the default prefix, and those that a short scan finds. The user
     /// may lack the permission to scan.
     fn find_other_keys(&self) -> BTreeSet<String> {
         let mut keys = BTreeSet::from([[DEFAULT_KEY_PREFIX, KEY_SUFFIX].concat()]);
@@ -120,7 +120,7 @@ impl HistoryStore for Hash {
     }
 }
 
-/// Returns the keys of the notes that it finds on one server until the deadline or an error.
+/// Returns the keys of the histories that it finds on one server until the deadline or an error.
 fn scan(node: &mut Node, deadline: Instant) -> Vec<String> {
     let pattern = format!("*{KEY_SUFFIX}");
     let mut found = Vec::new();

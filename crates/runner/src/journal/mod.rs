@@ -1,11 +1,11 @@
-//! Notes in the store under which configurations its records were written, since a store key
-//! doesn't tell.
+//! Keeps a history, in the store, of the configurations that wrote its records. A store key alone
+//! doesn't tell which configuration made it.
 //!
 //! An SQLite file serves one process, and keeps such a list itself. Redis and PostgreSQL are
-//! shared, so they get one *note* with an *entry* for each configuration of each service. Every
+//! shared, so they get one history with an entry for each configuration of each service. Every
 //! instance changes it by compare-and-swap.
 //!
-//! An entry has no secrets, and stays until its last record has expired. In Redis, the note is
+//! An entry has no secrets, and stays until its last record has expired. In Redis, the history is
 //! `run-configurations` under the `key_prefix`. An entry is this service's if it has the same
 //! upstream, or the same file on the same machine. So sidecars of different services that differ
 //! only in `namespace` warn of each other until they have run side by side for an hour. An earlier
@@ -53,24 +53,24 @@ pub struct Journal<'a> {
     next_renewal: Option<Instant>,
 }
 
-/// What a visit to the store has brought. A store may give the note, and refuse its change.
+/// The result of updating the history. A store may allow the read, and refuse the write.
 #[derive(Default)]
 pub struct Followed {
     pub earlier: Vec<Earlier>,
     pub failure: Option<Error>,
 }
 
-/// A connection to the place of the note.
+/// A connection to the store that keeps the history.
 trait HistoryStore {
-    /// Returns the note's content, which is empty if there is none, and the store's time in
+    /// Returns the history's content, which is empty if there is none, and the store's time in
     /// milliseconds.
     fn read(&mut self) -> Result<(Vec<u8>, u64), Error>;
 
-    /// Writes a note that is kept for `life`, unless it has changed since the latest read. Returns
-    /// whether it did.
+    /// Writes a history that is kept for `life`, unless it has changed since the latest read.
+    /// Returns whether it did.
     fn replace(&mut self, content: &[u8], life: Duration) -> Result<bool, Error>;
 
-    /// Returns the contents of the notes under other values of `key_prefix`, as far as it finds
+    /// Returns the contents of the histories under other values of `key_prefix`, as far as it finds
     /// them.
     fn read_others(&mut self) -> Vec<Vec<u8>>;
 
@@ -101,20 +101,20 @@ impl<'a> Journal<'a> {
 
         let settings = without_secrets(&plugin.json);
         let instance = &self.instance;
-        // The search takes the store's time, so one that refuses the note isn't searched again.
+        // The search takes the store's time, so one that refuses the history isn't searched again.
         let is_start = self.next_renewal.is_none();
         let mut earlier = Vec::new();
-        let written = self.change_note(&plugin.config, |note, place, now| {
-            if is_start && !note.knows(&instance.service) {
-                for content in place.read_others() {
-                    note.adopt(&content, &instance.service, now);
+        let written = self.update_history(&plugin.config, |history, history_store, now| {
+            if is_start && !history.knows(&instance.service) {
+                for content in history_store.read_others() {
+                    history.adopt(&content, &instance.service, now);
                 }
             }
             // Records from before the first entry are taken for those of its configuration.
-            let has_records = !note.knows(&instance.service) && !place.is_empty();
+            let has_records = !history.knows(&instance.service) && !history_store.is_empty();
 
-            note.enter(instance, &settings, life(plugin), has_records, now);
-            earlier = instance.service.earlier(note, &settings);
+            history.enter(instance, &settings, life(plugin), has_records, now);
+            earlier = instance.service.earlier(history, &settings);
         });
 
         let pause = match written {
@@ -139,30 +139,30 @@ impl<'a> Journal<'a> {
             return;
         }
 
-        let _ = self.change_note(&plugin.config, |note, _, now| {
-            note.leave(&self.instance, has_written, now);
+        let _ = self.update_history(&plugin.config, |history, _, now| {
+            history.leave(&self.instance, has_written, now);
         });
     }
 
-    /// Reads the note, lets `change` edit it, and writes it back. Does nothing for the embedded
+    /// Reads the history, lets `change` edit it, and writes it back. Does nothing for the embedded
     /// store.
-    fn change_note(
+    fn update_history(
         &self,
         config: &Config,
         mut change: impl FnMut(&mut ConfigHistory, &mut dyn HistoryStore, u64),
     ) -> Result<(), Error> {
-        let Some(mut place) = self.connect(config)? else {
+        let Some(mut history_store) = self.connect(config)? else {
             return Ok(());
         };
 
         for _ in 0..ATTEMPTS {
-            let (content, now) = place.read()?;
-            let mut note = ConfigHistory::parse(&content, now).ok_or_else(|| {
+            let (content, now) = history_store.read()?;
+            let mut history = ConfigHistory::parse(&content, now).ok_or_else(|| {
                 Error::store("this version can't read the note that the store has")
             })?;
 
-            change(&mut note, &mut *place, now);
-            if place.replace(&note.to_bytes(), note.life(now))? {
+            change(&mut history, &mut *history_store, now);
+            if history_store.replace(&history.to_bytes(), history.life(now))? {
                 return Ok(());
             }
         }
@@ -175,12 +175,12 @@ impl<'a> Journal<'a> {
         };
 
         if let Some(redis) = &self.setup.redis {
-            let place = in_redis::Hash::open(redis, &store.key_prefix)?;
-            return Ok(Some(Box::new(place)));
+            let history_store = in_redis::Hash::open(redis, &store.key_prefix)?;
+            return Ok(Some(Box::new(history_store)));
         }
         if let Some(database) = &self.setup.database {
-            let place = in_postgres::Row::open(&database.location, &store.key_prefix)?;
-            return Ok(Some(Box::new(place)));
+            let history_store = in_postgres::Row::open(&database.location, &store.key_prefix)?;
+            return Ok(Some(Box::new(history_store)));
         }
         Ok(None)
     }

@@ -1,4 +1,4 @@
-//! The content of the note. Its times are milliseconds on the store's clock.
+//! The content of the history. Its times are milliseconds on the store's clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -51,25 +51,25 @@ pub struct Instance {
 }
 
 impl ConfigHistory {
-    /// Reads a note, and drops what has expired. No content is an empty note.
+    /// Reads a history, and drops what has expired. No content is an empty history.
     pub fn parse(content: &[u8], now: u64) -> Option<Self> {
         if content.is_empty() {
             return Some(Self::default());
         }
 
-        let mut note: Self = serde_json::from_slice(content).ok()?;
-        for entry in &mut note.entries {
+        let mut history: Self = serde_json::from_slice(content).ok()?;
+        for entry in &mut history.entries {
             entry.end_lapsed_leases(now);
         }
-        note.drop_expired(now);
-        Some(note)
+        history.drop_expired(now);
+        Some(history)
     }
 
     pub fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    /// How long the store must keep the note.
+    /// How long the store must keep the history.
     pub fn life(&self, now: u64) -> Duration {
         let end = self
             .entries
@@ -85,7 +85,7 @@ impl ConfigHistory {
         self.entries.iter().any(|entry| entry.may_be_of(service))
     }
 
-    /// Copies the entries that may be of this service from another note.
+    /// Copies the entries that may be of this service from another history.
     pub fn adopt(&mut self, content: &[u8], service: &Service, now: u64) {
         let mut other = Self::parse(content, now).unwrap_or_default();
         other.entries.retain(|entry| entry.may_be_of(service));

@@ -2,7 +2,7 @@
 //!
 //! An entry is this service's if it was read from the same file on the same machine, or has the
 //! same upstream. But sidecars all have an upstream such as 127.0.0.1:8080, and differ only in
-//! their `namespace`, which is also what a slip looks like. Such an entry counts as this
+//! their `namespace`, which is also what a mistaken edit looks like. Such an entry counts as this
 //! service's until there is evidence that it is not.
 
 use std::collections::BTreeSet;
@@ -56,11 +56,12 @@ impl Service {
         }
     }
 
-    /// Returns this service's other configurations in a note in which `settings` were just entered.
-    pub fn earlier(&self, note: &ConfigHistory, settings: &Value) -> Vec<Earlier> {
+    /// Returns this service's other configurations in a history in which `settings` were just
+    /// entered.
+    pub fn earlier(&self, history: &ConfigHistory, settings: &Value) -> Vec<Earlier> {
         let mut earlier = Vec::new();
         let mut candidates = Vec::new();
-        for entry in note.entries.iter().filter(|entry| entry.may_be_of(self)) {
+        for entry in history.entries.iter().filter(|entry| entry.may_be_of(self)) {
             match Candidate::new(entry) {
                 Some(candidate) => candidates.push(candidate),
                 None => earlier.push(Earlier::own(&entry.settings)),
@@ -175,20 +176,20 @@ mod tests {
     impl Store {
         /// Returns the namespaces of the configurations that the instance is compared with.
         fn follow(&mut self, instance: &Instance, settings: &Value) -> Vec<String> {
-            let mut note = ConfigHistory::parse(&self.content, self.now).unwrap();
-            note.enter(instance, settings, DAY, false, self.now);
-            self.content = note.to_bytes();
+            let mut history = ConfigHistory::parse(&self.content, self.now).unwrap();
+            history.enter(instance, settings, DAY, false, self.now);
+            self.content = history.to_bytes();
 
-            let earlier = instance.service.earlier(&note, settings).into_iter();
+            let earlier = instance.service.earlier(&history, settings).into_iter();
             earlier
                 .map(|earlier| earlier.config.unwrap().rules[0].namespace.clone())
                 .collect()
         }
 
         fn leave(&mut self, instance: &Instance, has_written: bool) {
-            let mut note = ConfigHistory::parse(&self.content, self.now).unwrap();
-            note.leave(instance, has_written, self.now);
-            self.content = note.to_bytes();
+            let mut history = ConfigHistory::parse(&self.content, self.now).unwrap();
+            history.leave(instance, has_written, self.now);
+            self.content = history.to_bytes();
         }
 
         /// Lets these instances run, and renew their leases.

@@ -77,7 +77,7 @@ impl Supervisor<'_> {
             self.warn_of_unreleased_keys(stats);
         }
 
-        self.leave_note();
+        self.record_stop_in_history();
         self.envoy.terminate();
         // Relay Envoy's last lines until it has ended. The probe never has a result.
         let _ = self.wait(Duration::from_secs(5), |_| None::<()>);

@@ -22,7 +22,7 @@ pub struct Told {
 
 impl Supervisor<'_> {
     /// Warns of what this configuration does to retries of requests from earlier ones, and if the
-    /// store has refused the note.
+    /// store has refused the history.
     pub(super) fn warn_of_earlier_records(&mut self, followed: &Followed) {
         let had_failure = std::mem::replace(&mut self.told.has_failure, followed.failure.is_some());
         if let Some(failure) = &followed.failure
@@ -50,9 +50,9 @@ impl Supervisor<'_> {
         }
     }
 
-    /// Keeps the running configuration in the store's note. Only a failure is reported: other
+    /// Keeps the running configuration in the store's history. Only a failure is reported: other
     /// instances warn of their own changes.
-    pub(super) fn renew_note(&mut self) {
+    pub(super) fn renew_history_entry(&mut self) {
         if !self.journal.needs_renewal() {
             return;
         }
@@ -66,7 +66,7 @@ impl Supervisor<'_> {
     }
 
     /// Notes in the store that this instance has stopped, and whether it has left records.
-    pub(super) fn leave_note(&self) {
+    pub(super) fn record_stop_in_history(&self) {
         let stats = self.admin.stats(RECORD_STATS);
         let has_written = stats.is_none_or(|stats| stats.sum("") > 0);
         self.journal.leave(&self.plugin, has_written);

@@ -1,4 +1,4 @@
-//! Accompanies the running Envoy: waits for its start, passes on changes of the configuration, and
+//! Supervises the running Envoy: waits for its start, passes on changes of the configuration, and
 //! drains it.
 
 #![allow(

@@ -1,4 +1,4 @@
-//! Lets a kind of line appear only now and then.
+//! Limits how often a kind of log line appears.
 
 use std::time::{Duration, Instant};
 

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn rare_looks_count_the_time_between_them() {
+    fn infrequent_checks_count_the_time_between_them() {
         let mut patience = Patience::default();
         let mut look = |second| patience.observe(Duration::from_secs(second), Activity::default());
 

@@ -88,7 +88,7 @@ impl Supervisor<'_> {
                 },
                 None => {
                     self.check_conditions();
-                    self.renew_note();
+                    self.renew_history_entry();
                 }
             }
         }

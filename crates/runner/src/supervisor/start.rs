@@ -21,7 +21,7 @@ impl Supervisor<'_> {
         console: Option<ReservedConsole>,
         settle: Option<PreparedSettle>,
     ) -> Result<(), Interruption> {
-        // While Envoy starts, so that no record is older than the note.
+        // While Envoy starts, so that no record is older than the history.
         let followed = self.journal.follow(&self.plugin);
         let listen = self.wait_until_serving().inspect_err(|interruption| {
             // After a signal, Envoy may have served requests, and the stop finds that out.

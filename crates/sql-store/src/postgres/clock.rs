@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_jump_is_undone_once_and_a_slow_answer_is_none() {
+    fn a_clock_jump_is_corrected_once_and_a_slow_answer_is_not_a_jump() {
         let start = Instant::now();
         // The server's clock and the correction are in milliseconds, the other two in seconds.
         let reading = |server, correction, asked, answered| {

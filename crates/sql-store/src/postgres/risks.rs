@@ -1,4 +1,4 @@
-//! What the store needs of a server and can't enforce. Each is a sentence about "it".
+//! What the store needs of a server and can't enforce. Each warning calls the server "it".
 
 use tokio_postgres::types::Type;
 

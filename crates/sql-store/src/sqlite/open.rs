@@ -1,4 +1,4 @@
-//! Connects to a file, for the process that serves it or beside that one.
+//! Connects to a file, either as the process that serves it or as another process.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;

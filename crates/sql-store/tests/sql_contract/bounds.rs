@@ -1,9 +1,4 @@
 //! The rows, the file and the engine's memory have bounds.
-//!
-//! The tests give the engine the filter's Redis commands, and read its replies as words, such as
-//! `claimed 1` with the attempt. `claim_ref` takes the numbers of a key and an owner. A claim lasts
-//! for `LEASE` and a record for `LIFE`, on a clock that only `advance` moves. `say` works on a
-//! connection, without an engine. An engine also sweeps, which deletes expired rows.
 
 use std::ops::Range;
 

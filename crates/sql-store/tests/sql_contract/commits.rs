@@ -1,9 +1,7 @@
 //! What a batch answers when its commit is slow, fails, or loses to a rival.
 //!
-//! A batch is the operations that share one read and one commit. `say` runs one, and returns the
-//! replies as words, such as `claimed 2` with the attempt. `connect_with` takes a hook that gets
-//! each commit, and may carry it out. `claim_ref` and `release` take the numbers of a key and an
-//! owner. `in_each_form!` runs each case on SQLite and PostgreSQL.
+//! A batch is the operations that share one read and one commit. Each case runs on SQLite and
+//! PostgreSQL.
 
 use std::sync::mpsc;
 

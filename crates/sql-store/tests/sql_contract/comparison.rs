@@ -1,9 +1,8 @@
 //! Random commands of four filters get the same bytes from a database as from the scripts in a real Redis.
 //!
-//! A `Filter` is the real encoder of commands, for hash records or compact ones (`FORMS`). A
-//! command's words are `EVALSHA`, the script's digest, 1, the key, a nonce, a deadline, and the script's
-//! arguments. A reply's are the nonce, the time, and the result. Redis reads the database's test
-//! clock from its key `clock`.
+//! A command's words are `EVALSHA`, the script's digest, 1, the key, a nonce, a deadline, and the
+//! script's arguments. A reply's are the nonce, the time, and the result. Redis reads the
+//! database's test clock from its key `clock`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -1,9 +1,7 @@
 //! The suite that every store has to pass, and what two engines on one database add to it.
 //!
-//! An engine is the thread that answers the filter's Redis commands from the database. A `Filter`
-//! is the real encoder of those commands, for hash records or compact ones (`FORMS`). `claim_ref`
-//! takes the numbers of a key and an owner. A claim lasts for `LEASE` and a record for `LIFE`, on a
-//! clock that only `advance` moves. `in_each_form!` runs each case on SQLite and PostgreSQL.
+//! An engine is the thread that answers the filter's Redis commands from the database. Each case
+//! runs on SQLite and PostgreSQL.
 
 use std::time::Duration;
 

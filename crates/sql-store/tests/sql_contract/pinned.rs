@@ -1,10 +1,7 @@
-//! What a release has stored opens today. `released/VERSION/` has a dump of each database: never edit one.
+//! The databases that earlier releases wrote can still be opened. `released/VERSION/` has a dump of
+//! each database: never edit one.
 //!
 //! `RECORD_DATABASES=1` writes the dumps of [`NEWEST`], unless it is released.
-//!
-//! The database's clock stands at `START` until a test advances it. A claim's lease is `LEASE`, and
-//! a record lives for `LIFE`. `claim_ref(key, owner)` names a claim, and `say` runs operations and
-//! returns each reply in words.
 
 use std::path::PathBuf;
 use std::rc::Rc;

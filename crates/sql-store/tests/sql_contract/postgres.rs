@@ -1,8 +1,8 @@
 //! Each form of PostgreSQL's statements has every safeguard, and both store the same rows.
 //!
-//! A write is a *swap*: it wins only if the row has the expected version, or is absent if `None` is
-//! expected. Reads and swaps have two *forms*, a statement for one row and one for a batch. A
-//! [`Table`] begins with the row "old" at version 1, and has no row "new".
+//! A write wins only if the row has the expected version, or is absent if `None` is expected. Reads
+//! and writes have two forms: a statement for one row, and one for a batch. A [`Table`] begins with
+//! the row "old" at version 1, and has no row "new".
 
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
@@ -314,7 +314,7 @@ fn race(
 }
 
 #[test]
-fn of_two_claims_that_race_in_different_forms_one_is_granted() {
+fn only_one_claim_is_granted_when_single_row_and_batch_statements_race() {
     let database = Database::postgres();
     let [mut one_row, mut batch] = FORMS.map(|form| {
         let mut connection = database.connect();

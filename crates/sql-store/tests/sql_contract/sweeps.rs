@@ -1,6 +1,4 @@
 //! A sweep of PostgreSQL resumes where the last one ended, and still deletes every expired row.
-//!
-//! The clock begins at `START`, and only `advance` moves it.
 
 mod postgres {
     use std::ops::Range;
@@ -64,7 +62,7 @@ mod postgres {
     }
 
     #[test]
-    fn beside_a_long_transaction_it_does_not_read_deleted_rows_again() {
+    fn a_sweep_does_not_reread_deleted_rows_during_a_long_transaction() {
         const ROWS: usize = 20_000;
         let database = Database::postgres();
         let server = database.server.as_ref().unwrap();
@@ -85,7 +83,7 @@ mod postgres {
     }
 
     #[test]
-    fn beside_a_long_transaction_it_does_not_read_all_released_keys_again() {
+    fn a_sweep_does_not_reread_all_released_keys_during_a_long_transaction() {
         const ROWS: usize = 2_000;
         const ROWS_PER_MINUTE: usize = 200;
         let database = Database::postgres();
@@ -111,7 +109,7 @@ mod postgres {
     }
 
     #[test]
-    fn beside_a_long_transaction_a_new_connection_does_not_read_deleted_rows() {
+    fn a_new_connection_does_not_read_deleted_rows_during_a_long_transaction() {
         const ROWS: usize = 20_000;
         let database = Database::postgres();
         let server = database.server.as_ref().unwrap();
@@ -141,7 +139,7 @@ mod postgres {
     }
 
     #[test]
-    fn it_deletes_rows_with_one_expiry_and_rows_that_it_has_passed() {
+    fn sweeps_delete_rows_with_equal_expiry_and_rows_behind_the_cursor() {
         let database = Database::postgres();
         let server = database.server.as_ref().unwrap();
         let mut connection = database.connect();

@@ -1,8 +1,7 @@
 //! Damaged commands and damaged rows cause no panic, and harm no other call of their batch.
 //!
-//! A command is a list of *words*: `EVALSHA`, a script's digest, the number of keys, the key, and
-//! the arguments. `call` decodes one, or refuses it with `None`. A row's *head* is its record
-//! without the response. Each test runs on SQLite and on PostgreSQL.
+//! A command consists of `EVALSHA`, a script's digest, the number of keys, the key, and the
+//! arguments. Each test runs on SQLite and on PostgreSQL.
 
 use std::cell::RefCell;
 

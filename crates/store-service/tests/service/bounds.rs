@@ -1,8 +1,4 @@
 //! Each bound of the store service holds, and frees what it has counted.
-//!
-//! The service stands between filters and Redis. A filter sends its Redis commands on a gRPC
-//! *stream*, which the service greets. `patient()` has the default bounds and a long `patience`,
-//! the time that a peer may stall. `claim(n)` is the command that claims key `n`.
 
 use std::time::Duration;
 

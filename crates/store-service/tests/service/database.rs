@@ -1,6 +1,6 @@
 //! A database carries out the operation that a script's digest names.
 //!
-//! Filters send the store service calls of Redis scripts, also if a database is behind it. Each
+//! Filters send the store service calls of Redis scripts, even if a database is behind it. Each
 //! line of `src/scripts.txt` has a release, a script's name and its SHA-1 digest.
 
 use idempotency_sql_store::{Location, Purpose};

@@ -1,8 +1,7 @@
 //! What the store service tells a filter when Redis fails, or when the filter's connection is old.
 //!
 //! `NoUpstreamHost` says that a command was never sent, and `UpstreamFailure` that it may have run.
-//! The *farewell* asks the filter to open a new stream. `greeted_with` opens a stream with the
-//! filter's timeout in milliseconds, and `claim(n)` claims the key `idem:n`.
+//! A farewell message asks the filter to open a new stream.
 
 use std::time::Duration;
 

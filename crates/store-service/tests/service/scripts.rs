@@ -194,7 +194,7 @@ fn assert_key_and_copy_come_from_the_checked_key(name: &str, source: &str) {
 }
 
 #[tokio::test]
-async fn anything_else_is_refused_in_its_place_and_never_reaches_redis() {
+async fn other_commands_are_refused_in_order_and_never_reach_redis() {
     let redis = Redis::start().await;
     let instance = Instance::start(redis.addr(), patient()).await;
     let mut stream = ServiceStream::greeted(instance.addr).await;

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_an_error_quotes_is_no_fault() {
+    fn a_file_name_in_an_error_is_not_taken_for_a_tls_fault() {
         let error = io::Error::other("UnknownIssuer/HandshakeFailure.pem: not found");
 
         assert_eq!(TlsFault::from_error(&error), None);

@@ -27,8 +27,8 @@ pub enum Verification {
     Name,
 }
 
-/// A certificate is *pinned* if it is self-signed and itself among the trusted ones. It then needs
-/// no chain, but its dates and its name are checked like those of any other.
+/// A certificate is pinned if it is self-signed and itself among the trusted ones. It then needs no
+/// chain, but its dates and its name are checked like those of any other.
 #[derive(Debug)]
 pub struct Verifier {
     verification: Verification,

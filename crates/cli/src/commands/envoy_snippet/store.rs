@@ -1,4 +1,4 @@
-//! Envoy's way to the records, from the options.
+//! Decides from the options how Envoy connects to the store.
 
 use std::path::Path;
 

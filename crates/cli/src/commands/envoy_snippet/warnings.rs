@@ -1,4 +1,4 @@
-//! The options without an effect, and what the printed parts leave to the user.
+//! Warns of options that have no effect, and of what the user must still add to the printed parts.
 
 use envoy_config::address::Address;
 use envoy_config::blocks::Store;

@@ -1,7 +1,5 @@
 //! `idempotency init --recipe`: the configuration of the chosen recipes, with the other options
 //! applied to their rules.
-//!
-//! A *recipe* is a ready-made rule for one sender of webhooks or one API.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Remembers which differences from the user's file a run has printed, so that the next run prints
-//! only the new ones. The output's heading has a short digest of each. One in JSON has no heading,
-//! so all its differences are printed each time.
+//! only the new ones. The output's heading has a short digest of each. A JSON output has no
+//! heading, so all its differences are printed each time.
 
 use idempotency_insert::Diagnostic;
 use idempotency_manifest::File;

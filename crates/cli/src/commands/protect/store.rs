@@ -1,4 +1,4 @@
-//! Envoy's way to the records, from the section `envoy`.
+//! Decides how Envoy connects to the store, from the section `envoy`.
 
 use envoy_config::address::{Address, Protocol};
 use envoy_config::blocks::{Endpoints, Nodes, Platform, Store};

@@ -18,8 +18,7 @@ pub struct Printer<T> {
     running: Receiver<()>,
 }
 
-/// Sends *priority lines*: rare ones, such as audit lines, that are never dropped and overtake the
-/// events.
+/// Sends rare lines, such as audit lines, that are never dropped and overtake the queued events.
 pub struct PrioritySender<T> {
     /// `None` only wakes the thread.
     events: SyncSender<Option<T>>,
@@ -147,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_stalled_reader_misses_is_counted() {
+    fn lines_dropped_for_a_stalled_reader_are_counted() {
         let (pipe, reader) = mpsc::sync_channel(0);
         let printer = Printer::start(move |event| pipe.send(event).unwrap(), Err);
         (0..3 * BACKLOG).for_each(|number| printer.print(Ok(number)));

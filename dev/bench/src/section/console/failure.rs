@@ -1,5 +1,6 @@
-//! The time from a failure among a million records to the question of `settle`, and to the console's
-//! match for its label. The benchmark writes the failure and its entry in the ring itself.
+//! The time from a failure among a million records to the status query of `settle`, and to the
+//! console's match for its label. The benchmark writes the failure and its entry in the ring
+//! itself.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -30,7 +31,7 @@ const SECRET: &str = "whsec_c2VjcmV0LW9mLXRoZS10ZXN0cy13aXRoLTMyLWJ5dGU=";
 /// The endpoint of `settle`, which settles nothing.
 struct Service {
     service: RawService,
-    /// The body of each question, and when it came.
+    /// The body of each status query, and when it came.
     questions: Arc<Mutex<Vec<(String, Instant)>>>,
 }
 
@@ -120,7 +121,7 @@ fn watch(program: &Path, stock: &Stock, first: u64) -> Fallible<Waits> {
     let console = Console::start(command("console"));
     let operator = wait(Operator::sign_in(console.url()));
 
-    // From its first question on, `settle` is busy with its scan and with the older failures.
+    // From its first status query on, `settle` is busy with its scan and with the older failures.
     if service.wait_for("", Instant::now()) >= LIMIT {
         return Err(format!("settle asks nothing: {}", settle.output()).into());
     }
@@ -171,7 +172,7 @@ impl Service {
         Self { service, questions }
     }
 
-    /// The time from `since` to the first question that contains `text`, or else `LIMIT`.
+    /// The time from `since` to the first status query that contains `text`, or else `LIMIT`.
     fn wait_for(&self, text: &str, since: Instant) -> Duration {
         loop {
             let questions = self.questions.lock().expect("no panic");

@@ -25,7 +25,7 @@ use self::tab::Tab;
 use crate::turns::round;
 use crate::{Bench, Fallible, number, wait};
 
-/// How long the other surveys are watched after the search for digits, to which they give way.
+/// How long the other surveys are watched after the search for a record ID, to which they give way.
 const AFTERWARDS: Duration = Duration::from_secs(15);
 
 /// How long an operator has waited.

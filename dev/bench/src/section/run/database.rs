@@ -1,4 +1,4 @@
-//! The databases behind `run`: how to name, fill and weigh them.
+//! The databases behind `run`: how to name and fill them, and measure their size.
 
 use std::path::PathBuf;
 

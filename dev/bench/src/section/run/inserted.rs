@@ -24,12 +24,12 @@ const ACCESS_LOG: &str = r#"access_log:
 /// The name of the shop without the filter.
 const PLAIN: &str = "plain";
 
-pub struct Shop {
+pub struct ShopEnvoy {
     pub payments: Subject,
     envoy: Envoy,
 }
 
-impl Shop {
+impl ShopEnvoy {
     pub fn plain(bench: &Bench) -> Self {
         Self::start(bench, PLAIN, &own_file())
     }

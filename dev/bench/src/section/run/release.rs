@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use testkit::RedisServer;
 use testkit::files::project;
 
-use super::inserted::Shop;
+use super::inserted::ShopEnvoy;
 use super::instance::{Instance, Rule};
 use crate::load::{Keys, Setting, Subject};
 use crate::turns::take_turns;
@@ -29,7 +29,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
 
 /// Payments slow the whole process, so other requests are measured before and after them.
 fn after_into(bench: &Bench, old: Option<&Path>, new: &Path) -> Fallible<Value> {
-    let plain = Shop::plain(bench);
+    let plain = ShopEnvoy::plain(bench);
     let redis = RedisServer::start();
     let mut builds = vec![("", new)];
     builds.extend(old.map(|old| ("old_", old)));
@@ -39,7 +39,7 @@ fn after_into(bench: &Bench, old: Option<&Path>, new: &Path) -> Fallible<Value> 
     for execution in ["detached", "inline"] {
         for (prefix, command) in &builds {
             let name = format!("{prefix}{execution}");
-            let shop = Shop::protected(bench, &name, command, execution, &redis)?;
+            let shop = ShopEnvoy::protected(bench, &name, command, execution, &redis)?;
 
             payments.push(Subject {
                 servers: vec![("redis", redis.pid())],
