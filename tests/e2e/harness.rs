@@ -1,7 +1,4 @@
 //! Tests of the harness itself, in an Envoy without the filter.
-//!
-//! `service` is the recording service. Its `requests` are all that began to arrive, and its
-//! `executions` only those that arrived whole.
 
 use std::time::Duration;
 

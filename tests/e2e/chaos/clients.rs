@@ -1,8 +1,7 @@
 //! The storm's clients, which send, retry and disconnect, and record all results in the ledger.
 //!
-//! An *operation* is all that is sent with one key, and a *try* is one request of it. Tries may
-//! have different bodies, the *variants*: 0 is the usual one, and 1 provokes a mismatch. The
-//! *ledger* is the record of the storm that the audit reads.
+//! An operation is all the tries with one key. Their bodies may differ: variant 0 is the usual
+//! body, and variant 1 provokes a mismatch.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

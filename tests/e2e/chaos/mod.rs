@@ -3,9 +3,6 @@
 //!
 //! `make test-full` runs a short storm on each store, `make chaos MINUTES=30` a long one; `SEED=` repeats the choices of a run,
 //! as far as real processes allow.
-//!
-//! A *storm* is one such run (`storm.rs`). A *run* is an execution at the upstream, and a *try* a
-//! client's request. A VM *traps* when it crashes, which a build for tests does on request.
 
 mod clients;
 mod report;

@@ -1,9 +1,8 @@
 //! Runs a storm: starts the processes, injects faults, and finally retries every key.
 //!
-//! It has three stages: `start`, `rage`, in which clients send and each *act* injects a fault, and
-//! `calm`. On Redis there are two Envoys, each behind a relay that can delay and damage its
-//! traffic; on the embedded store there is one. A *trap* is a crash of a VM, and a *push* a
-//! listener update.
+//! The stages are `start`, `rage` (clients send while faults are injected) and `calm`. On Redis
+//! there are two Envoys, each behind a relay that can delay and damage its traffic. On the embedded
+//! store there is one Envoy.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -581,8 +580,7 @@ impl Storm {
 }
 
 impl Crowd {
-    /// Asks every Envoy for the key until it answers. A key that stays undecided is noted as
-    /// *wedged*.
+    /// Asks every Envoy for the key until it answers. Marks the key as wedged on a timeout.
     async fn has_to_answer(&self, key: &str, rule: Rule, variant: u8) {
         for envoy in 0..self.envoys.len() {
             let begin = Instant::now();

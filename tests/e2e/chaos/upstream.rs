@@ -1,7 +1,7 @@
-//! The storm's upstream, which records each run and sends a unique, seeded response.
+//! The storm's upstream, which records each execution and sends a unique, seeded response.
 //!
-//! A *run* is one execution of a key. Its [`Plan`] follows from the seed, the key and the run's
-//! number, and its response has a *mark* by which the audit tells whose response a client got.
+//! An execution's [`Plan`] follows from the seed, the key and the execution's number. Its response
+//! has a mark, so that the audit can tell which execution answered a client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

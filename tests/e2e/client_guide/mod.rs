@@ -4,11 +4,9 @@
 //! The examples run unmodified. Go and Java run only if `GO_PATH` and
 //! `JAVAC_PATH` are set, as `make clients` does.
 //!
-//! An *intent* is one operation with one key. A client retries it until it has an *answer* of the
-//! service, a *rejection* (nothing ran), or an *unsettled* outcome (it may have run). Each language
+//! A client retries an intent (one operation with one key) until the service answers, the request
+//! is rejected without running, or its outcome is unsettled because it may have run. Each language
 //! has a small driver in this folder, which takes intents and prints their outcomes.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 mod sdks;
 #[path = "../../../examples/clients/send.rs"]

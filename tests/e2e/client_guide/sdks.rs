@@ -255,7 +255,7 @@ async fn call(sdk: &str, envoy: &Envoy, cases: &[Case]) -> Vec<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sdks_say_what_happened_and_retry_only_what_a_retry_can_mend() {
+async fn sdks_report_each_refusal_and_retry_only_retryable_ones() {
     let fake_service = FakeService::start().await;
     let mut cases = provoked(&fake_service);
     cases.extend(relayed(&fake_service));

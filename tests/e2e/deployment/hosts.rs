@@ -1,12 +1,8 @@
 //! How the Wasm module and the native one take a new configuration, run the files of old releases,
 //! and refuse gRPC.
 //!
-//! ECDS lets Envoy replace one filter's configuration while it runs, here from a file. Each version
-//! in these tests has another replay header, such as `x-second`, by which it is recognized. A
-//! *root* is the Wasm context of one configuration.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
+//! The tests replace the configuration by ECDS, from a file. Each version has a different replay
+//! header, such as `x-second`, which shows the version that answered.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -1,7 +1,7 @@
-//! What `make publish` asks of skopeo and `gh`.
+//! How `make publish` calls skopeo and `gh`.
 //!
-//! Stand-ins take their place, in the folder `seen`. They write their arguments to `seen/calls`,
-//! and the files of the release to `seen/attached/`.
+//! Both programs are replaced by stubs in the folder `seen`. The stubs write their arguments to
+//! `seen/calls`, and the files of the release to `seen/attached/`.
 
 use std::collections::BTreeSet;
 use std::fs;

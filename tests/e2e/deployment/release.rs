@@ -1,10 +1,8 @@
 //! What `make dist` packs: the image layouts and the chart, taken apart by other tools; the bill of materials; the licences.
 //!
 //! An image layout is OCI's folder format: `index.json` leads to a manifest, and that to a
-//! configuration and layers. Each step is a *descriptor*, with the digest and size of a file in
+//! configuration and layers. Each link is a descriptor with the digest and size of a file in
 //! `blobs/`.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -217,12 +215,12 @@ fn assert_lists_only_the_module(archive: &Path, module_bytes: usize) {
 }
 
 #[test]
-fn the_commands_image_is_for_both_machines_and_the_chart_names_both_images_by_digest() {
+fn the_cli_image_has_both_architectures_and_the_chart_pins_both_images_by_digest() {
     assert_images_and_chart("pack", &[("aarch64", "arm64"), ("x86_64", "amd64")]);
 }
 
 #[test]
-fn make_images_packs_the_two_images_for_one_machine_and_the_chart_and_nothing_else() {
+fn make_images_packs_only_the_chart_and_both_images_for_one_architecture() {
     let out = assert_images_and_chart("images", &[("x86_64", "amd64")]);
     let entries = std::fs::read_dir(&out)
         .unwrap()
@@ -365,7 +363,7 @@ fn assert_sums_list_every_other_file(sums: &str, release: &Path) {
 }
 
 #[test]
-fn runbooks_can_be_published_elsewhere_and_a_schema_goes_along() {
+fn packing_accepts_a_runbook_url_and_includes_a_schema() {
     let schema = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(schema.path(), r#"{"type": "object"}"#).unwrap();
     let out = packed(|command| {
@@ -505,7 +503,7 @@ fn assert_dependencies_name_only_listed_components(bom: &Value) {
 }
 
 #[test]
-fn the_command_has_a_bill_of_its_own() {
+fn the_cli_has_a_separate_sbom() {
     let commands = tempfile::tempdir().unwrap();
     std::fs::write(commands.path().join("idempotency-linux-x86_64"), b"\x7fELF").unwrap();
     let out = packed(|command| {

@@ -1,10 +1,6 @@
 //! The configurations of `envoy/` and `deploy/`, run as they are shipped.
 //!
-//! `shipped` loads a file, and points the named clusters at the test's servers; `payments` is the
-//! service. `Envoy::shipped` runs the result. *The table* is the README's "What a retry gets". ECDS
-//! lets Envoy replace one filter's configuration while it runs.
-//!
-//! `fake_service` is the service, and counts how often each key has reached it.
+//! Only the clusters' addresses are changed, to point at the test's servers.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -61,7 +57,7 @@ async fn refuses(addr: SocketAddr, fake_service: &FakeService) -> Response {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_configurations_that_need_no_more_run_a_key_once() {
+async fn the_self_contained_configurations_run_a_key_once() {
     let fake_service = FakeService::start().await;
     // Each file comes with how many of the three payments it executes detached. The last two execute
     // `/streams/` inline.
@@ -94,7 +90,7 @@ fn with_short_times(file: &str, service: &Port) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_configuration_on_shared_data_gives_the_table_until_a_restart() {
+async fn the_configuration_on_shared_data_matches_the_readme_table_until_a_restart() {
     let service = Port::new();
     let envoy = Envoy::shipped(with_short_times("envoy/embedded.yaml", &service))
         .start()
@@ -106,7 +102,7 @@ async fn the_configuration_on_shared_data_gives_the_table_until_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_configuration_on_redis_gives_the_table() {
+async fn the_configuration_on_redis_matches_the_readme_table() {
     let (service, redis) = (Port::new(), Redis::start().await);
     let mut bootstrap = with_short_times("envoy/redis.yaml", &service);
     // The timeouts are raised for a busy machine, as far as the added rules' short leases allow.
@@ -198,7 +194,7 @@ async fn tls_envoy(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_redis_that_is_not_the_one_meant_or_a_wrong_password_refuses() {
+async fn requests_are_refused_if_the_redis_certificate_or_password_is_wrong() {
     let fake_service = FakeService::start().await;
     let [ours, foreign, other_name] =
         [REDIS_NAME, REDIS_NAME, "DNS:other.example.com"].map(Tls::new);
@@ -398,7 +394,7 @@ async fn a_filter_that_ecds_does_not_have_lets_nothing_pass() {
 
 /// What `deploy/compose.yaml` starts, without containers: its Envoy, its demo service, and a Redis with its arguments.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_compose_starts_takes_one_payment_for_two_requests() {
+async fn the_compose_stack_takes_one_payment_for_two_requests() {
     let compose = documents_of("deploy/compose.yaml").remove(0);
     let command = compose["services"]["redis"]["command"].as_array().unwrap();
     // The first word is the program.

@@ -2,9 +2,6 @@
 //!
 //! The rule doesn't hash bodies, and lets duplicates wait. The listener `main` has Envoy's default
 //! buffers, and the others have the smallest.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
 
 use std::time::{Duration, Instant};
 
@@ -27,8 +24,7 @@ fn plugin() -> Value {
     }))
 }
 
-/// A listener with the smallest buffers. `body_way` says how a body gets to the filter: from Envoy
-/// itself, or through the *body reader*, a second instance of the module in front of the filter.
+/// A listener with the smallest buffers. `body_way` says how a body gets to the filter.
 fn small(name: &str, plugin: &Value, body_way: BodyWay) -> ListenerSpec {
     ListenerSpec {
         per_connection_buffer_limit_bytes: Some(SMALL_BUFFER),

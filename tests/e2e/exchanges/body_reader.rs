@@ -1,11 +1,7 @@
 //! The filter behind a body reader, without `allow_on_headers_stop_iteration`.
 //!
-//! A mesh can't set that option, by which the filter holds a request until its body is there. The
-//! *body reader*, a second instance of the module in front of the filter, then buffers the body and
-//! *reports* it to the filter.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
+//! That option lets the filter hold a request until its body has arrived, but a mesh can't set it.
+//! The body reader buffers the body instead, and reports it to the filter.
 
 use std::net::SocketAddr;
 

@@ -1,11 +1,8 @@
 //! Requests that meet the filter more than once: internal redirects, a second filter, a second Envoy.
 //!
 //! The default rule covers every POST, with `x-account-id` as the caller. In an internal redirect,
-//! Envoy follows the service's redirect itself, and the request makes a second *pass* through the
-//! filter, to which the claim is *handed over*.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
+//! Envoy follows the service's redirect itself, and the request makes a second pass through the
+//! filter. The second pass inherits the claim.
 
 use serde_json::json;
 
@@ -223,10 +220,10 @@ async fn assert_inner_424_is_not_stored(
     assert_eq!(envoy.metric("released.not_sent").await, *requests_of_bob);
 }
 
-/// One Envoy has two filters. The first, *outer* one has a record for each caller. The *inner* one has
+/// One Envoy has two filters. The outer filter has a record for each caller. The inner filter has
 /// one record for all callers, so bob's key finds alice's record there.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_ones_answer() {
+async fn an_inner_filters_refusal_or_replay_is_not_the_outer_filters_answer() {
     let second = FilterSpec::new(
         "idempotency_second",
         plugin_with(json!({"scope": "shared"})),
@@ -260,8 +257,8 @@ async fn what_a_second_filter_in_the_chain_refuses_or_replays_is_not_the_outer_o
     assert!(envoy.workers_that_served().await >= 2);
 }
 
-/// A retry is replayed by the outer hop, and doesn't reach the inner one. A *hop* is one of two
-/// Envoys in a row. `round` counts from 1 how often the test has run its checks on them.
+/// A retry is replayed by the outer Envoy, and doesn't reach the inner Envoy.
+/// `round` counts from 1 how often the test has run its checks on them.
 async fn assert_outer_hop_replays(
     outer: &Envoy,
     inner: &Envoy,

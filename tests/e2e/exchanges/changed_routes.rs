@@ -3,8 +3,6 @@
 //!
 //! Envoy chooses a route before the filters run, and again when one of them clears that choice. A
 //! route's metadata names its rule, or switches the filter off.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 

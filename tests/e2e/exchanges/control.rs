@@ -1,10 +1,8 @@
 //! The service can decide about its own record by a response header, inline and detached.
 //!
-//! The *control header* completes, fails or releases the record, whatever the status, or keeps the
+//! The control header completes, fails or releases the record, whatever the status, or keeps the
 //! response out of it. The rule's setting `not_processed` names a second header, which can only
 //! release the key.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -126,7 +124,7 @@ async fn assert_case(envoy: &Envoy, service: &FakeService, host: &str, case: Cas
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_service_decides_about_its_record_and_the_client_neither_sees_nor_sets_that() {
+async fn the_control_header_decides_the_record_and_clients_neither_see_nor_set_the_header() {
     let service = FakeService::start().await;
     service.on("/", obliging_service());
     let builder = Envoy::builder()

@@ -1,7 +1,4 @@
 //! An event stream is complete at the rule's `last_event`, although the service may send more.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
 
 use serde_json::json;
 

@@ -2,8 +2,6 @@
 //!
 //! The default rule covers every POST. A path that begins with `/1/` reaches the service over
 //! HTTP/1.1, and one with `/2/` over HTTP/2.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use std::net::SocketAddr;
 
@@ -131,7 +129,7 @@ async fn first_and_replay(
     (first, replay)
 }
 
-/// Paths under `/2/` go to the same origin over HTTP/2.
+/// Paths under `/2/` go to the same service over HTTP/2.
 fn both_upstreams(builder: envoy::Builder, service: SocketAddr) -> envoy::Builder {
     builder
         .service_addr(service)

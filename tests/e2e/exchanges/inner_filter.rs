@@ -1,7 +1,7 @@
-//! A request's key meets a second, *inner* filter, whose refusal comes back to the outer one.
+//! A request's key reaches a second, inner filter, whose refusal comes back to the outer filter.
 //!
-//! Either a checkout service stands between the two Envoys, and has debited a wallet before it sends
-//! a request of its own. Or the two are a gateway and a sidecar, and nothing has run.
+//! In one set-up, a checkout service between the two Envoys debits a wallet before it sends its own
+//! request. In the other, the two Envoys are a gateway and a sidecar, and nothing has run.
 
 use std::net::SocketAddr;
 

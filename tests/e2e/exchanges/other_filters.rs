@@ -1,11 +1,7 @@
 //! Other filters and routes around this filter: what each of them sees, and what it may change.
 //!
-//! `filters_before` stand nearer the client than this filter, and `filters_after` nearer the
-//! service. The default rule covers every POST, with `x-account-id` as the caller. The service
-//! answers `{"execution":N}`, with a new N each time.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
+//! The default rule covers every POST, with `x-account-id` as the caller. The service answers
+//! `{"execution":N}`, with a new N each time.
 
 use serde_json::{Value, json};
 
@@ -230,7 +226,7 @@ const ACCOUNTS: [(&str, bool); 5] = [
     ),
 ];
 
-/// A *claim* is a field of the token here. Envoy writes an object's members in arbitrary order, so each
+/// The scope is a JWT claim. Envoy writes an object's members in arbitrary order, so each
 /// retry would look like a new caller. It also rounds large numbers, so two callers would look like one.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_that_is_an_object_or_a_large_number_is_refused() {
@@ -514,10 +510,10 @@ async fn assert_safe_route_runs_once_for_each_request(
 }
 
 /// Without the retry guard, nothing stops Envoy's router from sending a claimed request again. A route
-/// is *safe* if it retries only requests that were not sent. The checks share one Envoy.
+/// is safe if it retries only requests that were not sent. The checks share one Envoy.
 /// See istio/istio#13851 and envoyproxy/envoy#68.
 #[tokio::test(flavor = "multi_thread")]
-async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
+async fn route_retries_on_a_response_run_a_request_again_but_safe_retries_do_not() {
     let retries = |on: &str| {
         json!({"route": {"retry_policy": {"retry_on": on, "num_retries": 2,
         "retry_back_off": {"base_interval": "0.01s"}}}})
@@ -540,7 +536,7 @@ async fn route_retries_of_answers_run_a_request_again_and_safe_ones_do_not() {
     envoy.assert_sound().await;
 }
 
-/// The service holds the first try, so Envoy *hedges*: it sends a second one after 0.2 s.
+/// The service holds the first try, so Envoy hedges: it sends a second one after 0.2 s.
 async fn assert_hedged_request_runs_twice(envoy: &Envoy, service: &FakeService, proto: Protocol) {
     let key = unique_key();
     let request = Request::post("/slow")

@@ -1,9 +1,6 @@
 //! The request side: what only a real Envoy shows of upgrades, route metadata, and bodies that are held or streamed.
 //!
 //! The default rule covers every POST and PATCH, with `x-account-id` as the caller.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
 
 use std::net::SocketAddr;
 
@@ -216,7 +213,7 @@ async fn the_routes_metadata_overrides_the_rules_matchers() {
 
 /// If Envoy's buffer limit is below the rule's limit for a body, Envoy's own 413 comes first and no key is claimed.
 #[tokio::test(flavor = "multi_thread")]
-async fn envoys_own_limit_claims_nothing_either() {
+async fn a_body_over_envoys_buffer_limit_claims_no_key() {
     let options = Envoy::builder()
         .workers(1)
         .per_connection_buffer_limit_bytes(32 << 10);
@@ -470,7 +467,7 @@ async fn expect_100_continue_does_not_deadlock() {
 /// In shadow mode the filter only observes, and forwards each chunk at once. Its fingerprint must
 /// still cover the whole body.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shadow_knows_a_body_that_it_does_not_hold() {
+async fn shadow_mode_fingerprints_a_body_without_buffering() {
     let plugin = plugin_with(json!({"mode": "shadow"}));
     let (envoy, service) = Envoy::builder().plugin(plugin).with_service().await;
 

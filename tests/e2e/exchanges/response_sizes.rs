@@ -3,8 +3,6 @@
 //! With `commit: before_response_end`, the filter holds a response's end until its record is
 //! written. Envoy has a listener for each combination of buffer limit, store and `commit`. A response
 //! of each length goes through each listener.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use std::net::SocketAddr;
 

@@ -1,10 +1,7 @@
-//! A Wasm filter that lacks Envoy's `allow_on_headers_stop_iteration`, called *the setting* here.
+//! A Wasm filter that lacks Envoy's `allow_on_headers_stop_iteration`.
 //!
-//! Without the setting, Envoy gives no body to a filter that has stopped a request's head. So the
-//! filter can't hash the body before its claim. That must never make a request hang.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
+//! Without this setting, Envoy gives no body to a filter that has paused a request at its headers.
+//! So the filter can't hash the body before its claim. That must never make a request hang.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +20,7 @@ async fn envoy(rule: Value) -> (Envoy, FakeService) {
 /// With `fingerprint.body: false` the filter needs no body. The client's `content-digest` header
 /// identifies the body instead.
 #[tokio::test(flavor = "multi_thread")]
-async fn without_the_setting_the_head_alone_still_protects() {
+async fn without_stop_iteration_a_fingerprint_of_the_head_still_protects() {
     let rule = json!({"fingerprint": {"body": false, "headers": ["content-digest"]}});
     let (envoy, service) = envoy(rule).await;
     let mut rng = Rng::new(3);
@@ -81,7 +78,7 @@ mod wasm_only {
 
     /// A request with a body is refused after `body_timeout`, and log and metric name the cause.
     #[tokio::test(flavor = "multi_thread")]
-    async fn without_the_setting_a_body_is_refused_and_nothing_hangs() {
+    async fn without_stop_iteration_a_body_is_refused_and_nothing_hangs() {
         let (envoy, service) = envoy(json!({"body_timeout": "300ms"})).await;
         let mut refused = 0;
         for proto in Protocol::BOTH {

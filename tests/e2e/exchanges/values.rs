@@ -1,9 +1,7 @@
 //! A retry whose JSON is written in another way is the same request, if the rule compares values.
 //!
-//! A *recipe* is a rule's setting `fingerprint`. By default it hashes a body's bytes, and with `as:
-//! value` its JSON value. `previous` lists other recipes, whose records the rule also understands.
-//!
-//! `service` is the service, and counts how often each key has reached it.
+//! A rule's `fingerprint` hashes a body's bytes by default, and its JSON value with `as: value`.
+//! `previous` lists other fingerprint specs, whose records the rule also understands.
 
 use serde_json::{Value, json};
 
@@ -19,7 +17,7 @@ const WRITTEN: [&str; 3] = [
 /// Another payment: the amount differs.
 const OTHER: &str = r#"{"amount": 101, "to": {"iban": "DE1", "name": "ä"}, "sent_at": 1}"#;
 
-/// The recipe's part for the body: its value, without `sent_at`.
+/// The fingerprint spec's part for the body: its value, without `sent_at`.
 fn body() -> Value {
     json!({"as": "value", "exclude": ["/sent_at"]})
 }
@@ -68,10 +66,10 @@ async fn assert_both_replay(pair: &Pair<'_>, service: &FakeService, proto: Proto
     assert_eq!(service.executions_of(&key), 1, "{key}");
 }
 
-/// A rollout changes the recipe in three steps. Envoys of two adjacent steps run at the same time,
+/// A rollout changes the spec in three steps. Envoys of two adjacent steps run at the same time,
 /// and share a Redis.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
+async fn the_fingerprint_spec_changes_under_load_and_only_different_requests_get_422() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
     let start = async |fingerprint: Value| {
         let mut plugin = on_redis(default_plugin(), Pace::PATIENT);
@@ -114,7 +112,7 @@ async fn a_recipe_changes_under_load_and_only_other_requests_get_422() {
         all_at_once(clients).await;
     }
 
-    // No Envoy has met a record whose recipe it doesn't know.
+    // No Envoy has met a record whose fingerprint spec it doesn't know.
     for envoy in [&old, &changing, &new] {
         assert_eq!(envoy.metric("mismatches.recipe").await, 0);
     }
@@ -159,7 +157,7 @@ mod also_native {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_retry_in_other_words_is_replayed_on_both_stores_inline_and_detached() {
+    async fn a_retry_with_equivalent_json_is_replayed_on_both_stores_inline_and_detached() {
         for store in [Store::SharedData, Store::Redis] {
             let rule = json!({"fingerprint": {"body": body()}});
             for plugin in [plugin_with(rule.clone()), detached_plugin(rule)] {

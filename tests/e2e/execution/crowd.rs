@@ -2,9 +2,6 @@
 //!
 //! Envoy runs the shipped file of the Wasm module or of the native one. Both have one detached rule
 //! for these payments, and an internal listener or a Unix socket as the execution listener.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
 
 use serde_json::{Value, json};
 

@@ -1,11 +1,9 @@
 //! Detached execution completes and stores the response even if the client disconnects.
 //!
-//! There are two kinds: through the execution listener, and *direct*, where the filter calls the
+//! There are two kinds: through the execution listener, and direct, where the filter calls the
 //! route's cluster itself. Most tests run both kinds on both protocols, which makes four requests,
-//! and on both stores. A line of the access log has the status, Envoy's details, the filter's word
-//! such as `executing`, and the path.
-//!
-//! `service` is the service, and counts how often each key has reached it.
+//! and on both stores. A line of the access log has the status, Envoy's details, the filter's
+//! decision such as `executing`, and the path.
 
 use serde_json::{Value, json};
 
@@ -527,7 +525,7 @@ async fn a_listener_update_lets_executions_end_or_marks_them_as_failed() {
 /// An Envoy with drained inbound listeners finishes its executions, and another Envoy replays them. A full drain
 /// would also close the Redis link's listeners.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drained_envoy_ends_what_it_executes() {
+async fn a_drained_envoy_finishes_running_executions() {
     let service = FakeService::start().await;
     let redis = Redis::start().await;
     let plugin = || on_redis(detached_plugin(json!({})), Pace::PATIENT);

@@ -1,10 +1,8 @@
 //! Inline and detached execution look the same to the upstream and the client, except as listed here.
 //!
 //! Each case is sent to two listeners with the same routes: `inline`, and `main` with the detached
-//! rule. That rule runs in both kinds: through the execution listener, and *direct*, without the
+//! rule. That rule runs in both kinds: through the execution listener, and directly, without the
 //! route's settings.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! What only direct execution has: Envoy's choice of the cluster, and what the service learns about the caller.
 //!
 //! With `execution: detached_direct`, the filter calls the route's cluster itself, without an
-//! execution listener. There are two services here, `service` and `other`.
+//! execution listener.
 
 use serde_json::{Value, json};
 

@@ -1,10 +1,8 @@
 //! The filter's VM crashes: a key is blocked for one lease at most, and no other key is affected.
 //!
-//! The build with test hooks crashes, or *traps*, at a request or response with the header `TRAP`.
-//! Each worker has its own VM, which Envoy then loads anew. After the lease, a retry below
-//! `/takeover` runs again, and one below `/retain` gets 424.
-//!
-//! `service` is the service, and counts how often each key has reached it.
+//! The build with test hooks crashes on a request or response with the header `TRAP`. Each worker
+//! has its own VM, which Envoy then loads anew. After the lease, a retry below `/takeover` runs
+//! again, and one below `/retain` gets 424.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -377,7 +375,7 @@ mod wasm_only {
         assert!(envoy.workers_that_served().await >= 2);
     }
 
-    /// A *body reader* is an instance of the module in front of the filter, here in a VM of its own.
+    /// The body reader runs in a separate VM here.
     /// It reports each body to a queue that the filter owns. After a trap, Envoy delivers such a
     /// report to the new VM, under the ID that the queue's owner had in the old VM. In the new VM, a
     /// running payment has that ID, and must not be affected.

@@ -1,13 +1,5 @@
 //! The truth table of `docs/reference/guarantees.md`: for each situation of the store and each event, what the retry gets and
 //! how often the upstream ran. Cases that other files test are left out.
-//!
-//! A `HeldRequest` has reached the service, which holds it until `finish`; with `leave`, its client
-//! disconnects. A `Pace` sets the timeouts for Redis, short enough for the test's lease. A
-//! `Deployment` has two Envoys on Redis, or one on the embedded store. `ask_until_decided` retries
-//! while the key is in flight, and also returns how often it was refused.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
 
 use serde_json::{Value, json};
 
@@ -350,7 +342,7 @@ async fn an_owner_that_slept_past_its_lease_overwrites_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
+async fn writes_missed_during_an_outage_reach_redis_afterwards() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
     let plugin = leases("1600ms");
     let start = |number| envoy_on_redis(redis.addr(), number, &service, &plugin, Pace::BRISK);
@@ -403,8 +395,7 @@ async fn what_redis_missed_while_it_was_lost_is_told_it_afterwards() {
     }
 }
 
-/// Asserts that Redis has three records and a fourth key, `idem:open`. That is the *ring*, a list
-/// of unresolved records for the record commands.
+/// Asserts that Redis has three records and a fourth key, `idem:open`, the ring of open records.
 async fn assert_names_and_lives_of_three_records(redis: &Redis) {
     const DAY_MS: u64 = 86_400_000;
     const MINUTE_MS: u64 = 60_000;
@@ -533,7 +524,7 @@ async fn a_restart_of_envoy_forgets_the_embedded_store() {
     }
 }
 
-/// A listener update, or *push*, cuts off four requests. Their results must reach Redis although no
+/// A listener update cuts off four requests. Their results must reach Redis although no
 /// request follows. With `is_renamed`, the new configuration reaches the same Redis under another name.
 async fn push_without_requests(is_renamed: bool) {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
@@ -568,7 +559,7 @@ async fn push_without_requests(is_renamed: bool) {
     // The drain ends by closing the connections and destroying the old configuration.
     envoy.wait_drained(PATIENCE).await;
 
-    // The old configuration leaves its unwritten results to the new one: it *spills* them.
+    // The old configuration spills its unwritten results for the new configuration to write.
     eventually("the results are spilled", async || {
         envoy.metric("outbox_spilled").await >= 4
     })
@@ -659,7 +650,7 @@ mod also_native {
     /// The old configuration is destroyed with an unwritten result, and its successor gets no request until long after the lease
     /// expires.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_push_loses_no_result_when_no_request_follows_it() {
+    async fn a_listener_update_loses_no_result_even_if_no_request_follows() {
         tokio::join!(push_without_requests(false), push_without_requests(true));
     }
 }

@@ -1,9 +1,7 @@
 //! Requests that are lost on their way to the service: in a second Envoy, or in the connection pool of this one.
 //!
-//! A *second Envoy* is a sidecar without the filter, between this one and the service. Its error
-//! says whether the request may have run, and the filter must read that in any format.
-//!
-//! `service` is the service, and counts how often each key has reached it.
+//! The second Envoy is a sidecar without the filter, in front of the service. Its error says
+//! whether the request may have run, and the filter must read that error in any format.
 
 use serde_json::{Value, json};
 

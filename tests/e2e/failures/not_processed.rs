@@ -1,6 +1,4 @@
 //! Requests that were not processed: refused HTTP/2 streams, and redirects that the client follows.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

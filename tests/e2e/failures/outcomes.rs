@@ -1,12 +1,9 @@
 //! Each way in which an inline execution ends without a usable response: what the retry gets, and
 //! how often the service runs.
 //!
-//! A claim is *released* if the request provably wasn't sent. Otherwise it is *retained* as failed,
+//! A claim is released if the request provably wasn't sent. Otherwise it is retained as failed,
 //! with a reason, and retries get 424. A request's header `x-fault` chooses its fault, and the
 //! retry comes without that header.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -394,7 +391,7 @@ async fn ended_claims(envoy: &Envoy) -> BTreeMap<String, u64> {
 /// On ending the claim however a response ends, see julik/idempo#22.
 /// On a claim whose request was never sent, see Particular/NServiceBus#5557.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
+async fn unsent_requests_are_released_and_requests_that_may_have_run_are_retained() {
     let faulty = Faulty::start(Envoy::builder()).await;
 
     let mut plays = vec![];
@@ -415,7 +412,7 @@ async fn what_was_not_sent_is_released_and_what_may_have_run_is_retained() {
     faulty.envoy.assert_sound().await;
 }
 
-/// A fault of [`FAULTS`] that happens in an *inner* Envoy without the filter. An *outer* Envoy with
+/// A fault of [`FAULTS`] that happens in an inner Envoy without the filter. An outer Envoy with
 /// the filter is in front of it.
 #[derive(Clone, Copy)]
 struct InnerFault {
@@ -493,7 +490,7 @@ async fn assert_inner_fault(
 
 /// The filter tells from the inner Envoy's error whether the request may have run.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_envoy_behind_that_lost_the_request_is_an_intermediary_failure() {
+async fn a_request_lost_by_an_inner_envoy_is_an_intermediary_failure() {
     // The outer filter's `on_failure`, and whether the hops speak HTTP/2.
     for (on_failure, http2) in [("release", false), ("retain", true)] {
         let inner = Faulty::start(Envoy::builder().without_filter()).await;

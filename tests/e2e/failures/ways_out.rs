@@ -2,7 +2,6 @@
 //!
 //! A disguise is another spelling of the path, host or method, or a header that might steer Envoy
 //! or the filter. Every request is alice's (`x-account-id`), and is sent twice with one key.
-//! `service` is the service, which answers 200 and records what it gets.
 
 use serde_json::{Value, json};
 

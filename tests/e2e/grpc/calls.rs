@@ -1,8 +1,4 @@
 //! Only unary gRPC calls run: a client's stream is refused. A key may be a field of the message.
-//!
-//! `rule_for("pay", …)` covers the paths that begin with `/pay`. `BodyWay` says how the filter gets
-//! a request's body: from Envoy itself, or from a body reader, which is a second instance of the
-//! module in front of the filter.
 
 use serde_json::json;
 
@@ -153,7 +149,7 @@ mod wasm_only {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn behind_a_reader_streams_are_refused_as_early() {
+    async fn only_unary_calls_run_behind_a_body_reader() {
         assert_only_unary_calls_run(BodyWay::Reader).await;
     }
 }

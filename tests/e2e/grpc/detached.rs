@@ -1,6 +1,4 @@
 //! Detached gRPC calls and responses with trailers, through the execution listener and directly.
-//!
-//! `kind.apply_to(request)` picks one of these two ways by the request's host. `service` is the service.
 
 use serde_json::{Value, json};
 

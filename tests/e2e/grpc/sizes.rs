@@ -1,8 +1,8 @@
 //! Replays with trailers reach the client whole at any size, and none can crash Envoy.
 //!
-//! Each listener has other buffers or other filters in front, and `place` is a listener's name. The
-//! Wasm module needs a Lua filter (`grpc_lua`) to give a gRPC replay its body, and asks for that
-//! with the header `MARKER`. The service sends this header too, and no client may see it.
+//! Each listener has other buffers or other filters in front. The Wasm module needs a Lua filter
+//! (`grpc_lua`) to give a gRPC replay its body, and asks for that with the header `MARKER`. The
+//! service sends this header too, and no client may see it.
 
 use std::net::SocketAddr;
 
@@ -177,7 +177,7 @@ impl Case {
 
     /// Asserts that `retry` has the first response's body and trailers, and no header of the
     /// filter's own.
-    fn assert_replay(&self, retry: &Response, place: &str) {
+    fn assert_replay(&self, retry: &Response, listener_name: &str) {
         let is_whole = retry.replays(&self.first) && retry.trailers == self.first.trailers;
         let is_clean = [MARKER, "x-idempotency-refusal", "grpc-message"]
             .map(|name| retry.header(name))
@@ -191,18 +191,18 @@ impl Case {
         );
         assert!(
             is_whole && is_clean,
-            "{} on {place}: {seen:?}",
+            "{} on {listener_name}: {seen:?}",
             self.request.path
         );
     }
 
     /// Sends a retry to `addr`, and asserts that it is replayed.
-    async fn replay(&self, addr: SocketAddr, protocol: Protocol, place: &str) {
-        let place = format!("{place} over {protocol:?}");
+    async fn replay(&self, addr: SocketAddr, protocol: Protocol, listener_name: &str) {
+        let listener_name = format!("{listener_name} over {protocol:?}");
         let retry = send_once(addr, protocol, &self.request).await;
         self.assert_replay(
-            &retry.unwrap_or_else(|e| panic!("{} on {place}: {e:?}", self.request.path)),
-            &place,
+            &retry.unwrap_or_else(|e| panic!("{} on {listener_name}: {e:?}", self.request.path)),
+            &listener_name,
         );
     }
 
@@ -383,17 +383,18 @@ async fn replays_with_trailers_arrive_whole_around_each_limit_of_envoys_buffers(
 
     for (kind, size) in kinds_and_sizes() {
         let case = Case::run(&envoy, &service, kind, size).await;
-        let mut places = vec!["large", "reader", "buffered", "paused"];
+        let mut listener_names = vec!["large", "reader", "buffered", "paused"];
         // `formatted` would rewrite the body of a plain HTTP replay, and `no_lua` can't give a gRPC
         // replay its body. So each kind is replayed on only one of the two.
-        places.push(match kind {
+        listener_names.push(match kind {
             Kind::Grpc => "formatted",
             Kind::Http => "no_lua",
         });
         for protocol in [Protocol::Http2, Protocol::Http1] {
             case.replay(envoy.addr(), protocol, "main").await;
-            for place in &places {
-                case.replay(envoy.addr_of(place), protocol, place).await;
+            for listener_name in &listener_names {
+                case.replay(envoy.addr_of(listener_name), protocol, listener_name)
+                    .await;
             }
         }
 
@@ -438,15 +439,15 @@ async fn without_lua_only_the_native_module_replays_a_large_grpc_response() {
 /// A gRPC response that is one head has no body: its status and message are headers. The listener
 /// `formatted` rewrites the replies that Envoy makes itself, and `large` does not.
 #[tokio::test(flavor = "multi_thread")]
-async fn local_reply_config_changes_the_message_of_no_replay_or_refusal_that_is_one_head() {
+async fn local_reply_config_keeps_the_message_of_trailers_only_replays_and_refusals() {
     let (envoy, service) = start().await;
 
     // The service answers with a head alone, which has status 5 and no message.
     service.respond("/missing/", Reply::grpc().header("grpc-status", "5"));
     let key = testkit::unique_key();
-    let send = async |place, message| {
+    let send = async |listener_name, message| {
         let request = Request::grpc("/missing/", message).key(&key);
-        send_once(envoy.addr_of(place), Protocol::Http2, &request)
+        send_once(envoy.addr_of(listener_name), Protocol::Http2, &request)
             .await
             .unwrap()
     };

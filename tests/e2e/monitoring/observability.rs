@@ -1,8 +1,7 @@
 //! What operators look at: the dashboard, the alert rules and the access log, on a real Envoy and a real Prometheus.
 //!
-//! A scrape is the text of Envoy's `/stats/prometheus`. A `History` holds scrapes under made-up
-//! times and instance names, and Prometheus starts with it as its past. The rule `payments` covers
-//! each POST, and `service` is the service, which answers 200 unless told otherwise.
+//! Prometheus is preloaded with scrapes of Envoy's `/stats/prometheus`, under made-up times and
+//! instance names. The rule `payments` covers each POST.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
@@ -135,7 +134,7 @@ const END: u64 = START + 300;
 const WINDOW: u64 = END - START + 1;
 
 #[test]
-fn each_alert_fires_when_it_should_and_not_else() {
+fn each_alert_fires_exactly_when_expected() {
     let promtool = tools().join("promtool");
     run(Command::new(&promtool)
         .args(["check", "rules", "--lint-fatal", "alerts.yaml"])
@@ -638,7 +637,7 @@ mod wasm_only {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_module_that_never_came_shows_as_the_alert_on_an_absent_filter_asks() {
+    async fn a_failed_module_download_shows_in_the_metrics_of_the_absent_filter_alert() {
         let service = FakeService::start().await;
         // Envoy is to fetch the module from a port on which nothing listens.
         let nowhere = Port::new();

@@ -278,7 +278,7 @@ fn numbered_rules(rules: usize, per_rule: bool) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_of_up_to_64_rules_has_counters_of_its_own() {
+async fn each_of_up_to_64_rules_has_separate_counters() {
     let service = FakeService::start().await;
     service.on("/63/fails", Behaviour::Respond(Reply::status(500)));
 

@@ -1,8 +1,7 @@
-//! What follows any load: the checks of recovery, records and memory, and the audit of all storms.
+//! The checks after any load: recovery, records and memory, and the audit that all storms share.
 //!
 //! A check doesn't panic: it reports a finding to the clients' log, and the test asserts at its end
-//! that there is none. The front is the Envoy that got the load, and the wire its path to Redis.
-//! The ledger has each try and each execution of every key, and the test kit's `audit` judges it.
+//! that there are no findings.
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -15,7 +14,7 @@ use testkit::*;
 
 use super::clients::{Clients, Connection, Outcome};
 use super::service::{Payment, SMALL};
-use super::site::Site;
+use super::site::OverloadTestbed;
 
 /// Service must be normal this long after the load has ended and its backlog could have been sent.
 pub const RECOVERY: Duration = Duration::from_secs(5);
@@ -35,7 +34,7 @@ pub struct Allowance {
     pub drops_responses: bool,
 }
 
-impl Site {
+impl OverloadTestbed {
     /// Waits until nothing is pending and a new payment is executed and replayed. Returns how long after `due` that was.
     pub async fn recover(&self, due: Instant) -> Duration {
         loop {

@@ -1,10 +1,6 @@
 //! Single kinds of overload, each with the smallest load that shows it.
 //!
-//! A `Site` has a `front` Envoy with one worker, a `wire` to Redis that can stall or be slow, and
-//! with Redis a second Envoy. `prepare` opens the connections of a burst, which `send` then writes
-//! at once. `begin` returns when the service has the payments, and it keeps `held()` ones until
-//! they are released. Duplicates of an `awaited()` payment wait for it. `SMALL` and `LARGE` are
-//! sizes of responses, and `Speed::new` takes Mbit/s and the round trip in ms.
+//! `Speed::new` takes Mbit/s and the round trip in ms.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +12,7 @@ use super::audit::{Allowance, MIB, RECOVERY};
 use super::clients::{Connection, Flaw, Outcome};
 use super::light::LightCaller;
 use super::service::{Payment, SMALL};
-use super::site::{Execution::Inline, Site, compact};
+use super::site::{Execution::Inline, OverloadTestbed, compact};
 use super::storage::Kind;
 
 /// A number of requests that would overflow the stack if one callback answered them all: Envoy
@@ -43,49 +39,49 @@ fn with_flaw(flaw: Flaw, payments: Vec<Payment>) -> Vec<(Payment, Flaw)> {
         .collect()
 }
 
-/// Asserts what must hold after any load, once the site has had until `due` for its backlog.
-async fn assert_unharmed(site: &Site, due: Instant, allowance: Allowance) {
-    let late = site.recover(due).await;
-    let growth = site.audit(allowance).await;
+/// Asserts what must hold after any load, once the testbed has had until `due` for its backlog.
+async fn assert_unharmed(testbed: &OverloadTestbed, due: Instant, allowance: Allowance) {
+    let late = testbed.recover(due).await;
+    let growth = testbed.audit(allowance).await;
     println!(
         "normal after {late:.1?}, +{} MiB, {:?}",
         growth / MIB,
-        site.clients.log().outcomes
+        testbed.clients.log().outcomes
     );
-    assert!(site.findings().is_empty(), "{}", site.findings());
+    assert!(testbed.findings().is_empty(), "{}", testbed.findings());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hundreds_of_claims_that_fail_together_get_503_and_a_running_payment_runs_once() {
-    let site = Site::start(Kind::Server, Inline, compact(short_lease())).await;
-    let burst = site
+    let testbed = OverloadTestbed::start(Kind::Server, Inline, compact(short_lease())).await;
+    let burst = testbed
         .prepare(with_flaw(
             Flaw::None,
             payments(CROWD, |caller| Payment::new(caller, SMALL)),
         ))
         .await;
-    let running = site.begin(&[Payment::new("payer", SMALL).held()]).await;
+    let running = testbed.begin(&[Payment::new("payer", SMALL).held()]).await;
 
-    assert_audit_sees_a_running_claim(&site).await;
+    assert_audit_sees_a_running_claim(&testbed).await;
 
-    site.wire.stall();
+    testbed.wire.stall();
     // Envoy finds all requests at once, so their timeouts end together.
-    site.front.pause();
-    let crowd = burst.send(&site.clients).await;
-    site.front.resume();
+    testbed.front.pause();
+    let crowd = burst.send(&testbed.clients).await;
+    testbed.front.resume();
     let outcomes = crowd.finish().await;
-    site.wire.resume();
-    site.service.release_all();
+    testbed.wire.resume();
+    testbed.service.release_all();
     running.finish().await;
 
-    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    assert_unharmed(&testbed, Instant::now(), Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::StoreUnavailable, CROWD)].into());
 }
 
 /// The final audit fails on records that are left in flight. This checks that it can read one in
 /// the compact format: it finds a lease that ends within a minute of now.
-async fn assert_audit_sees_a_running_claim(site: &Site) {
-    let leases: Vec<i64> = site.storage.in_flight().await.into_values().collect();
+async fn assert_audit_sees_a_running_claim(testbed: &OverloadTestbed) {
+    let leases: Vec<i64> = testbed.storage.in_flight().await.into_values().collect();
     assert!(
         leases.iter().any(|left| left.abs() < 60_000),
         "the audit sees a compact claim: {leases:?}"
@@ -97,24 +93,25 @@ async fn hundreds_of_waiters_get_their_replay_together() {
     /// After a pause this long, the next timer tick finds all waiting duplicates due at once.
     const UNTIL_ALL_ARE_DUE: Duration = Duration::from_millis(300);
 
-    let site = Site::start(Kind::Embedded, Inline, json!({})).await;
+    let testbed = OverloadTestbed::start(Kind::Embedded, Inline, json!({})).await;
     let first = Payment::new("payer", SMALL).held().awaited();
-    let burst = site
+    let burst = testbed
         .prepare(with_flaw(Flaw::None, vec![first.clone(); CROWD]))
         .await;
-    let running = site.begin(&[first]).await;
+    let running = testbed.begin(&[first]).await;
 
-    let crowd = burst.send(&site.clients).await;
-    site.front
+    let crowd = burst.send(&testbed.clients).await;
+    testbed
+        .front
         .wait_metric("waited", CROWD as u64, PATIENCE)
         .await;
 
-    site.service.release_all();
+    testbed.service.release_all();
     running.finish().await;
-    pause_for(&site.front, UNTIL_ALL_ARE_DUE).await;
+    pause_for(&testbed.front, UNTIL_ALL_ARE_DUE).await;
     let outcomes = crowd.finish().await;
 
-    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    assert_unharmed(&testbed, Instant::now(), Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::Replayed, CROWD)].into());
 }
 
@@ -125,13 +122,13 @@ async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
 
     let timeout = format!("{}ms", TIMEOUT.as_millis());
     let timeouts = json!({"defaults": {"wait_timeout": timeout, "body_timeout": timeout}});
-    let site = Site::start(Kind::Embedded, Inline, timeouts).await;
+    let testbed = OverloadTestbed::start(Kind::Embedded, Inline, timeouts).await;
     let first = Payment::new("payer", SMALL).held().awaited();
     let unfinished = with_flaw(
         Flaw::Unfinished,
         payments(CROWD, |caller| Payment::new(caller, SMALL)),
     );
-    let burst = site
+    let burst = testbed
         .prepare(
             [
                 unfinished,
@@ -141,19 +138,20 @@ async fn hundreds_of_waiters_and_unfinished_bodies_time_out_in_one_tick() {
         )
         .await;
 
-    let running = site.begin(&[first]).await;
-    let crowd = burst.send(&site.clients).await;
-    site.front
+    let running = testbed.begin(&[first]).await;
+    let crowd = burst.send(&testbed.clients).await;
+    testbed
+        .front
         .wait_metric("waited", CROWD as u64, PATIENCE)
         .await;
 
     // Both timeouts end while Envoy is stopped, so its next tick finds all of them due.
-    pause_for(&site.front, TIMEOUT).await;
+    pause_for(&testbed.front, TIMEOUT).await;
     let outcomes = crowd.finish().await;
-    site.service.release_all();
+    testbed.service.release_all();
     running.finish().await;
 
-    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    assert_unharmed(&testbed, Instant::now(), Allowance::default()).await;
     assert_eq!(
         outcomes,
         [(Outcome::InFlight, CROWD), (Outcome::BodyTimeout, CROWD)].into()
@@ -168,14 +166,19 @@ async fn pause_for(envoy: &Envoy, time: Duration) {
 }
 
 /// Lets a light caller pay until the wire has carried `bytes` more, and reports if it was not served meanwhile.
-async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due: Instant) {
-    let before = site.wire.carried(direction);
-    let light = LightCaller::start(&site.clients, site.front.addr());
-    while site.wire.carried(direction) - before < bytes && Instant::now() < due + RECOVERY {
+async fn pay_beside_backlog(
+    testbed: &OverloadTestbed,
+    direction: Direction,
+    bytes: usize,
+    due: Instant,
+) {
+    let before = testbed.wire.carried(direction);
+    let light = LightCaller::start(&testbed.clients, testbed.front.addr());
+    while testbed.wire.carried(direction) - before < bytes && Instant::now() < due + RECOVERY {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
-    let answered = site
+    let answered = testbed
         .clients
         .log()
         .payments
@@ -185,61 +188,65 @@ async fn pay_beside_backlog(site: &Site, direction: Direction, bytes: usize, due
     println!("light caller: {}", light.stop(&[]).await);
 
     if answered < 3 {
-        site.clients.report(
+        testbed.clients.report(
             "a light caller waited behind the backlog",
             format!("{answered} responses"),
         );
     }
-    if site.wire.carried(direction) - before < bytes {
-        site.clients.report(
+    if testbed.wire.carried(direction) - before < bytes {
+        testbed.clients.report(
             "the backlog was not sent",
-            format!("{} of {bytes} bytes", site.wire.carried(direction) - before),
+            format!(
+                "{} of {bytes} bytes",
+                testbed.wire.carried(direction) - before
+            ),
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_responses_that_end_together_are_stored_over_a_slow_path() {
-    let site = Site::start(Kind::Server, Inline, compact(short_lease())).await;
+    let testbed = OverloadTestbed::start(Kind::Server, Inline, compact(short_lease())).await;
     let speed = Speed::new(100, 1);
     let heavy = payments(100, |_| Payment::new("heavy", LARGE).held());
-    let running = site.begin(&heavy).await;
+    let running = testbed.begin(&heavy).await;
 
-    site.wire.set_speed(speed);
+    testbed.wire.set_speed(speed);
     let due = Instant::now() + speed.time_for(heavy.len() * LARGE);
     tokio::join!(
-        pay_beside_backlog(&site, Direction::ToServer, heavy.len() * LARGE, due),
+        pay_beside_backlog(&testbed, Direction::ToServer, heavy.len() * LARGE, due),
         async {
-            site.service.release_all();
+            testbed.service.release_all();
         }
     );
     let outcomes = running.finish().await;
 
-    assert_unharmed(&site, due, Allowance::default()).await;
+    assert_unharmed(&testbed, due, Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::Ran, heavy.len())].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_replays_that_begin_together_arrive_over_a_slow_path() {
-    let site = Site::start(Kind::Server, Inline, compact(json!({}))).await;
+    let testbed = OverloadTestbed::start(Kind::Server, Inline, compact(json!({}))).await;
     let speed = Speed::new(100, 1);
     let heavy = payments(100, |_| Payment::new("heavy", LARGE));
-    site.complete(&heavy).await;
+    testbed.complete(&heavy).await;
 
-    site.wire.set_speed(speed);
+    testbed.wire.set_speed(speed);
     let sending_time = speed.time_for(heavy.len() * LARGE);
     let due = Instant::now() + sending_time;
     let ((), outcomes) = tokio::join!(
-        pay_beside_backlog(&site, Direction::ToClient, heavy.len() * LARGE, due),
+        pay_beside_backlog(&testbed, Direction::ToClient, heavy.len() * LARGE, due),
         async {
-            site.clients
-                .start(site.front.addr(), &heavy, sending_time + RECOVERY)
+            testbed
+                .clients
+                .start(testbed.front.addr(), &heavy, sending_time + RECOVERY)
                 .finish()
                 .await
         }
     );
 
-    assert_unharmed(&site, due, Allowance::default()).await;
+    assert_unharmed(&testbed, due, Allowance::default()).await;
     assert_eq!(outcomes, [(Outcome::Replayed, heavy.len())].into());
 }
 
@@ -251,7 +258,7 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     const UNTIL_WRITES_ARE_STALE: Duration = Duration::from_millis(300);
 
     // The shard has to hang for longer than a lease.
-    let site = Site::start(
+    let testbed = OverloadTestbed::start(
         Kind::Cluster,
         Inline,
         compact(json!({"defaults": {"lock_ttl": "2s"}})),
@@ -260,41 +267,44 @@ async fn payments_that_ended_while_their_shard_hung_are_not_taken_over_when_it_r
     // Returns a new payment whose record belongs to this shard.
     let on_shard = |shard: usize| {
         let mut any = std::iter::repeat_with(|| Payment::new("payer", SMALL));
-        any.find(|payment| site.storage.shard_of(payment) == shard)
+        any.find(|payment| testbed.storage.shard_of(payment) == shard)
             .unwrap()
     };
     let hung = payments(12, |_| on_shard(1).held());
-    let running = site.begin(&hung).await;
+    let running = testbed.begin(&hung).await;
 
     // The payments end while their shard hangs, so their results wait in the front's outbox.
-    site.storage.nodes[1].pause();
-    site.service.release_all();
+    testbed.storage.nodes[1].pause();
+    testbed.service.release_all();
 
     // The other Envoy pays on a healthy shard until it may take claims over.
     let end = Instant::now() + UNTIL_TAKEOVERS_BEGIN;
     while Instant::now() < end {
-        site.clients.pay(site.other().addr(), &on_shard(0)).await;
+        testbed
+            .clients
+            .pay(testbed.other().addr(), &on_shard(0))
+            .await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     running.finish().await;
     assert!(
-        site.front.metric("outbox").await >= hung.len() as u64,
+        testbed.front.metric("outbox").await >= hung.len() as u64,
         "the results must still wait in the outbox"
     );
 
     // The front is stopped, so that retries through the other Envoy reach the shard before the
     // front's results do.
-    site.front.pause();
+    testbed.front.pause();
     tokio::time::sleep(UNTIL_WRITES_ARE_STALE).await;
-    site.storage.nodes[1].resume();
-    let outcomes = site
+    testbed.storage.nodes[1].resume();
+    let outcomes = testbed
         .clients
-        .start(site.other().addr(), &hung, Duration::ZERO)
+        .start(testbed.other().addr(), &hung, Duration::ZERO)
         .finish()
         .await;
-    site.front.resume();
+    testbed.front.resume();
 
-    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    assert_unharmed(&testbed, Instant::now(), Allowance::default()).await;
     assert!(!outcomes.contains_key(&Outcome::Ran), "{outcomes:?}");
 }
 
@@ -307,15 +317,15 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     /// The outbox repeats each write within a second, so this time shows all that it still repeats.
     const OBSERVATION: Duration = Duration::from_millis(1500);
 
-    let mut site = Site::start(Kind::Server, Inline, json!({})).await;
-    site.storage.nodes[0].kill();
+    let mut testbed = OverloadTestbed::start(Kind::Server, Inline, json!({})).await;
+    testbed.storage.nodes[0].kill();
 
     all_at_once((0..CONNECTIONS).map(async |number| {
-        let mut connection = Connection::to(site.front.addr()).await;
+        let mut connection = Connection::to(testbed.front.addr()).await;
         for _ in 0..EACH {
             let payment = Payment::new(&format!("caller-{number}"), SMALL);
             assert_eq!(
-                site.clients.pay_on(&mut connection, &payment).await,
+                testbed.clients.pay_on(&mut connection, &payment).await,
                 Outcome::StoreUnavailable
             );
         }
@@ -323,40 +333,40 @@ async fn requests_that_were_refused_in_an_outage_leave_an_idle_envoy_idle() {
     .await;
 
     tokio::time::sleep(UNTIL_FIRST_TRIES_END).await;
-    let before = site.front.metric("store_errors").await;
+    let before = testbed.front.metric("store_errors").await;
     tokio::time::sleep(OBSERVATION).await;
-    let retries = site.front.metric("store_errors").await - before;
+    let retries = testbed.front.metric("store_errors").await - before;
 
     let seen = format!(
         "{retries} operations in {OBSERVATION:?}, outbox {}",
-        site.front.metric("outbox").await
+        testbed.front.metric("outbox").await
     );
     println!("{seen}");
     // Fewer than a tenth of the refused requests may cause another operation.
     if retries as usize > CONNECTIONS * EACH / 10 {
-        site.clients.report(
+        testbed.clients.report(
             "an idle Envoy repeats operations for refused requests",
             seen,
         );
     }
 
-    site.storage.nodes[0].restart().await;
-    assert_unharmed(&site, Instant::now(), Allowance::default()).await;
+    testbed.storage.nodes[0].restart().await;
+    assert_unharmed(&testbed, Instant::now(), Allowance::default()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     let settings = json!({"defaults": {"max_response_body_bytes": MAX_LENGTH}});
     // Redis copies a hash's whole response for each retry, which can outlast the timeout.
-    let site = Site::start(Kind::Server, Inline, compact(settings)).await;
+    let testbed = OverloadTestbed::start(Kind::Server, Inline, compact(settings)).await;
     // More than twice `limits.captured_bytes`.
     let huge = payments(20, |caller| Payment::new(caller, MAX_LENGTH).held());
-    let running = site.begin(&huge).await;
+    let running = testbed.begin(&huge).await;
 
-    site.storage.nodes[0].pause();
+    testbed.storage.nodes[0].pause();
     // Two at a time, so that Envoy's own buffers stay small.
     for released in (2..=huge.len()).step_by(2) {
-        site.service.release(2);
+        testbed.service.release(2);
         eventually("the responses arrive", async || {
             running.finished() >= released
         })
@@ -364,17 +374,18 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     }
 
     // Redis stands still until one more write has failed.
-    let errors = site.front.metric("store_errors").await;
-    site.front
+    let errors = testbed.front.metric("store_errors").await;
+    testbed
+        .front
         .wait_metric("store_errors", errors + 1, PATIENCE)
         .await;
-    site.storage.nodes[0].resume();
+    testbed.storage.nodes[0].resume();
     let outcomes = running.finish().await;
 
     // The 64 MiB of the budget get the time that they would need at 100 Mbit/s.
     let due = Instant::now() + Speed::new(100, 0).time_for(64 * MIB);
     assert_unharmed(
-        &site,
+        &testbed,
         due,
         Allowance {
             bytes: 0,
@@ -385,7 +396,7 @@ async fn huge_responses_stay_within_the_budgets_while_redis_stands_still() {
     assert_eq!(outcomes, [(Outcome::Ran, huge.len())].into());
 
     // The budget holds at most 8 of these responses, and at least half of it must be used.
-    let log = site.clients.log();
+    let log = testbed.clients.log();
     let is_kept = |payment: &&Payment| {
         log.payments[&payment.key]
             .outcomes

@@ -1,7 +1,7 @@
-//! The clients: they send payments, record each response, and keep the list of what went wrong.
+//! The clients: they send payments, record each response, and report what went wrong as findings.
 //!
-//! What went wrong is a finding, which fails the test at its end. The ledger, which the service
-//! writes too, has each try of each key for the audit. A push replaces Envoy's configuration.
+//! Any finding fails the test at its end. The clients and the service record each try in the
+//! ledger, for the audit.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! A caller that sends one small payment at a time while others load the site.
+//! A caller that sends one small payment at a time while others overload Envoy.
 //!
 //! It shows that heavy callers don't starve a light one. If they do, it reports a finding to the
 //! clients' log, which fails the test at its end.

@@ -1,4 +1,4 @@
-//! The storm's generator: a seed decides the site, the faults and the requests of a round.
+//! The storm's generator: a seed decides the set-up, the faults and the requests of a round.
 //!
 //! In a round, a burst of requests hits one worker while the service holds other executions. One
 //! heavy caller has large responses to write and to replay. `Speed::new` takes the Mbit/s and the

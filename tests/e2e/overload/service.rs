@@ -1,4 +1,4 @@
-//! Payments, and the service that counts their executions and answers each with bytes of its own.
+//! Payments, and the service that counts their executions and answers each with a unique body.
 //!
 //! The counts are in the ledger, which the clients write too and the audit reads.
 

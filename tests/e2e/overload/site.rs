@@ -26,7 +26,7 @@ const SHIPPED_FOR_CLUSTER: Pace = Pace {
     op_timeout: "0.1s",
 };
 
-/// A site takes the whole machine.
+/// A testbed takes the whole machine.
 static MACHINE: Mutex<()> = Mutex::const_new(());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum Execution {
     Detached,
 }
 
-pub struct Site {
+pub struct OverloadTestbed {
     /// The Envoy that gets the load.
     pub front: Envoy,
     /// It reaches one server without the wire. A cluster announces the same addresses to both Envoys.
@@ -50,9 +50,9 @@ pub struct Site {
     _machine: MutexGuard<'static, ()>,
 }
 
-impl Site {
+impl OverloadTestbed {
     /// `settings` are merged into a plugin configuration that has only the required ones. The wire begins without a limit.
-    pub async fn start(kind: Kind, execution: Execution, settings: Value) -> Site {
+    pub async fn start(kind: Kind, execution: Execution, settings: Value) -> OverloadTestbed {
         let machine = MACHINE.lock().await;
         allow_open_files(4096);
         let clients = Clients::default();
@@ -91,7 +91,7 @@ impl Site {
         clients.forget();
         let idle_bytes = front.rss_bytes();
 
-        Site {
+        OverloadTestbed {
             front,
             second,
             service,
@@ -161,7 +161,7 @@ pub async fn push(envoy: &mut Envoy, plugin: &Value, clients: &Clients) {
     clients.log().pushes[number].1 = Some(Instant::now());
 }
 
-/// Adds the record format of new installations to the settings of a site on Redis.
+/// Adds the record format of new installations to the settings of a testbed on Redis.
 pub fn compact(mut settings: Value) -> Value {
     deep_merge(
         &mut settings,

@@ -1,6 +1,4 @@
-//! The Redis of a site, one server or a cluster, and the records in it.
-//!
-//! The wire is the network path between Envoy and Redis, which a test can slow down or stall.
+//! The Redis of an overload test, one server or a cluster, and the records in it.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -51,7 +49,7 @@ pub struct Storage {
     pub nodes: Vec<Redis>,
     /// The addresses of the nodes at the near end of the wire.
     pub over_wire: Vec<SocketAddr>,
-    /// Its one rule has the scope of the site's rules.
+    /// Its one rule has the scope of the testbed's rules.
     config: Config,
     /// Keeps the ports reserved on which the nodes of a cluster talk to each other.
     _buses: Vec<Port>,

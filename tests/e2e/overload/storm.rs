@@ -1,8 +1,7 @@
 //! Runs the rounds of a storm: a burst on one worker, a heavy and a light caller, and the round's faults.
 //!
-//! `plan.rs` draws the rounds. The heavy caller has large responses, and the light one must be
-//! served beside it. The `front` Envoy gets the load, and reaches Redis over the `wire`. A check
-//! that fails adds a finding to the site, and any finding fails the test.
+//! `plan.rs` draws the rounds. The heavy caller has large responses, and the light caller must
+//! still be served. A check that fails adds a finding, and any finding fails the test.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
@@ -18,7 +17,7 @@ use super::audit::{Allowance, MIB, RECOVERY};
 use super::clients::{DRAIN_TIME, Flaw, Outcome};
 use super::light::LightCaller;
 use super::plan::{BURST, Fault, Load, Round};
-use super::site::{Site, compact, push, shipped_for_cluster};
+use super::site::{OverloadTestbed, compact, push, shipped_for_cluster};
 use super::storage::Kind;
 
 /// What a request sends to Redis beside its response, generously.
@@ -95,7 +94,7 @@ fn assert_each_usual_outcome_occurred(outcomes: &BTreeMap<Outcome, usize>) {
     }
 }
 
-/// Plays one round on a new site, and adds its outcomes and findings to `summary`.
+/// Plays one round on a new testbed, and adds its outcomes and findings to `summary`.
 async fn run(round: &Round, summary: &mut Summary) {
     let started = Instant::now();
     let settings = if round.kind == Kind::Cluster {
@@ -108,17 +107,17 @@ async fn run(round: &Round, summary: &mut Summary) {
     } else {
         settings
     };
-    let mut site = Site::start(round.kind, round.execution, settings).await;
+    let mut testbed = OverloadTestbed::start(round.kind, round.execution, settings).await;
 
     // Before the burst, some payments are completed, and the service holds others.
     let load = round.load();
     let (allowance, sending_time) = (allowance(round, &load), sending_time(round, &load));
-    site.complete(&load.completed).await;
-    let held = site.begin(&load.held).await;
-    let burst = site.prepare(load.burst).await;
+    testbed.complete(&load.completed).await;
+    let held = testbed.begin(&load.held).await;
+    let burst = testbed.prepare(load.burst).await;
 
-    site.wire.set_speed(round.speed);
-    let light = LightCaller::start(&site.clients, site.front.addr());
+    testbed.wire.set_speed(round.speed);
+    let light = LightCaller::start(&testbed.clients, testbed.front.addr());
     // With a single Redis server, every eighth held payment is also retried through the other Envoy,
     // as by a client that has lost its connection.
     let is_single_server = round.kind == Kind::Server;
@@ -128,36 +127,36 @@ async fn run(round: &Round, summary: &mut Summary) {
         .filter(|payment| is_single_server && !payment.is_awaited)
         .step_by(8)
         .cloned();
-    let impatient = site.clients.start(
-        site.other().addr(),
+    let impatient = testbed.clients.start(
+        testbed.other().addr(),
         &impatient.collect::<Vec<_>>(),
         sending_time + RECOVERY,
     );
 
     // The burst and the faults run at the same time.
-    let clients = site.clients.clone();
+    let clients = testbed.clients.clone();
     let ((burst, answered), (outages, calm)) = tokio::join!(
         async {
             let outcomes = burst.send(&clients).await.finish().await;
             held.finish().await;
             (outcomes, Instant::now())
         },
-        disturb(&mut site, round),
+        disturb(&mut testbed, round),
     );
 
     // Service is due to be normal once all is answered, and the wire has had time for the backlog.
     let due = answered.max(calm + sending_time);
     // The light caller goes on for as long as the heavy one has a backlog.
-    while Instant::now() < due && site.front.metric("outbox").await > 1 {
+    while Instant::now() < due && testbed.front.metric("outbox").await > 1 {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let light = light.stop(&outages).await;
 
-    let late = site.recover(due).await;
+    let late = testbed.recover(due).await;
     impatient.finish().await;
-    let growth = site.audit(allowance).await;
+    let growth = testbed.audit(allowance).await;
 
-    let findings = site.findings();
+    let findings = testbed.findings();
     println!(
         "{} {round} | {burst:?} | light caller: {light} | normal after {late:.1?} | +{} MiB | {:.1?}",
         if findings.is_empty() { "ok" } else { "FAILED" },
@@ -167,8 +166,8 @@ async fn run(round: &Round, summary: &mut Summary) {
     print!("{findings}");
 
     summary.rounds += 1;
-    summary.waiters += site.front.metric("waited").await;
-    for (outcome, count) in &site.clients.log().outcomes {
+    summary.waiters += testbed.front.metric("waited").await;
+    for (outcome, count) in &testbed.clients.log().outcomes {
         *summary.outcomes.entry(*outcome).or_default() += count;
     }
     summary
@@ -177,8 +176,8 @@ async fn run(round: &Round, summary: &mut Summary) {
 }
 
 /// Plays the faults and ends the held executions. Returns the times in which callers may be refused, and when all was over.
-async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instant) {
-    let Site {
+async fn disturb(testbed: &mut OverloadTestbed, round: &Round) -> (Vec<Range<Instant>>, Instant) {
+    let OverloadTestbed {
         front,
         wire,
         storage,
@@ -186,7 +185,7 @@ async fn disturb(site: &mut Site, round: &Round) -> (Vec<Range<Instant>>, Instan
         clients,
         plugin,
         ..
-    } = site;
+    } = testbed;
     let begin = tokio::time::Instant::now();
 
     // Plays a stall or a hang, and returns the time in which it excuses refusals.

@@ -1,7 +1,4 @@
-//! The test kit's network path does what the other tests rely on.
-//!
-//! A `Wire` carries connections to a server at a limited speed. `lead_to` returns an entrance: an
-//! address whose connections go over the wire to that server.
+//! Tests of the test kit's `Wire`, a network path with limited bandwidth that can stall.
 
 use std::time::{Duration, Instant};
 

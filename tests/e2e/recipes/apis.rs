@@ -1,8 +1,7 @@
 //! Clients of each API of envoy/recipes/apis.yaml, which retry as their specifications say.
 //!
 //! The APIs are MCP's tool calls, OpenAI's completions, checkout sessions, Iceberg's catalog, and
-//! Google's request IDs (AIP-155). One test runs all scenarios, so that Envoy starts once. `service`
-//! is the service, which answers 200 unless told otherwise.
+//! Google's request IDs (AIP-155). One test runs all scenarios, so that Envoy starts once.
 
 use serde_json::{Value, json};
 use testkit::*;

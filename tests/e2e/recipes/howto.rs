@@ -1,8 +1,6 @@
-//! Runs the how-to recipes of the manual. `recipe` takes one from its page, as written.
+//! Runs the how-to recipes exactly as the manual shows them.
 //!
-//! Unless a test sets another, one rule covers each POST, with `x-account-id` as its scope.
-//! `service` is the service, which answers 200 unless told otherwise. `filters_after` puts filters
-//! between the idempotency filter and the router.
+//! Unless a test sets another rule, one rule covers each POST, with `x-account-id` as its scope.
 
 use prost::Message as _;
 use prost_types::field_descriptor_proto::{Label, Type};

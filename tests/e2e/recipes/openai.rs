@@ -1,7 +1,7 @@
 //! The `openai` package streams chat completions through the recipe of that name.
 //!
-//! The test in `apis.rs` calls these scenarios, with its Envoy on `envoy/recipes/apis.yaml`.
-//! `service` is the service. A stream is whole if it ends with `[DONE]`.
+//! The test in `apis.rs` calls these scenarios, with its Envoy on `envoy/recipes/apis.yaml`. A
+//! stream is whole if it ends with `[DONE]`.
 
 use serde_json::{Value, json};
 use testkit::envoy::config::repository;

@@ -1,7 +1,7 @@
 //! The shipped file of webhook recipes in a real Envoy. `tests/worker/webhooks/` has all cases for all senders.
 //!
 //! A path `/webhooks/SENDER` selects the recipe of that sender, which knows where its events have
-//! their ID. The handler is `service`, and answers 200 unless told otherwise.
+//! their ID.
 
 use serde_json::json;
 use testkit::*;

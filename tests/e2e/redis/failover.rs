@@ -1,9 +1,4 @@
 //! Tests the loss of acknowledged writes by failover or eviction, its mitigations, and a read-only Redis.
-//!
-//! A `Relay` is a TCP hop that a test can cut, mute or redirect. A `HeldRequest` waits at the
-//! service (`service`) until `finish`, which returns its key, its request and its response. Later
-//! executions of its key are answered at once. `first_payment` pays with new keys until the store
-//! works.
 
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! HTTP gateways in front of Redis, through the compiled filter: how often the upstream ran, and what a failing gateway does.
 //!
 //! A gateway takes Redis commands over HTTP. Its dialect is that of Webdis, or one of Upstash's
-//! two. `TOKEN` is the one that the test kit's Upstash accepts, and `service` is the service.
+//! two.
 
 use std::net::SocketAddr;
 

@@ -1,7 +1,4 @@
 //! Envoy follows a failover by health check (Sentinel), by DNS (managed endpoints), or by a new connection to the same address.
-//!
-//! `first_payment` pays with new keys until the store works. A `Relay` is a TCP hop whose target a
-//! test can change, and `service` is the service.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

@@ -2,8 +2,7 @@
 //!
 //! The cluster has three shards. Nodes 0 to 2 begin as their primaries, and nodes 3 to 5 as their
 //! replicas. A record's name hashes to a slot, and each shard has a third of the slots. The filter
-//! groups slots into ranges, and learns which ranges don't answer. A `Pace` is a set of store
-//! timeouts, and a shot is one request with its result.
+//! groups slots into ranges, and learns which ranges don't answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -543,7 +542,7 @@ mod storms {
     /// Primaries crash and hang under load, and replicas take over. Only keys whose acknowledged writes were not
     /// replicated may run once more.
     #[tokio::test(flavor = "multi_thread")]
-    async fn storm_of_failovers_runs_nothing_twice_but_what_a_primary_took_with_it() {
+    async fn storm_of_failovers_reruns_only_keys_whose_writes_were_not_replicated() {
         let minutes: Option<u64> = std::env::var("CHAOS_MINUTES")
             .ok()
             .and_then(|minutes| minutes.parse().ok());

@@ -1,7 +1,6 @@
 //! The filter reports a Redis that can lose records, or has lost some, in the log and in metrics.
 //!
 //! To learn whether Redis evicts, the filter asks it with `INFO`, beside the requests.
-//! `assert_runs_once` sends a payment with a new key, and its retry.
 
 use serde_json::json;
 
@@ -31,7 +30,7 @@ async fn world(redis: &Redis, wasm: Wasm) -> (FakeService, Envoy) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_redis_that_evicts_is_told_of_with_what_to_set() {
+async fn an_evicting_redis_is_reported_with_the_setting_to_change() {
     let redis =
         Redis::start_with(&["--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"]).await;
     let (service, envoy) = world(&redis, Wasm::Dist).await;
@@ -83,7 +82,7 @@ async fn assert_next_payment_does_not_repeat_the_check(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_redis_that_hides_its_policy_is_warned_of_and_so_is_a_loss() {
+async fn a_hidden_eviction_policy_and_a_lost_record_each_cause_a_warning() {
     // This Redis has no `INFO`.
     let redis = Redis::start_with(&["--rename-command", "INFO", ""]).await;
     let (service, envoy) = world(&redis, Wasm::Dist).await;

@@ -1,8 +1,4 @@
 //! Checks execution counts, responses and latency bounds when Redis or its link fails.
-//!
-//! A `HeldRequest` waits at the service (`service`) until it is finished. `redis.restart()` brings
-//! Redis back empty, and `envoy.settled()` waits until no write is pending. A `Relay` is a TCP hop
-//! in front of Redis that can delay or damage what it carries.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -232,7 +228,7 @@ async fn the_lease_of_a_long_execution_is_renewed_in_redis() {
 /// The relay delays claims and renewals until their keys have been released. If Redis then applied
 /// them, they would hold a key whose request is not running. Redis must ignore both.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_arrives_seconds_late_neither_holds_nor_revives_a_key() {
+async fn late_claims_and_renewals_neither_hold_nor_revive_a_key() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
     let relay = Relay::to(redis.addr()).await;
     let rule = json!({"lock_ttl": "4800ms", "on_abandoned": "retain"});

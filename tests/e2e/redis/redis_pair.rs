@@ -1,7 +1,7 @@
 //! Races between two Envoys on one Redis, and the mistakes one can make in the link.
 //!
 //! The link is a cluster, `redis-link`, whose framing filter and TCP upstream lead to a listener
-//! with `redis_proxy`. That listener uses the cluster `redis`. `service` is the service's cluster.
+//! with `redis_proxy`. That listener uses the cluster `redis`.
 
 use serde_json::{Value, json};
 
@@ -102,7 +102,7 @@ mod both_builds {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn of_racing_duplicates_on_two_envoys_one_runs() {
+    async fn racing_duplicates_on_two_envoys_run_once() {
         let world =
             Deployment::start(Store::Redis, default_plugin(), |builder| builder.workers(4)).await;
         let lanes = (0..LANES).map(async |_| {

@@ -1,7 +1,7 @@
 //! Requests whose claims are in Redis: what waits for the claim, what is forwarded, and what Redis stores.
 //!
-//! One rule covers each POST, and `service` is the service. `redis.pause()` stops Redis's process,
-//! so that a claim waits. `Pace::PATIENT` gives the store 8 s for it.
+//! One rule covers each POST. To make a claim wait, a test pauses Redis, with a store timeout of 8
+//! s.
 
 use serde_json::{Value, json};
 
@@ -44,7 +44,7 @@ async fn warm(envoy: &Envoy) {
 /// If Envoy times out during a claim, the claim's reply causes no second response and leaves no claim behind.
 /// See envoyproxy/envoy#28826.
 #[tokio::test(flavor = "multi_thread")]
-async fn envoys_own_time_out_while_a_claim_is_asked_for_is_the_only_answer() {
+async fn an_envoy_timeout_during_a_claim_causes_no_second_response() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
     let envoy = envoy(&redis, default_plugin(), |builder| {
         builder
@@ -273,7 +273,7 @@ mod wasm_only {
     /// A callout that fails immediately because a cluster has no hosts is a store failure.
     /// See istio/istio#31194.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_way_to_redis_without_hosts_is_a_store_failure() {
+    async fn an_envoy_cluster_without_hosts_is_a_store_failure() {
         let (redis, service) = (Redis::start().await, FakeService::start().await);
         let cases = [
             ("link_cluster", "deny"),

@@ -11,8 +11,7 @@ use testkit::*;
 
 const RING: &str = "idem:open";
 
-/// Lets a new key fail, and checks that its retry is refused. Returns the hexadecimal digits by
-/// which the refusal names the record.
+/// Lets a new key fail, and checks that its retry is refused. Returns the refusal's record ID.
 async fn fail_once(envoy: &Envoy, service: &FakeService) -> String {
     service.respond("/fails", Reply::status(500));
     let (key, request) = new_payment("/fails");

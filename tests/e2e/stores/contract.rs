@@ -244,7 +244,7 @@ mod wasm_only {
     /// Envoy's shared data can't delete a name, so a released key must be won again in its old place.
     /// See `shared_data.cc` in proxy-wasm/proxy-wasm-cpp-host.
     #[tokio::test(flavor = "multi_thread")]
-    async fn of_racing_claims_exactly_one_is_claimed() {
+    async fn exactly_one_racing_claim_wins() {
         let envoy = driver().await;
         let addr = envoy.addr();
         tokio::task::spawn_blocking(move || race_in_three_rounds(addr))

@@ -1,8 +1,8 @@
 //! Tests the embedded store with geometry changes, other plugins in its VM, and races across workers.
 //!
 //! The geometry is the table's number of buckets and their size, which follow from `max_records`. A
-//! namespace names one table in Envoy's shared data, and that table outlives a configuration.
-//! `service` is the service, and the metric `conflicts` counts the duplicates that got 409.
+//! namespace names one table in Envoy's shared data, and that table outlives a configuration. The
+//! metric `conflicts` counts the duplicates that got 409.
 
 use std::collections::BTreeMap;
 
@@ -120,7 +120,7 @@ mod wasm_only {
 
     /// If a new geometry silently got an empty table, the keys in the old one would run again.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_changed_geometry_is_refused_until_it_gets_a_namespace_of_its_own() {
+    async fn a_changed_geometry_is_refused_without_a_new_namespace() {
         const RUNS: bool = false;
         const REPLAYED: bool = true;
 

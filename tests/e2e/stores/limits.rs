@@ -1,8 +1,7 @@
 //! The limits admit what they say on a real Envoy: `max_records` in Redis and in the embedded
 //! store, and the room for many detached payments at once.
 //!
-//! `service` is the service. In `pay(…, 0..15)`, fifteen callers pay once each, so no caller's share
-//! limits them.
+//! In `pay(…, 0..15)`, fifteen callers pay once each, so no caller's share limits them.
 
 use std::ops::Range;
 

@@ -60,7 +60,7 @@ async fn assert_each_payment_runs_once(pair: [&Envoy; 2], service: &FakeService)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_change_under_load_and_redis_shows_nothing() {
+async fn sealing_keys_rotate_under_load_and_redis_holds_no_plaintext() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
     service.respond(
         "/pay",

@@ -1,11 +1,5 @@
 //! The files of `envoy/envoy-gateway/` protect payments in a real Envoy, configured by a model of
 //! Envoy Gateway.
-//!
-//! A *site* is a modelled cluster with the service and its routes, and `site.pod` starts an Envoy
-//! with what the control plane would give it. `site.assert_protects` checks that a payment runs
-//! once and is replayed.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -77,7 +71,7 @@ async fn a_rollout_on_redis_refuses_nothing_and_does_not_wait_for_the_link() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backend_carries_the_store_and_another_cluster_name_runs_nothing() {
+async fn the_store_is_reached_through_a_backend_and_a_wrong_cluster_name_runs_nothing() {
     let redis = Redis::start().await;
     let webdis = Webdis::start(redis.addr()).await;
     // The file reaches Webdis, an HTTP gateway to Redis, as its policy's backend "records". That

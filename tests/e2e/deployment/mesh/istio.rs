@@ -1,11 +1,4 @@
 //! The files of `envoy/istio/` protect payments in a real Envoy, configured by a model of Istio.
-//!
-//! A *site* is a modelled cluster with the service and its routes for `HOST`. `translate` gives the
-//! configuration that Istio would make, and `site.pod` starts an Envoy with it.
-//! `site.assert_protects` checks that a payment runs once and is replayed.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
 
 use std::time::Duration;
 
@@ -149,7 +142,7 @@ async fn the_plugins_protect_a_gateway_and_compare_bodies() {
 
 /// The file of 0.2.0 has `mode: SERVER`, which selects no gateway, so nothing protects the payment.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_released_wasm_plugin_is_not_inserted_on_a_gateway() {
+async fn the_legacy_wasm_plugin_is_not_inserted_on_a_gateway() {
     let site = site_with(json!(documents_of(
         "tests/e2e/deployment/mesh/released-wasmplugin.yaml"
     )))

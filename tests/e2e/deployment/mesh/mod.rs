@@ -1,7 +1,6 @@
 //! Runs `envoy/istio/` and `envoy/envoy-gateway/` in the model of their control planes.
 //!
-//! A *site* is a modelled cluster with the service and its routes, and a `Proxy` is a real Envoy in
-//! it. `docs/dev/control-planes.md` says what the model knows.
+//! `docs/dev/control-planes.md` says what the model covers.
 
 mod envoy_gateway;
 mod istio;

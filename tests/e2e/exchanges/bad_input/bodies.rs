@@ -1,11 +1,7 @@
 //! Request bodies that are malformed or costly to parse.
 //!
-//! With `as: value`, the fingerprint hashes the value that a body encodes, so that white space makes
-//! no difference. For a body that the filter can't parse, it *falls back* to the bytes.
-//!
-//! The *canary* is a payment from before the bad input, which must still be replayed after it.
-//!
-//! `service` is the service, and counts how often each key has reached it.
+//! With `as: value`, the fingerprint hashes the value that a body encodes, so that white space
+//! makes no difference. For a body that the filter can't parse, it falls back to the bytes.
 
 use serde_json::json;
 
@@ -95,7 +91,7 @@ async fn assert_body_above_the_limit_is_refused(envoy: &Envoy, service: &FakeSer
 
 /// The checks share one Envoy.
 #[tokio::test(flavor = "multi_thread")]
-async fn bodies_that_are_no_value_run_once_and_cost_no_more_than_others() {
+async fn unparsable_bodies_run_once_and_cost_no_more_than_others() {
     let plugin = plugin_with(
         json!({"fingerprint": {"body": {"as": "value"}}, "max_request_body_bytes": 16 * MIB}),
     );

@@ -1,9 +1,6 @@
 //! Configurations that are malformed, or that come as another type of message.
 //!
-//! The *canary* is a payment from before the bad input, which must still be replayed after it.
 //! Envoy logs `Function: proxy_on_` when a VM crashes.
-//!
-//! `service` is the service, and counts how often each key has reached it.
 
 use serde_json::{Value, json};
 
@@ -79,7 +76,7 @@ async fn assert_other_message_types_are_refused(envoy: &mut Envoy) {
 /// The log names the path of the wrong setting, such as `rules[0].lock_tll`. The checks share one
 /// Envoy.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
+async fn a_bad_reload_logs_the_wrong_setting_and_the_old_listener_keeps_serving() {
     let (mut envoy, _service, canary) = one_worker(default_plugin()).await;
 
     assert_malformed_settings_are_refused(&mut envoy).await;
@@ -99,7 +96,7 @@ async fn a_bad_reload_is_refused_by_its_path_and_the_old_listener_serves_on() {
 /// The configuration comes as a protobuf `Struct` instead of JSON text. There, each number is a
 /// double, which the filter must accept where it expects an integer.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_struct_configures_the_filter_as_the_text_does() {
+async fn a_protobuf_struct_configures_the_filter_like_json_text() {
     let mut plugin = plugin_with(json!({
         "max_request_body_bytes": 100, "replay_header": "X-Again", "fingerprint": {"headers": ["content-type"]},
         "release_statuses": [503], "lock_ttl": "2s", "key": {"max_length": 40}

@@ -1,10 +1,4 @@
-//! Request headers that are not UTF-8, too many or too long.
-//!
-//! None may *trap*, that is crash, the filter's VM. The *canary* is a payment from before the bad
-//! input, which must still be replayed after it.
-//!
-//! `service` is the service, and counts how often each key has reached it. A response `ran()` if it
-//! is a 200 and no replay.
+//! Request headers that are not UTF-8, too many or too long must not crash the filter's VM.
 
 use serde_json::{Value, json};
 

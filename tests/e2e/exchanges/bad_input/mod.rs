@@ -75,7 +75,7 @@ impl Canary {
     }
 }
 
-/// Starts Envoy with one worker in front of a new origin.
+/// Starts Envoy with one worker in front of a new service.
 async fn one_worker(plugin: Value) -> (Envoy, FakeService, Canary) {
     let (envoy, service) = Envoy::builder()
         .workers(1)

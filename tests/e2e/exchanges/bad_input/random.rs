@@ -1,6 +1,4 @@
-//! Random requests from fixed seeds never *trap*, that is crash, the filter's VM, and get no 5xx.
-//!
-//! The *canary* is a payment from before the bad input, which must still be replayed after it.
+//! Random requests from fixed seeds never crash the filter's VM, and get no 5xx.
 
 use std::time::Duration;
 

@@ -1,9 +1,6 @@
 //! Responses of the service that are malformed or oversized.
 //!
-//! The default rule covers every POST. The *canary* is a payment from before the bad input, which
-//! must still be replayed after it. To *trap* is to crash the filter's VM.
-//!
-//! `service` is the service, and counts how often each key has reached it.
+//! The default rule covers every POST.
 
 use serde_json::json;
 

@@ -3,10 +3,7 @@
 //! - A bug costs one request, not one worker's VM; it is counted as `panics`.
 //! - A wrong configuration, or none, is refused by Envoy.
 //!
-//! The build with test hooks provokes what Envoy hardly does by itself. To *trap* is to crash the
-//! VM.
-//!
-//! `service` is the service, and counts how often each key has reached it.
+//! The build with test hooks provokes situations that are rare in a real Envoy.
 
 use serde_json::json;
 
@@ -15,7 +12,7 @@ use testkit::*;
 /// The proxy-wasm crate panics if Envoy lacks a header map or buffer that it asks for. The filter must
 /// read them in a way that doesn't.
 #[tokio::test(flavor = "multi_thread")]
-async fn header_maps_that_are_not_there_never_trap() {
+async fn missing_header_maps_never_trap() {
     let (envoy, service) = Envoy::builder()
         .workers(1)
         .wasm(Wasm::TestHooks)

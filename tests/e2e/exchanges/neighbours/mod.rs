@@ -1,10 +1,7 @@
 //! Each of Envoy's common filters in front of the module and behind it, compared with the same chain without the module.
 //!
-//! Such a filter is a *neighbour*, and a *chain* is a pair of listeners with it: one with the
-//! module, and one without. Through both, a client must get the same response, and with the module
-//! its retry must get the replay.
-//!
-//! `service` is the service, and counts how often each key has reached it.
+//! Each neighbouring filter gets a pair of listeners: one with the module, and one without. A
+//! client must get the same response from both, and with the module its retry must get the replay.
 
 mod filters;
 mod processor;

@@ -1,7 +1,7 @@
 //! A server for Envoy's `ext_proc` filter that changes nothing.
 //!
-//! For each request, Envoy opens a gRPC stream, and asks one question about each head, part of a
-//! body, and trailers.
+//! For each request, Envoy opens a gRPC stream, and sends one message for each set of headers, each
+//! body chunk, and the trailers.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use h2::server::SendResponse;

@@ -2,7 +2,7 @@
 //!
 //! A call's path begins with the name of its rule: `inline`, `detached`, `field` (the key is field
 //! 2 of the message), or `open-…` (with the short default of `grpc_end_timeout`). `asking(…)` tells
-//! the service to `hold` the call until `Site::release`, to `raise` an exception, to `decline` the
+//! the service to `hold` the call until `GrpcTestbed::release`, to `raise` an exception, to `decline` the
 //! payment, or to `gzip` its answer. The service sends the header `x-head` and the trailers
 //! `x-tail` (twice) and `x-tail-bin`.
 
@@ -15,20 +15,20 @@ use serde_json::{Value, json};
 use testkit::{all_at_once, eventually, files};
 
 use self::driver::{Call, Driver, Library, Outcome, message};
-use self::site::Site;
+use self::site::GrpcTestbed;
 
 /// The scenarios share one Envoy and one service. Each library runs all of them at each listener.
 #[tokio::test(flavor = "multi_thread")]
 async fn real_clients_get_the_answer_of_one_execution() {
-    let site = Site::start().await;
+    let testbed = GrpcTestbed::start().await;
     let libraries = [Library::Grpcio, Library::GrpcJs];
     let pairs = libraries
         .into_iter()
-        .flat_map(|library| site.listeners().map(|listener| (library, listener)));
+        .flat_map(|library| testbed.listeners().map(|listener| (library, listener)));
 
     all_at_once(pairs.map(async |(library, (store, address))| {
         let mut user = User {
-            site: &site,
+            testbed: &testbed,
             driver: Driver::start(library).await,
             library,
             store,
@@ -52,12 +52,12 @@ async fn real_clients_get_the_answer_of_one_execution() {
     }))
     .await;
 
-    site.envoy.assert_sound().await;
+    testbed.envoy.assert_sound().await;
 }
 
 /// One library at one listener.
 struct User<'a> {
-    site: &'a Site,
+    testbed: &'a GrpcTestbed,
     driver: Driver,
     library: Library,
     store: &'static str,
@@ -107,7 +107,7 @@ impl User<'_> {
 
     async fn assert_executions(&self, call: &Call, expected: usize) {
         assert_eq!(
-            self.site.executions(call).await,
+            self.testbed.executions(call).await,
             expected,
             "{}",
             self.about(call)
@@ -266,10 +266,10 @@ impl User<'_> {
     /// answer. Returns the outcome that the client reports.
     async fn finish_after_a_conflict(&mut self, call: &Call) -> Outcome {
         eventually("an attempt that finds the call in flight", async || {
-            self.site.conflicts(call) > 0
+            self.testbed.conflicts(call) > 0
         })
         .await;
-        self.site.release(call).await;
+        self.testbed.release(call).await;
         self.driver.finish().await
     }
 
@@ -318,10 +318,10 @@ impl User<'_> {
                 "{}: {outcome:?}",
                 self.about(&call)
             );
-            if self.site.executions(&call).await == 1 {
+            if self.testbed.executions(&call).await == 1 {
                 return call;
             }
-            self.site.release(&call).await;
+            self.testbed.release(&call).await;
         }
         panic!("no call reached the service");
     }
@@ -355,7 +355,7 @@ impl User<'_> {
         let call = self.new_call(rule, "Create").asking("hold");
         self.driver.begin(&call).await;
         eventually("the execution", async || {
-            self.site.executions(&call).await == 1
+            self.testbed.executions(&call).await == 1
         })
         .await;
         self.driver.cancel().await;
@@ -367,7 +367,7 @@ impl User<'_> {
         let inline = self.cancelled_call("inline").await;
         self.assert_refused(&inline, "FAILED_PRECONDITION", "failed")
             .await;
-        self.site.release(&inline).await;
+        self.testbed.release(&inline).await;
         self.assert_executions(&inline, 1).await;
 
         // A detached one goes on. A retry finds it in flight, and later gets its answer.
@@ -378,7 +378,7 @@ impl User<'_> {
             "{}",
             self.about(&detached)
         );
-        self.site.release(&detached).await;
+        self.testbed.release(&detached).await;
         let answer = self.decided(&detached).await;
         assert_eq!(answer.code, "OK", "{}: {answer:?}", self.about(&detached));
         self.assert_replayed(&detached, &answer).await;

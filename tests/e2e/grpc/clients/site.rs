@@ -12,7 +12,7 @@ use super::driver::{Call, FOLDER};
 /// The name of the second listener, whose records are encrypted.
 const SEALED: &str = "sealed";
 
-pub struct Site {
+pub struct GrpcTestbed {
     pub envoy: Envoy,
     port: Port,
     _service: Process,
@@ -20,8 +20,8 @@ pub struct Site {
     _logs: tempfile::TempDir,
 }
 
-impl Site {
-    pub async fn start() -> Site {
+impl GrpcTestbed {
+    pub async fn start() -> GrpcTestbed {
         // Before the drivers, which start at once and would each install it.
         provided::installed("grpc-js").await;
         let (port, logs, redis) = (
@@ -38,7 +38,7 @@ impl Site {
         let service = Process::serving(python, logs.path().join("service.log"), port.addr());
         let (service, envoy) = tokio::join!(service, envoy(port.addr(), &redis));
 
-        Site {
+        GrpcTestbed {
             envoy,
             port,
             _service: service.unwrap(),
