@@ -16,91 +16,60 @@ use super::declare::options;
 use crate::address::{check_redis_for_file, check_store_for_file, is_url};
 
 const MIN_LIMIT_BYTES: u64 = 1 << 20;
-const RECORDS: &str = "Records";
-const REDIS: &str = "Redis";
+const RECORDS_HEADING: &str = "Records";
+const REDIS_HEADING: &str = "Redis";
 
 options! {
     pub struct StoreOptions {
         /// Where the records are: an SQLite file such as records.db,
         /// postgres://USER@HOST:PORT/DATABASE, or redis://HOST:PORT.
-        #[arg(long, value_name = "FILE|URL", env = STORE_URL, hide_env_values = true, help_heading = RECORDS)]
+        #[arg(long, value_name = "FILE|URL", env = STORE_URL, hide_env_values = true, help_heading = RECORDS_HEADING)]
         store: Option<String> =
             file_or_url().comment("The records, which survive a crash. For several instances, take postgres://USER@HOST/DATABASE."),
 
         /// A file with the password of the store, in place of PGPASSWORD or REDIS_PASSWORD.
-        #[arg(long, value_name = "FILE", help_heading = RECORDS)]
+        #[arg(long, value_name = "FILE", help_heading = RECORDS_HEADING)]
         store_password_file: Option<PathBuf> = path(),
 
         /// Beyond this size of SQLite or of PostgreSQL's table, new keys get 503 [default: 10GiB
         /// for SQLite].
-        #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = RECORDS)]
+        #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = RECORDS_HEADING)]
         store_limit: Option<String> = value(parse_limit).comment("Beyond this size, new keys get 503."),
 
         /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, unix:///PATH, or
         /// HOST:PORT. Put the password into the environment variable REDIS_PASSWORD or a file:
         /// every user of the machine can read the arguments of a process. For several Sentinels or
         /// nodes of a cluster, repeat the option or separate the URLs with commas.
-        #[arg(long, value_name = "URL", env = REDIS_URL, hide_env_values = true, help_heading = REDIS)]
-        redis: Vec<String> = one_redis().comment("The records. A password is in REDIS_PASSWORD, or in redis_password_file."),
+        #[arg(long, value_name = "URL", env = REDIS_URL, hide_env_values = true, help_heading = REDIS_HEADING)]
+        redis: Vec<String> = single_redis_url().comment("The records. A password is in REDIS_PASSWORD, or in redis_password_file."),
 
         /// Redis is a cluster, and the URL is that of any node.
-        #[arg(long, help_heading = REDIS)]
+        #[arg(long, help_heading = REDIS_HEADING)]
         cluster: bool = switch(),
 
         /// The URLs are those of Sentinels, which know the primary by this name.
-        #[arg(long, value_name = "NAME", conflicts_with = "cluster", value_parser = NonEmptyStringValueParser::new(), help_heading = REDIS)]
+        #[arg(long, value_name = "NAME", conflicts_with = "cluster", value_parser = NonEmptyStringValueParser::new(), help_heading = REDIS_HEADING)]
         sentinel: Option<String> = only_a_flag(),
 
         /// The name of the Redis ACL user.
-        #[arg(long, value_name = "NAME", help_heading = REDIS)]
+        #[arg(long, value_name = "NAME", help_heading = REDIS_HEADING)]
         redis_user: Option<String> = text(),
 
         /// A file with the password, in place of REDIS_PASSWORD.
-        #[arg(long, value_name = "FILE", alias = "password-file", help_heading = REDIS)]
+        #[arg(long, value_name = "FILE", alias = "password-file", help_heading = REDIS_HEADING)]
         redis_password_file: Option<PathBuf> = path(),
 
         /// Trust only the CAs in this PEM file.
-        #[arg(long, value_name = "FILE", help_heading = REDIS)]
+        #[arg(long, value_name = "FILE", help_heading = REDIS_HEADING)]
         redis_ca: Option<PathBuf> = path(),
 
         /// The client certificate, as a PEM file.
-        #[arg(long, value_name = "FILE", requires = "redis_client_key", help_heading = REDIS)]
+        #[arg(long, value_name = "FILE", requires = "redis_client_key", help_heading = REDIS_HEADING)]
         redis_client_cert: Option<PathBuf> = path(),
 
         /// The private key of the client certificate, as a PEM file.
-        #[arg(long, value_name = "FILE", requires = "redis_client_cert", help_heading = REDIS)]
+        #[arg(long, value_name = "FILE", requires = "redis_client_cert", help_heading = REDIS_HEADING)]
         redis_client_key: Option<PathBuf> = path(),
-    }
-}
-
-/// The options of the store on the command line and in the environment. Flatten it into the
-/// arguments of a subcommand.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct StoreArgs {
-    pub options: StoreOptions,
-    /// The options that a variable has given.
-    variables: Vec<&'static str>,
-}
-
-/// Adapts the options to a subcommand that serves no filter: `#[command(mut_args = for_reading)]`.
-pub fn for_reading(arg: clap::Arg) -> clap::Arg {
-    if arg.get_id() == "store_limit" {
-        arg.hide(true)
-    } else {
-        arg
-    }
-}
-
-/// Adapts the options to a subcommand in which Envoy connects: `#[command(mut_args = for_envoy)]`.
-pub fn for_envoy(arg: clap::Arg) -> clap::Arg {
-    match arg.get_id().as_str() {
-        "redis" => arg.long_help(None).help(
-            "Keep the records in Redis, as --store does with such a URL: redis://USER@HOST:PORT, or rediss:// for TLS. For a \
-             cluster, name any node. The password is in REDIS_PASSWORD or a file",
-        ),
-        "cluster" => arg.help("Redis is a cluster. This is only needed if its user may not call INFO"),
-        "sentinel" => arg.hide(true),
-        _ => arg,
     }
 }
 
@@ -111,121 +80,7 @@ impl StoreOptions {
     }
 }
 
-impl StoreArgs {
-    /// For a subcommand that has flags of its own for these options.
-    pub const fn from_flags(options: StoreOptions) -> Self {
-        Self {
-            options,
-            variables: Vec::new(),
-        }
-    }
-
-    /// For a subcommand whose only flags are `--store` and `--redis`.
-    pub fn from_addresses(store: Option<String>, redis: Option<String>) -> Self {
-        Self::from_flags(StoreOptions {
-            store,
-            redis: Vec::from_iter(redis),
-            ..StoreOptions::default()
-        })
-    }
-
-    pub fn from_environment() -> Self {
-        let store = std::env::var(STORE_URL).ok();
-        let redis = std::env::var(REDIS_URL).ok();
-        Self::with_variables(Self::from_addresses(store, redis).options, |_| true)
-    }
-
-    /// For a subcommand that reads no variable: a warning for each that is set.
-    pub fn unread_variables(subcommand: &str) -> Vec<ConfigWarning> {
-        let warning = |name: &&str| ConfigWarning {
-            path: variable_name(name).to_owned(),
-            message: format!("has no effect on `{subcommand}`, but `run` takes its store"),
-        };
-        Self::from_environment()
-            .variables
-            .iter()
-            .map(warning)
-            .collect()
-    }
-
-    /// Notes which options come from variables. An empty variable counts as unset.
-    fn with_variables(mut options: StoreOptions, is_variable: impl Fn(&str) -> bool) -> Self {
-        if options.store.as_deref() == Some("") && is_variable("store") {
-            options.store = None;
-        }
-        options
-            .redis
-            .retain(|text| !(text.is_empty() && is_variable("redis")));
-
-        let variables = options
-            .given()
-            .into_iter()
-            .filter(|name| is_variable(name))
-            .collect();
-        Self { options, variables }
-    }
-
-    pub const fn is_named(&self) -> bool {
-        self.options.is_named()
-    }
-
-    /// `None` if the option is not given.
-    pub fn source(&self, name: &str) -> Option<OptionSource> {
-        if !self.options.given().contains(&name) {
-            None
-        } else if self.variables.contains(&name) {
-            Some(OptionSource::Variable)
-        } else {
-            Some(OptionSource::Flag)
-        }
-    }
-
-    /// Returns the flag, variable or setting that has given `store` or `redis`, for messages.
-    pub(crate) fn named_by(&self, name: &str) -> &'static str {
-        match (self.source(name), name) {
-            (Some(OptionSource::Variable), _) => variable_name(name),
-            (Some(OptionSource::Flag), "store") => "--store",
-            (Some(OptionSource::Flag), _) => "--redis",
-            (Some(OptionSource::File) | None, "store") => "run.store",
-            (Some(OptionSource::File) | None, _) => "run.redis",
-        }
-    }
-}
-
-impl clap::Args for StoreArgs {
-    fn augment_args(command: Command) -> Command {
-        StoreOptions::augment_args(command)
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        StoreOptions::augment_args_for_update(command)
-    }
-}
-
-impl FromArgMatches for StoreArgs {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let is_variable = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
-        Ok(Self::with_variables(
-            StoreOptions::from_arg_matches(matches)?,
-            is_variable,
-        ))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        *self = Self::from_arg_matches(matches)?;
-        Ok(())
-    }
-}
-
-fn variable_name(option: &str) -> &'static str {
-    if option == "store" {
-        STORE_URL
-    } else {
-        REDIS_URL
-    }
-}
-
-/// A file or a URL. The text stays as it is written, because a URL can name files too.
+/// Reads and writes `store`. It stays text, not a path, because a URL can name files too.
 fn file_or_url() -> Codec<Option<String>> {
     Codec::new(
         |reader, name| {
@@ -246,8 +101,8 @@ fn file_or_url() -> Codec<Option<String>> {
     )
 }
 
-/// A single Redis URL, because Envoy takes only one address.
-fn one_redis() -> Codec<Vec<String>> {
+/// Reads and writes `redis` as a single URL, because Envoy takes only one address.
+fn single_redis_url() -> Codec<Vec<String>> {
     let parse = |text: &str| check_redis_for_file(text).map(|()| text.to_owned());
     Codec::new(
         move |reader, name| Vec::from_iter(reader.value(name, parse)),
@@ -260,5 +115,146 @@ pub fn parse_limit(text: &str) -> Result<String, &'static str> {
         Err("expected at least 1MiB")
     } else {
         Ok(text.trim().to_owned())
+    }
+}
+
+/// Hides `--store-limit` where no filter is served: `#[command(mut_args = for_reading)]`.
+pub fn for_reading(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "store_limit" => arg.hide(true),
+        _ => arg,
+    }
+}
+
+/// Adapts the help where Envoy connects to the store: `#[command(mut_args = for_envoy)]`.
+pub fn for_envoy(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "redis" => arg.long_help(None).help(
+            "Keep the records in Redis, as --store does with such a URL: redis://USER@HOST:PORT, or rediss:// for TLS. For a \
+             cluster, name any node. The password is in REDIS_PASSWORD or a file",
+        ),
+        "cluster" => arg.help("Redis is a cluster. This is only needed if its user may not call INFO"),
+        "sentinel" => arg.hide(true),
+        _ => arg,
+    }
+}
+
+/// The options of the store on the command line and in the environment. Flatten it into the
+/// arguments of a subcommand.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct StoreArgs {
+    pub options: StoreOptions,
+    /// The names of the options that come from environment variables.
+    set_by_env: Vec<&'static str>,
+}
+
+impl StoreArgs {
+    /// An empty environment variable counts as unset.
+    fn new(mut options: StoreOptions, is_from_env: impl Fn(&str) -> bool) -> Self {
+        if options.store.as_deref() == Some("") && is_from_env("store") {
+            options.store = None;
+        }
+        options
+            .redis
+            .retain(|text| !(text.is_empty() && is_from_env("redis")));
+
+        let set_by_env = options
+            .given()
+            .into_iter()
+            .filter(|name| is_from_env(name))
+            .collect();
+        Self {
+            options,
+            set_by_env,
+        }
+    }
+
+    /// For a subcommand that has flags of its own for these options.
+    pub const fn from_flags(options: StoreOptions) -> Self {
+        Self {
+            options,
+            set_by_env: Vec::new(),
+        }
+    }
+
+    /// For a subcommand whose only flags are `--store` and `--redis`.
+    pub fn from_addresses(store: Option<String>, redis: Option<String>) -> Self {
+        Self::from_flags(StoreOptions {
+            store,
+            redis: Vec::from_iter(redis),
+            ..StoreOptions::default()
+        })
+    }
+
+    pub fn from_environment() -> Self {
+        let store = std::env::var(STORE_URL).ok();
+        let redis = std::env::var(REDIS_URL).ok();
+        Self::new(Self::from_addresses(store, redis).options, |_| true)
+    }
+
+    /// Returns a warning for each environment variable that is set, but that `subcommand` ignores.
+    pub fn unread_variables(subcommand: &str) -> Vec<ConfigWarning> {
+        let env = Self::from_environment();
+        let warning = |name: &&str| ConfigWarning {
+            path: env_var_name(name).to_owned(),
+            message: format!("has no effect on `{subcommand}`, but `run` takes its store"),
+        };
+        env.set_by_env.iter().map(warning).collect()
+    }
+
+    pub const fn is_named(&self) -> bool {
+        self.options.is_named()
+    }
+
+    /// Whether the option comes from a flag or the environment. `None` if it is not set.
+    pub fn source(&self, name: &str) -> Option<OptionSource> {
+        if !self.options.given().contains(&name) {
+            None
+        } else if self.set_by_env.contains(&name) {
+            Some(OptionSource::Variable)
+        } else {
+            Some(OptionSource::Flag)
+        }
+    }
+
+    /// Names the flag, variable or setting that `store` or `redis` comes from, for messages.
+    pub(crate) fn named_by(&self, name: &str) -> &'static str {
+        match (self.source(name), name) {
+            (Some(OptionSource::Variable), _) => env_var_name(name),
+            (Some(OptionSource::Flag), "store") => "--store",
+            (Some(OptionSource::Flag), _) => "--redis",
+            (Some(OptionSource::File) | None, "store") => "run.store",
+            (Some(OptionSource::File) | None, _) => "run.redis",
+        }
+    }
+}
+
+impl clap::Args for StoreArgs {
+    fn augment_args(command: Command) -> Command {
+        StoreOptions::augment_args(command)
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        StoreOptions::augment_args_for_update(command)
+    }
+}
+
+impl FromArgMatches for StoreArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let is_from_env = |name: &str| matches.value_source(name) == Some(ValueSource::EnvVariable);
+        let options = StoreOptions::from_arg_matches(matches)?;
+        Ok(Self::new(options, is_from_env))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+fn env_var_name(option: &str) -> &'static str {
+    match option {
+        "store" => STORE_URL,
+        _ => REDIS_URL,
     }
 }
