@@ -1,8 +1,8 @@
 //! Request fingerprints: an incremental SHA-256 over the framed head and body.
 //!
-//! A spec is a `fingerprint` setting: which parts of a request are hashed, and how. A rule also
-//! lists its earlier specs, so that retries still match the records from before a change. A call
-//! is a gRPC call that the rule protects.
+//! A rule's `fingerprint` setting, its spec, says which parts of a request are hashed, and how. The
+//! request is also hashed with the rule's previous specs, so that a retry still matches a record
+//! from before a change. If the key may be in the body, the hasher also reads the key's values.
 
 mod digest;
 mod hashing;
@@ -28,18 +28,18 @@ pub use crate::request::payload::Found;
 pub struct FingerprintHasher {
     rule: Rc<Rule>,
     /// The body's format, if it is parsed.
-    kind: Kind,
+    body_kind: Kind,
     has_body: bool,
     current: Hashing,
     older: Vec<Hashing>,
-    /// Why comparison by value fell back to bytes.
-    unfit: Option<CanonicalizeError>,
+    /// Why the body is compared by its bytes although the spec asks for its value.
+    fallback_reason: Option<CanonicalizeError>,
     /// The values in the body at the places of `key.from`.
-    found: Found,
+    key_values: Found,
     /// Set if the key may be in the body.
-    search: Option<KeySearch>,
-    /// Set for a gRPC call, which needs neither `kind` nor `search`.
-    call: Option<MessageFormat>,
+    key_search: Option<KeySearch>,
+    /// Set for a gRPC call that the rule protects. `body_kind` and `key_search` are then unused.
+    grpc_format: Option<MessageFormat>,
     inflated_bytes: usize,
 }
 
@@ -57,7 +57,7 @@ pub struct RequestDigests {
     pub current: Plain,
     /// The hashes under previous specs.
     pub older: Vec<Plain>,
-    /// Why comparison by value fell back to bytes.
+    /// Why the body is compared by its bytes although the spec asks for its value.
     pub unfit: Option<CanonicalizeError>,
     /// The values in the body at the places of `key.from`.
     pub found: Found,
@@ -79,21 +79,21 @@ impl FingerprintHasher {
     #[must_use]
     pub fn start(rule: &Rc<Rule>, head: &RequestHead<'_>) -> FingerprintHasher {
         let is_call = is_call(rule, head.headers);
-        let values = if rule.key_pointers.is_empty() {
+        let head_values = if rule.key_pointers.is_empty() {
             None
         } else {
             HeadValues::read(rule, head, is_call).ok()
         };
-        Self::start_with(rule, head, is_call, values.map(Rc::new))
+        Self::start_with(rule, head, is_call, head_values.map(Rc::new))
     }
 
-    /// Like `start`, for a caller that has already read the key's parts in the head. `values` is
-    /// needed only if the key may be in the body.
+    /// Like `start`, for a caller that has already read the key's parts in the head.
+    /// `head_values` is needed only if the key may be in the body.
     pub(crate) fn start_with(
         rule: &Rc<Rule>,
         head: &RequestHead<'_>,
         is_call: bool,
-        values: Option<Rc<HeadValues>>,
+        head_values: Option<Rc<HeadValues>>,
     ) -> Self {
         let older = rule
             .older_recipes
@@ -102,21 +102,21 @@ impl FingerprintHasher {
             .collect();
         let mut hasher = FingerprintHasher {
             rule: Rc::clone(rule),
-            kind: Kind::Other,
+            body_kind: Kind::Other,
             has_body: false,
             current: Hashing::start(&rule.fingerprint, head, is_call),
             older,
-            unfit: None,
-            found: Ok(Vec::new()),
-            search: None,
-            call: is_call.then(|| MessageFormat::from_headers(head.headers)),
+            fallback_reason: None,
+            key_values: Ok(Vec::new()),
+            key_search: None,
+            grpc_format: is_call.then(|| MessageFormat::from_headers(head.headers)),
             inflated_bytes: 0,
         };
 
         if !is_call && hasher.takes_whole_body() {
             let declared = Declared::from_headers(head.headers);
-            hasher.kind = declared.kind();
-            hasher.search = values.map(|head| KeySearch { head, declared });
+            hasher.body_kind = declared.kind();
+            hasher.key_search = head_values.map(|head| KeySearch { head, declared });
         }
         hasher
     }
@@ -124,16 +124,16 @@ impl FingerprintHasher {
     /// Whether the body is needed.
     #[must_use]
     pub fn takes_body(&self) -> bool {
-        self.takes_whole_body() || specs(&self.rule).any(|spec| spec.body != BodyPart::Ignored)
+        self.takes_whole_body() || all_specs(&self.rule).any(|spec| spec.body != BodyPart::Ignored)
     }
 
     /// Whether [`Self::update_body`] needs the whole body in one call.
     #[must_use]
     pub fn takes_whole_body(&self) -> bool {
-        self.call.is_some()
+        self.grpc_format.is_some()
             || self.rule.mcp
             || !self.rule.key_pointers.is_empty()
-            || specs(&self.rule).any(is_by_value)
+            || all_specs(&self.rule).any(is_by_value)
     }
 
     /// Hashes the next bytes of the body, and looks for the key's values in them. If
@@ -144,57 +144,59 @@ impl FingerprintHasher {
             return;
         }
         self.has_body = true;
-        if let Some(format) = self.call {
-            self.update_call(format, chunk);
+        if let Some(format) = self.grpc_format {
+            self.update_grpc_body(format, chunk);
             return;
         }
 
-        // The same pass finds the values of the key.
         let rule = &*self.rule;
-        let sought = &rule.key_pointers;
-        match self
-            .current
-            .update_body(&rule.fingerprint.body, &self.kind, chunk, sought)
-        {
+        let key_pointers = &rule.key_pointers;
+        // Only a spec that compares by value parses the body, and it finds the key's values too.
+        let parsed =
+            self.current
+                .update_body(&rule.fingerprint.body, &self.body_kind, chunk, key_pointers);
+        match parsed {
             Some(Ok(value)) => {
-                self.unfit = value
+                self.fallback_reason = value
                     .is_empty()
                     .then_some(CanonicalizeError::NothingSelected);
-                self.found = Ok(value.found);
+                self.key_values = Ok(value.found);
             }
             Some(Err(why)) => {
-                self.unfit = Some(why);
-                self.found = Err(why);
+                self.fallback_reason = Some(why);
+                self.key_values = Err(why);
             }
-            None if sought.is_empty() => {}
+            None if key_pointers.is_empty() => {}
             None => {
-                let parsed = self.kind.read(chunk, &Selection::Only(Vec::new()), sought);
-                self.found = parsed.map(|value| value.found);
+                let keys_only =
+                    self.body_kind
+                        .read(chunk, &Selection::Only(Vec::new()), key_pointers);
+                self.key_values = keys_only.map(|value| value.found);
             }
         }
 
-        if let Some(KeySearch { head, declared }) = &self.search {
-            head.search_if_keyless(rule, declared, chunk, &mut self.found);
+        if let Some(KeySearch { head, declared }) = &self.key_search {
+            head.search_if_keyless(rule, declared, chunk, &mut self.key_values);
         }
 
         for (spec, hashing) in rule.older_recipes.iter().zip(&mut self.older) {
-            hashing.update_body(&spec.body, &self.kind, chunk, &[]);
+            hashing.update_body(&spec.body, &self.body_kind, chunk, &[]);
         }
     }
 
     /// Hashes the whole body of a gRPC call with every spec, and reads the key's fields from it.
-    /// The message is opened at most once, and only if the key or a spec needs it.
-    fn update_call(&mut self, format: MessageFormat, body: &[u8]) {
+    /// The message is inflated and parsed at most once, and only if the key or a spec needs it.
+    fn update_grpc_body(&mut self, format: MessageFormat, body: &[u8]) {
         let rule = &*self.rule;
         let fields = key_fields(rule);
-        let compares_values = specs(rule).any(is_by_value);
+        let compares_values = all_specs(rule).any(is_by_value);
 
         let mut canonical = None;
-        let mut unfit = None;
+        let mut fallback_reason = None;
         if compares_values || !fields.is_empty() {
             let message = format.open(body, rule, &mut self.inflated_bytes);
             if !fields.is_empty() {
-                self.found = match &message {
+                self.key_values = match &message {
                     Ok(message) => message.strings(&fields),
                     Err(why) => Err(*why),
                 };
@@ -203,31 +205,26 @@ impl FingerprintHasher {
                 match message.map(OpenMessage::into_canonical) {
                     Ok((bytes, why)) => {
                         canonical = Some(bytes);
-                        unfit = why;
+                        fallback_reason = why;
                     }
-                    Err(why) => unfit = Some(why),
+                    Err(why) => fallback_reason = Some(why),
                 }
             }
         }
-        self.unfit = if is_by_value(&rule.fingerprint) {
-            unfit
-        } else {
-            None
-        };
+        self.fallback_reason = fallback_reason.filter(|_| is_by_value(&rule.fingerprint));
 
         let hashings = std::iter::once(&mut self.current).chain(&mut self.older);
-        for (spec, hashing) in specs(rule).zip(hashings) {
+        for (spec, hashing) in all_specs(rule).zip(hashings) {
             hashing.update_call(&spec.body, body, canonical.as_deref());
         }
     }
 
-    /// How many bytes of a call's message were inflated.
+    /// How many bytes of a gRPC message were inflated.
     pub(crate) const fn inflated_bytes(&self) -> usize {
         self.inflated_bytes
     }
 
-    /// Returns the hashes, with what reading the body has shown: why it was `unfit` for comparison
-    /// by value, and the values `found` for the key. An absent body equals an empty one.
+    /// Returns the hashes and the key's values. An absent body equals an empty one.
     #[must_use]
     pub fn finish(self) -> RequestDigests {
         let current = self.current.finish(&self.rule.fingerprint, self.has_body);
@@ -242,8 +239,8 @@ impl FingerprintHasher {
         RequestDigests {
             current,
             older,
-            unfit: self.unfit,
-            found: self.found,
+            unfit: self.fallback_reason,
+            found: self.key_values,
         }
     }
 }
@@ -258,6 +255,6 @@ const fn is_by_value(spec: &FingerprintSpec) -> bool {
     matches!(spec.body, BodyPart::Value(_))
 }
 
-fn specs(rule: &Rule) -> impl Iterator<Item = &FingerprintSpec> {
+fn all_specs(rule: &Rule) -> impl Iterator<Item = &FingerprintSpec> {
     std::iter::once(&rule.fingerprint).chain(&rule.older_recipes)
 }

@@ -1,5 +1,5 @@
-//! Carries commands through the host's own Redis client. Each shard has a window of its own, so a
-//! hung one holds no other up.
+//! Sends commands through the host's built-in Redis client. Each shard has its own scheduler, which
+//! limits the commands in flight, so a shard that hangs doesn't delay the other shards.
 
 use rustc_hash::FxHashMap;
 
@@ -8,47 +8,47 @@ use crate::clock::Timestamp;
 use crate::store::redis::{Attempt, PendingCommand, Scheduler};
 use crate::worker::host::{AnswerSize, CalloutId, Host};
 
-/// Further shards share the windows of these.
+/// If a cluster has more shards than this, several shards share a scheduler.
 const MAX_SHARDS: usize = 64;
 
-const CLIENT_FAILS: &str = "no answer in time: is it up, and does store.redis.url lead to it?";
+const NO_REPLY_FAULT: &str = "no answer in time: is it up, and does store.redis.url lead to it?";
 
 #[derive(Debug, Default)]
 pub(super) struct Client {
-    shards: Vec<Scheduler>,
-    /// The commands in flight, with their shards.
+    schedulers: Vec<Scheduler>,
+    /// The commands in flight, each with the index of its shard's scheduler.
     in_flight: FxHashMap<CalloutId, (usize, Attempt)>,
 }
 
 impl Client {
     pub fn submit<H: Host>(&mut self, host: &H, job: PendingCommand) {
         let shard = host.shard_of(job.slot()) % MAX_SHARDS;
-        if shard >= self.shards.len() {
-            self.shards.resize_with(shard + 1, Scheduler::default);
+        if shard >= self.schedulers.len() {
+            self.schedulers.resize_with(shard + 1, Scheduler::default);
         }
 
-        if let Some(waiting) = self.shards.get_mut(shard) {
-            waiting.push(job);
+        if let Some(scheduler) = self.schedulers.get_mut(shard) {
+            scheduler.push(job);
         }
     }
 
     pub fn is_idle(&self) -> bool {
-        self.in_flight.is_empty() && self.shards.iter().all(Scheduler::is_empty)
+        self.in_flight.is_empty() && self.schedulers.iter().all(Scheduler::is_empty)
     }
 
-    /// Sends as many waiting commands as each shard's window allows. Always returns `true`, because
-    /// the client works in any callback and never needs another.
+    /// Sends as many waiting commands as each scheduler allows. Always returns `true`, because the
+    /// host's client can send from any callback, so the worker needn't ask for another callback.
     pub fn send<H: Host>(&mut self, host: &mut H, session: &mut Session, now: Timestamp) -> bool {
-        for (shard, waiting) in self.shards.iter_mut().enumerate() {
-            if waiting.is_empty() {
+        for (shard, scheduler) in self.schedulers.iter_mut().enumerate() {
+            if scheduler.is_empty() {
                 continue;
             }
 
-            while let Some(mut attempt) = waiting.pop(&session.context, now) {
+            while let Some(mut attempt) = scheduler.pop(&session.context, now) {
                 let timeout = attempt.job.time_for_try(&session.context, now);
                 let Ok(id) = host.command(&attempt.job.argv(&mut session.context, now), timeout)
                 else {
-                    session.settled.push(waiting.on_refused(attempt));
+                    session.settled.push(scheduler.on_refused(attempt));
                     break;
                 };
                 self.in_flight.insert(id, (shard, attempt));
@@ -66,39 +66,42 @@ impl Client {
         size: AnswerSize,
         now: Timestamp,
     ) {
-        let Some((waiting, attempt)) = self.take(id) else {
+        let Some((scheduler, attempt)) = self.take_in_flight(id) else {
             return;
         };
 
-        let reply = if size.lines == 0 {
+        let has_failed = size.lines == 0;
+        let reply = if has_failed {
             None
         } else {
             host.answer_body(size.body)
         };
-        session.on_reply(waiting, attempt, reply.as_deref(), CLIENT_FAILS, now);
+        session.on_reply(scheduler, attempt, reply.as_deref(), NO_REPLY_FAULT, now);
     }
 
-    /// Handles a command that the client never wrote. It reports no fault, because the client has
-    /// logged why it has no connection.
+    /// Handles a command that the host's client never sent to Redis. No fault is reported, because
+    /// that client has already logged why it has no connection.
     pub fn on_unsent(&mut self, session: &mut Session, id: CalloutId, now: Timestamp) {
-        let Some((waiting, attempt)) = self.take(id) else {
+        let Some((scheduler, attempt)) = self.take_in_flight(id) else {
             return;
         };
 
-        session.is_answered &= attempt.job.is_ring_append();
+        if !attempt.job.is_ring_append() {
+            session.is_answered = false;
+        }
         session
             .settled
-            .extend(waiting.on_unsent(attempt, &mut session.context, now));
-    }
-
-    fn take(&mut self, id: CalloutId) -> Option<(&mut Scheduler, Attempt)> {
-        let (shard, attempt) = self.in_flight.remove(&id)?;
-        Some((self.shards.get_mut(shard)?, attempt))
+            .extend(scheduler.on_unsent(attempt, &mut session.context, now));
     }
 
     pub fn on_tick(&mut self, session: &mut Session, now: Timestamp) {
-        for waiting in &mut self.shards {
-            waiting.expire(&session.context, now, &mut session.settled);
+        for scheduler in &mut self.schedulers {
+            scheduler.expire(&session.context, now, &mut session.settled);
         }
+    }
+
+    fn take_in_flight(&mut self, id: CalloutId) -> Option<(&mut Scheduler, Attempt)> {
+        let (shard, attempt) = self.in_flight.remove(&id)?;
+        Some((self.schedulers.get_mut(shard)?, attempt))
     }
 }
