@@ -1,10 +1,8 @@
 //! No parser of untrusted input is quadratic: four times the input takes about four times as long.
 //!
-//! Both sizes are timed alternately in thread CPU time, and the fastest run counts, so machine load does not matter.
-//! The bound lies between 4 (linear) and 16 (quadratic) to allow for cache misses and sorting.
-//!
-//! Each `assert_linear` has a name, the size to start with, a function that makes an input of a
-//! size, and the work to time.
+//! Both sizes are timed alternately in thread CPU time, and the fastest run counts, so machine load
+//! does not matter. The bound lies between 4 (linear) and 16 (quadratic) to allow for cache misses
+//! and sorting.
 
 #![allow(
     clippy::unwrap_used,

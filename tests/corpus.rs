@@ -1,9 +1,7 @@
 //! Checks the properties of `make fuzz` on every input under `fuzz/corpus/`, and on its truncations and single-byte
 //! mutations.
 //!
-//! A *property* is a function that takes any bytes, and panics if the filter mishandles them.
-//! `TARGETS` lists each with its name, which is also that of its fuzz target and of its folder of
-//! inputs.
+//! A property's name in `TARGETS` is also the name of its fuzz target and of its folder of inputs.
 
 #![allow(
     clippy::unwrap_used,

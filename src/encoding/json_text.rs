@@ -1,6 +1,5 @@
-//! Writes JSON strings in one canonical form, which escapes only quotes, backslashes and control
-//! characters. Those are the *special* bytes, and all others are *plain*. A *word* is eight bytes
-//! in a `u64`.
+//! Writes JSON strings in one canonical form, which escapes only the special bytes: quotes,
+//! backslashes and control characters. A word is eight bytes in a `u64`.
 
 use super::hex_text::push_hex;
 

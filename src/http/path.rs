@@ -1,8 +1,7 @@
 //! The ways in which services read a path: many decode escapes, resolve dot segments or drop
 //! parameters.
 //!
-//! A *reading* is the path that a service may make of the one that was sent. A *plain* path has
-//! nothing that services read differently.
+//! A reading is the path as a service may understand it. A plain path has only one reading.
 
 use std::borrow::Cow;
 

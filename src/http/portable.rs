@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_some_codec_refuses_is_not() {
+    fn a_request_that_some_codec_refuses_is_not_portable() {
         let too_large = "x".repeat(MAX_HEAD_BYTES);
 
         for (name, value) in [

@@ -1,7 +1,7 @@
 //! Per-worker memory budgets, shared fairly among callers.
 //!
-//! A caller is whoever a request's scope names. Its *share* is how much it may hold, which depends
-//! on how much is still free: see `share`.
+//! A caller is whoever a request's scope names. How much it may hold depends on how much is still
+//! free: see `share`.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -231,7 +231,7 @@ mod tests {
     const BOB: Caller = Caller::from_number(2);
 
     #[test]
-    fn what_was_taken_comes_back_and_never_exceeds_the_limit() {
+    fn reservations_stay_within_the_limit_and_are_returned_on_drop() {
         let budget = Budget::new(100);
         let mut first = budget.reserve(ALICE, 60).unwrap();
         assert_eq!(budget.reserve(BOB, 41).unwrap_err(), QuotaError::Full);

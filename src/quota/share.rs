@@ -49,7 +49,7 @@ impl Caller {
     /// share, and for an unknown caller or one that stands for everyone, which have no share.
     #[must_use]
     pub fn excess(self, held: u64, free: u64) -> u64 {
-        let times = match self.reach() {
+        let times = match self.scope_kind() {
             ScopeKind::Caller if self != Self::UNKNOWN => TIMES_FREE,
             ScopeKind::Shared => TIMES_FREE_IF_SHARED,
             ScopeKind::Caller | ScopeKind::Everyone => return 0,

@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn decoding_an_unknown_version_reports_its_number() {
         let mut bytes = ResponseEncoder::begin(200, [], None).unwrap().finish();
         bytes[0] = 9;
         assert_eq!(StoredResponse::decode(&bytes), Err(DecodeError::Version(9)));

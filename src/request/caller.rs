@@ -23,7 +23,7 @@ impl Caller {
     pub const fn from_scope(scope: &ScopeValues) -> Self {
         Self {
             number: scope.caller(),
-            reach: scope.reach(),
+            reach: scope.kind(),
         }
     }
 
@@ -41,7 +41,7 @@ impl Caller {
         self.number
     }
 
-    pub(crate) const fn reach(self) -> ScopeKind {
+    pub(crate) const fn scope_kind(self) -> ScopeKind {
         self.reach
     }
 }

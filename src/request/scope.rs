@@ -38,7 +38,7 @@ pub(crate) const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
 pub struct ScopeValues {
     framed: Vec<u8>,
     caller: u64,
-    reach: ScopeKind,
+    kind: ScopeKind,
 }
 
 /// How many callers a scope stands for.
@@ -65,13 +65,13 @@ impl ScopeValues {
         self.caller
     }
 
-    pub(crate) const fn reach(&self) -> ScopeKind {
-        self.reach
+    pub(crate) const fn kind(&self) -> ScopeKind {
+        self.kind
     }
 
     /// Notes that no request has another scope: see [`have_one_caller`].
     pub(crate) const fn mark_as_only_one(&mut self) {
-        self.reach = ScopeKind::Everyone;
+        self.kind = ScopeKind::Everyone;
     }
 
     fn push_piece(&mut self, piece: &[u8]) {
@@ -160,7 +160,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
             return Ok(ScopeValues {
                 framed: vec![0],
                 caller: SHARED_CALLER,
-                reach: ScopeKind::Shared,
+                kind: ScopeKind::Shared,
             });
         }
         Scope::Parts(parts) => parts,
@@ -169,7 +169,7 @@ pub fn resolve_scope(rule: &Rule, head: &RequestHead<'_>) -> Result<ScopeValues,
     let mut values = ScopeValues {
         framed: Vec::with_capacity(INITIAL_CAPACITY_BYTES),
         caller: 0,
-        reach: ScopeKind::Caller,
+        kind: ScopeKind::Caller,
     };
     values.framed.push(1);
     values.framed.extend_from_slice(&frame_length(parts.len()));

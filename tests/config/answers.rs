@@ -1,8 +1,7 @@
 //! What the settings for refusals and for the service's headers mean once they are loaded.
 //!
-//! A refusal's *format* is a JSON body with placeholders such as `${status}`, which `VALUES` fills
-//! here. `good(name)` loads the case `=== name` of this folder's text files, and `refusal` returns
-//! the errors of a configuration.
+//! A refusal's format is a JSON body with placeholders such as `${status}`, which `VALUES` fills
+//! here.
 
 use std::time::Duration;
 
@@ -329,7 +328,7 @@ fn an_object_that_only_a_rule_has_gets_its_built_in_defaults() {
 }
 
 #[test]
-fn all_of_this_is_off_by_default() {
+fn control_headers_cors_formats_and_unlimited_bodies_are_off_by_default() {
     let rule = &good("minimal").rules[0];
     assert!(rule.control.is_none() && rule.not_processed.is_none() && rule.refusals.cors.is_none());
     assert!(rule.refusals.format("in-flight").is_none() && !rule.takes_any_size());

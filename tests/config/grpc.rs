@@ -1,6 +1,4 @@
 //! The settings for gRPC calls and event streams reach the rule.
-//!
-//! `good(name)` loads the case `=== name` of this folder's text files.
 
 use std::time::Duration;
 

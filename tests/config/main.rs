@@ -1,9 +1,9 @@
-//! One configuration per mistake, with the exact text an operator reads; valid ones with their exact warnings.
+//! Each mistake in a configuration gives the exact error that an operator reads, and each valid
+//! configuration gives its exact warnings.
 //!
-//! The cases are the text files of this folder, in the format of [`testkit::config_cases`].
-//!
-//! Each begins with `=== name`. "minimal" sets only a store and a rule's name and scope, and "full"
-//! gives the settings values of its own, which the tests here repeat.
+//! The cases are the text files of this folder, in the format of [`testkit::config_cases`]. The
+//! case "minimal" sets only a store and a rule's name and scope. The case "full" sets other values
+//! than the defaults, which the tests here repeat.
 
 #![allow(
     clippy::disallowed_names,

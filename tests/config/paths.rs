@@ -1,8 +1,8 @@
 //! Which paths a loaded rule covers.
 //!
-//! A rule that protects also covers other *spellings* of its path, which a service may take for the
-//! same: another case, escapes, a slash at the end, dot segments and parameters. A rule with `mode:
-//! off` is an *exemption*.
+//! A rule that protects also covers other spellings of its path, which a service may take for the
+//! same: another case, escapes, a slash at the end, dot segments and parameters. An exemption is a
+//! rule with `mode: off`.
 
 use idempotency::config::{Config, load};
 use idempotency::http::authority::Authority;

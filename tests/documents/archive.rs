@@ -1,7 +1,8 @@
-//! What a release cites leads to the right place in the archive's manual. `make book` checks the book.
+//! The pages that a release cites can still be found in the archive's manual. `make book` checks
+//! the same for the book.
 //!
 //! Messages and alerts of a release cite pages, which may have moved since. The release archive has
-//! a *stub* at each former place, with links to the new one. A *place* is `PAGE` or `PAGE#ANCHOR`.
+//! a stub at each former address (`PAGE` or `PAGE#ANCHOR`), with links to the new address.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

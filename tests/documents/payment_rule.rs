@@ -1,7 +1,5 @@
-//! The chart's values that the guides copy say what the rule for payments says.
-//!
-//! That *rule* is the first YAML block of `docs/guides/payments.md`. The *values* are the Helm
-//! chart's examples `payments-TARGET.yaml`, one for each kind of proxy.
+//! The Helm chart's examples `payments-TARGET.yaml`, which the guides copy, agree with the rule in
+//! the first YAML block of `docs/guides/payments.md`.
 
 use serde_json::{Value, json};
 use testkit::files::read;

@@ -1,8 +1,7 @@
 //! Compact records beside hashes: what they hold and take, and who can read them.
 //!
 //! A record has one of two forms: a Redis hash, which `SCRIPTS` write, or one string, which
-//! `COMPACT_SCRIPTS` write. Both sets read both forms. `writer` is a worker with one set, and
-//! `claim_ref(1, 2)` is the claim of owner 2 on key 1. A write creates a record that is missing. A
+//! `COMPACT_SCRIPTS` write. Both sets read both forms. A write creates a record that is missing. A
 //! response of 300,000 bytes travels in parts.
 
 use std::collections::BTreeMap;

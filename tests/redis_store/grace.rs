@@ -1,10 +1,9 @@
 //! After an outage, the owner of an expired lease has time to write before a retry takes over.
 //!
-//! That time is the grace, of 3 s. A single server grants it only if the retry's worker suspects an
+//! This grace period is 3 s. A single server grants it only if the retry's worker suspects an
 //! outage. A shard of a cluster grants it once for each expired lease.
 //!
-//! `claim_ref(1, 2)` is the claim of owner 2 on key 1. All tests use key 1: owner 1 claims it first,
-//! and owner 2 retries. `form` is the set of scripts for hashes or for compact records.
+//! All tests use key 1: owner 1 claims it first, and owner 2 retries.
 
 use idempotency::store::redis::script::Scripts;
 use idempotency::store::redis::{Command, PendingCommand};

@@ -1,8 +1,7 @@
 //! Labels in both forms of a record: they stay while it is open, and go when it is completed.
 //!
-//! Labels are a text that a claim leaves in its record for operators. A record is open until it is
-//! completed, and its form is a hash or a compact string. `claim_ref(1, 2)` is the claim of owner 2
-//! on key 1. Setting `lease_until` to 1 ends a lease.
+//! Labels are a text that a claim leaves in its record for operators. Setting `lease_until` to 1
+//! ends a lease.
 
 use std::collections::BTreeMap;
 

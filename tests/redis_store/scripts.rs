@@ -1,9 +1,6 @@
 //! The Lua scripts that keep records in Redis, on a real Redis and its real clock.
 //!
-//! `Worker::for_server` sends the filter's commands, and writes records as hashes. `claim_ref(1, 2)` is the
-//! claim of owner 2 on key 1, and `name` its record's key in Redis. A claim has a `LEASE` of 60 s
-//! and a `LIFE` of an hour. `redis.in_flight(4)` claims key 4 as owner 1. A write creates a record
-//! that is missing.
+//! A claim has a `LEASE` of 60 s and a `LIFE` of an hour. A write creates a record that is missing.
 
 use std::time::{Duration, Instant};
 
@@ -49,7 +46,7 @@ fn each_script_has_the_name_that_redis_gives_it() {
 }
 
 #[test]
-fn of_many_jobs_that_miss_a_script_only_one_sends_its_text() {
+fn only_one_of_many_jobs_sends_the_text_of_a_missing_script() {
     let redis = RedisServer::start();
     let mut worker = Worker::for_server(&redis);
     worker.claim(claim(&claim_ref(0, 1))).unwrap();

@@ -1,9 +1,7 @@
-//! A large response is written to Redis in parts, which is an upload, and is read back in parts.
+//! A large response is uploaded to Redis in parts, and is read back in parts.
 //!
-//! The first step completes the record with a tombstone: the response without its body. The parts
-//! follow, in fields named `part…`, and retries wait for them until `response_until`.
-//! `claim_ref(1, 2)` is the claim of owner 2 on key 1. A `form` is the set of scripts for hashes,
-//! or for compact records.
+//! The first step completes the record with a tombstone. The parts follow, in fields named `part…`,
+//! and retries wait for them until `response_until`.
 
 use idempotency::record::Reason;
 use idempotency::record::codec::{ResponseEncoder, StoredResponse};

@@ -1,10 +1,8 @@
 //! One caller against the table that all callers share. The attacker knows the code and the configuration, but not the table's seed.
 //!
-//! The table is the embedded store, on a `FakeCas` in place of Envoy's shared data. It puts each
-//! record into a bucket of limited size, by a hash with a secret seed. Aimed keys are those that
-//! would share the victim's bucket without that seed. `claim(1, 2)` is the claim of owner 2 on
-//! key 1. `flood_with_…` and `run_and_retry` assert themselves that the victim's requests run and are
-//! replayed.
+//! The embedded table puts each record into a bucket of limited size, by a hash with a secret seed.
+//! Aimed keys are those that would share the victim's bucket without that seed. `flood_with_…` and
+//! `run_and_retry` themselves assert that the victim's requests run and are replayed.
 
 use idempotency::config::{SharedDataConfig, WhenFull};
 use idempotency::request::key::StoreKey;

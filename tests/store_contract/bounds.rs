@@ -1,10 +1,7 @@
 //! The embedded table's guaranteed capacity, and its limit of memory.
 //!
-//! `config` takes `max_records` and `max_bytes`. The index is the records without their responses,
-//! and the rest of `max_bytes` is for bodies. The host is Envoy's shared data, here a `FakeCas`.
-//! `claim(1, 9)` is the claim of owner 9 on key 1, with a `LEASE` of 60 s and a `LIFE` of an hour.
-//! `response(1, 700)` is a 201 with a `location` and 700 bytes of value 1. `at` counts seconds, and
-//! `replayed` returns a replay's status, body and location.
+//! The index is the records without their responses, and the rest of `max_bytes` is for bodies. A
+//! claim has a `LEASE` of 60 s and a `LIFE` of an hour.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,10 +1,8 @@
 //! The embedded table survives workers that crash in mid-operation, and damaged values.
 //!
-//! The table lives in a `FakeCas`, and a step is one read or swap of it. A bucket has the records,
-//! a slot (`:s`) has one response with a mark that names its record, and a ledger (`:l`) grants
-//! buckets the bytes for their slots. `claim(1, 2)` is the claim of owner 2 on key 1, and `at`
-//! counts seconds. `response(1, 100)` is a 201 with 100 bytes of value 1. `replayed` returns a
-//! replay's status, body and location.
+//! A step is one read or swap of shared data. A bucket has the records, a slot (`:s`) has one
+//! response with a mark that names its record, and a ledger (`:l`) grants buckets the bytes for
+//! their slots.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{SharedDataConfig, WhenFull};

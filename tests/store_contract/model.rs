@@ -1,7 +1,5 @@
-//! Random operations must get the same replies from the table and the reference store, on any worker.
-//!
-//! The table is the embedded store, on a `FakeCas` in place of Envoy's shared data. The reference
-//! store is a plain map that follows the same rules.
+//! Random operations must get the same replies from the embedded table and the reference store, on
+//! any worker.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{OnAbandoned, WhenFull};

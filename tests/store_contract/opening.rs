@@ -1,10 +1,8 @@
 //! Opening the embedded table: what a namespace holds, and what happens if that can't be read.
 //!
-//! A namespace names one table in Envoy's shared data, here a `FakeCas`. Its geometry is the number
-//! and size of its buckets, which follow from `max_records`, and is stored as
-//! `idem:NAMESPACE:geometry`. A bucket holds records. The index is the memory that the table needs
-//! for everything except responses. `claim(1, 2)` is the claim of owner 2 on key 1, and `at(1)` is
-//! the time 1 s.
+//! A namespace names one table in Envoy's shared data. The table's geometry is the number and size
+//! of its buckets. It follows from `max_records`, and is stored as `idem:NAMESPACE:geometry`. The
+//! index is the memory that the table needs for everything except responses.
 
 use idempotency::config::WhenFull;
 use idempotency::store::Store as _;

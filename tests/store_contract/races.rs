@@ -1,11 +1,9 @@
 //! Races every pair of operations, running the second at each step of the first.
 //!
-//! The embedded table lives in a `FakeCas`, and a step is one atomic read or swap of it. A race
-//! pauses one operation before a step, and lets another worker run a whole operation there: that is
-//! an interruption. The replies, and those of later claims, must be the same as if the operations
-//! had run one after the other, in some order, on the reference store, a plain map.
-//!
-//! `claim(1, 2)` is the claim of owner 2 on key 1, and `at(1)` is the time 1 s.
+//! A step is one atomic read or swap of the embedded table's shared data. A race interrupts one
+//! operation before a step, and lets another worker run a whole operation there. The replies, and
+//! those of later claims, must be the same as if the operations had run one after the other, in
+//! some order, on the reference store.
 
 use std::cell::RefCell;
 use std::rc::Rc;

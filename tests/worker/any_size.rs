@@ -1,10 +1,6 @@
 //! Rules with `max_request_body_bytes: "unlimited"`, whose bodies wait in Envoy's flow control and then stream.
 //!
-//! A `Proxy` is a simulated worker with one rule for each POST. Requests are alice's, with the key
-//! `k` unless one is given. An outcome is `held` by the filter, `forwarded` to the service, or the
-//! client's answer. A remote store answers only when the test lets it: `answer_from` once,
-//! `serve_from` until nothing waits. A caller's share is three quarters of `held_bytes`, which is
-//! 256 MiB by default.
+//! A caller's share is three quarters of `held_bytes`, which is 256 MiB by default.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;

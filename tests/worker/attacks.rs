@@ -1,9 +1,8 @@
 //! One caller tries to exhaust a worker's shared resources. Other callers must be unaffected, with any store and execution mode.
 //!
 //! The attacker is alice, the default caller, and the victim has another `x-account-id`. A caller
-//! gets more of a resource only while it holds at most three times what is free, so alone it gets
-//! three quarters: its share. An outcome is `held` by the filter, `forwarded` to the service, or
-//! the client's answer.
+//! gets more of a resource only while it holds at most three times what is free, so a single
+//! caller's share is three quarters.
 
 use std::collections::BTreeMap;
 

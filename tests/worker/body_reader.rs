@@ -2,9 +2,7 @@
 //!
 //! The reader is a second instance of the module. It offers itself in a filter state (`STATE`),
 //! holds the body that the filter asks for, and sends reports through a queue: the size of each
-//! part, and at the end a copy. `delays_reports` keeps them in the queue until `deliver_reports`.
-//! Requests are alice's POSTs, and `retry(body)` sends one with the key `k` and returns its
-//! outcome: `held`, `forwarded`, or the client's answer.
+//! part, and at the end a copy.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::body_reader::STATE;

@@ -1,9 +1,7 @@
-//! Who a request's caller is, and that no header or spelling lets a covered request escape its
-//! rule.
+//! How a request's caller is identified, and that no header or spelling lets a covered request
+//! escape its rule.
 //!
-//! A `Proxy` is a simulated worker with one rule, `payments`, for each POST. `Request::post` takes
-//! a key and a body, and makes alice's `POST /pay`. The service answers only when a test says so. A
-//! mark is a header that only the filter may set, such as `x-idempotency-attempt`. In the first
+//! A mark is a header that only the filter may set, such as `x-idempotency-attempt`. In the first
 //! two tests, a claim is a field of a JWT, which names the caller.
 
 use idempotency::metrics::Counter;

@@ -1,10 +1,6 @@
 //! What a request gets for each state of its record, and how a claim is kept alive.
 //!
-//! A `Proxy` is a simulated worker with one rule for each POST, and a lease of 60 s.
-//! `post("k", "b")` sends the key `k` with the body `b`. `execute` does the same and lets the
-//! service answer, and `retry(body)` sends the key `k` again and returns its outcome. `crash` loses
-//! a worker, and returns the next one on the same store. A remote store answers only when the test
-//! lets it.
+//! A lease lasts 60 s.
 
 use std::time::Duration;
 
@@ -135,7 +131,7 @@ fn the_409_after_a_crash_promises_no_response() {
 
 /// The first attempt may have run, so releasing the second must not delete the record.
 #[test]
-fn a_takeover_that_is_given_back_is_no_new_beginning() {
+fn a_released_takeover_keeps_the_fingerprint_and_the_attempt_count() {
     let mut proxy = proxy();
     proxy.post("k", "b");
     let mut next = crash(proxy);

@@ -1,9 +1,4 @@
 //! Compressed responses: the compact format writes them, and every worker reads them.
-//!
-//! Redis's `format` is `compact` or `hash`, and a sealed response is encrypted. A `Proxy` is a
-//! simulated worker, whose store answers when the test lets it (`serve_from`). `claim_from` sends
-//! the key `k`, and has its claim answered. A spill is the unwritten results that an ending worker
-//! leaves to the next.
 
 use std::rc::Rc;
 

@@ -2,8 +2,8 @@
 //! returns bytes makes Envoy enter the module once more for memory, which costs as much as ten
 //! calls that return none.
 //!
-//! A `Proxy` simulates one Envoy worker, and counts these calls. The expected numbers are measured,
-//! not derived: they are here so that no new call goes unnoticed.
+//! The expected numbers are measured, not derived: they are here so that no new call goes
+//! unnoticed.
 
 use serde_json::json;
 use simulation::proxy::{Memory, Proxy, Request, grpc_frame};

@@ -1,13 +1,7 @@
 //! Detached execution: the worker sends the request itself, and the exchange outlives its client.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. The worker's own request is a *callout*, which waits in `host().callouts` until the
-//! test answers it. Meanwhile the client's outcome is `held`, so a retry that is `held` runs again.
-//! `retry(body)` sends a payment with the key `k`.
-//!
-//! The rule has a lease of 3 s and an `execute_timeout` of 10 s. `host().refused` lists the calls
-//! into Envoy that fail. A remote store answers one operation in each `answer_from`. `claim_from`
-//! sends a payment with the key `k`, and has its claim answered.
+//! The client's request is `held` until the test answers the worker's callout, so a retry that is
+//! `held` is running again. The rule has a lease of 3 s and an `execute_timeout` of 10 s.
 
 use idempotency::http::header_names::{COPIES, ROUTE_ID_HEADER};
 use idempotency::metrics::{Counter, Gauge};
@@ -328,7 +322,7 @@ fn a_route_that_the_execution_listener_lacks_is_a_refusal_that_closes_the_connec
 
 #[test]
 #[rustfmt::skip]
-fn what_is_known_of_the_execution_decides_as_inline() {
+fn the_listeners_report_decides_the_outcome_as_for_an_inline_execution() {
     let connect = "upstream_reset_before_response_started{remote_connection_failure}";
     // A row has the listener's headers `DETAILS` and `ATTEMPTS`, the status, the header `REDIRECTED`,
     // and the retry's outcome. `-` stands for a value that Envoy doesn't have.
@@ -464,7 +458,7 @@ fn no_answer_is_a_time_out_or_a_reset_by_the_time_it_took() {
 }
 
 #[test]
-fn what_never_left_is_free_again() {
+fn a_callout_that_was_never_sent_releases_its_key() {
     for kind in KINDS {
         for refused in [
             Call::Body,
@@ -496,7 +490,7 @@ fn what_never_left_is_free_again() {
 }
 
 #[test]
-fn what_had_not_left_when_its_worker_ended_is_free_again() {
+fn a_worker_that_ends_releases_the_keys_of_unsent_callouts() {
     for kind in KINDS {
         let mut proxy = kind.proxy();
         // The callout leaves in a later callback, for which the worker can't be woken now.

@@ -1,10 +1,8 @@
 //! A compressed record can inflate to a long response, so a worker inflates only about 4 MiB in one
 //! callback from Envoy.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. The fake Redis answers only in its own `serve`, `retry` and `pass`, so `proxy.pass` is
-//! time in which it is silent. A worker with work left asks Envoy to *wake* it for another
-//! callback. Refusing `Call::Wake` keeps the callbacks apart, so that a test sees the work of one.
+//! A worker with work left asks Envoy for another callback. Refusing that request, `Call::Wake`,
+//! keeps the callbacks apart, so that a test sees the work of a single callback.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::load;
@@ -88,8 +86,8 @@ fn run_for_90_seconds(proxy: &mut Proxy, redis: &mut Redis) -> Peak {
     }
 }
 
-/// A *tombstone* is a completed record without the response's body. The worker falls back to one
-/// when it can't store a response, and has to inflate the response to copy its `location`.
+/// The worker falls back to a tombstone when it can't store a response, and has to inflate the
+/// response to copy its `location`.
 #[test]
 fn failing_writes_get_their_tombstones_over_several_callbacks() {
     const WRITES: usize = 100;
@@ -123,8 +121,7 @@ fn failing_writes_get_their_tombstones_over_several_callbacks() {
     assert_eq!(proxy.executions.len(), WRITES);
 }
 
-/// Returns a *spill*: the bytes in which a worker that ends leaves its outbox, for another worker
-/// to *adopt*. This one has `count` compressed writes of a large response.
+/// Returns a spilled outbox with `count` compressed writes of a large response.
 fn spill_of_large_writes(count: u8, now: Timestamp) -> Vec<u8> {
     const AMPLE_BYTES: u64 = 1 << 20;
     let config = load(configuration(&json!({}), &json!({})).to_string().as_bytes()).unwrap();

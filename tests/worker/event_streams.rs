@@ -1,9 +1,5 @@
-//! `event_streams`: a stream passes as it is written, and is replayed in one piece.
-//!
-//! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
-//! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
-//! `replayed`, or gets the named refusal. `failed.REASON` is a 424 with that reason in the access
-//! log. Here the response is a stream of server-sent events.
+//! `event_streams`: a stream of server-sent events passes as it is written, and is replayed in one
+//! piece.
 
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};

@@ -1,10 +1,6 @@
 //! A second Envoy stands between the filter and the service. When it loses a request, it answers
 //! 503, and may wrap its error text in JSON. An ordinary 503 releases the key, so the filter must
 //! find that text: if the request may have reached the service, a retry gets `424 failed`.
-//!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. It is `forwarded` if it runs again.
 
 use idempotency::metrics::Counter;
 

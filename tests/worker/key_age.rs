@@ -1,11 +1,9 @@
 //! `key.format: uuid7`: a key that is older than the store's memory doesn't run.
 //!
-//! A UUID of version 7 contains the time at which it was *born*. If that is so long ago that its
+//! A UUID of version 7 contains the time at which it was created. If that is so long ago that its
 //! record may have expired, the request gets 424 with the reason `forgotten`. Records last an hour
 //! here, and failed ones two. The filter allows five minutes each for a client whose clock is ahead
 //! and a proxy whose clock is behind, so a key is too old after 50 minutes.
-//!
-//! An outcome is `held` (in the filter), `forwarded` (to the service), or what the client got.
 
 use std::time::Duration;
 
@@ -41,7 +39,7 @@ fn key_of(born: u64) -> String {
 }
 
 /// A simulated Envoy worker with its store. Its time of day begins at [`START`].
-struct Shop {
+struct WorkerWithStore {
     memory: Memory,
     proxy: Proxy,
     store: Store,
@@ -49,7 +47,7 @@ struct Shop {
     remote: ReferenceStore,
 }
 
-impl Shop {
+impl WorkerWithStore {
     fn open(store: Store, rule: &Value) -> Self {
         Self::open_with(store, json!({}), rule)
     }
@@ -67,15 +65,15 @@ impl Shop {
             Store::Embedded | Store::Redis => Proxy::new(&memory, &whole),
             Store::Remote => Proxy::with_remote_store(&memory, &whole),
         };
-        let mut shop = Self {
+        let mut worker = Self {
             memory,
             proxy,
             store,
             redis: Redis::default(),
             remote: ReferenceStore::default(),
         };
-        shop.set_clock(START);
-        shop
+        worker.set_clock(START);
+        worker
     }
 
     /// Lets one second pass, at the end of which the proxy's time of day is `time`. The worker reads
@@ -139,16 +137,16 @@ impl Shop {
 fn a_retry_after_the_ttl_runs_again_only_without_uuid7() {
     for store in STORES {
         for (format, late, executions) in [("uuid", "201 paid", 2), ("uuid7", "424 forgotten", 1)] {
-            let mut shop = Shop::open(store, &json!({"key": {"format": format}}));
+            let mut worker = WorkerWithStore::open(store, &json!({"key": {"format": format}}));
             let key = key_of(START);
-            assert_eq!(shop.pay(&key), "201 paid");
+            assert_eq!(worker.pay(&key), "201 paid");
 
-            shop.pass(TTL - MINUTE);
-            assert_eq!(shop.pay(&key), "replayed 201 paid", "{store:?}");
+            worker.pass(TTL - MINUTE);
+            assert_eq!(worker.pay(&key), "replayed 201 paid", "{store:?}");
 
-            shop.pass(2 * MINUTE);
-            assert_eq!(shop.pay(&key), late, "{store:?}");
-            assert_eq!(shop.executions(), executions, "{store:?}");
+            worker.pass(2 * MINUTE);
+            assert_eq!(worker.pay(&key), late, "{store:?}");
+            assert_eq!(worker.executions(), executions, "{store:?}");
         }
     }
 }
@@ -159,17 +157,22 @@ fn the_failure_is_stored_whatever_the_rule_releases_and_however_it_executes() {
     let detached = json!({"execution": "detached", "execute_timeout": "5s"});
     for store in STORES {
         for rule in [&releasing, &detached] {
-            let mut shop = Shop::open_with(store, json!({"execute_cluster": "executions"}), rule);
+            let mut worker =
+                WorkerWithStore::open_with(store, json!({"execute_cluster": "executions"}), rule);
             // The first request writes the failed record, and the second finds it.
             for _ in 0..2 {
-                assert_eq!(shop.pay(&key_of(START - TTL)), "424 forgotten", "{store:?}");
+                assert_eq!(
+                    worker.pay(&key_of(START - TTL)),
+                    "424 forgotten",
+                    "{store:?}"
+                );
             }
 
-            assert_eq!(shop.executions(), 0);
-            assert!(shop.proxy.host().callouts.is_empty());
-            assert_eq!(shop.proxy.count(Counter::RetainedForgotten), 1);
-            assert_eq!(shop.proxy.count(Counter::FailedReplies), 2);
-            assert_eq!(shop.proxy.gauge(Gauge::InFlight), 0);
+            assert_eq!(worker.executions(), 0);
+            assert!(worker.proxy.host().callouts.is_empty());
+            assert_eq!(worker.proxy.count(Counter::RetainedForgotten), 1);
+            assert_eq!(worker.proxy.count(Counter::FailedReplies), 2);
+            assert_eq!(worker.proxy.gauge(Gauge::InFlight), 0);
         }
     }
 }
@@ -192,9 +195,9 @@ fn each_limit_holds_to_the_second() {
         (since_start.clone(), START, "201 paid"),
         (since_start, START - 1, "424 forgotten"),
     ] {
-        let mut shop = Shop::open(Store::Embedded, &rule);
-        assert_eq!(shop.pay(&key_of(born)), expected, "{rule} {born}");
-        assert_eq!(shop.executions(), usize::from(expected == "201 paid"));
+        let mut worker = WorkerWithStore::open(Store::Embedded, &rule);
+        assert_eq!(worker.pay(&key_of(born)), expected, "{rule} {born}");
+        assert_eq!(worker.executions(), usize::from(expected == "201 paid"));
     }
 }
 
@@ -202,24 +205,24 @@ fn each_limit_holds_to_the_second() {
 fn the_margin_covers_a_fast_client_together_with_a_slow_proxy() {
     for store in STORES {
         for (lag, executions) in [(5 * MINUTE, 1), (5 * MINUTE + 5, 2)] {
-            let mut shop = Shop::open(store, &json!({}));
+            let mut worker = WorkerWithStore::open(store, &json!({}));
             // The client's clock is five minutes ahead.
             let key = key_of(START + 5 * MINUTE);
-            assert_eq!(shop.pay(&key), "201 paid");
+            assert_eq!(worker.pay(&key), "201 paid");
 
             // The record expires, and the proxy's clock falls behind. Beyond five minutes, the key
             // runs again.
-            shop.pass(TTL);
-            shop.set_clock(START + TTL + 1 - lag);
-            shop.pay(&key);
-            assert_eq!(shop.executions(), executions, "{store:?} {lag}");
+            worker.pass(TTL);
+            worker.set_clock(START + TTL + 1 - lag);
+            worker.pay(&key);
+            assert_eq!(worker.executions(), executions, "{store:?} {lag}");
         }
     }
 }
 
 #[test]
 fn only_version_7_is_a_key_in_either_case() {
-    let mut shop = Shop::open(Store::Embedded, &json!({}));
+    let mut worker = WorkerWithStore::open(Store::Embedded, &json!({}));
     let key = key_of(START);
     for other in [
         // These have version 4, a wrong variant, and no hyphens.
@@ -227,40 +230,40 @@ fn only_version_7_is_a_key_in_either_case() {
         key.replace("-9def", "-cdef"),
         key.replace('-', ""),
     ] {
-        assert_eq!(shop.pay(&other), "400 invalid-key", "{other}");
+        assert_eq!(worker.pay(&other), "400 invalid-key", "{other}");
     }
 
-    assert_eq!(shop.pay(&key.to_uppercase()), "201 paid");
-    assert_eq!(shop.executions(), 1);
+    assert_eq!(worker.pay(&key.to_uppercase()), "201 paid");
+    assert_eq!(worker.executions(), 1);
 }
 
 #[test]
 fn a_record_of_the_format_uuid_answers_under_uuid7_even_before_not_before() {
-    let mut shop = Shop::open(Store::Embedded, &json!({"key": {"format": "uuid"}}));
+    let mut worker = WorkerWithStore::open(Store::Embedded, &json!({"key": {"format": "uuid"}}));
     let key = key_of(START - TTL);
-    assert_eq!(shop.pay(&key), "201 paid");
+    assert_eq!(worker.pay(&key), "201 paid");
 
     // A new configuration finds the same records.
     let rule = json!({"key": {"format": "uuid7", "not_before": "2026-01-10T09:00:00Z"}});
-    shop.proxy = Proxy::new(&shop.memory, &configuration(&json!({}), &rule));
-    shop.set_clock(START);
-    assert_eq!(shop.pay(&key), "replayed 201 paid");
-    assert_eq!(shop.executions(), 0, "the new worker has run nothing");
+    worker.proxy = Proxy::new(&worker.memory, &configuration(&json!({}), &rule));
+    worker.set_clock(START);
+    assert_eq!(worker.pay(&key), "replayed 201 paid");
+    assert_eq!(worker.executions(), 0, "the new worker has run nothing");
 }
 
 #[test]
 fn a_key_that_has_grown_old_is_not_taken_over() {
-    let mut shop = Shop::open(Store::Embedded, &json!({"on_abandoned": "takeover"}));
+    let mut worker = WorkerWithStore::open(Store::Embedded, &json!({"on_abandoned": "takeover"}));
     let key = key_of(START);
-    shop.send(&Request::post(&key, "b"));
-    assert_eq!(shop.executions(), 1);
+    worker.send(&Request::post(&key, "b"));
+    assert_eq!(worker.executions(), 1);
 
     // The worker crashes while the request runs. The retry comes when the key is over 50 minutes old.
-    shop.proxy = shop.proxy.another();
-    shop.pass(55 * MINUTE);
-    shop.set_clock(START + 55 * MINUTE);
-    assert_eq!(shop.pay(&key), "424 forgotten");
-    assert_eq!(shop.executions(), 0, "the new worker has run nothing");
+    worker.proxy = worker.proxy.another();
+    worker.pass(55 * MINUTE);
+    worker.set_clock(START + 55 * MINUTE);
+    assert_eq!(worker.pay(&key), "424 forgotten");
+    assert_eq!(worker.executions(), 0, "the new worker has run nothing");
 }
 
 #[test]
@@ -273,68 +276,68 @@ fn a_waiter_or_a_redirected_request_is_judged_at_its_own_claim() {
 
 /// A duplicate arrives while the key is new, and waits. A 503 releases the key after 55 minutes.
 fn assert_waiter_is_too_old(store: Store) {
-    let mut shop = Shop::open(store, &json!({"in_flight": "wait"}));
+    let mut worker = WorkerWithStore::open(store, &json!({"in_flight": "wait"}));
     let request = Request::post(&key_of(START), "b");
-    let first = shop.send(&request);
-    let waiter = shop.send(&request);
+    let first = worker.send(&request);
+    let waiter = worker.send(&request);
 
-    shop.set_clock(START + 55 * MINUTE);
-    shop.proxy.respond(first, 503, "");
-    shop.set_clock(START + 56 * MINUTE);
+    worker.set_clock(START + 55 * MINUTE);
+    worker.proxy.respond(first, 503, "");
+    worker.set_clock(START + 56 * MINUTE);
 
-    assert_eq!(shop.answer(waiter), "424 forgotten", "{store:?}");
-    assert_eq!(shop.executions(), 1);
+    assert_eq!(worker.answer(waiter), "424 forgotten", "{store:?}");
+    assert_eq!(worker.executions(), 1);
 }
 
 /// A 307 releases the key after 55 minutes, and the client follows the redirect.
 fn assert_redirected_request_is_too_old(store: Store) {
-    let mut shop = Shop::open(store, &json!({"in_flight": "reject"}));
+    let mut worker = WorkerWithStore::open(store, &json!({"in_flight": "reject"}));
     let request = Request::post(&key_of(START), "b");
-    let first = shop.send(&request);
+    let first = worker.send(&request);
 
-    shop.set_clock(START + 55 * MINUTE);
-    shop.proxy.respond(first, 307, "");
-    shop.set_clock(START + 56 * MINUTE);
-    let redirected = shop.send(&request.with(":path", "/pay/"));
+    worker.set_clock(START + 55 * MINUTE);
+    worker.proxy.respond(first, 307, "");
+    worker.set_clock(START + 56 * MINUTE);
+    let redirected = worker.send(&request.with(":path", "/pay/"));
 
-    assert_eq!(shop.answer(redirected), "424 forgotten", "{store:?}");
-    assert_eq!(shop.executions(), 1);
+    assert_eq!(worker.answer(redirected), "424 forgotten", "{store:?}");
+    assert_eq!(worker.executions(), 1);
 }
 
 #[test]
 fn an_old_key_does_not_run_unprotected() {
     let top = json!({"on_store_error": "allow"});
-    let mut shop = Shop::open_with(Store::Redis, top, &json!({}));
-    shop.redis.is_down = true;
+    let mut worker = WorkerWithStore::open_with(Store::Redis, top, &json!({}));
+    worker.redis.is_down = true;
 
-    let old = shop.send(&Request::post(&key_of(START - TTL), "b"));
-    let new = shop.send(&Request::post(&key_of(START), "b"));
+    let old = worker.send(&Request::post(&key_of(START - TTL), "b"));
+    let new = worker.send(&Request::post(&key_of(START), "b"));
     // Within this second, the worker gives up on Redis.
-    shop.set_clock(START + 1);
+    worker.set_clock(START + 1);
 
-    assert_eq!(shop.answer(old), "503 store-unavailable");
-    assert_eq!(shop.answer(new), "forwarded");
-    assert_eq!(shop.executions(), 1);
+    assert_eq!(worker.answer(old), "503 store-unavailable");
+    assert_eq!(worker.answer(new), "forwarded");
+    assert_eq!(worker.executions(), 1);
 }
 
 #[test]
 fn a_body_that_arrives_while_the_failure_is_written_is_not_forwarded() {
-    let mut shop = Shop::open(Store::Remote, &json!({"fingerprint": {"body": false}}));
-    let id = shop.proxy.begin(&Request::post(&key_of(START - TTL), ""));
+    let mut worker = WorkerWithStore::open(Store::Remote, &json!({"fingerprint": {"body": false}}));
+    let id = worker.proxy.begin(&Request::post(&key_of(START - TTL), ""));
     // The store grants the claim. The key is too old, so the worker writes a failed record, which the
     // store confirms only in `serve`.
-    shop.proxy.answer_from(&mut shop.remote);
-    shop.proxy.request_body(id, "b", MORE_FOLLOWS);
-    shop.proxy.request_trailers(id, &[("x-sum", "1")]);
-    assert_eq!(shop.answer(id), "held");
+    worker.proxy.answer_from(&mut worker.remote);
+    worker.proxy.request_body(id, "b", MORE_FOLLOWS);
+    worker.proxy.request_trailers(id, &[("x-sum", "1")]);
+    assert_eq!(worker.answer(id), "held");
 
-    shop.serve();
-    assert_eq!(shop.answer(id), "424 forgotten");
-    assert_eq!(shop.executions(), 0);
+    worker.serve();
+    assert_eq!(worker.answer(id), "424 forgotten");
+    assert_eq!(worker.executions(), 0);
 }
 
 #[test]
-fn of_a_key_in_several_parts_the_latest_time_counts() {
+fn a_key_in_several_parts_is_as_old_as_its_newest_part() {
     let rule =
         json!({"key": {"from": [{"all": [{"header": "idempotency-key"}, {"body": "/id"}]}]}});
     let (old, future) = (START - TTL, START + TTL);
@@ -344,23 +347,23 @@ fn of_a_key_in_several_parts_the_latest_time_counts() {
         (old, old, "424 forgotten"),
         (START, future, "400 invalid-key"),
     ] {
-        let mut shop = Shop::open(Store::Embedded, &rule);
+        let mut worker = WorkerWithStore::open(Store::Embedded, &rule);
         let body = json!({"id": key_of(in_body)}).to_string();
         let request = Request::post(&key_of(in_header), body);
-        let id = shop.send(&request.with("content-type", "application/json"));
-        assert_eq!(shop.answer(id), expected);
-        assert_eq!(shop.executions(), usize::from(expected == "forwarded"));
+        let id = worker.send(&request.with("content-type", "application/json"));
+        assert_eq!(worker.answer(id), expected);
+        assert_eq!(worker.executions(), usize::from(expected == "forwarded"));
     }
 }
 
 #[test]
 fn shadow_mode_only_counts() {
     for store in STORES {
-        let mut shop = Shop::open(store, &json!({"mode": "shadow"}));
+        let mut worker = WorkerWithStore::open(store, &json!({"mode": "shadow"}));
         // The two old keys would get 424, the new one would run, and the one from the future is
         // invalid.
         for born in [START - TTL, START - TTL, START, START + TTL] {
-            assert_eq!(shop.pay(&key_of(born)), "201 paid");
+            assert_eq!(worker.pay(&key_of(born)), "201 paid");
         }
 
         let counters = [
@@ -369,7 +372,7 @@ fn shadow_mode_only_counts() {
             Counter::ShadowRejected,
         ];
         assert_eq!(
-            counters.map(|counter| shop.proxy.count(counter)),
+            counters.map(|counter| worker.proxy.count(counter)),
             [2, 1, 1],
             "{store:?}"
         );

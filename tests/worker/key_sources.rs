@@ -1,10 +1,8 @@
 //! Keys that are not in the key's header: `key.from`.
 //!
-//! That setting lists *sources*, such as a header or a place in the body. `all` makes one key of
-//! several values. A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the
-//! clients and the service. An outcome is `held` (in the filter), `forwarded` (to the service), or
-//! what the client got. A request with a known key is a replay, `409 in-flight` or `422 mismatch`,
-//! so each of those shows that the same key was found.
+//! That setting lists sources, such as a header or a place in the body, and `all` makes one key of
+//! several values. A replay, `409 in-flight` and `422 mismatch` each show that the filter found the
+//! same key as before.
 
 use idempotency::metrics::Counter;
 use serde_json::{Value, json};
@@ -86,8 +84,8 @@ fn assert_key_is_found_in_shadow_mode(from: &Value, request: &Request) {
     );
 }
 
-/// A `CloudEvent` is identified by its source and its ID. They are in headers (*binary mode*), or
-/// else in a JSON body (*structured mode*).
+/// A `CloudEvent` is identified by its source and its ID. They are in headers (binary mode), or
+/// else in a JSON body (structured mode).
 fn cloud_events() -> Value {
     json!([
         {"all": [{"header": "ce-source"}, {"header": "ce-id"}]},
@@ -252,7 +250,7 @@ fn shadow_counts_by_the_key_in_the_body() {
 
 /// Reading from Envoy is the main cost of a request, so the test counts the filter's reads.
 #[test]
-fn a_key_in_a_header_takes_no_more_calls_than_ever() {
+fn a_header_in_key_from_needs_no_extra_host_calls() {
     let reads = |rule: Value| {
         let mut proxy = with_rule(rule);
         let first = proxy.post("k", r#"{"a":1}"#);

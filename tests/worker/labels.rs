@@ -1,8 +1,5 @@
 //! `labels`: the values of a request that its record keeps for operators, such as the path or an
 //! order's ID. The label `error` keeps the start of a failed response.
-//!
-//! A `Proxy` simulates one Envoy worker. The test plays its remote store: `next_request` takes the
-//! worker's next operation, and `answer` replies. Requests are `POST /pay` of the caller alice.
 
 use idempotency::record::Reason;
 use idempotency::request::labels::{MAX_LABELS_BYTES, MAX_VALUE_BYTES};
@@ -282,7 +279,7 @@ fn no_error_is_stored_without_its_label() {
     assert_eq!(error_of(json!({}), json!(["key"]), 500, b"oops"), None);
 }
 
-/// To *seal* is to encrypt. A sealed value begins with the ID of its encryption key, here `1`.
+/// A sealed value begins with the ID of its encryption key, here `1`.
 #[test]
 fn protect_seals_the_labels_and_the_error() {
     let top = json!({"protect": {"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"}});

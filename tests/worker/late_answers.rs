@@ -1,12 +1,8 @@
 //! `respond_timeout`: a client that has waited too long is told to retry, while its detached
 //! execution goes on.
 //!
-//! The *first limit* is the client's `respond_timeout`, 2 s. The *second limit* is the execution's
-//! `execute_timeout`, 10 s. `KINDS` are the two kinds of detached execution.
-//!
-//! A `Proxy` simulates one Envoy worker on a virtual clock. `post(key, body)` sends a payment, whose
-//! outcome is `held` until it is answered, and `retry(body)` sends one with the key `k`.
-//! `finish_execution` is the service's answer, and `runs` counts the executions.
+//! The first limit is the client's `respond_timeout`, 2 s. The second limit is the execution's
+//! `execute_timeout`, 10 s.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::StoreError;

@@ -1,9 +1,5 @@
 //! A configured limit is usable: traffic gets at least nine tenths of it. The filter keeps some room
 //! back so that one caller can't take everything, which is why a test may accept less than all.
-//!
-//! A `Target` is a simulated Envoy worker with the store `EMBEDDED` or `REDIS`. `Target::new` takes
-//! the section `limits` and settings of the rule. Its `send` returns the request's ID and its
-//! outcome: `forwarded` if it runs, `held` if it waits, or what the client got.
 
 use std::ops::{Range, RangeInclusive};
 

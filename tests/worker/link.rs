@@ -1,13 +1,5 @@
 //! Records in Redis. The worker sends its operations on one stream that stays open, which the
-//! simulation calls a *pipe*. The store's timeout is 250 ms.
-//!
-//! A `Proxy` simulates one Envoy worker on a virtual clock. `post(key, body)` sends a payment. Its
-//! outcome is `held` (in the filter), `forwarded` (to the service), or what the client got.
-//!
-//! The fake Redis is silent during `proxy.pass`, and answers in `redis.serve` and `redis.pass`.
-//! `redis.retry` sends a payment with the key `k`, and serves it. Serving has three steps that a
-//! test can take itself: `take` removes commands from the pipe, `answer` carries them out, and
-//! `receive_from` delivers the replies.
+//! simulation calls a pipe. The store's timeout is 250 ms.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;

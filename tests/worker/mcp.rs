@@ -1,10 +1,7 @@
-//! The shipped rule (*recipe*) for the Model Context Protocol. A retry has a new JSON-RPC id, and a
-//! call may take several *rounds*: the server asks a [`QUESTION`], and the client repeats the call
-//! with its answer.
+//! The recipe for the Model Context Protocol. A retry has a new JSON-RPC id, and a call may take
+//! several rounds: the server asks a [`QUESTION`], and the client repeats the call with its answer.
 //!
-//! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
-//! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
-//! `replayed`, or gets the named refusal. Every call has the key `k`, and the first has the id 1.
+//! Every call has the key `k`, and the first has the id 1.
 
 use idempotency::worker::host::StreamId;
 use serde_json::{Value, json};
@@ -310,7 +307,7 @@ fn a_refusal_has_the_id_of_its_request_and_advises_no_new_key() {
 }
 
 #[test]
-fn a_record_of_the_earlier_recipe_is_replayed() {
+fn a_record_of_an_earlier_fingerprint_spec_is_replayed() {
     // Release 0.3.0 had these two fingerprints, which the recipe lists under `previous`.
     for authority in [json!(true), json!("host")] {
         let fingerprint =

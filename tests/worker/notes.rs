@@ -1,10 +1,8 @@
-//! A worker lists failed and abandoned records for operators. An error in that affects no request.
+//! A worker lists failed and abandoned records for operators. If that fails, no request is
+//! affected.
 //!
-//! The *ring* is a list in Redis of the records that have failed or got 424, which spares operators
-//! a scan. A *note* is one command that adds store keys to it, and `redis.notes` has the keys of
-//! each. A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients
-//! and the service. The fake Redis answers only in its own `serve`, `retry` and `pass`, so
-//! `proxy.pass` is time in which it is silent. `redis.retry` sends a payment with the key `k`.
+//! The records that have failed or got 424 are listed in a ring buffer in Redis, which spares
+//! operators a scan. A note is one command that adds store keys to the ring.
 
 use idempotency::metrics::{Counter, Gauge};
 use serde_json::json;

@@ -1,11 +1,7 @@
 //! How an execution ended, and what becomes of its claim.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. `execute(status, body)` runs the payment with the key `k` and the body `b`,
-//! and gives it that response. A retry that is `forwarded` runs again. `respond_as` makes a
-//! response with Envoy's report of who made it (`via_upstream` is the service) and after how many
-//! attempts. By default, an unknown outcome or a 500 fails the key, and 429 and 503 release it.
+//! In Envoy's response code details, `via_upstream` means that the service made the response. By
+//! default, an unknown outcome or a 500 fails the key, and 429 and 503 release it.
 
 use idempotency::metrics::{Counter, Gauge};
 use serde_json::json;
@@ -214,7 +210,7 @@ fn once_a_not_processed_status_was_seen_a_cut_off_changes_nothing() {
     assert_eq!(proxy.retry("b"), "forwarded");
 }
 
-/// A *sidecar* is a second Envoy in front of the service. It answers 503 with this text if the
+/// A sidecar Envoy in front of the service answers 503 with this text if the
 /// connection breaks after it has sent the request, which may therefore have run.
 const LOST_REQUEST_TEXT: &str = "upstream connect error or disconnect/reset before headers. reset reason: connection termination";
 

@@ -1,11 +1,9 @@
 //! Many requests, large responses, stalls and outages between a simulated Envoy worker (`Proxy`)
 //! and Redis.
 //!
-//! A `Path` is the network between them, with a bandwidth and a delay. Nothing moves on it except
-//! in `path.pass` and `pass_until`, and `stall` stops Redis for a time. The store's timeout is 250
-//! ms, and a lease lasts 60 s. A large response is written in two steps: first its outcome, and
-//! then its bytes, the *upload*. An outcome is `forwarded` (to the service), or what the client
-//! got.
+//! Nothing moves on the network between them except in `path.pass` and `pass_until`. The store's
+//! timeout is 250 ms, and a lease lasts 60 s. A large response is written in two steps: first its
+//! outcome is stored, and then its bytes are uploaded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

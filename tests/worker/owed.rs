@@ -1,11 +1,7 @@
-//! A worker *owes* a final write that the store has not taken. The write waits in the outbox, and
-//! is retried by the worker or its successor.
+//! A final write that the store has not taken waits in the outbox, and is retried by the worker or
+//! its successor.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. The fake Redis answers only in its own `retry` and `pass`. `retry` sends a payment with
-//! the key `k`. `die_at(0)` makes the embedded store fail until `reset`. `another` creates a second
-//! worker in the same Envoy, and `end` stops one, which *spills* its outbox into the shared memory.
-//! A lease lasts 60 s by default.
+//! A worker that ends spills its outbox into shared data. A lease lasts 60 s by default.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::CalloutError;
@@ -182,7 +178,7 @@ fn leave_a_claim_between_two_passes(proxy: &mut Proxy, key: &str) {
 
 /// The new worker gets no request before the final retry. Its timer alone makes it send the write.
 #[test]
-fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
+fn a_replaced_workers_outbox_reaches_its_successor_without_any_request() {
     for is_refused in [false, true] {
         let (mut old, mut redis) = on_redis(json!({}), json!({"commit": "after_response"}));
         let mut new = old.another();
@@ -220,7 +216,7 @@ fn what_a_replaced_worker_owes_reaches_its_successor_without_any_request() {
 /// Envoy's main thread runs the filter too (`main`), but cannot connect to Redis. It must leave the
 /// spilled write in the shared memory for `new`, which can.
 #[test]
-fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
+fn a_worker_that_cannot_reach_redis_leaves_spilled_writes_to_another_worker() {
     let (mut old, mut redis) = on_redis(json!({}), json!({}));
     let (mut main, mut new) = (old.another(), old.another());
     main.host().refused = vec![Call::Callout(CalloutError::Unreachable)];
@@ -239,7 +235,7 @@ fn a_worker_that_does_not_reach_redis_leaves_what_is_owed_to_another() {
 
 /// `old` and `renamed` reach one Redis under two cluster names, and `stranger` has another Redis.
 #[test]
-fn what_is_owed_follows_a_renamed_cluster_and_never_goes_to_another_redis() {
+fn spilled_writes_follow_a_renamed_cluster_and_never_go_to_another_redis() {
     let rule = json!({"lock_ttl": "3s", "commit": "after_response"});
     // `renamed` and `stranger` are created before `old` and outlive it, as when a canary listener
     // is added and then removed.

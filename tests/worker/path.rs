@@ -1,9 +1,9 @@
 //! A model of the network between a worker and Redis: a bandwidth, a delay, and a backlog in each
 //! direction. The tests in `overload.rs` use it.
 //!
-//! A *pipe* is one stream of the worker to Envoy's `redis_proxy`. All pipes share the path, as they
-//! share its connection. What a closed pipe has sent still takes its turn. Times in `f64` are
-//! milliseconds of the virtual clock.
+//! A pipe is one stream from the worker to Envoy's `redis_proxy`. All pipes share the path, because
+//! they share that proxy's connection. What a closed pipe has sent is still delivered in order.
+//! Times in `f64` are milliseconds of the virtual clock.
 
 use std::collections::VecDeque;
 use std::ops::Range;

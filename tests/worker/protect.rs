@@ -1,10 +1,5 @@
-//! `protect`: stored responses are encrypted (*sealed*), fingerprints are keyed, and the encryption
+//! `protect`: stored responses are sealed (encrypted), fingerprints are keyed, and the encryption
 //! keys can change without a second execution.
-//!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. Its *shared data* is the memory that Envoy's workers share, where the embedded store
-//! lives. A remote store answers one operation in each `answer_from`. `claim_from` sends a payment
-//! with the key `k`, and has its claim answered. `store.0` is its map of records.
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
@@ -97,7 +92,7 @@ fn shared_data_has_no_byte_of_a_response_and_a_retry_gets_all_of_it() {
 
 /// Failed writes wait in the outbox, and spill to shared data when the worker stops.
 #[test]
-fn neither_the_outbox_nor_what_it_leaves_has_a_byte_of_a_response() {
+fn neither_the_outbox_nor_its_spill_has_a_byte_of_a_response() {
     let mut old = Proxy::with_remote_store(&Memory::default(), &sealing());
     let mut store = ReferenceStore::default();
 

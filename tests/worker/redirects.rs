@@ -1,11 +1,5 @@
-//! Redirects. Either the client follows one, with its key. Or Envoy follows it, and sends the
-//! request through the filter again: that second *pass* adopts the claim of the first.
-//!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. `redirect` ends a pass, and returns the request of the next. A remote store
-//! answers one operation in each `answer_from`. `claim_from` sends a payment with the key `k`, and
-//! has its claim answered.
+//! Redirects. Either the client follows a redirect, with the same key, or Envoy follows it and
+//! sends the request through the filter again. That second pass adopts the claim of the first.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::store::redis::Answer;
@@ -174,7 +168,7 @@ fn the_next_pass_adopts_the_claim() {
 /// A 503 normally releases the key. In a second pass it doesn't, because the first pass has already
 /// reached the service.
 #[test]
-fn what_the_last_pass_did_not_do_does_not_give_the_first_back() {
+fn a_503_after_an_internal_redirect_does_not_release_the_claim() {
     // The 503 comes from the service, or from Envoy, which found no host to send the request to.
     for made in [("via_upstream", Some(1)), ("no_healthy_upstream", None)] {
         let mut proxy = proxy();

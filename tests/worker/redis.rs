@@ -1,10 +1,10 @@
 //! A fake Redis for a simulated worker (`Proxy`). It speaks the protocol of the filter's Lua
 //! scripts, but applies the record rules in Rust. Its public fields switch faults on.
 //!
-//! Nothing happens by itself: [`Redis::take`] removes commands from the worker's stream (a *pipe*),
+//! Nothing happens by itself: [`Redis::take`] removes commands from the worker's stream,
 //! [`Redis::answer`] carries them out, and [`Redis::serve`] does both and delivers the replies. A
-//! large response is written as an *upload*: first its outcome, then its parts. A *note* adds keys
-//! to the ring, the list of open records. A *probe* asks whether a record has a given owner.
+//! large response is uploaded in steps: first its outcome, then its parts. A note adds keys to the
+//! ring of open records. A probe asks whether a record has a given owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -1,10 +1,4 @@
 //! The form of refusals: what SDKs and browsers read, and the statuses and formats of a rule.
-//!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. Its rule covers every POST. `begin` sends only a request's head, `pass` advances the
-//! clock, and `execute(status, body)` runs the payment with the key `k` and the body `b`. A
-//! `Target` is such a worker for one of the `SETTINGS`: each store, with inline and with detached
-//! execution.
 
 use serde_json::{Value, json};
 use simulation::proxy::{Call, Memory, Message, Proxy, Request};
@@ -395,7 +389,7 @@ fn a_replay_without_cors_headers_of_its_own_gets_the_rules() {
     }
 }
 
-/// Sends a request through two Envoys in a row (*hops*), of which the inner one refuses it. Returns
+/// Sends a request through two Envoys in a row, of which the inner one refuses it. Returns
 /// what the client gets.
 fn through(outer: &mut Proxy, inner: &mut Proxy) -> String {
     let id = outer.post("k", "b");

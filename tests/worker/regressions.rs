@@ -1,13 +1,12 @@
 //! Stalls, outages and replaced workers, which must neither lose an execution nor run it twice.
 //!
-//! A `Proxy` simulates one Envoy worker, and `another` creates a second with the same clock. `pass`
-//! advances that clock and runs only this worker's timer, so `pass(Duration::ZERO)` lets a worker
-//! catch up, and `memory.pass` runs none. The fake Redis answers a worker only in its own `serve`,
-//! `retry` and `pass`. `retry` sends a payment with the key `k`.
+//! `proxy.pass` advances the shared clock and runs only that worker's timer, so
+//! `pass(Duration::ZERO)` lets a worker catch up. `memory.pass` runs no timer. Dropping a worker
+//! crashes it, and `end` stops it gracefully.
 //!
 //! A lease lasts 60 s by default, and is renewed after a third. A worker takes over only if its
 //! store has been answering it. So a test often sends an unrelated payment, with the key `another`,
-//! through the worker that might take over. `drop` crashes a worker, and `end` stops it in order.
+//! through the worker that might take over.
 
 use std::time::Duration;
 

@@ -1,12 +1,5 @@
 //! What happens to a request before its claim.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. An outcome is `held` (in the filter), `forwarded` (to the service), or what
-//! the client got. `begin` sends only a request's head, and `pass` advances the clock.
-//! `execute(status, body)` runs the payment with the key `k` and the body `b`, and gives it that
-//! response.
-//!
 //! The rule `payments` covers every POST, and its caller is `x-account-id`. By default, a body may
 //! pause for 15 s (`body_timeout`) and take 60 s in all (`body_deadline`).
 
@@ -414,7 +407,7 @@ fn a_callback_about_a_stream_that_closed_does_nothing() {
 }
 
 #[test]
-fn configurations_with_other_rules_on_one_table_are_warned() {
+fn changing_the_rules_of_a_shared_table_logs_a_warning() {
     let memory = Memory::default();
     let named =
         |name: &str| Proxy::new(&memory, &configuration(&json!({}), &json!({"name": name})));

@@ -1,14 +1,7 @@
 //! What is kept of a response, and when its end reaches the client.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. `execute(status, body)` runs the payment with the key `k` and the body `b`,
-//! and gives it that response.
-//!
-//! "Lines" are header lines, and a *capture* is the filter's copy of a response. The end of a
-//! response waits until its record is written. A remote store answers one operation in each
-//! `answer_from`. `claim_from` sends a payment with the key `k`, and has its claim answered. A
-//! `Target` is a worker with the given `limits`, and `payment(n)` has a key of its own.
+//! The filter captures a copy of a response, and holds back the response's end until its record is
+//! written.
 
 use idempotency::metrics::Counter;
 use serde_json::json;

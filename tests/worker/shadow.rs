@@ -1,12 +1,6 @@
 //! `mode: shadow`: everything passes, and what `enforce` would have done is counted.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. An outcome is `held` (in the filter), `forwarded` (to the service), or what
-//! the client got. `execute(status, body)` runs the payment with the key `k` and the body `b`, and
-//! gives it that response. The counters whose names begin with `Shadow` say what a request would
-//! have got. A remote store acts only in `answer_from` (one operation), `serve_from` (all) and
-//! `claim_from` (a payment with the key `k`, and its claim). `payment(n)` has a key of its own.
+//! The counters whose names begin with `Shadow` say what a request would have got.
 
 use std::time::Duration;
 
@@ -303,7 +297,7 @@ fn shadow_traffic_that_fills_its_table_leaves_enforced_rules_all_of_theirs() {
 }
 
 /// The end of a warning that advises the operator to add 409 to `release_statuses`. In the tests'
-/// names, an error is *named* if the log has this warning.
+/// names, an error is named if the log has this warning.
 const ADVICE: &str = "status 409. If such a request has no effect, set release_statuses: [401, 407, 408, 409, 421, 425, 429, 501, 503]";
 
 fn has_advice(proxy: &mut Proxy) -> bool {

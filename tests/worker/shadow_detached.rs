@@ -1,11 +1,9 @@
-//! Shadow mode under a detached rule: what it counts is what `enforce` does with a request that
-//! outlives its client.
+//! Shadow mode under a detached rule counts what `enforce` would do with a request that outlives
+//! its client.
 //!
-//! A `Proxy` simulates one Envoy worker. In shadow mode every request runs inline, so the filter
-//! can't see the end of one whose client leaves, and has to infer it. `KINDS` are the two kinds of
-//! detached execution: through the execution listener, and directly to the service. Every payment
-//! has the key `k`, and `execute_timeout` is 10 s. `ShadowUnchecked` counts what the filter could
-//! not judge.
+//! In shadow mode every request runs inline, so the filter can't see how a request ends if its
+//! client leaves, and has to infer that. `ShadowUnchecked` counts what the filter could not judge.
+//! Here `execute_timeout` is 10 s.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
@@ -181,7 +179,7 @@ fn a_retry_that_fails_casts_doubt_on_a_first_try_whose_end_was_not_seen() {
 /// The route's timeout ends the request, which a detached execution might have finished. The retry
 /// counts as a replay, and also as unchecked.
 #[test]
-fn what_follows_a_timeout_of_the_route_is_unknown() {
+fn a_retry_after_a_route_timeout_is_counted_as_unchecked() {
     let mut proxy = in_shadow(Kind::Listener);
     let first = proxy.post("k", "b");
     proxy.respond_as(first, ("response_timeout", Some(1)), 504);

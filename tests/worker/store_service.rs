@@ -1,11 +1,9 @@
-//! The worker's side of a stream (a *pipe*) to the store service, which stands between the filter
-//! and its store.
+//! The worker's side of a stream to the store service, which stands between the filter and its
+//! store.
 //!
-//! An instance of the service sends a *greeting* before it takes commands, and a *farewell* when it
-//! shuts down. The worker then *moves* to a new stream. A `Proxy` simulates the worker, and the
-//! fake Redis plays the service: it answers only in its own `serve` and `pass`, and `take` removes
-//! what the worker has sent. The store's timeout is 250 ms. An outcome is `held` (in the filter),
-//! `forwarded` (to the service), or what the client got.
+//! An instance of the store service sends a greeting before it takes commands, and a farewell when
+//! it shuts down. The worker then moves to a new stream. The fake Redis plays the store service,
+//! and the store's timeout is 250 ms.
 
 use idempotency::store::redis::service::{FAREWELL, GREETING, NOT_WRITTEN, status};
 use idempotency::worker::host::PipeId;

@@ -1,9 +1,6 @@
 //! An error that asks for a retry is replayed by default, and the operator is told.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. It is `forwarded` if it runs again. By default, 2xx and 409 are stored, 429
-//! and 503 release the key, and 500 fails it.
+//! By default, 2xx and 409 are stored, 429 and 503 release the key, and 500 fails it.
 
 use idempotency::metrics::Counter;
 use serde_json::json;

@@ -1,8 +1,4 @@
 //! HTTP responses with trailers are kept whole.
-//!
-//! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
-//! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
-//! `replayed`, or gets the named refusal.
 
 use idempotency::http::headers::HeaderBlock;
 use serde_json::{Value, json};

@@ -1,12 +1,5 @@
-//! The response of a request that may have taken effect says so, whatever its status is: it is
-//! *marked* with `Idempotent-Outcome: unknown`.
-//!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. It is `forwarded` if it runs again. `respond_as` makes a response with
-//! Envoy's report of who made it (`via_upstream` is the service) and after how many attempts. In a
-//! detached execution, `finish_execution` is the service's answer, and `runs` counts the
-//! executions.
+//! If a request may have taken effect, its response is marked with `Idempotent-Outcome: unknown`,
+//! whatever its status is.
 
 use idempotency::worker::host::StreamId;
 use serde_json::json;

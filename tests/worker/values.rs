@@ -1,10 +1,8 @@
 //! `fingerprint`: when two requests with one key are the same. With `as: value`, a JSON body or a
-//! form is compared by its meaning. One that can't be parsed *falls back* to its bytes.
+//! form is compared by its meaning. A body that can't be parsed is compared by its bytes.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. The same request gets `replayed 200 x`, and another gets `422 mismatch`. A *spec* is
-//! one setting of `fingerprint`, and `previous` lists other specs whose records are still
-//! recognized.
+//! The same request gets `replayed 200 x`, and a different request gets `422 mismatch`. `previous`
+//! lists earlier specs, whose records are still recognized.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::host::StreamId;
@@ -202,7 +200,7 @@ fn only_the_included_values_count() {
 /// that is easy to miss, such as an absent field, a position or a type, so the second gets 422.
 #[test]
 #[rustfmt::skip]
-fn no_two_bodies_are_the_same_for_what_they_lack() {
+fn missing_or_excluded_values_do_not_make_different_bodies_equal() {
     const FORM: &str = "application/x-www-form-urlencoded";
     for (body, content_type, first, other) in [
         (json!({"include": ["/amount"]}), JSON, r#"[{"amount":1}]"#, r#"[{"amount":500}]"#),

@@ -1,9 +1,6 @@
 //! Duplicates under `in_flight: wait`.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. `post(key, body)` sends a payment, and `retry(body)` sends one with the key `k` and
-//! returns its outcome. An outcome is `held` (in the filter), `forwarded` (to the service), or what
-//! the client got. `pass` advances the clock. At most two duplicates may wait, each for 10 s.
+//! At most two duplicates may wait, each for 10 s.
 
 use idempotency::metrics::Counter;
 use serde_json::json;
@@ -37,7 +34,7 @@ fn a_duplicate_that_waits_gets_the_replay() {
 }
 
 #[test]
-fn a_duplicate_waits_no_longer_than_it_may() {
+fn a_duplicate_stops_waiting_at_its_timeout() {
     let mut proxy = proxy();
     proxy.post("k", "b");
     let duplicate = proxy.post("k", "b");
@@ -65,7 +62,7 @@ fn a_duplicate_that_waits_may_become_the_one_that_executes() {
 }
 
 #[test]
-fn no_more_duplicates_wait_than_may_and_places_come_back() {
+fn waiting_duplicates_are_limited_and_free_their_places_on_disconnect() {
     let mut proxy = proxy();
     proxy.post("k", "b");
     let waiters = [proxy.post("k", "b"), proxy.post("k", "b")];

@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_no_value() {
+    fn a_truncated_multipart_form_has_no_canonical_form() {
         let whole = format!("--b\r\n{AMOUNT}\r\n--b--");
         assert!(canonical("multipart/form-data; boundary=b", &whole).is_ok());
 

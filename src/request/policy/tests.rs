@@ -173,7 +173,7 @@ fn no_spelling_of_a_path_leads_past_a_rule_in_force() {
 }
 
 #[test]
-fn an_exception_is_no_wider_than_it_is_written() {
+fn a_rule_that_is_off_matches_paths_only_as_written() {
     let off = |path: PathMatcher| {
         named("off", |rule| {
             rule.matcher.path = path.into_strict();

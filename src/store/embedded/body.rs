@@ -143,7 +143,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_stamped_is_what_is_taken(response in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn a_marked_response_round_trips(response in proptest::collection::vec(any::<u8>(), 0..200)) {
             let (value, mark) = value(&response, 7);
             prop_assert_eq!(value.len(), response.len() + MARK_BYTES);
             prop_assert_eq!(take_response(value, &mark), Some(response));

@@ -286,7 +286,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_sealed_is_what_is_read((mut bucket, entries) in any_bucket()) {
+        fn an_encoded_bucket_round_trips((mut bucket, entries) in any_bucket()) {
             let read = Bucket::read(bucket.encode_next_version().to_vec(), WAYS).unwrap();
             prop_assert_eq!((read.next_version(), read.granted), (2, 7));
             prop_assert_eq!(read.entries().map(|(_, entry)| entry).collect::<Vec<_>>(), entries);

@@ -17,7 +17,7 @@
 //! its removal.
 //!
 //! **Complete** loads the entry's slot, which the worker remembers from the claim; loads the
-//! bucket; swaps the slot; swaps the bucket. The slot is read *before* the bucket confirms
+//! bucket; swaps the slot; swaps the bucket. The slot is read before the bucket confirms
 //! ownership, so a worker that publishes a body there later has changed the slot in between, and a
 //! stale owner's swap fails. **A replay** loads bucket, then slot, and takes the bytes only if
 //! their mark is the entry's (tag, owner, generation, length, checksum). If not, it rereads the

@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn it_asks_at_once_and_then_from_time_to_time_and_says_what_is_news() {
+    fn the_watch_asks_at_once_and_then_periodically_and_reports_only_changes() {
         let at = |seconds: u64| Timestamp::from_millis(seconds * 1_000);
         let mut watch = EvictionWatch::new(Duration::from_secs(600));
 
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn on_a_cluster_it_asks_in_every_range_even_if_a_server_is_silent() {
+    fn on_a_cluster_the_watch_asks_every_range_even_if_a_server_is_silent() {
         const SILENT_RANGE: usize = 20;
         const EVICTING_RANGE: usize = 40;
 

@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_told_apart() {
+    fn each_cause_has_a_distinct_name() {
         let words: std::collections::BTreeSet<&str> =
             Cause::ALL.iter().map(|cause| cause.as_str()).collect();
         assert_eq!(words.len(), Cause::ALL.len());

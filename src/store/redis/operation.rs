@@ -434,7 +434,7 @@ mod tests {
 
     // Nothing but what a script says is an answer.
     #[test]
-    fn another_shape_is_no_answer() {
+    fn a_reply_of_an_unexpected_shape_is_a_fault() {
         let unexpected = Err(Fault::Unavailable(Cause::UnexpectedReply));
         for value in [
             vec![],

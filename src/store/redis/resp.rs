@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_resp_is_malformed() {
+    fn invalid_resp_is_malformed() {
         for bytes in [
             &b"HTTP/1.1 400 Bad Request\r\n"[..],
             b"<html>",
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_depth_nor_lengths_cost_anything() {
+    fn deep_nesting_and_huge_lengths_are_not_decoded() {
         assert_eq!(
             decode(&b"*1\r\n".repeat(1_000_000)),
             Err(DecodeError::Malformed)

@@ -1,8 +1,6 @@
 //! The control header passes between the service and the filter only.
 //!
-//! With this header, `CONTROL`, the service tells the filter what to do with the record. A `Setup`
-//! is a simulated worker whose rule has it, and `Setup::each` gives one for each store and kind of
-//! execution. `assert_retry` sends the key `k` again, and checks its answer and the number of runs.
+//! With this header, `CONTROL`, the service tells the filter what to do with the record.
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;

@@ -1,8 +1,4 @@
-//! How long a record lives whose service has asked for a `ttl`.
-//!
-//! The service asks in the header `CONTROL`, in seconds. A `Setup` is a simulated worker, and
-//! `Setup::each` gives one for each store and kind of execution. `skip` moves the clock by seconds.
-//! `assert_retry` sends the key again, and checks its answer and the number of runs.
+//! How long a record lives when the service asks for a `ttl`, in seconds, in its control header.
 
 use idempotency::metrics::{Counter, Gauge};
 use serde_json::json;

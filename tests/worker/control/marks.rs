@@ -1,8 +1,7 @@
 //! Only the service can set the mark of `not_processed`.
 //!
 //! The mark is a response header by which the service says that it has done nothing, so that the
-//! key is released. A `Setup` is a simulated worker, and `Setup::each` gives one for each store and
-//! kind of execution. `assert_retry` sends the key again, and checks its answer.
+//! key is released.
 
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};

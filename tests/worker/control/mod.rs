@@ -1,8 +1,7 @@
 //! The fixture for the tests in which the service says what becomes of its record. It does so in
 //! the response header that `control` names, or in the one that `not_processed` names.
 //!
-//! Each [`Setup`] has a simulated Envoy worker (`Proxy`), and the test plays the client and the
-//! service. Every request is the same payment, with the key `k`. "Lines" are header lines.
+//! Every request is the same payment, with the key `k`.
 
 mod hidden;
 mod lifetimes;

@@ -1,10 +1,6 @@
 //! When the outcome that a service states in its control header counts, and when it doesn't.
 //!
-//! `Setup::each` gives a simulated worker for each store and each kind of execution, under a rule
-//! that obeys the header `CONTROL`. `execute(status, control)` runs a payment whose response has
-//! that header and the body `it`. `assert_retry(expected, case)` checks that the retry `runs`, or
-//! gets that answer. Without the header, a 500 fails the key, 307 and 503 release it, and 200 and
-//! 409 are replayed.
+//! Without the header, a 500 fails the key, 307 and 503 release it, and 200 and 409 are replayed.
 
 use idempotency::metrics::Counter;
 use serde_json::json;
@@ -129,7 +125,7 @@ fn a_rule_without_the_setting_neither_obeys_nor_removes_the_header() {
     );
 }
 
-/// `not_processed` names a header, the *mark*, with which the service says that it did nothing.
+/// `not_processed` names a header with which the service says that it did nothing.
 #[test]
 fn the_mark_of_not_processed_releases_all_but_a_success_and_reaches_the_client() {
     let rule = json!({"not_processed": {"header": "Stripe-Should-Retry", "value": "true"},
@@ -215,7 +211,7 @@ fn headers_of_a_refusal() -> Vec<(String, String)> {
 /// A second filter, nearer to the service, refuses the request. A control header on that refusal
 /// does not come from the service, so it is ignored.
 #[test]
-fn the_refusal_of_an_inner_filter_is_not_the_services_word() {
+fn an_inner_filters_refusal_does_not_count_as_a_stated_outcome() {
     let refusal = headers_of_a_refusal();
     let marks: Vec<_> = refusal
         .iter()

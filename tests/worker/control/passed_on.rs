@@ -1,8 +1,8 @@
-//! A service calls another protected service, and passes on the refusal of that call's *inner* filter.
+//! A service calls another protected service, and passes on a refusal from that service's filter,
+//! the inner filter.
 //!
-//! Only a refusal of the very request that the outer filter has forwarded proves that nothing ran.
-//! A `Setup` is the outer filter, and `Setup::each` gives one for each store and kind of execution.
-//! `assert_retry` sends the key again, and checks its answer and how often the service ran.
+//! Such a refusal proves that nothing ran only if it refers to the same request that the outer
+//! filter forwarded.
 
 use serde_json::{Value, json};
 use simulation::proxy::{Memory, Proxy, Request};
@@ -99,7 +99,7 @@ fn a_refusal_of_another_request_with_the_same_key_is_a_failure_whatever_its_stat
 }
 
 #[test]
-fn one_difference_makes_it_another_request() {
+fn a_refusal_belongs_to_another_request_if_any_part_differs() {
     let other_body = Request::post("k", "c");
     let forwarded_original_path = own_call().with("x-envoy-original-path", "/pay");
 

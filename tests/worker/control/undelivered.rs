@@ -1,8 +1,5 @@
 //! The service has answered a detached execution with 200, but Envoy fails to give the filter the
 //! body. The client then gets the refusal `response-not-kept`, which must agree with the record.
-//!
-//! The service chooses the record's outcome in the response header `CONTROL`. `Setup` is a
-//! simulated Envoy worker, and its `assert_retry` sends the same payment again.
 
 use serde_json::json;
 use simulation::proxy::Call;

@@ -1,10 +1,8 @@
 //! Which gRPC calls are unary, and so are claimed. A unary call has one message and then ends. A
 //! message is framed by five bytes: a flag and its length.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. The *body reader* is a second filter in front, which reads bodies where Envoy hides
-//! them from the first. A refusal reads `14 in-flight`: gRPC's status (3 invalid argument, 8
-//! exhausted, 12 unimplemented, 14 unavailable) and its kind.
+//! A refusal such as `14 in-flight` has gRPC's status (3 invalid argument, 8 exhausted, 12
+//! unimplemented, 14 unavailable) and the kind of refusal.
 
 use idempotency::metrics::Counter;
 use idempotency::worker::body_reader::STATE;

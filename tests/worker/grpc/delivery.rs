@@ -1,12 +1,11 @@
 //! How a replay with gRPC messages or trailers reaches its client.
 //!
 //! Envoy drops the body of a Wasm filter's own reply to a gRPC call. So a replay takes three steps:
-//! the filter marks its reply with the header `NEEDS_BODY`, a Lua filter gives the reply a body, and
-//! the filter replaces that body with the stored messages.
+//! the filter marks its reply with the header `NEEDS_BODY`, a Lua filter gives the reply a body,
+//! and the filter replaces that body with the stored messages.
 //!
-//! The filter asks Envoy to *wake* it for each further step. A `Proxy` simulates one Envoy worker:
-//! `host().chain` describes its other filters, and `host().refused` lists the calls into Envoy that
-//! fail. With `Call::Wake` in that list, replays wait half done.
+//! The filter asks Envoy for a callback for each further step. If the host refuses `Call::Wake`,
+//! replays wait half done.
 
 use idempotency::http::header_names::NEEDS_BODY;
 use idempotency::metrics::Counter;

@@ -1,12 +1,10 @@
 //! Detached execution of gRPC calls, and of requests whose response has trailers.
 //!
-//! A [`Site`] has a simulated Envoy worker, and the test plays the client and the service. The
-//! worker's own request is a *callout*, and goes through the execution listener or directly to the
-//! service. A call's outcome is its gRPC status and its source: `passed on` from the callout,
-//! `replayed`, or the name of a refusal. A retry that is `held` is running again.
+//! A call's outcome is its gRPC status and its source: `passed on` from the callout, `replayed`, or
+//! the name of a refusal. A retry that is `held` is running again.
 //!
-//! The statuses are 0 OK, 4 deadline exceeded, 5 not found, 6 already exists, 9 failed precondition,
-//! 13 internal, 14 unavailable and 16 unauthenticated.
+//! The statuses are 0 OK, 4 deadline exceeded, 5 not found, 6 already exists, 9 failed
+//! precondition, 13 internal, 14 unavailable and 16 unauthenticated.
 
 use idempotency::metrics::{Counter, Gauge};
 use idempotency::worker::host::StreamId;
@@ -25,25 +23,25 @@ const OK: [(&str, &str); 2] = [("grpc-status", "0"), ("x-sum", "1")];
 const RESET: &str = "upstream connect error or disconnect/reset before headers";
 
 /// A worker with a detached rule for gRPC, and its store if that is remote.
-struct Site {
+struct DetachedWorker {
     kind: Kind,
     proxy: Proxy,
     store: Option<ReferenceStore>,
 }
 
 /// Both kinds of execution on both stores.
-fn sites_with(top: &Value, mut rule: Value) -> Vec<Site> {
+fn workers_with(top: &Value, mut rule: Value) -> Vec<DetachedWorker> {
     rule["grpc"] = json!("protect");
     let on_each_store = |kind: Kind| {
         let whole = kind.configuration(top, &rule);
         let remote = Proxy::with_remote_store(&Memory::default(), &whole);
         [
-            Site {
+            DetachedWorker {
                 kind,
                 proxy: Proxy::new(&Memory::default(), &whole),
                 store: None,
             },
-            Site {
+            DetachedWorker {
                 kind,
                 proxy: remote,
                 store: Some(ReferenceStore::default()),
@@ -53,11 +51,11 @@ fn sites_with(top: &Value, mut rule: Value) -> Vec<Site> {
     KINDS.into_iter().flat_map(on_each_store).collect()
 }
 
-fn sites() -> Vec<Site> {
-    sites_with(&json!({}), json!({}))
+fn workers() -> Vec<DetachedWorker> {
+    workers_with(&json!({}), json!({}))
 }
 
-impl Site {
+impl DetachedWorker {
     /// Lets a remote store answer all that waits.
     fn serve(&mut self) {
         if let Some(store) = &mut self.store {
@@ -135,9 +133,9 @@ fn trailers_only<'a>(code: &'a str, message: &'a str) -> Vec<(&'a str, &'a str)>
 
 #[test]
 fn a_client_whose_deadline_expires_gets_the_one_answer_on_its_retry() {
-    for mut site in sites() {
-        let id = site.send(&Request::grpc("k", "amount=1").and("grpc-timeout", "1S"));
-        let sent = site.proxy.host().callouts[0].clone();
+    for mut worker in workers() {
+        let id = worker.send(&Request::grpc("k", "amount=1").and("grpc-timeout", "1S"));
+        let sent = worker.proxy.host().callouts[0].clone();
         assert_eq!(
             (sent.lines.first("te"), sent.lines.first("grpc-timeout")),
             (Some(&b"trailers"[..]), None)
@@ -145,22 +143,22 @@ fn a_client_whose_deadline_expires_gets_the_one_answer_on_its_retry() {
         assert_eq!(sent.body, grpc_frame("amount=1"));
 
         // The client's deadline expires, so it resets its stream.
-        site.proxy.cut(id, "http2.remote_reset", 0);
-        let early = site.call();
-        assert_eq!(site.outcome(early), "14 in-flight");
+        worker.proxy.cut(id, "http2.remote_reset", 0);
+        let early = worker.call();
+        assert_eq!(worker.outcome(early), "14 in-flight");
 
-        site.respond(&GRPC, grpc_frame("paid"), &OK);
-        let retry = site.call();
+        worker.respond(&GRPC, grpc_frame("paid"), &OK);
+        let retry = worker.call();
         assert_eq!(
-            (site.outcome(retry).as_str(), site.proxy.runs()),
+            (worker.outcome(retry).as_str(), worker.proxy.runs()),
             ("0 replayed", 1)
         );
-        assert_eq!(site.received(retry).body, grpc_frame("paid"));
+        assert_eq!(worker.received(retry).body, grpc_frame("paid"));
 
         assert_eq!(
             (
-                site.proxy.gauge(Gauge::DetachedBytes),
-                site.proxy.count(Counter::UnexpectedEvents)
+                worker.proxy.gauge(Gauge::DetachedBytes),
+                worker.proxy.count(Counter::UnexpectedEvents)
             ),
             (0, 0)
         );
@@ -175,23 +173,23 @@ fn the_first_client_gets_the_messages_and_trailers_that_a_retry_gets() {
     for top in [json!({}), sealed] {
         for commit in ["before_response_end", "after_response"] {
             for body in [grpc_frame("paid"), grpc_frame(vec![b'x'; 200_000])] {
-                for mut site in sites_with(&top, json!({"commit": commit})) {
-                    let first = site.call();
-                    site.respond(&GRPC, &body, &OK);
-                    let retry = site.call();
+                for mut worker in workers_with(&top, json!({"commit": commit})) {
+                    let first = worker.call();
+                    worker.respond(&GRPC, &body, &OK);
+                    let retry = worker.call();
 
                     assert_eq!(
-                        [first, retry].map(|id| site.outcome(id)),
+                        [first, retry].map(|id| worker.outcome(id)),
                         ["0 passed on", "0 replayed"]
                     );
-                    for response in [first, retry].map(|id| site.received(id)) {
+                    for response in [first, retry].map(|id| worker.received(id)) {
                         assert!(
                             response.body == body && response.trailer("x-sum") == Some("1"),
                             "{top} {commit}"
                         );
                         assert_eq!(response.line(DETAILS), None);
                     }
-                    assert_eq!(site.proxy.runs(), 1);
+                    assert_eq!(worker.proxy.runs(), 1);
                 }
             }
         }
@@ -221,11 +219,11 @@ fn the_services_status_decides_wherever_it_stands_and_reaches_the_client() {
                 expected
             };
 
-            for mut site in sites() {
-                let first = site.call();
-                site.respond(head, &body, trailers);
-                assert_eq!(site.then_retry(first), expected, "{head:?} {trailers:?}");
-                assert_eq!(site.received(first).body, body);
+            for mut worker in workers() {
+                let first = worker.call();
+                worker.respond(head, &body, trailers);
+                assert_eq!(worker.then_retry(first), expected, "{head:?} {trailers:?}");
+                assert_eq!(worker.received(first).body, body);
             }
         }
     }
@@ -245,15 +243,15 @@ fn an_error_of_the_callouts_router_frees_only_a_call_that_never_left() {
         ("upstream request timeout", failed, "failed.timeout"),
         ("never heard of", "first: 14 passed on, retry: 9 failed, sent: 1", "failed.replaced"),
     ] {
-        for mut site in sites() {
-            let first = site.call();
-            site.end_callout(Answer::new(&trailers_only("14", message), ""));
+        for mut worker in workers() {
+            let first = worker.call();
+            worker.end_callout(Answer::new(&trailers_only("14", message), ""));
             assert!(
-                site.proxy.log(first).starts_with(word),
+                worker.proxy.log(first).starts_with(word),
                 "{message}: {}",
-                site.proxy.log(first)
+                worker.proxy.log(first)
             );
-            assert_eq!(site.then_retry(first), expected, "{message}");
+            assert_eq!(worker.then_retry(first), expected, "{message}");
         }
     }
 }
@@ -269,11 +267,12 @@ fn envoys_words_in_a_longer_response_free_nothing() {
         // Here the status and the message are the trailers.
         (&GRPC, Vec::new(), &head[2..]),
     ] {
-        for mut site in sites() {
-            let first = site.call();
-            site.end_callout(Answer::new(head, &body).with_trailers(trailers));
+        for mut worker in workers() {
+            let first = worker.call();
+            worker.end_callout(Answer::new(head, &body).with_trailers(trailers));
             assert!(
-                site.then_retry(first)
+                worker
+                    .then_retry(first)
                     .ends_with(", retry: 9 failed, sent: 1"),
                 "{head:?} {trailers:?}"
             );
@@ -306,28 +305,28 @@ fn the_report_of_the_execution_listener_counts_and_not_its_message() {
             vec![(DETAILS, details), (ATTEMPTS, attempts)],
         ];
 
-        for mut site in sites()
+        for mut worker in workers()
             .into_iter()
-            .filter(|site| site.kind == Kind::Listener)
+            .filter(|worker| worker.kind == Kind::Listener)
         {
-            let first = site.call();
-            site.end_callout(Answer::new(&head.concat(), ""));
-            assert_eq!(site.then_retry(first), expected, "{details} {attempts}");
+            let first = worker.call();
+            worker.end_callout(Answer::new(&head.concat(), ""));
+            assert_eq!(worker.then_retry(first), expected, "{details} {attempts}");
         }
     }
 }
 
 #[test]
 fn a_call_without_an_answer_in_time_has_failed() {
-    for mut site in sites() {
-        let first = site.call();
+    for mut worker in workers() {
+        let first = worker.call();
         // `execute_timeout` is 10 s.
         for _ in 0..11 {
-            site.proxy.pass(SECOND);
-            site.serve();
+            worker.proxy.pass(SECOND);
+            worker.serve();
         }
         assert_eq!(
-            site.then_retry(first),
+            worker.then_retry(first),
             "first: 9 failed, retry: 9 failed, sent: 1"
         );
     }
@@ -335,15 +334,16 @@ fn a_call_without_an_answer_in_time_has_failed() {
 
 #[test]
 fn a_response_that_lost_its_trailers_has_failed_and_the_log_says_why() {
-    for mut site in sites() {
-        let first = site.call();
-        site.respond(&GRPC, grpc_frame("paid"), &[]);
+    for mut worker in workers() {
+        let first = worker.call();
+        worker.respond(&GRPC, grpc_frame("paid"), &[]);
         assert_eq!(
-            site.then_retry(first),
+            worker.then_retry(first),
             "first: 9 response-not-kept, retry: 9 failed, sent: 1"
         );
         assert!(
-            site.proxy
+            worker
+                .proxy
                 .host()
                 .warnings
                 .iter()
@@ -354,24 +354,25 @@ fn a_response_that_lost_its_trailers_has_failed_and_the_log_says_why() {
 
 #[test]
 fn without_lua_a_call_runs_once_and_the_log_says_why_its_answer_is_lost() {
-    for mut site in sites() {
-        site.proxy.host().chain.has_lua = false;
-        let first = site.call();
-        site.respond(&GRPC, grpc_frame("paid"), &OK);
+    for mut worker in workers() {
+        worker.proxy.host().chain.has_lua = false;
+        let first = worker.call();
+        worker.respond(&GRPC, grpc_frame("paid"), &OK);
 
         assert!(
-            site.proxy
+            worker
+                .proxy
                 .host()
                 .warnings
                 .iter()
                 .any(|line| line.contains("Lua"))
         );
         assert_eq!(
-            site.then_retry(first),
+            worker.then_retry(first),
             "first: 6 response-not-kept, retry: 6 response-not-kept, sent: 1"
         );
         assert_eq!(
-            site.proxy.count(Counter::ReplayNeedsLua),
+            worker.proxy.count(Counter::ReplayNeedsLua),
             2,
             "the first call and its retry"
         );
@@ -389,25 +390,25 @@ fn an_http_response_keeps_its_trailers_except_the_filters_own_and_envoys_remarks
         ),
         (&[remark], None),
     ] {
-        for mut site in sites_with(
+        for mut worker in workers_with(
             &json!({}),
             json!({"control": {"header": "idempotency-control"}}),
         ) {
             let request = Request::post("k", "amount=1");
-            let first = site.send(&request);
-            site.respond(&[(":status", "201")], "made", trailers);
-            let retry = site.send(&request);
+            let first = worker.send(&request);
+            worker.respond(&[(":status", "201")], "made", trailers);
+            let retry = worker.send(&request);
 
             assert_eq!(
-                [first, retry].map(|id| site.proxy.outcome(id)),
+                [first, retry].map(|id| worker.proxy.outcome(id)),
                 ["201 made", "replayed 201 made"]
             );
-            for response in [first, retry].map(|id| site.received(id)) {
+            for response in [first, retry].map(|id| worker.received(id)) {
                 // Only `x-sum` is left, or there are no trailers at all.
                 let count = response.trailers.as_ref().map(|trailers| trailers.len());
                 assert_eq!((response.trailer("x-sum"), count), (sum, sum.map(|_| 1)));
             }
-            assert_eq!(site.proxy.runs(), 1);
+            assert_eq!(worker.proxy.runs(), 1);
         }
     }
 }
@@ -419,32 +420,32 @@ fn waiting_first_responses_keep_their_own_room_and_leave_that_of_replays() {
     const LARGE: usize = 22 << 20;
     for commit in ["before_response_end", "after_response"] {
         let top = json!({"limits": {"detached_bytes": 256 << 20}});
-        // The first site has the execution listener and the embedded store.
-        let mut site = sites_with(&top, json!({"commit": commit})).remove(0);
-        site.call();
-        site.respond(&GRPC, grpc_frame("paid"), &OK);
+        // The first worker has the execution listener and the embedded store.
+        let mut worker = workers_with(&top, json!({"commit": commit})).remove(0);
+        worker.call();
+        worker.respond(&GRPC, grpc_frame("paid"), &OK);
 
         // Bob's three large responses pile up, because the worker can't be woken to deliver them.
         let large = ["a", "b", "c"]
-            .map(|key| site.send(&Request::grpc(key, "1").with("x-account-id", "bob")));
-        site.proxy.host().refused.push(Call::Wake);
+            .map(|key| worker.send(&Request::grpc(key, "1").with("x-account-id", "bob")));
+        worker.proxy.host().refused.push(Call::Wake);
         for _ in large {
-            site.respond(&GRPC, grpc_frame(vec![7; LARGE]), &OK);
+            worker.respond(&GRPC, grpc_frame(vec![7; LARGE]), &OK);
         }
 
         // Alice's replay waits too, and is not refused for lack of room.
-        let retry = site.call();
-        assert_eq!(site.outcome(retry), "held", "{commit}");
-        assert!(site.proxy.gauge(Gauge::DetachedBytes) > 0, "{commit}");
+        let retry = worker.call();
+        assert_eq!(worker.outcome(retry), "held", "{commit}");
+        assert!(worker.proxy.gauge(Gauge::DetachedBytes) > 0, "{commit}");
 
-        site.proxy.host().refused.clear();
-        site.proxy.pass(5 * SECOND);
-        assert_eq!(large.map(|id| site.outcome(id)), ["0 passed on"; 3]);
+        worker.proxy.host().refused.clear();
+        worker.proxy.pass(5 * SECOND);
+        assert_eq!(large.map(|id| worker.outcome(id)), ["0 passed on"; 3]);
         assert_eq!(
-            (site.outcome(retry).as_str(), site.proxy.runs()),
+            (worker.outcome(retry).as_str(), worker.proxy.runs()),
             ("0 replayed", 4)
         );
-        assert_eq!(site.proxy.gauge(Gauge::DetachedBytes), 0);
+        assert_eq!(worker.proxy.gauge(Gauge::DetachedBytes), 0);
     }
 }
 
@@ -475,13 +476,13 @@ fn envoys_words_in_a_response_of_the_service_free_a_call_only_if_a_proxy_behind_
         // Envoy's `header_prefix` has renamed the service time.
         (Kind::Direct, &[("x-acme-upstream-service-time", "3")], failed),
     ] {
-        for mut site in sites().into_iter().filter(|site| site.kind == kind) {
-            let first = site.call();
-            site.end_callout(Answer::new(
+        for mut worker in workers().into_iter().filter(|worker| worker.kind == kind) {
+            let first = worker.call();
+            worker.end_callout(Answer::new(
                 &[&trailers_only("14", "no healthy upstream"), lines].concat(),
                 "",
             ));
-            assert_eq!(site.then_retry(first), expected, "{kind:?} {lines:?}");
+            assert_eq!(worker.then_retry(first), expected, "{kind:?} {lines:?}");
         }
     }
 }
@@ -493,22 +494,22 @@ fn the_first_client_gets_a_response_that_has_trailers_and_no_body() {
         ("server-timing", "replayed 201"),
         ("x-sum", "409 response-not-kept"),
     ] {
-        for mut site in sites() {
+        for mut worker in workers() {
             let request = Request::post("k", "amount=1");
-            let first = site.send(&request);
-            site.respond(&[(":status", "201")], "", &[(trailer, "1")]);
-            let retry = site.send(&request);
+            let first = worker.send(&request);
+            worker.respond(&[(":status", "201")], "", &[(trailer, "1")]);
+            let retry = worker.send(&request);
 
             assert_eq!(
-                [first, retry].map(|id| site.proxy.outcome(id)),
+                [first, retry].map(|id| worker.proxy.outcome(id)),
                 ["201", retried]
             );
-            let response = site.received(first);
+            let response = worker.received(first);
             assert_eq!(
                 (response.trailer(trailer), response.line("content-type")),
                 (Some("1"), None)
             );
-            assert_eq!(site.proxy.runs(), 1);
+            assert_eq!(worker.proxy.runs(), 1);
         }
     }
 }

@@ -1,10 +1,8 @@
 //! Keys in protobuf fields, and which messages are the same.
 //!
-//! [`assert_verdicts`] sends gRPC calls to a simulated worker whose service never answers, so a
-//! later call with the same key is [`SAME`] or [`OTHER`]. `field(3, "k")` encodes a protobuf field,
-//! and `{"protobuf": 3}` reads the key from it. `Request::grpc(key, message)` has its key in the
-//! header. In raw bytes, a field's first byte is its number times 8 plus its type: `\x18\x01` is
-//! field 3 with the number 1, and `\x0f` has a type that doesn't exist.
+//! The service never answers, so a later call with the same key is [`SAME`] or [`OTHER`]. In raw
+//! protobuf bytes, a field's first byte is its number times 8 plus its type: `\x18\x01` is field 3
+//! with the number 1, and `\x0f` has a type that doesn't exist.
 
 use idempotency::metrics::Counter;
 use miniz_oxide::deflate::{compress_to_vec, compress_to_vec_zlib};
@@ -267,7 +265,7 @@ fn noise(size: usize) -> Vec<u8> {
         .collect()
 }
 
-/// Compressed data is a series of *blocks*, and even an empty one costs time to read. Before its
+/// Compressed data is a series of blocks, and even an empty one costs time to read. Before its
 /// last block, a message may have 16, and one more for each KiB that it inflates to.
 #[test]
 fn a_message_has_a_bounded_number_of_deflate_blocks() {
@@ -519,8 +517,7 @@ fn pointers_leave_nothing_out_of_a_message() {
     }
 }
 
-/// A *spec* is a setting of `fingerprint`. It changes from bytes to value and back, and
-/// `previous` lists the old one.
+/// `fingerprint` changes from bytes to value and back, and `previous` lists the old spec.
 #[test]
 fn a_previous_spec_recognises_a_call() {
     let message = [entry(4, "b", ""), entry(4, "a", "")].concat();

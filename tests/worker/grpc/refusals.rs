@@ -1,10 +1,9 @@
-//! Refusals of gRPC calls, as a client's library and an outer hop read them.
+//! Refusals of gRPC calls, as they are read by a client's library and by the filter of another
+//! Envoy in front.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. A gRPC refusal is HTTP 200 with its status in headers: 3 invalid argument, 6 already
-//! exists, 8 exhausted, 9 failed precondition, 12 unimplemented, 13 internal, or 14 unavailable. A
-//! *pushback* tells the client after how many milliseconds to retry. A *hop* is one of two Envoys
-//! in a row that both have the filter.
+//! A gRPC refusal is HTTP 200 with its status in headers: 3 invalid argument, 6 already exists, 8
+//! exhausted, 9 failed precondition, 12 unimplemented, 13 internal, or 14 unavailable. gRPC's retry
+//! pushback is in milliseconds.
 
 use std::collections::HashMap;
 
@@ -89,10 +88,9 @@ fn answer(proxy: &mut Proxy, request: &Request) -> Message {
     proxy.received[&id].clone()
 }
 
-/// A *passing* problem is a temporary one, after which a retry may succeed.
 #[test]
 #[rustfmt::skip]
-fn each_problem_has_its_code_and_only_a_passing_one_has_a_pushback() {
+fn each_problem_has_its_code_and_only_a_temporary_one_has_a_pushback() {
     // This text needs percent-encoding in `grpc-message`.
     let why = || "100%41 näive\n".to_owned();
     let not_kept = |end| Problem::ResponseNotKept {

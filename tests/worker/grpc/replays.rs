@@ -1,10 +1,8 @@
 //! Replays of gRPC responses and of trailers: their form, and their way through the stores.
 //!
-//! A `Proxy` simulates one Envoy worker on a virtual clock, and the test plays the clients and the
-//! service. A remote store answers only in `serve_from`. The statuses of gRPC here are 0 OK, 2
-//! unknown, 3 invalid argument, 5 not found, 7 permission denied and 12 unimplemented. 6, already
-//! exists, is the refusal `response-not-kept`. The first byte of a stored response is the version
-//! of its format.
+//! The statuses of gRPC here are 0 OK, 2 unknown, 3 invalid argument, 5 not found, 7 permission
+//! denied and 12 unimplemented. The refusal `response-not-kept` has 6, already exists. The first
+//! byte of a stored response is the version of its format.
 
 use idempotency::metrics::Counter;
 use idempotency::record::RecordState;
@@ -297,8 +295,6 @@ fn a_plain_request_never_gets_the_response_of_a_call() {
     assert_eq!((answer.status, answer.line("grpc-status")), (422, None));
 }
 
-/// `protect` encrypts (*seals*) responses. A worker that ends leaves its outbox to the next one as
-/// a *spill*.
 #[test]
 fn trailers_survive_a_seal_the_outbox_and_its_spill() {
     let protect = json!({"keys": [{"id": "1", "env": "KEY_1"}], "seal_with": "1", "hash_key_env": "KEY_hash"});
@@ -363,7 +359,7 @@ fn stored_version(request: &Request, respond: fn(&mut Proxy, StreamId)) -> u8 {
 /// Earlier releases of the filter know no trailers, and read only version 1. Version 2 keeps them
 /// from replaying a response without its trailers.
 #[test]
-fn only_grpc_and_trailers_are_stored_in_a_version_that_the_releases_refuse() {
+fn only_grpc_and_trailers_are_stored_in_a_version_that_legacy_releases_refuse() {
     let post = Request::post("k", "b");
 
     let plain = stored_version(&post, |proxy, id| proxy.respond(id, 201, "paid"));
@@ -381,8 +377,6 @@ fn only_grpc_and_trailers_are_stored_in_a_version_that_the_releases_refuse() {
     assert_eq!(grpc_error, 2);
 }
 
-/// A *tombstone* is what the filter stores when it can't keep a response: the status, without the
-/// body.
 #[test]
 fn the_tombstone_of_a_stored_grpc_response_is_of_version_1_and_keeps_the_status() {
     let (_, mut store) = completed();

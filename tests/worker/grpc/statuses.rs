@@ -1,10 +1,5 @@
 //! What the status of a gRPC response means for the claim.
 //!
-//! `Scenario::each` gives a simulated worker on the embedded store and one on Redis, whose service
-//! has received the request `first`. `assert_retry` sends that again, and checks that it `runs`, is
-//! `replayed`, or gets the named refusal. `failed.REASON` is a refusal with that reason in the
-//! access log.
-//!
 //! By default, 12 (unimplemented) and 16 (unauthenticated) release the key. 0 (OK) and errors such
 //! as 5 (not found) are replayed. 1 (cancelled) and 4 (deadline exceeded) leave the outcome
 //! unknown. 8 (exhausted), 13 (internal) and 14 (unavailable) are failures.

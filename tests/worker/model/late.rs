@@ -2,9 +2,9 @@
 //! is a claim or a renewal that Redis applies after its release: it would block the key although no
 //! request is running.
 //!
-//! Each run has two simulated Envoy workers (`Proxy`) and a fake Redis. The first worker gets a
-//! payment, and the second gets two retries. A *mishap* is a message to Redis that is delayed or
-//! loses its replies. A *careless* Redis carries out commands after their deadline.
+//! Each run has two workers and a fake Redis. The first worker gets a payment, and the second gets
+//! two retries. A mishap is a message to Redis that is delayed or loses its replies. A careless
+//! Redis carries out commands after their deadline.
 
 use std::time::Duration;
 
@@ -283,7 +283,7 @@ fn run_all(mishaps: u8, is_careless: bool) -> Result<u32, String> {
 }
 
 #[test]
-fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
+fn late_messages_neither_block_a_key_nor_run_it_twice() {
     // A run has one mishap. Two take half a minute in all, so only a raised `MODEL_RUNS` asks for them.
     let mishaps = if from_environment("MODEL_RUNS", RUNS) > RUNS {
         2
@@ -298,7 +298,7 @@ fn whatever_comes_late_no_key_is_held_for_nobody_and_none_runs_twice() {
 
 /// This shows that the test above can fail.
 #[test]
-fn a_redis_that_carries_out_what_is_too_late_is_found() {
+fn the_model_detects_a_redis_that_ignores_deadlines() {
     println!(
         "{}",
         run_all(1, CARELESS).expect_err("a claim that Redis applies too late must be detected")

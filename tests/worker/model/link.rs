@@ -1,9 +1,8 @@
 //! The random model's link between its workers and the remote store, with delays, failures and
 //! outages.
 //!
-//! An operation is first *carried* out by the store and then *answered*, in separate steps, or the
-//! worker *gives up* on it. The store is *away* during an outage. Each method returns a `Verdict`,
-//! which is an error if the oracle finds a guarantee broken. Times are in milliseconds.
+//! The store carries out an operation in one step and answers it in another, unless the worker
+//! gives up on it first. Times are in milliseconds.
 
 use idempotency::clock::Timestamp;
 use idempotency::store::redis::{Answer, Operation};

@@ -1,8 +1,7 @@
 //! Checks that the random model can fail: it must detect each deliberate mistake.
 //!
-//! A `Mistake` is a bug that is built into the simulated store, and `Broken` names a guarantee.
-//! `run` plays one random sequence of `STEPS` requests, store operations and faults, and returns
-//! the guarantee that it broke. One of the first [`MAX_RUNS`] seeds must break the expected one.
+//! A `Mistake` is a bug that is built into the simulated store. One of the first [`MAX_RUNS`] seeds
+//! must break the expected guarantee.
 
 use super::oracle::Broken;
 use super::store::Mistake;

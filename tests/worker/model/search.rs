@@ -1,13 +1,13 @@
 //! Checks the guarantees in every state that a few requests with the same key can reach. A [`Budget`]
 //! limits how often each kind of fault may happen.
 //!
-//! Each request has its own worker, so the order of events across workers does not affect the state. Workers cannot be cloned or
-//! compared, so a state stores their event logs and rebuilds them by replay. Time is discrete and budgets are finite, so every path
-//! ends, and "eventually" is checked at its end.
+//! Each request has its own worker, so the order of events across workers does not affect the
+//! state. Workers cannot be cloned or compared, so a state stores their event logs and rebuilds
+//! them by replay. Time is discrete and budgets are finite, so every path ends, and "eventually" is
+//! checked at its end.
 //!
 //! The model checker `stateright` tries every [`Action`] in every [`State`], and the oracle checks
-//! the guarantees. A *push* replaces a worker, as a new configuration does. A *spill* is the outbox
-//! that it leaves. Times are in milliseconds.
+//! the guarantees. A configuration push replaces a worker. Times are in milliseconds.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};

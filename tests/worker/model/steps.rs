@@ -1,9 +1,7 @@
 //! The steps that a run of the random model consists of, and which of them can be taken next.
 //!
 //! Each `offer_` function adds the actions that are possible now, with a weight: the higher, the
-//! likelier, and 0 for never. `rng.one_in(n)` makes an action rarer still. `id` numbers a request,
-//! and a *stream* is the model's view of one. *Shrinking* removes steps from a failed run. Times
-//! are in milliseconds.
+//! likelier, and 0 for never. Times are in milliseconds.
 
 use simulation::Rng;
 

@@ -1,7 +1,6 @@
 //! The model's remote store, and deliberate bugs in it that the model must detect.
 //!
-//! `ReferenceStore` is a correct store in memory, whose field is its map of records. A [`Mistake`]
-//! changes an operation before that store gets it.
+//! A [`Mistake`] changes an operation before the correct `ReferenceStore` gets it.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::OnAbandoned;

@@ -1,10 +1,9 @@
 //! The workers of each Envoy in the random model: how time passes for them, how they are replaced,
 //! and how they die.
 //!
-//! A *tick* is a call of a worker's timer. A *trap* kills one thread's workers, and a *crash* a
-//! whole Envoy with its shared data. A *push* of a configuration gives each thread a new worker.
-//! The old one ends later, and leaves its outbox in shared data as a *spill*. A `Verdict` is an
-//! error if a guarantee is broken. Times are in milliseconds.
+//! A Wasm trap kills one thread's workers, and a crash kills a whole Envoy with its shared data. A
+//! configuration push gives each thread a new worker. The old worker ends later, and spills its
+//! outbox into shared data. Times are in milliseconds.
 
 use std::time::Duration;
 

@@ -1,11 +1,9 @@
 //! The world of the random model: simulated Envoys, their workers, their clients, an upstream and a
 //! store, all driven one step at a time.
 //!
-//! After each callback of a worker, the world observes what happened and tells the oracle, whose
-//! `Verdict` is an error if a guarantee is broken. An action that is not possible any more does
-//! nothing, so a failed run can be *shrunk* by removing steps. A *callout* is a detached request,
-//! and a *pass* is one trip through the filter, of which a redirect makes two. Times are in
-//! milliseconds.
+//! After each callback of a worker, the world tells the oracle what happened. An action that is not
+//! possible any more does nothing, so a failed run can be shrunk by removing steps. A redirected
+//! request makes two passes through the filter. Times are in milliseconds.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

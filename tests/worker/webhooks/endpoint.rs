@@ -1,8 +1,7 @@
-//! A webhook's handler behind one shipped rule (a *recipe*), and a sender's retries against it.
+//! A webhook's handler behind one recipe, and a sender's retries against it.
 //!
-//! An [`Endpoint`] has a simulated Envoy worker (`Proxy`) with its store, and plays both the sender
-//! and the handler. A recipe executes inline, or detached: then the worker sends the request
-//! itself, as a *callout*.
+//! An [`Endpoint`] has a simulated Envoy worker with its store, and plays both the sender and the
+//! handler.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,11 +1,4 @@
-//! The shipped rules (*recipes*) for webhooks, each against a sender that delivers and retries as
-//! documented.
-//!
-//! An `Endpoint` is a handler behind a simulated Envoy, and `runs` counts the handler's calls.
-//! `sender.delivery(event, attempt)` builds a request. `send` delivers it once to a handler that
-//! answers 200, and returns the sender's status. `begin` leaves it running.
-//! `deliver(event, troubles)` retries on the sender's schedule, while the handler has each of the
-//! troubles in turn, and returns whether the sender got a 2xx.
+//! The shipped recipes for webhooks, each against a sender that delivers and retries as documented.
 
 mod endpoint;
 mod odd_keys;

@@ -1,9 +1,4 @@
 //! Events whose key has a part that is missing, empty or not plain ASCII.
-//!
-//! An `Endpoint` is a webhook's handler behind a simulated Envoy with a shipped rule, and `runs`
-//! counts the handler's calls. `send` delivers a request once and returns the status, and `deliver`
-//! retries until a 2xx. `sender.delivery(event, attempt)` builds a sender's request, and `changed`
-//! also replaces one text in it.
 
 use simulation::proxy::Request;
 

@@ -1,7 +1,5 @@
 //! How each sender of webhooks delivers an event. `docs/reference/recipes.md` names the sources,
 //! and what they leave open.
-//!
-//! This is data for the tests beside it. A *recipe* is the shipped rule for one sender.
 
 use std::time::Duration;
 

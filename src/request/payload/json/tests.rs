@@ -111,7 +111,7 @@ fn the_vectors_of_rfc_8785_are_the_same_values() {
 }
 
 #[test]
-fn what_is_no_value_says_why() {
+fn a_body_without_a_canonical_form_gives_the_reason() {
     let deep = |depth: usize| ["[".repeat(depth), "]".repeat(depth)].concat();
     let many = |count: usize| {
         let members: Vec<String> = (0..count).map(|at| format!("\"{at}\":0")).collect();
