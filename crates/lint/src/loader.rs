@@ -1,7 +1,7 @@
 //! Reads a plugin configuration with the filter's own loader, and reports its messages unchanged.
 //!
-//! A *bare* configuration is a file of its own, with no Envoy around it. `idempotency run`
-//! *completes* such a file: it turns it into the configuration that the filter gets.
+//! A bare configuration is a file with no Envoy around it. `idempotency run` completes such a file
+//! into the configuration that the filter gets.
 
 use idempotency::config::{self, Config, ConfigError, ConfigErrors, ConfigWarning};
 use idempotency_manifest::{File, Filter, Group, Plugin, Set};

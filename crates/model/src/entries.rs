@@ -258,16 +258,16 @@ impl<'m> RouteEntry<'m> {
         overlap(rules, &self.matches(hosts)) != Overlap::No
     }
 
-    pub fn usage(&self, index: &Index<'m>, reach: &TargetProxies<'_, 'm>) -> Usage {
+    pub fn usage(&self, index: &Index<'m>, target_proxies: &TargetProxies<'_, 'm>) -> Usage {
         match self.source {
-            Source::Virtual { root, .. } => reach.virtual_service_usage(index, root),
-            Source::GatewayApi { route, rule } => reach.rule_usage(index, route, rule),
+            Source::Virtual { root, .. } => target_proxies.virtual_service_usage(index, root),
+            Source::GatewayApi { route, rule } => target_proxies.rule_usage(index, route, rule),
         }
     }
 
     /// Whether these proxies may use the entry.
-    pub fn may_be_in(&self, index: &Index<'m>, reach: &TargetProxies<'_, 'm>) -> bool {
-        self.usage(index, reach) != Usage::No
+    pub fn may_be_in(&self, index: &Index<'m>, target_proxies: &TargetProxies<'_, 'm>) -> bool {
+        self.usage(index, target_proxies) != Usage::No
     }
 
     /// Whether a gateway uses the entry, and not only the proxies inside a mesh.

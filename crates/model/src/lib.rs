@@ -1,8 +1,8 @@
-//! What we know of Envoy and the meshes. `validate` checks files by it, and `envoy-snippet --into`
-//! changes them by it. It reports nothing itself.
+//! A model of Envoy and the meshes. `validate` uses it to check files, and `envoy-snippet --into`
+//! to change them. It reports nothing itself.
 //!
-//! Most modules are typed *views*, which borrow a node of a file and know each field's name once.
-//! A check asks a cluster for its addresses, and not a node for
+//! Most modules are typed views, which borrow a node of a file and know each field's name once. A
+//! check asks a cluster for its addresses, and not a node for
 //! `load_assignment.endpoints[].lb_endpoints[]`, so a misspelt name doesn't compile. On top of
 //! them, [`paths`] says which requests a route takes, and [`meaning`] what a detached request
 //! loses.

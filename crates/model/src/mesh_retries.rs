@@ -1,5 +1,5 @@
 //! Decides whether the route that a mesh makes of a resource can send a claimed request twice.
-//! `validate` words each [`MeshRisk`].
+//! `validate` reports each [`MeshRisk`].
 
 use idempotency_manifest::{Node, Span};
 

@@ -284,15 +284,15 @@ fn parent_usage<'m>(index: &Index<'m>, proxies: &Proxies<'_, 'm>, parent: Target
     }
 
     let gateway = index.get::<Gateway>(name, namespace);
-    let is_in_reach = reaches(selection.namespace, namespace);
+    let applies_to_namespace = reaches(selection.namespace, namespace);
     if proxies.selects_all_pods() {
         let may_be_istio = gateway
             .and_then(Gateway::class_name)
             .is_none_or(|class| class.contains("istio"));
-        return Usage::from(may_be_istio && is_in_reach);
+        return Usage::from(may_be_istio && applies_to_namespace);
     }
 
-    if is_named && is_in_reach {
+    if is_named && applies_to_namespace {
         Usage::Yes
     } else if gateway.is_some_and(Gateway::has_own_pods)
         || gateway_name(&selection.labels).is_some()

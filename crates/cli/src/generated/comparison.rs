@@ -50,11 +50,11 @@ enum OldFile<'a> {
 
 impl Comparison {
     /// There are errors only with `--against`: a script without it relies on the exit code and on
-    /// the new file. `of_replaced` is a finding that the caller has about the replaced file.
+    /// the new file. `old_file_finding` is the caller's own finding about the replaced file.
     pub fn new(
         baseline: Baseline<'_>,
         text: &str,
-        of_replaced: Option<Finding>,
+        old_file_finding: Option<Finding>,
     ) -> Result<Self, Failure> {
         let Baseline {
             replaced, allow, ..
@@ -85,7 +85,7 @@ impl Comparison {
             }
         }
 
-        if let Some(finding) = of_replaced {
+        if let Some(finding) = old_file_finding {
             comparison.add_unless_allowed(finding, allow);
         }
 

@@ -2,7 +2,7 @@
 //!
 //! Say that `routes.yaml` retries on `5xx` behind the filter of `filter.yaml`. A rule adds a
 //! [`Finding`] to the [`Report`] of the group that has both files. [`outcome`] then files it under
-//! `routes.yaml`, where it must be mended, unless an allowance such as
+//! `routes.yaml`, where it must be fixed, unless an allowance such as
 //! `--allow route-retries@routes.yaml` covers it ([`allow`]). [`print`](mod@print) writes what is
 //! left as text or JSON, and [`explain`] says what its code means.
 

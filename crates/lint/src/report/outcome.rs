@@ -1,8 +1,8 @@
-//! Sorts the findings of a set by the files in which they must be mended.
+//! Sorts the findings of a set by the files in which they must be fixed.
 //!
-//! A finding's *origin* is the file in which its line is written. Its *holder* is the group's file
-//! that has it, or that refers to the xDS file that does. A file's *home* is the first group that
-//! has it.
+//! A finding is listed under the file in which its line is written, its origin. If that is an xDS
+//! file, the comments that can allow the finding include those of the file that refers to it, its
+//! holder. A file in several groups is counted only for the first, its home.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 

@@ -1,4 +1,4 @@
-//! Has the resource that loads a filter checked by the rules of its control plane.
+//! Runs the checks for Istio or Envoy Gateway on each resource that loads a filter.
 //!
 //! `docs/dev/control-planes.md` has the behaviour of the control planes, and its sources. A check
 //! is silent if the set lacks another resource that it needs, and `unread` names the fields that no
@@ -42,17 +42,22 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     // One filter may protect a route that leads around another, so these checks need them all.
     let mut protections = Vec::new();
     for (filter, config, proxies) in &on_istio {
-        let reach = TargetProxies::Istio(proxies);
-        protections.push(Protection::new(&index, filter, config, reach));
+        let target_proxies = TargetProxies::Istio(proxies);
+        protections.push(Protection::new(&index, filter, config, target_proxies));
     }
     for (filter, config, attachment) in &on_envoy_gateway {
-        let reach = TargetProxies::EnvoyGateway(attachment);
-        protections.push(Protection::new(&index, filter, config, reach));
+        let target_proxies = TargetProxies::EnvoyGateway(attachment);
+        protections.push(Protection::new(&index, filter, config, target_proxies));
     }
 
     for protection in &protections {
         bypass::check(&index, protection, &protections, report);
         rewrites::check(&index, protection, &protections, report);
-        route_tables::check(&index, &protection.reach, protection.config, report);
+        route_tables::check(
+            &index,
+            &protection.target_proxies,
+            protection.config,
+            report,
+        );
     }
 }

@@ -1,9 +1,7 @@
 //! A field that is absent, mistyped or unknown is not taken to be harmless.
 //!
-//! `istio(..)` and `envoy_gateway()` are valid resources in the namespace `shop`, with one rule for
-//! `/pay`. The latter attaches by the route `pay` to the Gateway `eg`, which it doesn't include. A
-//! case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of
-//! the finding's message, advice or line.
+//! The resources are in the namespace `shop`, with one rule for `/pay`. Envoy Gateway's policy
+//! targets the route `pay` of the Gateway `eg`, which the files leave out.
 
 use testkit::exit;
 use testkit::manifests::{edit, resource};

@@ -1,10 +1,9 @@
-//! A route on which a covered path reaches a protected backend without the filter is named.
+//! `validate` reports a route on which a covered path reaches a protected backend without the
+//! filter.
 //!
-//! `istio(..)` and `envoy_gateway()` are valid resources in the namespace `shop`, with one rule for
-//! `/pay`. Envoy Gateway's policy targets only the route `pay` (`ON_ROUTE`), unless a test moves it
-//! to the Gateway `eg` (`ON_GATEWAY`). `route` takes a name, a Gateway, a prefix and further
-//! settings. A case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words
-//! are part of the finding's message, advice or line.
+//! The resources are in the namespace `shop`, with one rule for `/pay`. Envoy Gateway's policy
+//! targets only the route `pay` (`ON_ROUTE`), unless a test moves it to the Gateway `eg`
+//! (`ON_GATEWAY`).
 
 use testkit::exit;
 use testkit::manifests::{buffer, edit, resource};
@@ -92,7 +91,7 @@ fn a_grpc_route_outside_the_policys_targets_is_named() {
 }
 
 #[test]
-fn a_route_that_another_filter_protects_is_not() {
+fn a_route_that_another_filter_protects_is_no_bypass() {
     // `second` is a copy of the policy, under another name and for the route `other`.
     let first = envoy_gateway();
     let (policy, _) = first.split_once(&buffer()).unwrap();
@@ -180,7 +179,7 @@ fn on_istio_another_host_or_gateway_is_named() {
 }
 
 #[test]
-fn the_charts_entry_of_allow_warnings_allows_it() {
+fn the_charts_allow_warnings_entry_suppresses_the_bypass_warning() {
     let scratch = Scratch::new();
     let files = protected_route() + &route("other", "eg", "/", TO_PAY);
     let check = || {

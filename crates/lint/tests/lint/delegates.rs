@@ -2,9 +2,7 @@
 //!
 //! A route of a root `VirtualService` may delegate to the routes of another one, here `d`. The
 //! filter is on the ingress gateway, with one rule for POST and PATCH under `/pay`. `SAFE` and
-//! `UNSAFE` are routes without and with retries after a 5xx. A case lists all errors and warnings
-//! of its text as `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or
-//! line.
+//! `UNSAFE` are routes without and with retries after a 5xx.
 
 use testkit::manifests::resource;
 

@@ -1,16 +1,13 @@
 //! Envoy's `disabled` can switch the filter off for all covered requests.
-//!
-//! A `Shop` is a bootstrap whose rule covers `/payments`. `route` adds a route with settings for
-//! filters.
 
-use crate::shop::Shop;
+use crate::shop::MinimalBootstrap;
 
 const CODE: &str = "filter-disabled";
 const FILTER_CONFIG: &str = "'@type': type.googleapis.com/envoy.config.route.v3.FilterConfig";
 
-fn disabled_in_the_chain() -> Shop {
-    let shop = Shop::new().set("/http_filters/0", "name", "idempotency");
-    shop.set("/http_filters/0", "disabled", "true")
+fn disabled_in_the_chain() -> MinimalBootstrap {
+    let minimal = MinimalBootstrap::new().set("/http_filters/0", "name", "idempotency");
+    minimal.set("/http_filters/0", "disabled", "true")
 }
 
 fn route_settings(fields: &str) -> String {

@@ -1,8 +1,7 @@
 //! Each listener of `execute_else` is checked like that of `execute_cluster`.
 //!
 //! `execute_else` lists further execution listeners, each with the conditions under which it is
-//! used. The tests break only the second one. A case lists all errors and warnings of its text as
-//! `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or line.
+//! used. The tests break only the second one.
 
 use serde_json::{Value, json};
 use testkit::merge::value_of;
@@ -113,7 +112,7 @@ fn a_further_listener_gets_the_findings_of_the_first() {
 }
 
 #[test]
-fn its_routes_are_compared_with_those_of_the_chain_that_it_is_for() {
+fn a_further_listeners_routes_are_compared_with_its_filter_chain() {
     let mut cases = Cases::default();
 
     // The second listener's route gets a rewrite that the clients' route lacks. A chain without a

@@ -1,10 +1,9 @@
-//! A detached request has the caller and the reach of an inline one, or `validate` says why not.
+//! A detached request runs as the same caller, and can reach the same routes, as an inline one.
+//! Otherwise `validate` says why not.
 //!
 //! The bootstrap has detached rules, one route for `/`, and two connection managers with the same
 //! routes: `MAIN` for clients, and `EXECUTION` in the execution listener. There, a request has its
-//! headers and its body, but neither its client's connection nor the metadata of earlier filters. A
-//! case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of
-//! the finding's message, advice or line.
+//! headers and its body, but neither its client's connection nor the metadata of earlier filters.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -655,7 +654,7 @@ fn tables_from_a_control_plane_cannot_be_compared() {
 }
 
 #[test]
-fn a_route_may_retry_what_its_copy_for_the_rules_methods_leaves() {
+fn a_route_may_retry_if_an_earlier_copy_takes_the_covered_methods() {
     let mut cases = Cases::default();
     let (canary, retries) = (
         "{ name: x-canary }",

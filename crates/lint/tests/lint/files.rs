@@ -1,8 +1,7 @@
 //! A value of YAML is judged as the program that reads it would send it to the filter.
 //!
 //! `YAML` and `JSON` are the same valid configuration of one rule, with `namespace: 010`. `YAML`
-//! has nine lines and ends inside the rule, so an appended setting is on line 10. `expect` takes
-//! the exit code and words of the output.
+//! has nine lines and ends inside the rule, so an appended setting is on line 10.
 
 use testkit::exit;
 use testkit::manifests::{PLUGIN_JSON as JSON, PLUGIN_YAML as YAML, indented};

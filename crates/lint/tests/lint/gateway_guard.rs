@@ -1,11 +1,8 @@
-//! A gateway's retries are no finding where the files show that they can't resend a claimed request.
-//! The retry guard is a Lua filter that stops Envoy from sending such a request a second time.
+//! A gateway's retries are no finding where the files show that they can't resend a claimed
+//! request.
 //!
-//! `istio` and `envoy_gateway` build a gateway that detaches `/pay`, with an execution listener for
-//! each route table. Its retries are safe if each of these has the retry guard, and the metadata
-//! `MARK` is set. `unprotected::` builds gateways with an inline rule and no guard. A case lists
-//! all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of the
-//! finding's message, advice or line.
+//! The gateway detaches `/pay`, with an execution listener for each route table. Its retries are
+//! safe if each of these has the retry guard, and the metadata `MARK` is set.
 
 use testkit::manifests::{edit, resource};
 
@@ -45,7 +42,7 @@ fn with_edited_guard(files: &str) -> String {
 }
 
 #[test]
-fn on_istio_it_takes_the_guard_in_every_listener_and_the_mark_on_every_route() {
+fn safe_retries_on_istio_need_the_guard_in_every_listener_and_the_mark_on_every_route() {
     let gateway = istio(TABLES);
     let retrying = virtual_service(UNSAFE);
     let mut cases = Cases::default();
@@ -74,7 +71,7 @@ fn on_istio_it_takes_the_guard_in_every_listener_and_the_mark_on_every_route() {
 }
 
 #[test]
-fn on_envoy_gateway_it_takes_the_guard_in_every_listener_and_the_mark_on_the_node() {
+fn safe_retries_on_envoy_gateway_need_the_guard_in_every_listener_and_the_mark_on_the_node() {
     let gateway = envoy_gateway(TABLES);
     let mut cases = Cases::default();
 
@@ -113,7 +110,7 @@ fn a_rule_that_trusts_the_retries_is_left_out() {
 }
 
 #[test]
-fn what_the_guard_cannot_cover_on_istio_remains() {
+fn retries_that_the_guard_cannot_stop_are_reported_on_istio() {
     let gateway = istio(TABLES);
     let mut cases = Cases::default();
 
@@ -158,7 +155,7 @@ fn on_istio_own_upstream_filters_count_if_their_patch_may_reach_the_service() {
 }
 
 #[test]
-fn the_retries_of_a_waypoint_behind_the_gateway_remain() {
+fn retries_of_a_waypoint_behind_the_gateway_are_still_reported() {
     let labels = "labels: { istio.io/use-waypoint: w, istio.io/ingress-use-waypoint: 'true' }";
     let service =
         format!("---\nkind: Service\nmetadata: {{ name: pay, namespace: shop, {labels} }}\n");
@@ -182,7 +179,7 @@ fn pay(settings: &str) -> String {
 }
 
 #[test]
-fn what_the_guard_cannot_cover_on_envoy_gateway_remains() {
+fn retries_that_the_guard_cannot_stop_are_reported_on_envoy_gateway() {
     let gateway = envoy_gateway(TABLES);
 
     // Admission control and injected credentials give a route's cluster its own upstream filters.

@@ -8,7 +8,9 @@ use serde_json::Value;
 use testkit::files::project;
 use testkit::findings::Validator;
 
-/// Texts with their expected findings, which one run of `validate --separately` checks.
+/// Texts with their expected findings, which one run of `validate --separately` checks. A case
+/// lists all its errors and warnings as `SEVERITY/CODE WORDS`, with words of the finding's message,
+/// advice or line.
 pub type Cases = testkit::findings::Cases<Check>;
 
 /// One run, with the options of the command. Its working directory is the root of the repository.

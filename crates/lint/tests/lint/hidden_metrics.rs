@@ -53,7 +53,7 @@ fn a_stats_matcher_must_keep_what_the_alerts_need() {
 }
 
 #[test]
-fn the_matches_of_an_envoy_proxy_must_keep_it_too() {
+fn an_envoy_proxys_stats_matches_must_keep_what_the_alerts_need() {
     // Each row has the metrics that Envoy Gateway keeps, and a hidden one that the message names.
     #[rustfmt::skip]
     let cases = [

@@ -1,10 +1,8 @@
-//! Of all routes of a cluster, only those that take covered requests behind the filter get a finding.
+//! A route gets a finding only if it takes covered requests behind the filter.
 //!
-//! `istio(..)` and `envoy_gateway()` are valid resources in the namespace `shop`, with one rule for
-//! `/pay`. `INGRESS` puts Istio's filter on the ingress gateway, and `SERVICE` on the waypoint of
-//! the Service `pay`. Envoy Gateway's is on the route `pay` (`ON_ROUTE`) of the Gateway `eg`
-//! (`ON_GATEWAY`). A case lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The
-//! words are part of the finding's message, advice or line.
+//! The resources are in the namespace `shop`, with one rule for `/pay`. `INGRESS` puts Istio's
+//! filter on the ingress gateway, and `SERVICE` on the waypoint of the Service `pay`. Envoy
+//! Gateway's is on the route `pay` (`ON_ROUTE`) of the Gateway `eg` (`ON_GATEWAY`).
 
 use testkit::exit;
 use testkit::manifests::{edit, plugin, resource};

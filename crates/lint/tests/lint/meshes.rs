@@ -1,10 +1,7 @@
 //! What `validate` says of Istio and Envoy Gateway, and of the way to the store service.
 //!
 //! `FILTER` is a valid configuration with the embedded store and `on_abandoned: retain`. Its one
-//! rule, `p`, covers all paths. `READER` configures the body reader, a second plugin that hands the
-//! body to the filter. Resources are in the namespace `shop`. A case lists all errors and warnings
-//! of its text as `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or
-//! line.
+//! rule, `p`, covers all paths. Resources are in the namespace `shop`.
 
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource, with_redis};
 

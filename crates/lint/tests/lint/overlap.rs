@@ -1,9 +1,7 @@
 //! A mistake on a route is an error if a rule covers the route, a warning if one may, and otherwise no finding.
 //!
 //! The usual mistake is a retry after a 5xx. A rule covers POST and PATCH, and every spelling of
-//! its path, such as `/REST/` or `//rest`. A case lists its errors and warnings, but for
-//! `scope-forgeable`, as `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice
-//! or line.
+//! its path, such as `/REST/` or `//rest`. Findings of `scope-forgeable` are ignored.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;

@@ -2,8 +2,7 @@
 //!
 //! The reader is a second instance of the module, configured by `READER`. It stands in front of a
 //! filter with `body_from: reader`, such as `FILTER`, where Envoy's
-//! `allow_on_headers_stop_iteration` can't be set. A case lists all errors and warnings of its text
-//! as `SEVERITY/CODE WORDS`. The words are part of the finding's message, advice or line.
+//! `allow_on_headers_stop_iteration` can't be set.
 
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
 

@@ -1,10 +1,8 @@
 //! An `EnvoyFilter`'s patch of routes is judged by the proxy that it reaches.
 //!
-//! `istio(..)` and `envoy_gateway()` are valid resources in the namespace `shop`, with one rule for
-//! `/pay`. `INGRESS` and `ON_GATEWAY` put Istio's filter on a gateway, and `SIDECAR` in the sidecar
-//! of the pods `app: pay`. A retry on `refused-stream` is safe, and one on `5xx` is not. A case
-//! lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of the
-//! finding's message, advice or line.
+//! The resources are in the namespace `shop`, with one rule for `/pay`. `INGRESS` and `ON_GATEWAY`
+//! put Istio's filter on a gateway, and `SIDECAR` in the sidecar of the pods `app: pay`. A retry on
+//! `refused-stream` is safe, and one on `5xx` is not.
 
 use testkit::manifests::{edit, resource};
 

@@ -1,9 +1,7 @@
 //! The route table of an execution listener is reported if no covered request can take it.
 //!
-//! `envoy_gateway` and `istio` build a gateway that detaches `/pay`, with an execution listener for
-//! each named table. The control plane derives these names from the Gateway's listeners. A case
-//! lists all errors and warnings of its text as `SEVERITY/CODE WORDS`. The words are part of the
-//! finding's message, advice or line.
+//! The gateway detaches `/pay`, with an execution listener for each named table. The control plane
+//! derives these names from the Gateway's listeners.
 
 use testkit::manifests::{edit, resource};
 
@@ -47,7 +45,7 @@ listeners:
 }
 
 #[test]
-fn on_envoy_gateway() {
+fn wrong_route_tables_are_reported_on_envoy_gateway() {
     let mut cases = Cases::default();
 
     // A table is `NAMESPACE/GATEWAY/LISTENER` or `http-PORT`. Plain listeners on one port share the
@@ -69,7 +67,7 @@ fn on_envoy_gateway() {
 }
 
 #[test]
-fn on_istio_with_the_gateway_api() {
+fn wrong_route_tables_are_reported_on_istio_with_the_gateway_api() {
     const TARGET: &str = "targetRefs: [{ kind: Gateway, name: eg }]";
     let mut cases = Cases::default();
 
@@ -95,7 +93,7 @@ fn on_istio_with_the_gateway_api() {
 }
 
 #[test]
-fn on_istios_own_gateway() {
+fn wrong_route_tables_are_reported_on_istios_own_gateway() {
     let gateway = resource(
         "Gateway",
         "public",

@@ -1,10 +1,8 @@
 //! The finding `scope-forgeable`: a client can set a header of the scope, and so pose as another
 //! caller.
 //!
-//! A `Shop` is `envoy/minimal.yaml`, whose rule covers `/payments` and has the scope
-//! `x-account-id`. `behind` puts a filter named `front` before ours, `route` adds a route with
-//! settings for filters, and `set` sets a field below the connection manager. `says` takes words of
-//! the warning. In a table, `""` means that there must be none.
+//! The bootstrap is `envoy/minimal.yaml`, whose rule covers `/payments` and has the scope
+//! `x-account-id`. In a table, `""` means that there must be no warning.
 
 use envoy_config::run::Trust;
 use idempotency_lint::run_warnings;
@@ -14,7 +12,7 @@ use testkit::files::files;
 use testkit::merge::value_of;
 
 use crate::harness::Check;
-use crate::shop::{HTTP, Shop};
+use crate::shop::{HTTP, MinimalBootstrap};
 use crate::{Scratch, read};
 
 const AUTHZ: &str = "ext_authz.v3.ExtAuthz";
@@ -50,7 +48,7 @@ fn assert_says(text: &str, says: &str) {
     assert!(is_right, "wanted {says:?}, got {message:?}: {text}");
 }
 
-impl Shop {
+impl MinimalBootstrap {
     #[track_caller]
     fn says(self, says: &str) {
         assert_says(&self.0.to_string(), says);
@@ -90,29 +88,29 @@ fn an_attribute_that_is_a_header_can_be_forged_too() {
 
 #[test]
 fn a_filter_counts_only_if_it_runs_on_each_covered_route() {
-    let shop = || Shop::behind(AUTHZ, ALLOWS);
+    let minimal = || MinimalBootstrap::behind(AUTHZ, ALLOWS);
     let wrapped = "{ front: { config: { disabled: true } } }";
     let weighted = format!(
         "{{ weighted_clusters: {{ clusters: [{{ name: payments, weight: 1, typed_per_filter_config: {OFF} }}] }} }}"
     );
 
-    shop().has_no_warning();
-    shop().route("/health", OFF).has_no_warning();
+    minimal().has_no_warning();
+    minimal().route("/health", OFF).has_no_warning();
     for settings in [OFF, wrapped, "{ front: { disabled: '${OFF}' } }"] {
-        shop().route("/payments/a", settings).says("disabled");
+        minimal().route("/payments/a", settings).says("disabled");
     }
     for level in ["/route_config", "/route_config/virtual_hosts/0"] {
-        let off = shop().set(level, "typed_per_filter_config", OFF);
+        let off = minimal().set(level, "typed_per_filter_config", OFF);
         off.says("disabled");
     }
-    shop()
+    minimal()
         .set("/route_config/virtual_hosts/0/routes/0", "route", &weighted)
         .says("disabled");
 }
 
 #[test]
 fn a_filter_that_is_disabled_by_default_counts_where_a_route_enables_it() {
-    let off = || Shop::behind(AUTHZ, ALLOWS).set("/http_filters/0", "disabled", "true");
+    let off = || MinimalBootstrap::behind(AUTHZ, ALLOWS).set("/http_filters/0", "disabled", "true");
     let on = "{ front: { config: {} } }";
     off().route("/", on).has_no_warning();
     off().route("/other", on).says("disabled");
@@ -125,13 +123,13 @@ fn an_authorization_that_may_be_skipped_does_not_count() {
         "filter_enabled: { default_value: { numerator: 50 } }",
         "filter_enabled_metadata: { filter: a }",
     ] {
-        let shop = || Shop::behind(AUTHZ, &format!("{ALLOWS}, {setting}"));
+        let minimal = || MinimalBootstrap::behind(AUTHZ, &format!("{ALLOWS}, {setting}"));
 
         let (name, _) = setting.split_once(':').unwrap();
-        shop().says(name);
+        minimal().says(name);
 
         // `internal_only_headers` removes the client's header, so a skipped filter does no harm.
-        shop()
+        minimal()
             .set("/route_config", "internal_only_headers", "[x-account-id]")
             .has_no_warning();
     }
@@ -143,7 +141,7 @@ fn an_authorization_inside_a_matcher_does_not_count() {
         "extension_config: {{ name: inner, typed_config: {{ '@type': {HTTP}.{AUTHZ}, {ALLOWS} }} }}"
     );
     let matching = "type.googleapis.com/envoy.extensions.common.matching.v3.ExtensionWithMatcher";
-    Shop::behind(AUTHZ, &inner)
+    MinimalBootstrap::behind(AUTHZ, &inner)
         .set("/http_filters/0/typed_config", "@type", matching)
         .says("a matcher decides");
 }
@@ -151,7 +149,7 @@ fn an_authorization_inside_a_matcher_does_not_count() {
 #[test]
 fn a_token_counts_only_where_it_is_required() {
     // Takes the rules of `jwt_authn`. Only the provider `login` sets the header.
-    let shop = |rules: &[(&str, &str)]| {
+    let minimal = |rules: &[(&str, &str)]| {
         let rules: Vec<String> = rules
             .iter()
             .map(|(path, requires)| format!("{{ match: {{ {path} }}, requires: {requires} }}"))
@@ -161,16 +159,16 @@ fn a_token_counts_only_where_it_is_required() {
              requirement_map: {{ strict: {LOGIN}, lax: {{ allow_missing: {{}} }} }}, rules: [{}]",
             rules.join(", ")
         );
-        Shop::behind("jwt_authn.v3.JwtAuthentication", &fields)
+        MinimalBootstrap::behind("jwt_authn.v3.JwtAuthentication", &fields)
     };
     let optional =
         format!("{{ requires_any: {{ requirements: [{LOGIN}, {{ allow_missing: {{}} }}] }} }}");
     let all = ("prefix: /", LOGIN);
 
-    shop(&[all]).has_no_warning();
-    shop(&[("prefix: /health", "{}"), all]).has_no_warning();
-    shop(&[("prefix: /payments, case_sensitive: false", LOGIN)]).has_no_warning();
-    shop(&[])
+    minimal(&[all]).has_no_warning();
+    minimal(&[("prefix: /health", "{}"), all]).has_no_warning();
+    minimal(&[("prefix: /payments, case_sensitive: false", LOGIN)]).has_no_warning();
+    minimal(&[])
         .route("/", "{ front: { requirement_name: strict } }")
         .has_no_warning();
 
@@ -183,9 +181,9 @@ fn a_token_counts_only_where_it_is_required() {
         &[("prefix: /", "{ provider_name: other }")],
         &[("prefix: /, headers: [{ name: authorization }]", LOGIN)],
     ] {
-        shop(rules).says("require a token");
+        minimal(rules).says("require a token");
     }
-    shop(&[all])
+    minimal(&[all])
         .route("/payments", "{ front: { requirement_name: lax } }")
         .says("require a token");
 }
@@ -195,24 +193,26 @@ fn a_script_counts_only_if_it_always_replaces_the_header() {
     const REPLACE: &str = "h:headers():replace('x-account-id', user)";
     let source =
         |code: &str| format!("{{ inline_string: \"function envoy_on_request(h) {code} end\" }}");
-    let shop = |code: &str| {
-        Shop::behind(
+    let minimal = |code: &str| {
+        MinimalBootstrap::behind(
             "lua.v3.Lua",
             &format!("default_source_code: {}", source(code)),
         )
     };
 
-    shop(REPLACE).has_no_warning();
-    shop(&format!("if user then {REPLACE} end")).says("its script");
-    shop(&format!("if not user then return end {REPLACE}")).says("its script");
+    minimal(REPLACE).has_no_warning();
+    minimal(&format!("if user then {REPLACE} end")).says("its script");
+    minimal(&format!("if not user then return end {REPLACE}")).says("its script");
 
     // A route may replace the script.
     let other = format!("{{ front: {{ source_code: {} }} }}", source(""));
-    shop(REPLACE).route("/payments", &other).says("its script");
+    minimal(REPLACE)
+        .route("/payments", &other)
+        .says("its script");
 }
 
 #[test]
-fn a_mutation_counts_only_if_it_leaves_nothing_of_the_client() {
+fn a_mutation_counts_only_if_it_drops_the_clients_value() {
     let set = |action: &str, value: &str| {
         format!(
             "{{ append: {{ append_action: {action}, header: {{ key: x-account-id, value: '{value}' }} }} }}"
@@ -232,12 +232,12 @@ fn a_mutation_counts_only_if_it_leaves_nothing_of_the_client() {
         let says = if is_safe { "" } else { "pose as another" };
 
         let fields = format!("mutations: {{ request_mutations: [{mutations}] }}");
-        Shop::behind(MUTATION, &fields).says(says);
+        MinimalBootstrap::behind(MUTATION, &fields).says(says);
 
         let early = format!(
             "[{{ typed_config: {{ '@type': a.HeaderMutation, mutations: [{mutations}] }} }}]"
         );
-        Shop::new()
+        MinimalBootstrap::new()
             .set("", "early_header_mutation_extensions", &early)
             .says(says);
     }
@@ -254,27 +254,27 @@ fn appending(header: &str, value: &str) -> String {
 fn internal_only_headers_do_not_count_if_another_header_is_copied_into_the_scope() {
     let copy = appending("x-account-id", "%REQ(x-user)%");
     let of_route = format!("{{ front: {{ {copy} }} }}");
-    let shop = |fields: &str| {
-        Shop::behind(MUTATION, fields).set(
+    let minimal = |fields: &str| {
+        MinimalBootstrap::behind(MUTATION, fields).set(
             "/route_config",
             "internal_only_headers",
             "[x-account-id]",
         )
     };
 
-    shop(&copy).says("copies");
-    shop("").route("/payments", &of_route).says("copies");
-    shop("").route("/health", &of_route).has_no_warning();
+    minimal(&copy).says("copies");
+    minimal("").route("/payments", &of_route).says("copies");
+    minimal("").route("/health", &of_route).has_no_warning();
     for level in ["/route_config", "/route_config/virtual_hosts/0"] {
-        shop("")
+        minimal("")
             .set(level, "typed_per_filter_config", &of_route)
             .says("copies");
     }
 }
 
-/// A shop that removes the client's `x-account-id`, and then appends one with this value.
-fn copying(value: &str) -> Shop {
-    Shop::behind(MUTATION, &appending("x-account-id", value)).set(
+/// A bootstrap that removes the client's `x-account-id`, and then appends one with this value.
+fn copying(value: &str) -> MinimalBootstrap {
+    MinimalBootstrap::behind(MUTATION, &appending("x-account-id", value)).set(
         "/route_config",
         "internal_only_headers",
         "[x-account-id]",
@@ -287,19 +287,19 @@ fn setting_x_user() -> String {
 }
 
 /// Adds a first filter, named `authz`, whose server sets `x-user`.
-fn verified(shop: Shop) -> Shop {
-    shop.with_first_filter("authz", AUTHZ, &setting_x_user())
+fn verified(minimal: MinimalBootstrap) -> MinimalBootstrap {
+    minimal.with_first_filter("authz", AUTHZ, &setting_x_user())
 }
 
 #[test]
 fn a_copy_is_as_safe_as_the_header_that_it_copies() {
-    let shop = || verified(copying("%REQ(X-User)%"));
+    let minimal = || verified(copying("%REQ(X-User)%"));
 
-    shop().has_no_warning();
-    shop()
+    minimal().has_no_warning();
+    minimal()
         .set("/route_config", "internal_only_headers", "[]")
         .says("whose value is empty");
-    shop()
+    minimal()
         .route("/payments", "{ authz: { disabled: true } }")
         .says("copies");
 }
@@ -331,7 +331,7 @@ fn a_copy_is_unsafe_if_an_earlier_filter_appends_to_the_copied_header() {
 
 #[test]
 fn a_copy_is_unsafe_if_it_is_made_before_the_header_is_verified() {
-    Shop::behind(AUTHZ, &setting_x_user())
+    MinimalBootstrap::behind(AUTHZ, &setting_x_user())
         .with_first_filter(
             "copy",
             MUTATION,
@@ -342,8 +342,8 @@ fn a_copy_is_unsafe_if_it_is_made_before_the_header_is_verified() {
 
 #[test]
 fn internal_only_headers_do_not_count_if_a_client_can_pose_as_internal() {
-    let shop = || {
-        Shop::new()
+    let minimal = || {
+        MinimalBootstrap::new()
             .set("/route_config", "internal_only_headers", "[x-account-id]")
             .set("", "internal_address_config", "{ unix_sockets: true }")
     };
@@ -352,22 +352,22 @@ fn internal_only_headers_do_not_count_if_a_client_can_pose_as_internal() {
         "[{ typed_config: { '@type': a.HeaderMutation, mutations: [{ remove: x-account-id }] } }]";
 
     for uses_remote_address in ["true", "false"] {
-        let shop = || shop().set("", "use_remote_address", uses_remote_address);
+        let minimal = || minimal().set("", "use_remote_address", uses_remote_address);
 
-        shop().says("internal_only_headers doesn't remove it");
-        shop()
+        minimal().says("internal_only_headers doesn't remove it");
+        minimal()
             .set("", "early_header_mutation_extensions", removal)
             .has_no_warning();
     }
 }
 
-/// A shop whose scope has this part beside its header.
-fn beside(part: &str) -> Shop {
-    Shop::new().configured(r#""scope": ["#, &format!(r#""scope": [{part},"#))
+/// A bootstrap whose scope has this part beside its header.
+fn beside(part: &str) -> MinimalBootstrap {
+    MinimalBootstrap::new().configured(r#""scope": ["#, &format!(r#""scope": [{part},"#))
 }
 
 #[test]
-fn a_header_is_harmless_only_beside_what_tells_each_caller_from_all_others() {
+fn a_forgeable_header_is_harmless_only_if_another_scope_part_identifies_the_caller() {
     // Each row has a second part of the scope, and the warning.
     for (part, says) in [
         (r#"{ "jwt_claim": "sub", "metadata_key": "jwt" }"#, ""),
@@ -461,7 +461,7 @@ fn each_shipped_bootstrap_with_the_warning_says_what_must_set_the_header() {
 }
 
 #[test]
-fn run_is_warned_of_on_a_public_address_without_a_trusted_proxy() {
+fn run_on_a_public_address_without_a_trusted_proxy_gets_a_warning() {
     // Each row has the options of `run`, the scope's header, and the warning. Under `trusted_proxy:
     // none`, a client's `x-forwarded-user` doesn't count.
     for (options, header, says) in [
@@ -514,7 +514,7 @@ fn run_itself_warns_by_the_address_and_the_proxy_in_use() {
 }
 
 #[test]
-fn a_comment_accepts_it_after_a_byte_order_mark_and_with_any_line_ends() {
+fn an_allow_comment_works_after_a_byte_order_mark_and_with_any_line_ends() {
     let text = format!(
         "# validate --allow scope-forgeable\n{}",
         read("envoy/embedded.yaml")

@@ -1,7 +1,7 @@
 //! `validate` checks files and folders as one set, and says what it left out.
 //!
 //! `filter()` is a `WasmPlugin` without findings, and `routes(name)` a `VirtualService` with unsafe
-//! retries on line 7. `expect` takes the exit code and words of the output.
+//! retries on line 7.
 
 use std::os::unix::fs::symlink;
 
@@ -80,7 +80,7 @@ fn a_folder_with_only_files_of_other_tools_is_a_usage_error() {
 }
 
 #[test]
-fn what_else_a_folder_has_is_listed_and_breaks_nothing() {
+fn unrelated_files_in_a_folder_are_listed_as_skipped() {
     let scratch = mixed_folder();
 
     // The nine paths of other tools and the link are skipped.
@@ -121,7 +121,7 @@ fn a_broken_link_or_a_broken_file_that_looks_relevant_is_not_skipped() {
 }
 
 #[test]
-fn a_named_file_of_another_tool_is_an_error_only_alone() {
+fn a_file_of_another_tool_is_an_error_only_if_it_is_the_only_input() {
     let scratch = Scratch::with_files(&[
         ("filter.yaml", &filter()),
         ("package.json", r#"{ "name": "shop" }"#),
@@ -149,7 +149,7 @@ fn moved_to(own: &str, mut text: String) -> String {
 }
 
 #[test]
-fn the_files_of_unrelated_installations_have_together_the_findings_that_they_have_alone() {
+fn unrelated_installations_have_the_same_findings_together_as_alone() {
     let scratch = Scratch::new();
     let paths = ["envoy/istio", "envoy/envoy-gateway"]
         .map(|folder| files(folder, "yaml"))

@@ -11,14 +11,14 @@ const MANAGER: &str = "/static_resources/listeners/0/filter_chains/0/filters/0/t
 pub const HTTP: &str = "type.googleapis.com/envoy.extensions.filters.http";
 
 /// `envoy/minimal.yaml`, whose rule covers `/payments`, without its comments.
-pub struct Shop(pub Value);
+pub struct MinimalBootstrap(pub Value);
 
-impl Shop {
+impl MinimalBootstrap {
     pub fn new() -> Self {
         Self(value_of(&read("envoy/minimal.yaml")))
     }
 
-    /// A shop with a filter named `front` before ours. `fields` is YAML without its braces.
+    /// The bootstrap with a filter named `front` before ours. `fields` is YAML without its braces.
     pub fn behind(kind: &str, fields: &str) -> Self {
         Self::new().with_first_filter("front", kind, fields)
     }

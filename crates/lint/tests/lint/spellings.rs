@@ -1,10 +1,10 @@
 //! The findings about the spellings of a path: `path-normalization`, and the note on `\w`.
 //!
-//! A `Shop` is `envoy/minimal.yaml`, whose rule covers `/payments` in every spelling, such as
+//! The bootstrap is `envoy/minimal.yaml`, whose rule covers `/payments` in every spelling, such as
 //! `/static/../payments`. If Envoy doesn't normalize paths, such a request takes the route of
 //! `/static`. That is a warning if it can change what happens to the payment, and otherwise a note.
 
-use crate::shop::Shop;
+use crate::shop::MinimalBootstrap;
 
 const CODE: &str = "path-normalization";
 const JWT: &str = "jwt_authn.v3.JwtAuthentication";
@@ -13,21 +13,19 @@ const FORWARDS: &str = "route: { cluster: payments }";
 const OFF: &str =
     "route: { cluster: payments }, metadata: { filter_metadata: { idempotency: { 'off': true } } }";
 
-/// A shop that doesn't normalize paths, with this route in front of one that takes all.
-fn shop_with(condition: &str, settings: &str) -> Shop {
+/// A bootstrap that doesn't normalize paths, with this route in front of one that takes all.
+fn minimal_with(condition: &str, settings: &str) -> MinimalBootstrap {
     let routes = format!(
         "[{{ match: {{ {condition} }}, {settings} }}, {{ match: {{ prefix: / }}, {FORWARDS} }}]"
     );
 
-    Shop::new().set("", "normalize_path", "false").set(
-        "/route_config/virtual_hosts/0",
-        "routes",
-        &routes,
-    )
+    MinimalBootstrap::new()
+        .set("", "normalize_path", "false")
+        .set("/route_config/virtual_hosts/0", "routes", &routes)
 }
 
 #[test]
-fn it_is_a_note_if_each_spelling_of_a_payment_is_treated_alike() {
+fn path_normalization_is_a_note_if_all_spellings_are_treated_alike() {
     let only_get = "prefix: /static, headers: [{ name: ':method', string_match: { exact: GET } }]";
 
     // The two routes that switch the filter off can't get a payment: one has an exact path, and the
@@ -40,27 +38,27 @@ fn it_is_a_note_if_each_spelling_of_a_payment_is_treated_alike() {
         ("path: /health", OFF),
         (only_get, OFF),
     ] {
-        let severities = shop_with(condition, settings).severities(CODE);
+        let severities = minimal_with(condition, settings).severities(CODE);
 
         assert_eq!(severities, ["note"], "{condition}: {settings}");
     }
 }
 
 #[test]
-fn it_is_a_note_if_another_spelling_is_refused() {
-    // These routes replace the shop's.
+fn path_normalization_is_a_note_if_another_spelling_is_refused() {
+    // These routes replace the bootstrap's.
     let routes = format!(
         "[{{ match: {{ prefix: /payments }}, {FORWARDS} }}, {{ match: {{ prefix: / }}, direct_response: {{ status: 404 }} }}]"
     );
 
-    let shop =
-        shop_with("prefix: /", FORWARDS).set("/route_config/virtual_hosts/0", "routes", &routes);
+    let minimal =
+        minimal_with("prefix: /", FORWARDS).set("/route_config/virtual_hosts/0", "routes", &routes);
 
-    assert_eq!(shop.severities(CODE), ["note"]);
+    assert_eq!(minimal.severities(CODE), ["note"]);
 }
 
 #[test]
-fn it_is_a_warning_if_another_spelling_may_be_treated_otherwise() {
+fn path_normalization_is_a_warning_if_another_spelling_may_be_treated_differently() {
     let disabling = |filter: &str| {
         format!("{FORWARDS}, typed_per_filter_config: {{ {filter}: {{ disabled: true }} }}")
     };
@@ -86,14 +84,14 @@ fn it_is_a_warning_if_another_spelling_may_be_treated_otherwise() {
             "direct_response: { status: 403 }",
         ),
     ] {
-        let severities = shop_with(condition, settings).severities(CODE);
+        let severities = minimal_with(condition, settings).severities(CODE);
 
         assert_eq!(severities, ["warning"], "{condition}: {settings}");
     }
 }
 
 #[test]
-fn it_is_a_warning_if_another_spelling_has_another_record() {
+fn path_normalization_is_a_warning_if_another_spelling_has_another_record() {
     let path = r#"{ "property": ["request", "url_path"] }"#;
 
     // The path is a part of the scope, or the key.
@@ -101,22 +99,23 @@ fn it_is_a_warning_if_another_spelling_has_another_record() {
         format!(r#""scope": [{path},"#),
         format!(r#""key": {{ "from": [{path}] }}, "scope": ["#),
     ] {
-        let shop = shop_with("prefix: /payments", FORWARDS).configured(r#""scope": ["#, &settings);
+        let minimal =
+            minimal_with("prefix: /payments", FORWARDS).configured(r#""scope": ["#, &settings);
 
-        assert_eq!(shop.severities(CODE), ["warning"], "{settings}");
+        assert_eq!(minimal.severities(CODE), ["warning"], "{settings}");
     }
 }
 
 #[test]
-fn it_is_a_warning_if_the_file_lacks_some_routes() {
+fn path_normalization_is_a_warning_if_the_file_lacks_some_routes() {
     // With `vhds`, virtual hosts come from a server.
-    let shop = shop_with("prefix: /payments", FORWARDS).set("/route_config", "vhds", "{}");
+    let minimal = minimal_with("prefix: /payments", FORWARDS).set("/route_config", "vhds", "{}");
 
-    assert_eq!(shop.severities(CODE), ["warning"]);
+    assert_eq!(minimal.severities(CODE), ["warning"]);
 }
 
 #[test]
-fn it_is_a_warning_if_another_spelling_may_avoid_the_authentication() {
+fn path_normalization_is_a_warning_if_another_spelling_may_avoid_authentication() {
     let required = |condition: &str| {
         format!("{{ match: {{ {condition} }}, requires: {{ provider_name: login }} }}")
     };
@@ -144,10 +143,10 @@ fn it_is_a_warning_if_another_spelling_may_avoid_the_authentication() {
         ),
         ("rbac.v3.RBAC", rbac.to_owned(), "warning"),
     ] {
-        let shop =
-            shop_with("prefix: /payments", FORWARDS).with_first_filter("front", kind, &fields);
+        let minimal =
+            minimal_with("prefix: /payments", FORWARDS).with_first_filter("front", kind, &fields);
 
-        assert_eq!(shop.severities(CODE), [severity], "{fields}");
+        assert_eq!(minimal.severities(CODE), [severity], "{fields}");
     }
 }
 
@@ -163,9 +162,9 @@ fn a_regex_whose_word_class_misses_letters_outside_ascii_gets_a_note() {
         (r"/shops/\d+/pay", false),
     ] {
         let matcher = format!(r#""regex": {regex:?}"#);
-        let shop = Shop::new().configured(r#""prefix": "/payments""#, &matcher);
+        let minimal = MinimalBootstrap::new().configured(r#""prefix": "/payments""#, &matcher);
 
         let expected = Vec::from_iter(has_note.then_some("note"));
-        assert_eq!(shop.severities("rule-path"), expected, "{regex}");
+        assert_eq!(minimal.severities("rule-path"), expected, "{regex}");
     }
 }

@@ -1,9 +1,8 @@
 //! A control plane accepts these set-ups, but they silently leave requests unprotected.
 //!
-//! A finding is `SEVERITY/CODE WORDS`, with words of its message, advice or line. It appears twice
-//! if both the filter and its body reader have the fault. All resources are in the namespace
-//! `shop`, and `+` joins them into one file. `FILTER` has the embedded store, and one rule with the
-//! scope `header: a`.
+//! A finding appears twice if both the filter and its body reader have the fault. All resources are
+//! in the namespace `shop`, and `+` joins them into one file. `FILTER` has the embedded store, and
+//! one rule with the scope `header: a`.
 
 use testkit::manifests::{FILTER, READER, buffer, edit, plugin, policy, resource};
 
@@ -100,7 +99,7 @@ struct Case {
 type Rows = Vec<Case>;
 
 #[test]
-fn each_unprotected_set_up_has_a_finding_and_its_remedy_none() {
+fn each_unprotected_set_up_has_a_finding_until_it_is_fixed() {
     let groups = [
         selection(),
         waypoints(),

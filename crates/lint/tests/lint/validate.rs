@@ -1,7 +1,6 @@
 //! `validate` finds each thing that an operator must not forget, and nothing in the project's own files.
 //!
-//! Most tests edit a file of `envoy/`. `expect` takes the exit code and words of the output. A file
-//! with only warnings passes.
+//! Most tests edit a file of `envoy/`. A file with only warnings passes.
 
 use serde_json::Value;
 use testkit::config_cases;
@@ -98,7 +97,7 @@ fn a_link_to_redis_itself_needs_its_framing_filter() {
 }
 
 #[test]
-fn a_plugin_configuration_is_told_what_the_filter_would_say() {
+fn a_plugin_configuration_gets_the_messages_of_the_filters_loader() {
     let scratch = Scratch::new();
 
     // These are invalid configurations from the filter's own tests, with the filter's messages.

@@ -1,4 +1,4 @@
-//! Chooses what counts for the *checksum* at the end of a route's ID, which `validate` computes
+//! Chooses what counts for the checksum at the end of a route's ID, which `validate` computes
 //! again.
 //!
 //! It must be the same for the user's file, the generated one and Envoy's dump of that. A dump

@@ -1,4 +1,4 @@
-//! The *members* of an aggregate or composite cluster: the clusters from which it takes its hosts.
+//! The members of an aggregate or composite cluster: the clusters from which it takes its hosts.
 //!
 //! Envoy connects to a host as that member says, so a member decides the protocol and the idle
 //! timeout. The retry policy and the filters are those of the route's own cluster.

@@ -1,7 +1,7 @@
 //! The fields of a route that send a request again.
 //!
-//! Code that must know them all builds or destructures a [`RetryFields`], without `..`. So the
-//! compiler leads a new field to each such place.
+//! Code that must know them all builds or destructures a [`RetryFields`], without `..`. When a
+//! field is added, the compiler then points out each such place.
 
 /// Something about each field.
 #[derive(Debug, Clone, Copy)]

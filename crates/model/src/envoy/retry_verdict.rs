@@ -1,6 +1,6 @@
 //! Decides whether Envoy's router can send a claimed request twice on a route.
 //!
-//! `validate` words each [`Risk`], and `--into` mends it. Decision 23 in `docs/dev/decisions.md`
+//! `validate` reports each [`Risk`], and `--into` fixes it. Decision 23 in `docs/dev/decisions.md`
 //! says which mechanism serves which case.
 
 use idempotency::config::{Config, Mode};

@@ -1,8 +1,8 @@
-//! Tells where a policy of Envoy Gateway applies, and how the targets of other policies stand to
-//! that.
+//! Tells where a policy of Envoy Gateway applies, and how that overlaps with the targets of other
+//! policies.
 //!
-//! A *section* is one listener of a Gateway or one rule of a route; `None` stands for the whole
-//! resource. A route's *parents* are the Gateways to which it is attached.
+//! A section, as in `sectionName`, is one listener of a Gateway or one rule of a route. `None`
+//! stands for the whole resource.
 
 use std::collections::BTreeSet;
 use std::ops::Deref;

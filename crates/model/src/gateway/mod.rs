@@ -7,11 +7,10 @@
 //!  EnvoyProxy           EnvoyProxy                 EnvoyExtensionPolicy idempotency
 //! ```
 //!
-//! Here the Gateway is the route's *parent*, and the route is the policy's *target*. A listener or
-//! a rule is a *section*. The policy's [`Attachment`] has its targets and their Gateways. A
-//! `SecurityPolicy` on the Gateway would be a wider [`Neighbour`]. The two `EnvoyProxy` resources
-//! make up the Gateway's [`ProxySettings`]. Where the files don't prove such a relation, it comes
-//! with the reason.
+//! Here the Gateway is the route's parent, and the route is the policy's target. The policy's
+//! [`Attachment`] has its targets and their Gateways. A `SecurityPolicy` on the Gateway would be a
+//! wider [`Neighbour`]. The two `EnvoyProxy` resources make up the Gateway's [`ProxySettings`].
+//! Where the files don't prove such a relation, it comes with the reason.
 
 mod attachment;
 mod backend;

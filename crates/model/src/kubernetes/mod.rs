@@ -1,7 +1,6 @@
 //! Typed views of Kubernetes resources, and an index to find them.
 //!
-//! A *view* is a `Copy` wrapper around a parsed resource that knows its field names. For a file
-//! with
+//! A view is a `Copy` wrapper around a parsed resource that knows its field names. For a file with
 //!
 //! ```yaml
 //! kind: Service

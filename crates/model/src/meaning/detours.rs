@@ -1,8 +1,8 @@
 //! Tells whether the spelling of its path can change what happens to a covered request.
 //!
 //! A rule covers every spelling, but Envoy chooses by the path as it is written. Unless Envoy
-//! normalizes it, `/static/../payments` takes the route of `/static`. That is a *detour*, and it
-//! does no harm if that route treats the request as its usual one does.
+//! normalizes it, `/static/../payments` takes the route of `/static`. Such a detour is harmless if
+//! that route treats the request as the usual route does.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The differences of HTTP filters.
+//! Finds where an HTTP filter treats a detached request differently from an inline one.
 
 use idempotency::http::header_names::ATTEMPTS_HEADER;
 use idempotency::http::retry_guard;

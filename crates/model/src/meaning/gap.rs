@@ -1,4 +1,4 @@
-//! The *gaps* of a filter that sets a header: the cases in which the client's own value stays.
+//! The cases in which a filter that sets a header leaves the client's own value in place.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! Finds the requests that `jwt_authn` *guards*: they pass only with a token whose provider sets a
-//! certain header.
+//! Finds the requests that `jwt_authn` lets pass only with a token whose provider sets a certain
+//! header.
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::Node;

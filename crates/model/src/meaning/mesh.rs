@@ -1,5 +1,5 @@
-//! Finds the *client needs* of a mesh's resource: settings that read more than the request itself,
-//! such as the client's address, or act behind every plugin. A detached request loses them.
+//! Finds the settings of a mesh's resource that read more than the request itself, such as the
+//! client's address, or act behind every plugin. A detached request loses them.
 
 use idempotency_manifest::{Node, Span};
 

@@ -1,12 +1,12 @@
 //! Decides whether a detached request is treated as an inline one would be.
 //!
-//! A detached request makes a *hop*: it passes the filters in front in the listener for clients,
+//! A detached request makes a hop: it passes the filters in front in the listener for clients,
 //! and meets the later filters, its route and its cluster in the execution listener. There it has
 //! its headers and its body, but not its client's connection. So each setting is one of these:
 //!
-//! - *kept*: [`table`] has it, and the listener that evaluates it has all that it needs;
-//! - *lost*: the table has it, and that listener lacks something;
-//! - *unknown*: the table doesn't have it.
+//! - kept: [`table`] has it, and the listener that evaluates it has all that it needs;
+//! - lost: the table has it, and that listener lacks something;
+//! - unknown: the table doesn't have it.
 //!
 //! A [`Hop`] lists the lost and the unknown ones as [`Difference`]s. `envoy-snippet --into` lets a
 //! route with any difference run inline, and `validate` reports them.

@@ -1,5 +1,5 @@
-//! The differences of one route: in its own settings, those of its virtual host and its table, and
-//! those of its clusters.
+//! Finds where a route treats a detached request differently from an inline one: in the settings of
+//! the route, its virtual host, its table or its clusters.
 
 use idempotency_manifest::{Placed, Span};
 

@@ -1,8 +1,8 @@
 //! Sets of requests, and which route or rule takes them.
 //!
 //! Does the route `prefix: /pay` take requests of a rule for `/payments/[0-9]+`? Each has a
-//! [`path_set::PathSet`]. Their *outlines*, `/pay…` and `/payments/…/`, meet in a [`trie::Trie`],
-//! so the two are worth comparing. A *sample* such as `/payments/0` is in both sets, so the
+//! [`path_set::PathSet`]. Their outlines, `/pay…` and `/payments/…/`, meet in a [`trie::Trie`],
+//! so the two are worth comparing. A sample such as `/payments/0` is in both sets, so the
 //! [`overlap::Overlap`] is certain. Where samples don't decide, [`search`] runs the two
 //! [automata](crate::automaton) together. [`route_table`] asks this for each route of a table, and
 //! [`combinations`] compares many rules at once.

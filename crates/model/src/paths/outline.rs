@@ -1,4 +1,4 @@
-//! An *outline* is the literal text that all paths of a set share, with wildcards for the rest:
+//! An outline is the literal text that all paths of a set share, with wildcards for the rest:
 //! `/payments/[0-9]+` has `/payments/…/`. Sets whose outlines don't meet share no path, so most are
 //! told apart without an automaton.
 

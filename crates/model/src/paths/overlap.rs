@@ -99,8 +99,8 @@ pub trait Precedence {
 /// Nothing comes before the route.
 impl Precedence for () {}
 
-/// The rules of a configuration, indexed for comparison with routes. A rule is *wanted* if the
-/// caller asks about it, and only overlaps with those are reported.
+/// The rules of a configuration, indexed for comparison with routes. Only overlaps with the
+/// `wanted` rules are reported.
 pub struct RuleSet<'c> {
     rules: Vec<IndexedRule<'c>>,
     wanted: Trie,

@@ -1,5 +1,5 @@
 //! The paths of a rule or a route. An automaton is slow to build, so most questions are answered by
-//! *literals*, which are exact paths and prefixes, and by a *sample*, which is one path of the set.
+//! comparing exact paths and prefixes, or by trying one sample path of the set.
 
 use std::cell::OnceCell;
 

@@ -1,10 +1,8 @@
-//! Finds the new rules that get the requests of each old one. A record doesn't depend on the name
-//! of its rule.
+//! Finds each old rule's successors: the new rules that get its requests. A record doesn't depend
+//! on the name of its rule.
 //!
 //! The search makes up a request for each combination of rules that match together, and asks the
 //! filter which rule takes it.
-//!
-//! Such a new rule is a *successor* of the old one.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

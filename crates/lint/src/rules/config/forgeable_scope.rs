@@ -1,6 +1,7 @@
-//! Finds the headers of a scope that a client can set, where a file shows the whole way from it.
+//! Finds the headers of a scope that a client can set, if a file shows the whole path from the
+//! client to the filter.
 //!
-//! A mesh's resources don't show that way, nor does a `/config_dump`, which may be a sidecar's.
+//! A mesh's resources don't show that path, nor does a `/config_dump`, which may be a sidecar's.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,8 +1,7 @@
 //! Checks retries, hedging and mirrors, which copy a request behind the filter, unless the retry
 //! guard stops them.
 //!
-//! The *retry guard* is generated Envoy configuration that stops the router from sending a claimed
-//! request again. A *gap* is a reason why it fails to do so on a route.
+//! A gap is a reason why the guard fails to stop them on a route.
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};

@@ -1,4 +1,4 @@
-//! Warns of the values that the other checks can't read, and so take for absent.
+//! Warns of the values that the other checks can't read, and therefore treat as absent.
 
 use idempotency::config::Config;
 use idempotency_manifest::{Cause, Manifest};

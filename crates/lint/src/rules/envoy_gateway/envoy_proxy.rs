@@ -1,7 +1,7 @@
 //! Checks the `EnvoyProxy` of a filter's Gateways: its order of filters, its variables and its
 //! clusters.
 //!
-//! A *gate* is an authentication or authorization filter that a `SecurityPolicy` switches on.
+//! A gate is an authentication or authorization filter that a `SecurityPolicy` switches on.
 
 use std::collections::BTreeSet;
 

@@ -3,9 +3,6 @@
 //! For an `EnvoyExtensionPolicy` on a Gateway, for example, `policies` looks for a policy on a
 //! route that replaces it, `patches` for a listener that the `EnvoyPatchPolicy` misses, and
 //! `envoy_proxy` for authentication behind the filter.
-//!
-//! An *attachment* is where the filter's policy applies. A *neighbour* is another policy that
-//! applies to some of the same routes.
 
 mod detached;
 mod envoy_proxy;

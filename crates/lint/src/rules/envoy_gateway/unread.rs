@@ -1,4 +1,4 @@
-//! Names what may matter in Envoy Gateway's resources, and no check reads.
+//! Lists the fields of Envoy Gateway's resources that may matter but that no check reads.
 
 use idempotency_model::gateway::known_fields::ENVOY_GATEWAY;
 use idempotency_model::gateway::{

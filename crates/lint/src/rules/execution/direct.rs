@@ -1,7 +1,7 @@
 //! Checks what a direct execution skips, and what would let a client steer it or mislead the
 //! service.
 //!
-//! A *direct* execution (`detached_direct`) is sent by the filter straight to the route's cluster,
+//! A direct execution (`detached_direct`) is sent by the filter straight to the route's cluster,
 //! past later filters and the route's own settings.
 
 use idempotency::config::{Config, Mode};

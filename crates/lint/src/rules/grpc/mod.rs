@@ -1,8 +1,8 @@
 //! Checks what gRPC calls need of Envoy: the order of the filters that translate them, HTTP/2, and
 //! the Lua filter.
 //!
-//! The *Lua filter* is the one of `envoy/grpc.yaml`. The Wasm module needs it right behind itself
-//! to replay a gRPC call.
+//! To replay a gRPC call, the Wasm module needs the Lua filter of `envoy/grpc.yaml` right behind
+//! it.
 
 mod chain;
 mod http2;

@@ -1,4 +1,4 @@
-//! Finds rules that refuse gRPC where the configuration around them is made for it.
+//! Finds rules that refuse gRPC although the configuration around them is set up for gRPC.
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
 use idempotency_model::entries::ANY_METHOD;

@@ -1,5 +1,5 @@
-//! Checks that Istio puts the filter where the requests are. It accepts a resource that has no
-//! effect, and says nothing.
+//! Checks that Istio puts the filter where the requests are. Istio silently accepts a resource that
+//! has no effect.
 //!
 //! For a `WasmPlugin` with a selector and `mode: SERVER`, for example, `selectors` asks whether any
 //! pod has those labels, `sidecars` whether those pods have a proxy, and `listeners` whether that

@@ -1,4 +1,4 @@
-//! Names what may matter in Istio's resources, and no check reads.
+//! Lists the fields of Istio's resources that may matter but that no check reads.
 
 use idempotency_model::istio::Proxies;
 use idempotency_model::istio::known_fields::{LOADER, NETWORKING};

@@ -1,7 +1,8 @@
 //! Finds the routes of a gateway on which a covered path reaches a protected backend without the
 //! filter.
 //!
-//! A backend is *protected* if a route for which the filter is meant leads covered requests to it.
+//! A backend counts as protected if a route that is meant to have the filter sends it covered
+//! requests.
 
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::Filter;
@@ -20,7 +21,7 @@ use crate::report::Report;
 pub struct Protection<'a, 'm> {
     pub filter: &'a Filter,
     pub config: &'a Config,
-    pub reach: TargetProxies<'a, 'm>,
+    pub target_proxies: TargetProxies<'a, 'm>,
     /// The entries that may take the paths of its enforced rules.
     pub entries: Vec<RouteEntry<'m>>,
 }
@@ -43,7 +44,7 @@ pub fn check<'m>(
     report: &mut Report,
 ) {
     // A sidecar or a waypoint stands in front of its service, whichever route leads there.
-    if !own.reach.routes_by_host() {
+    if !own.target_proxies.routes_by_host() {
         return;
     }
 
@@ -53,7 +54,7 @@ pub fn check<'m>(
     let mut unprotected = Vec::new();
 
     for entry in &own.entries {
-        if !entry.may_be_in(index, &own.reach) {
+        if !entry.may_be_in(index, &own.target_proxies) {
             unprotected.push((entry, Cause::OtherProxies));
             continue;
         }
@@ -76,7 +77,7 @@ pub fn check<'m>(
 
         let mut others = all.iter().filter(|other| !std::ptr::eq(*other, own));
         if entry.is_on_gateway() && !others.any(|other| other.protects(index, entry, &rules)) {
-            warn(entry, *backend, &cause, &own.reach, report);
+            warn(entry, *backend, &cause, &own.target_proxies, report);
         }
     }
 }
@@ -86,12 +87,12 @@ impl<'a, 'm> Protection<'a, 'm> {
         index: &Index<'m>,
         filter: &'a Filter,
         config: &'a Config,
-        reach: TargetProxies<'a, 'm>,
+        target_proxies: TargetProxies<'a, 'm>,
     ) -> Self {
         Self {
             filter,
             config,
-            reach,
+            target_proxies,
             entries: covered_entries(index, config, &RuleSet::enforced(config)),
         }
     }
@@ -99,7 +100,7 @@ impl<'a, 'm> Protection<'a, 'm> {
     /// Whether this filter covers all the paths of another's `rules` that the entry takes.
     fn protects(&self, index: &Index<'m>, entry: &RouteEntry<'m>, rules: &RuleSet<'_>) -> bool {
         // A route that is not on a sidecar or a waypoint says nothing about those.
-        if !self.reach.routes_by_host() || !entry.may_be_in(index, &self.reach) {
+        if !self.target_proxies.routes_by_host() || !entry.may_be_in(index, &self.target_proxies) {
             return false;
         }
 
@@ -120,7 +121,7 @@ impl<'a, 'm> Protection<'a, 'm> {
 
 /// Lists the more specific policies that replace the filter's.
 fn displacing_policies<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<Displacing<'m>> {
-    let TargetProxies::EnvoyGateway(attachment) = own.reach else {
+    let TargetProxies::EnvoyGateway(attachment) = own.target_proxies else {
         return Vec::new();
     };
 
@@ -163,11 +164,11 @@ fn warn(
     entry: &RouteEntry<'_>,
     (kind, name, _): Id<'_>,
     cause: &Cause<'_>,
-    reach: &TargetProxies<'_, '_>,
+    target_proxies: &TargetProxies<'_, '_>,
     report: &mut Report,
 ) {
     let (code, reason, advice) = match cause {
-        Cause::OtherProxies if matches!(reach, TargetProxies::EnvoyGateway(_)) => (
+        Cause::OtherProxies if matches!(target_proxies, TargetProxies::EnvoyGateway(_)) => (
             Code::Bypassed,
             "the filter's policy doesn't target it".to_owned(),
             "add the route or its Gateway to the policy's targets, or narrow the route's matches",

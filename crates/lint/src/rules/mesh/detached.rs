@@ -1,8 +1,8 @@
 //! Finds what a detached request would lose on the routes of a mesh: its caller, a limit or its
 //! backend.
 //!
-//! A *need* is a setting that works only with the client's connection or with the filters of the
-//! clients' listener. The execution listener has neither.
+//! Some settings work only with the client's connection or with the filters of the clients'
+//! listener. The execution listener has neither.
 
 use idempotency_manifest::Span;
 use idempotency_model::entries::{RouteEntry, Source};

@@ -37,7 +37,7 @@ impl<'a> GatewayGuard<'a> {
     /// Finds the guard; `None` unless the files show all of it.
     pub fn find<'m: 'a>(
         index: &Index<'m>,
-        reach: &TargetProxies<'_, 'm>,
+        target_proxies: &TargetProxies<'_, 'm>,
         config: &'a Config,
     ) -> Option<Self> {
         // The filter looks for the mark only if it has `execute_if`.
@@ -45,10 +45,10 @@ impl<'a> GatewayGuard<'a> {
             return None;
         }
 
-        let cluster_gaps = match reach {
+        let cluster_gaps = match target_proxies {
             TargetProxies::Istio(proxies) if guards_waypoint(index, proxies, config) => Vec::new(),
             _ if !guards_all_listeners(index, config) => return None,
-            _ if older_module::is_loaded(reach) => vec![ClusterGap {
+            _ if older_module::is_loaded(target_proxies) => vec![ClusterGap {
                 backend: None,
                 gap: GuardGap::OlderModule,
             }],

@@ -9,8 +9,8 @@ use idempotency_model::reach::TargetProxies;
 const FIRST_WITH_GUARD: u32 = 6;
 
 /// Looks at the module's address, and for a file, at the project's images in the proxies' pods.
-pub fn is_loaded(reach: &TargetProxies<'_, '_>) -> bool {
-    let (loader, workloads) = match reach {
+pub fn is_loaded(target_proxies: &TargetProxies<'_, '_>) -> bool {
+    let (loader, workloads) = match target_proxies {
         TargetProxies::Istio(proxies) => (*proxies.resource, proxies.workloads.as_slice()),
         TargetProxies::EnvoyGateway(attachment) => (**attachment.policy, [].as_slice()),
         TargetProxies::Unknown => return false,

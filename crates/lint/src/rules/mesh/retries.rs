@@ -1,4 +1,4 @@
-//! Words the model's verdict on the retries and mirrors in the route resources of Istio and Envoy
+//! Reports the model's verdict on the retries and mirrors in the route resources of Istio and Envoy
 //! Gateway.
 
 use idempotency_manifest::Span;

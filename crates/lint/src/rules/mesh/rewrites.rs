@@ -43,8 +43,8 @@ pub fn check<'m>(
     report: &mut Report,
 ) {
     // A sidecar gets the path that its caller has already rewritten.
-    let is_waypoint = own.reach.is_waypoint();
-    if !own.reach.routes_by_host() && !is_waypoint {
+    let is_waypoint = own.target_proxies.is_waypoint();
+    if !own.target_proxies.routes_by_host() && !is_waypoint {
         return;
     }
 
@@ -52,7 +52,7 @@ pub fn check<'m>(
     let mut mappings = mappings(index, &entries, report);
     mappings.retain(|mapping| {
         if is_waypoint || mapping.entry.lacks_root() {
-            mapping.entry.may_be_in(index, &own.reach)
+            mapping.entry.may_be_in(index, &own.target_proxies)
         } else {
             mapping.entry.is_on_gateway()
         }
@@ -92,7 +92,7 @@ fn protected_backends<'m>(index: &Index<'m>, own: &Protection<'_, 'm>) -> Vec<Id
 
     own.entries
         .iter()
-        .filter(|entry| entry.may_be_in(index, &own.reach) && entry.may_take(&rules))
+        .filter(|entry| entry.may_be_in(index, &own.target_proxies) && entry.may_take(&rules))
         .flat_map(|entry| entry.backends.iter().copied())
         .collect()
 }
@@ -111,7 +111,8 @@ fn is_covered<'m>(
         .iter()
         .filter(|other| {
             std::ptr::eq(*other, own)
-                || (other.reach.routes_by_host() && mapping.entry.may_be_in(index, &other.reach))
+                || (other.target_proxies.routes_by_host()
+                    && mapping.entry.may_be_in(index, &other.target_proxies))
         })
         .flat_map(|protection| protection.config.enforced_rules())
         .filter(|rule| {

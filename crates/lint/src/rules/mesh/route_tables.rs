@@ -27,7 +27,7 @@ enum GatewayListener<'m> {
 /// The Gateways of one filter, and their routes for detached requests.
 struct Check<'a, 'm> {
     index: &'a Index<'m>,
-    reach: &'a TargetProxies<'a, 'm>,
+    target_proxies: &'a TargetProxies<'a, 'm>,
     rules: RuleSet<'a>,
     entrances: Vec<GatewayListener<'m>>,
     entries: Vec<RouteEntry<'m>>,
@@ -37,7 +37,7 @@ struct Check<'a, 'm> {
 /// forwards no covered request. It is silent unless the files have such a Gateway.
 pub fn check<'m>(
     index: &Index<'m>,
-    reach: &TargetProxies<'_, 'm>,
+    target_proxies: &TargetProxies<'_, 'm>,
     config: &Config,
     report: &mut Report,
 ) {
@@ -53,13 +53,13 @@ pub fn check<'m>(
         rule.execute_timeout().is_some() && !rule.is_direct
     });
     let mut entries = covered_entries(index, config, &rules);
-    entries.retain(|entry| entry.may_be_in(index, reach) && entry.may_take(&rules));
+    entries.retain(|entry| entry.may_be_in(index, target_proxies) && entry.may_take(&rules));
 
     let check = Check {
         index,
-        reach,
+        target_proxies,
         rules,
-        entrances: entrances(index, reach),
+        entrances: entrances(index, target_proxies),
         entries,
     };
     for table in tables {
@@ -68,8 +68,11 @@ pub fn check<'m>(
 }
 
 /// Lists the listeners and the servers of the filter's Gateways that the files have.
-fn entrances<'m>(index: &Index<'m>, reach: &TargetProxies<'_, 'm>) -> Vec<GatewayListener<'m>> {
-    let gateways: Vec<Gateway<'m>> = match reach {
+fn entrances<'m>(
+    index: &Index<'m>,
+    target_proxies: &TargetProxies<'_, 'm>,
+) -> Vec<GatewayListener<'m>> {
+    let gateways: Vec<Gateway<'m>> = match target_proxies {
         // Merged Gateways share their tables, and the files may lack some of them.
         TargetProxies::EnvoyGateway(attachment)
             if Merging::from_attachment(index, attachment).is_none() =>
@@ -87,7 +90,7 @@ fn entrances<'m>(index: &Index<'m>, reach: &TargetProxies<'_, 'm>) -> Vec<Gatewa
 
     let servers = index
         .all::<IstioGateway>()
-        .filter(|gateway| reach.uses_istio_gateway(*gateway))
+        .filter(|gateway| target_proxies.uses_istio_gateway(*gateway))
         .flat_map(Server::from_gateway);
 
     listeners
@@ -130,7 +133,7 @@ impl<'m> Check<'_, 'm> {
     /// Lists the entrances whose routes may be in the table.
     fn entrances_of(&self, table: &str) -> Vec<GatewayListener<'m>> {
         let mut found = self.entrances.clone();
-        found.retain(|entrance| match (entrance, self.reach) {
+        found.retain(|entrance| match (entrance, self.target_proxies) {
             (GatewayListener::Listener(listener), TargetProxies::Istio(_)) => {
                 listener.has_istio_table(table)
             }

@@ -1,5 +1,5 @@
-//! Finds the routes of a mesh that take covered requests behind the filter, and has their retries
-//! and mirrors checked.
+//! Finds the routes of a mesh that take covered requests behind the filter, and checks their
+//! retries and mirrors.
 
 use std::cell::LazyCell;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const SHADOWED: &str =
 /// The state of one pass over the routes of a mesh.
 struct Walk<'a, 'm> {
     index: &'a Index<'m>,
-    reach: &'a TargetProxies<'a, 'm>,
+    target_proxies: &'a TargetProxies<'a, 'm>,
     config: &'a Config,
     rules: RuleSet<'a>,
     /// The rules whose requests take the routes in an execution listener of the mesh's proxies.
@@ -57,15 +57,15 @@ struct Exposure<'a> {
 /// Checks the routes that take covered requests, and returns their longest timeout.
 pub fn check<'m>(
     index: &Index<'m>,
-    reach: &TargetProxies<'_, 'm>,
+    target_proxies: &TargetProxies<'_, 'm>,
     config: &Config,
     report: &mut Report,
 ) -> Duration {
     const HOSTS: &str = "whether the routes have more hosts than the rules";
 
     let compares_hosts = hosts::restrict_any_rule(config)
-        && !matches!(reach, TargetProxies::Unknown)
-        && reach.routes_by_host();
+        && !matches!(target_proxies, TargetProxies::Unknown)
+        && target_proxies.routes_by_host();
     let has_routes = index.has_any::<VirtualService>()
         || index.has_any::<HttpRoute>()
         || index.has_any::<GrpcRoute>()
@@ -80,13 +80,13 @@ pub fn check<'m>(
     let rules = RuleSet::new(config);
     let mut walk = Walk {
         index,
-        reach,
+        target_proxies,
         config,
         rules,
         detached: RuleSet::filtered(config, |rule| {
-            rule.execute_timeout().is_some() && !rule.is_direct && reach.detaches_routes()
+            rule.execute_timeout().is_some() && !rule.is_direct && target_proxies.detaches_routes()
         }),
-        guard: GatewayGuard::find(index, reach, config),
+        guard: GatewayGuard::find(index, target_proxies, config),
         longest_timeout: None,
         compares_hosts,
         has_seen_hosts: false,
@@ -115,7 +115,7 @@ impl<'m> Walk<'_, 'm> {
     /// Checks an entry of a `VirtualService` or an `HTTPRoute`, if it takes covered requests.
     fn check_http_entry(&mut self, entry: &RouteEntry<'m>, is_shadowed: bool, report: &mut Report) {
         let hosts = self.hosts(entry);
-        let is_used = Overlap::from(entry.usage(self.index, self.reach));
+        let is_used = Overlap::from(entry.usage(self.index, self.target_proxies));
         if is_used == Overlap::No || !entry.may_take_on(&self.rules, hosts) {
             return;
         }
@@ -124,8 +124,12 @@ impl<'m> Walk<'_, 'm> {
         self.check_detached(entry, &matches, report);
 
         let is_shared = match entry.source {
-            Source::Virtual { root, .. } => self.reach.may_share_virtual_service(self.index, root),
-            Source::GatewayApi { route, .. } => self.reach.may_share_route(self.index, route),
+            Source::Virtual { root, .. } => self
+                .target_proxies
+                .may_share_virtual_service(self.index, root),
+            Source::GatewayApi { route, .. } => {
+                self.target_proxies.may_share_route(self.index, route)
+            }
         };
         let exposure = Exposure {
             overlap: &|rules| overlap(rules, &matches).min(is_used.clone()),
@@ -149,7 +153,7 @@ impl<'m> Walk<'_, 'm> {
         refusing: &RuleSet<'_>,
         report: &mut Report,
     ) {
-        let is_used = Overlap::from(entry.usage(self.index, self.reach));
+        let is_used = Overlap::from(entry.usage(self.index, self.target_proxies));
         let matches = entry.matches(self.hosts(entry));
 
         let exposure = Exposure {
@@ -183,17 +187,17 @@ impl<'m> Walk<'_, 'm> {
 
     /// Checks the retries of each `BackendTrafficPolicy` that may apply to covered requests.
     fn check_traffic_policies(&self, report: &mut Report) {
-        if matches!(self.reach, TargetProxies::Istio(_)) {
+        if matches!(self.target_proxies, TargetProxies::Istio(_)) {
             return;
         }
 
         for policy in self.index.all::<BackendTrafficPolicy>() {
-            if matches!(self.reach, TargetProxies::Unknown) || policy.lacks_target() {
+            if matches!(self.target_proxies, TargetProxies::Unknown) || policy.lacks_target() {
                 self.check_traffic_policy(policy, &|_| Overlap::Yes, report);
             }
         }
 
-        let TargetProxies::EnvoyGateway(attachment) = self.reach else {
+        let TargetProxies::EnvoyGateway(attachment) = self.target_proxies else {
             return;
         };
         for neighbor in attachment.retry_policies(self.index) {
@@ -271,7 +275,7 @@ impl<'m> Walk<'_, 'm> {
     /// The hosts to which a route is restricted. Empty, which stands for all, if the proxies don't
     /// route by host.
     fn hosts<'e>(&self, entry: &'e RouteEntry<'m>) -> &'e [&'m str] {
-        if self.reach.routes_by_host() {
+        if self.target_proxies.routes_by_host() {
             &entry.hosts
         } else {
             &[]

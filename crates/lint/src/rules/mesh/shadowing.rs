@@ -1,5 +1,5 @@
-//! Finds the routes that take the paths of all rules, and so leave later or shorter ones only other
-//! spellings.
+//! Finds the routes that match the paths of all rules. Later or shorter routes then get only other
+//! spellings of those paths.
 
 use idempotency::config::{Config, PathMatcher};
 use idempotency_model::entries::{MergedCondition, RouteEntry, Source};

@@ -1,7 +1,6 @@
 //! Checks that each filter with `body_from: reader` has a body reader right in front of it.
 //!
-//! A *body reader* is a second instance of the module that reads the request's body for the
-//! filter. A *place* is a chain that has the filter, with the filter's position in it.
+//! A `place` is the index of a chain that has the filter, and the filter's position in that chain.
 
 mod between;
 mod chain;

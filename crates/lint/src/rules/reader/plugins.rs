@@ -1,7 +1,4 @@
 //! Compares a reader and a filter in the plugin resources of Istio and Envoy Gateway.
-//!
-//! A reader is a second instance of the module that reads the request's body for the filter. It
-//! belongs right in front of the filter.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

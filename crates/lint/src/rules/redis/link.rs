@@ -1,9 +1,8 @@
 //! Checks each part of the Redis link: the TCP cluster, its framing filter, `redis_proxy` and
 //! Redis.
 //!
-//! The *link* is the Wasm module's way to Redis. The module can't open a socket, so it sends a gRPC
-//! stream to a cluster that strips the framing and passes the bytes to an internal listener with
-//! `redis_proxy`.
+//! The Wasm module can't open a socket, so it sends a gRPC stream to a cluster that strips the
+//! framing and passes the bytes to an internal listener with `redis_proxy`.
 
 use idempotency::config::RedisConfig;
 use idempotency_manifest::{Filter, Host, Manifest, Span};

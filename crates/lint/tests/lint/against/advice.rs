@@ -2,9 +2,9 @@
 //! simulated proxy. Most tests first show the harm of a direct change, and then that the advised
 //! way avoids it.
 //!
-//! A `Memory` is the clock and the embedded store, which outlive each `Proxy`. The usual request is
-//! `POST /pay` from `x-account-id: alice`. A row such as `(&new, 2)` has a configuration, and how
-//! often the payment runs under it. "A TTL" is the default `record_ttl` of 24 hours.
+//! The usual request is `POST /pay` from `x-account-id: alice`. A row such as `(&new, 2)` has a
+//! configuration, and how often the payment runs under it. "A TTL" is the default `record_ttl` of
+//! 24 hours.
 
 use std::time::Duration;
 
@@ -126,7 +126,7 @@ fn assert_advised(old: &Value, new: &Value, client: Client, harm: &str, advice: 
 
 /// A service whose clients pay after each step of its operator, and retry all their payments. Each
 /// step asserts that every retry is replayed, and that no payment has run twice.
-struct Shop {
+struct SimulatedService {
     memory: Memory,
     config: Value,
     client: Client,
@@ -136,10 +136,10 @@ struct Shop {
     executions: usize,
 }
 
-impl Shop {
+impl SimulatedService {
     #[track_caller]
     fn open(config: &Value, client: Client) -> Self {
-        let mut shop = Self {
+        let mut service = Self {
             memory: Memory::default(),
             config: config.clone(),
             client,
@@ -147,8 +147,8 @@ impl Shop {
             payments: 0,
             executions: 0,
         };
-        shop.pay_and_retry();
-        shop
+        service.pay_and_retry();
+        service
     }
 
     /// Takes a step that the comparison lets pass.
@@ -215,7 +215,7 @@ impl Shop {
 
 /// While one of these sources has a value, the body's `id` is not read as a key of its own.
 #[test]
-fn a_source_that_silences_others_is_not_to_be_listed_beside_them() {
+fn the_advice_does_not_list_a_key_source_beside_those_that_it_overrides() {
     let id = json!({ "body": "/id" });
     let all = json!({ "all": [id, { "body": "/type" }] });
     let rows: [(Value, Client); 3] = [
@@ -235,7 +235,9 @@ fn a_source_that_silences_others_is_not_to_be_listed_beside_them() {
             assert_advised(&new, &old, client, RAN, "Listing both doesn't help");
             assert!(changes(&old, &new)[0].is_certain);
 
-            Shop::open(&old, client).pause().change_with_allow(&new);
+            SimulatedService::open(&old, client)
+                .pause()
+                .change_with_allow(&new);
         }
     }
 }
@@ -297,7 +299,7 @@ fn a_key_moves_to_another_header_while_both_are_listed() {
     assert_advised(&old, &new, with_header, RAN, "list the old sources");
 
     let both = key_from(json!([{ "header": "idempotency-key" }, { "header": "x-key" }]));
-    Shop::open(&old, with_header)
+    SimulatedService::open(&old, with_header)
         .change(&both)
         .change_clients(with_other_header)
         .wait_a_ttl()
@@ -317,7 +319,7 @@ fn another_scope_or_namespace_goes_to_new_paths() {
         let mut second = rule(settings);
         second["name"] = json!("second");
         second["match"] = json!({ "path": { "prefix": "/v2/" } });
-        Shop::open(&old, client)
+        SimulatedService::open(&old, client)
             .change(&with_rules(&[second, rule(json!({}))]))
             .change_clients(on_new_path);
     }
@@ -334,7 +336,7 @@ fn the_parts_of_a_scope_keep_their_order() {
     assert_advised(&old, &new, with_header, RAN, "in their old order");
 
     let kept = with(json!({ "scope": [account, shop], "in_flight": "wait" }));
-    Shop::open(&old, with_header).change(&kept);
+    SimulatedService::open(&old, with_header).change(&kept);
 }
 
 #[test]
@@ -351,7 +353,7 @@ fn requests_keep_an_enforced_rule_with_the_same_settings() {
         assert_advised(&old, &new, with_header, RAN, "keep an enforced rule");
 
         let kept = rule(json!({ "name": "kept" }));
-        Shop::open(&old, with_header).change(&with_rules(&[kept, rule(settings)]));
+        SimulatedService::open(&old, with_header).change(&with_rules(&[kept, rule(settings)]));
     }
 }
 
@@ -380,13 +382,13 @@ fn no_record_outlives_the_advised_pause() {
 
 fn assert_the_pause_outlasts_the_records(old: &Value) {
     // After the pause, even the old configuration runs the first key again.
-    let mut shop = Shop::open(old, with_header);
-    shop.pause().memory.pass(MINUTE);
-    assert_eq!(send(&shop.memory, old, &with_header("key-1")), RAN);
+    let mut service = SimulatedService::open(old, with_header);
+    service.pause().memory.pass(MINUTE);
+    assert_eq!(send(&service.memory, old, &with_header("key-1")), RAN);
 
     // The memory of a second process stands for a new, empty store.
-    shop.memory = Memory::for_process(2);
-    shop.change_with_allow(&with(json!({ "scope": "shared" })));
+    service.memory = Memory::for_process(2);
+    service.change_with_allow(&with(json!({ "scope": "shared" })));
 }
 
 #[test]
@@ -400,7 +402,7 @@ fn a_fingerprint_changes_by_way_of_previous() {
     assert!(changes(&both, &new)[0].advice.starts_with("keep it"));
 
     // The new fingerprint is first only accepted, then written, and after a TTL the only one.
-    Shop::open(&old, event_with_header)
+    SimulatedService::open(&old, event_with_header)
         .change(&with_fingerprint(
             json!({ "previous": [{ "body": value }] }),
         ))
@@ -414,13 +416,13 @@ fn event_with_header(key: &str) -> Request {
 }
 
 #[test]
-fn protect_and_its_hash_key_go_a_ttl_after_seal_with() {
+fn protect_and_its_hash_key_can_be_removed_a_ttl_after_seal_with() {
     let old = protected(&["a"], Some("a"), "HASH");
 
     for new in [with(json!({})), protected(&["a"], Some("a"), "OTHER")] {
         assert_advised(&old, &new, with_header, "422", "seal_with");
 
-        Shop::open(&old, with_header)
+        SimulatedService::open(&old, with_header)
             .change(&protected(&["a"], None, "HASH"))
             .wait_a_ttl()
             .change(&new);
@@ -433,7 +435,7 @@ fn an_encryption_key_stays_for_the_ttl() {
     let new = protected(&["b"], Some("b"), "HASH");
     assert_advised(&old, &new, with_header, "409", "keep the old one in keys");
 
-    Shop::open(&old, with_header)
+    SimulatedService::open(&old, with_header)
         .change(&protected(&["a", "b"], Some("b"), "HASH"))
         .wait_a_ttl()
         .change(&new);
@@ -472,7 +474,7 @@ fn clients_change_a_ttl_before_a_limit() {
     for (new, client, harm) in rows {
         assert_advised(&old, &new, client, harm, "change the clients first");
 
-        Shop::open(&old, client)
+        SimulatedService::open(&old, client)
             .change_clients(with_header)
             .wait_a_ttl()
             .change(&new);
@@ -490,7 +492,7 @@ fn clients_change_a_ttl_before_a_second_source_gets_a_valid_key() {
     let client: Client = |key| with_header(key).with("x-key", key.repeat(4));
     assert_advised(&old, &new, client, "400", "change the clients first");
 
-    Shop::open(&old, client)
+    SimulatedService::open(&old, client)
         .change_clients(with_header)
         .wait_a_ttl()
         .change(&new);

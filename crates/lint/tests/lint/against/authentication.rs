@@ -2,11 +2,7 @@
 //!
 //! tests/system/configuration/into/edits/ has the ordinary ones, on a real Envoy.
 //!
-//! `bootstrap` takes a rule, the filters in front of ours, and settings of the connection manager.
-//! The rule `by_account()` covers `/pay`, and its scope is the header `x-account`. `assert_found`
-//! takes the old file, the new one, the finding as `SEVERITY CODE`, and words of its message. An
-//! empty finding means that the change is harmless. `SCOPE` is `changed-scope` as a warning: the
-//! scope may change. `ERROR` means that it does.
+//! The rule covers `/pay`, and its scope is the header `x-account`.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -204,7 +200,7 @@ fn a_further_listener_is_quiet_if_it_finds_the_records() {
 /// files allow that code in a comment. The comment must still accept such a warning, although its
 /// code is now `changed-key`. It accepts neither a change behind the authentication nor an error.
 #[test]
-fn a_released_comment_accepts_a_warning_under_its_exact_code_but_no_error() {
+fn a_legacy_allow_comment_suppresses_a_warning_but_no_error() {
     let login = verifier(&json!({}));
     let by_email =
         verifier(&json!({ "providers": { "login": provider("a", "x-account", "email") } }));

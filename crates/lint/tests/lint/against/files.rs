@@ -1,8 +1,7 @@
 //! `validate --against` compares what surrounds the filter's configuration too: the VM, the
 //! clusters and the store service, in bootstraps, dumps and Kubernetes resources.
 //!
-//! `summary` gives the findings of the comparison as `SEVERITY CODE`, and is empty for a harmless
-//! change. An error means that retries lose their records, and a warning that they may.
+//! An error means that retries lose their records, and a warning that they may.
 
 use std::net::SocketAddr;
 
@@ -63,7 +62,7 @@ fn loaded(name: &str, config: &Value) -> Value {
 }
 
 #[test]
-fn what_surrounds_a_configuration_counts() {
+fn changes_around_the_plugin_configuration_are_compared() {
     let (table, redis) = (read("envoy/embedded.yaml"), read("envoy/redis.yaml"));
     let named = edited(
         &table,

@@ -1,9 +1,7 @@
 //! `validate --against` reports changes of what a listener does to a request in front of the
 //! filter.
 //!
-//! `assert_found` takes the old file, the new one, the finding as `SEVERITY CODE`, and words of its
-//! message. An empty finding means that the change is harmless. Most tests use the rule
-//! `by_account()`, which covers `/pay` and has the scope `x-account`.
+//! Most tests use the rule `by_account()`, which covers `/pay` and has the scope `x-account`.
 
 use serde_json::{Value, json};
 

@@ -1,9 +1,6 @@
 //! Edits that move a request to another route or filter chain, which treats it differently.
 //!
-//! `assert_found` takes the old file, the new one, the finding as `SEVERITY CODE`, and words of its
-//! message. An empty finding means that the change is harmless. The rule covers `/pay`, and its
-//! scope is `x-account`. `route` takes a prefix, and a value that the route gives that header.
-//! `SCOPE` is the warning `changed-scope`.
+//! The rule covers `/pay`, and its scope is the header `x-account`.
 
 use serde_json::{Value, json};
 
@@ -96,7 +93,7 @@ fn a_renamed_domain_takes_a_request_from_the_route_that_names_its_rule() {
 
 /// A setting that can send a request to `other_route` counts only if that treats it differently.
 #[test]
-fn what_chooses_between_routes_that_differ_is_an_input() {
+fn conditions_that_choose_between_different_routes_are_compared() {
     let rest = route("/", None);
 
     for (other_route, expected) in [

@@ -2,7 +2,7 @@
 //!
 //! A `Sample` is a request of a method, a host, a path and a key. It is harmed if, by the filter's
 //! own code, its retry under the new rules misses its record. A rule also covers other spellings of
-//! its path, such as `/A` and `/a/` for `/a`. `summary` gives the findings as `SEVERITY CODE`.
+//! its path, such as `/A` and `/a/` for `/a`.
 
 use serde_json::{Value, json};
 

@@ -405,7 +405,7 @@ fn changes_that_admit_older_keys_are_named() {
 }
 
 #[test]
-fn a_new_release_of_keys_is_named() {
+fn changes_that_release_more_keys_are_reported() {
     assert_findings(&release_cases());
 }
 

@@ -1,8 +1,7 @@
 //! A file and Envoy's dump spell the same settings differently.
 //!
-//! `assert_found` takes the old file, the new one, the finding as `SEVERITY CODE`, and words of its
-//! message. An empty finding means that the change is harmless. Any real change of an unknown
-//! filter gives `SCOPE`, the warning that callers may get another scope.
+//! Any real change of an unknown filter gives `SCOPE`, the warning that callers may get another
+//! scope.
 
 use serde_json::{Value, json};
 
@@ -24,7 +23,7 @@ fn dump(settings: &Value) -> Value {
 }
 
 #[test]
-fn only_another_meaning_is_a_change() {
+fn a_setting_that_is_only_spelled_differently_is_no_change() {
     // Each row has the settings as written, as dumped, and the finding.
     #[rustfmt::skip]
     let rows = [

@@ -44,7 +44,7 @@ fn requiring(requirement: &Value, patch: &Value) -> Value {
 }
 
 #[test]
-fn the_checks_of_a_token_count_if_a_request_can_fail_them_and_pass() {
+fn changed_token_checks_matter_if_a_rejected_token_can_still_get_through() {
     let login = named("login");
     let or_missing = json!({ "allow_missing": {} });
     let or_failed = json!({ "allow_missing_or_failed": {} });
@@ -101,7 +101,7 @@ fn the_audiences_of_a_requirement_count_like_those_of_its_provider() {
 }
 
 #[test]
-fn each_provider_counts_under_a_requirement_that_names_none() {
+fn all_providers_matter_if_the_requirement_names_no_provider() {
     let optional = json!({ "allow_missing": {} });
     let by_email = json!({ "providers": { "staff": provider("b", "x-account", "email") } });
 
@@ -147,7 +147,7 @@ fn a_claim_counts_for_a_rule_that_reads_a_copy_of_its_header() {
 }
 
 #[test]
-fn a_provider_for_one_host_counts_only_if_a_rule_may_cover_that() {
+fn a_provider_for_one_host_matters_only_if_a_rule_may_cover_the_host() {
     let mut rule = by_account();
     rule["match"]["hosts"] = json!(["shop.test"]);
 
@@ -196,7 +196,7 @@ fn a_path_that_moves_to_a_provider_with_another_claim_is_an_error() {
 }
 
 #[test]
-fn the_removal_of_a_header_is_quiet_only_if_a_provider_always_replaces_that() {
+fn removing_a_header_is_harmless_only_if_a_provider_always_replaces_the_header() {
     let mutations = json!({ "mutations": { "request_mutations": [{ "remove": "x-account" }] } });
     let removal = filter("header_mutation", "HeaderMutation", mutations);
     let mut internal_only = json!({ "route_config": routes(&[route("/", None)]) });

@@ -1,5 +1,5 @@
-//! What the filter's own code does with the retry of a request. The tests beside this file hold the
-//! findings of `validate --against` to that.
+//! What the filter's own code does with the retry of a request. The tests beside this file check
+//! the findings of `validate --against` against that.
 
 use idempotency::config::{self, Config, Mode};
 use idempotency::http::headers::{Attributes, HeaderBlock, RequestHead};

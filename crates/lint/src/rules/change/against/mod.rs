@@ -435,14 +435,14 @@ fn report_changes(
         findings.extend(of_listener.findings);
 
         // An error takes the place of the warnings with its code.
-        let of_routes = route_choices::compare(old, new);
-        if of_routes
+        let route_findings = route_choices::compare(old, new);
+        if route_findings
             .iter()
             .any(|finding| finding.severity == Severity::Error)
         {
             findings.retain(|finding| finding.code != Code::ChangedRoute);
         }
-        findings.extend(of_routes);
+        findings.extend(route_findings);
     }
 
     for finding in findings {

@@ -1,4 +1,4 @@
-//! Compares CORS, without whose consent a browser sends no request with a key.
+//! Compares the CORS settings. A browser sends a request with a key only if CORS allows it.
 
 use std::collections::BTreeSet;
 

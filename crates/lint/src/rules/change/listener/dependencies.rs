@@ -46,7 +46,7 @@ pub struct Dependency {
     pub is_shown: bool,
 }
 
-/// What matters at some point of a listener. Only the most harmful dependence of each part is kept.
+/// What matters at some point of a listener. Only the most harmful dependency of each part is kept.
 #[derive(Clone, Default)]
 pub struct Dependencies {
     parts: BTreeMap<String, Dependency>,

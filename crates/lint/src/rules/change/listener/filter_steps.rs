@@ -54,11 +54,11 @@ pub fn step(
             .max(dependencies.on_unknown_writer()),
     };
 
-    let of_routes = filter.of_routes.values();
+    let route_settings = filter.route_settings.values();
     let discovered = discovered_settings(manifest, filter.effects.filter.node());
     let mut step = Step::new(
         filter.effects.name(),
-        json!([filter.entry, of_routes, discovered]),
+        json!([filter.entry, route_settings, discovered]),
         dependency,
     );
 
@@ -70,7 +70,11 @@ pub fn step(
         return Some(step);
     }
 
-    step.needed_settings = json!([needed_settings(filter, dependencies), of_routes, discovered]);
+    step.needed_settings = json!([
+        needed_settings(filter, dependencies),
+        route_settings,
+        discovered
+    ]);
     step.servers = servers(manifest, filter);
     step.legacy_input =
         legacy_dependency(filter, dependency, dependencies).map(|found| found.input);
@@ -184,7 +188,7 @@ fn dependency_on_written_parts(
 /// request.
 pub fn has_only_request_mutations(filter: &FrontFilter<'_>) -> bool {
     filter.is_plain("header_mutation")
-        && filter.of_routes.values().is_empty()
+        && filter.route_settings.values().is_empty()
         && !filter.has_field("query_parameter_mutations")
 }
 

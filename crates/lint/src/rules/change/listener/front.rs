@@ -25,7 +25,7 @@ pub struct FrontFilter<'m> {
     pub effects: Effects<'m>,
     /// Its entry of `http_filters`, without its name.
     pub entry: Value,
-    pub of_routes: RouteSettings,
+    pub route_settings: RouteSettings,
     /// `None` unless it is a `jwt_authn` whose requirements can be read.
     pub verifier: Option<Verifier>,
 }
@@ -43,17 +43,17 @@ impl<'m> Front<'m> {
 
         let mut filters = Vec::new();
         for effects in all_effects {
-            let of_routes = RouteSettings::new(effects.filter, config, tables);
+            let route_settings = RouteSettings::new(effects.filter, config, tables);
             let verifier = Verifier::new(
                 effects.filter,
                 Some(config).filter(|_| !covers_any_path),
-                Some(&of_routes).filter(|_| !tables.is_empty()),
+                Some(&route_settings).filter(|_| !tables.is_empty()),
             );
 
             filters.push(FrontFilter {
                 entry: entry_without_name(effects.filter),
                 effects,
-                of_routes,
+                route_settings,
                 verifier,
             });
         }
@@ -89,7 +89,7 @@ impl FrontFilter<'_> {
     /// The values of the fields with this name, also in what covered routes set for it.
     pub fn fields(&self, name: &str) -> Vec<&Value> {
         let mut found = fields(&self.entry, name);
-        for setting in self.of_routes.values() {
+        for setting in self.route_settings.values() {
             found.extend(fields(setting, name));
         }
         found
@@ -97,7 +97,7 @@ impl FrontFilter<'_> {
 
     /// Whether the text occurs in its settings, or in what covered routes set for it.
     pub fn mentions(&self, text: &str) -> bool {
-        let mut settings = self.of_routes.values().iter().chain([&self.entry]);
+        let mut settings = self.route_settings.values().iter().chain([&self.entry]);
 
         settings.any(|setting| setting.to_string().contains(text))
     }

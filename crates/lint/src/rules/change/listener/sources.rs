@@ -179,7 +179,7 @@ fn applied_mutations<'f>(filter: &'f FrontFilter<'_>) -> Option<Vec<&'f Value>> 
         return Some(mutations);
     }
 
-    if let RouteSettings::Alike(settings) = &filter.of_routes
+    if let RouteSettings::Alike(settings) = &filter.route_settings
         && let [setting] = settings.as_slice()
         && filter.is_plain("header_mutation")
         && setting.get("mutations").is_some()
@@ -237,7 +237,10 @@ impl<'f> Trace<'f> {
             return Piece::Claim(claim.to_owned());
         }
 
-        unseen(header, &json!([filter.entry, filter.of_routes.values()]))
+        unseen(
+            header,
+            &json!([filter.entry, filter.route_settings.values()]),
+        )
     }
 
     fn expand(&mut self, format: &str, writers: &[Writer<'_>]) -> Option<Vec<Piece>> {

@@ -1,7 +1,7 @@
 //! Lists the steps of a listener in front of the filter, each with the input that depends on it.
 //!
-//! The list is made from the last step to the first, so that what a step reads is needed of the
-//! earlier ones.
+//! The list is built from the last step to the first, because whatever a step reads makes the
+//! earlier steps that write it matter.
 
 use idempotency_manifest::{Manifest, Node, Placed};
 use idempotency_model::envoy::spelling::{is_default, with_proto_names};
@@ -74,7 +74,7 @@ pub fn list(front: &Front<'_>, mut dependencies: Dependencies) -> Vec<Step> {
     for filter in front.filters.iter().rev() {
         let step = filter_steps::step(site.manifest, filter, &mut dependencies);
         if let Some(dependency) = step.as_ref().and_then(|step| step.dependency)
-            && matches!(filter.of_routes, RouteSettings::Different(_))
+            && matches!(filter.route_settings, RouteSettings::Different(_))
         {
             route_inputs.add_to(&mut dependencies, dependency);
         }

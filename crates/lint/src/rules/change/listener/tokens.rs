@@ -36,7 +36,7 @@ struct Choice {
     /// The `match` of a rule, or the name by which routes ask for it. Null for all requests.
     selector: Value,
     requirement: Value,
-    reach: MatchedRules,
+    matched_rules: MatchedRules,
 }
 
 /// The enforced rules whose requests a [`Choice`] takes.
@@ -66,13 +66,13 @@ pub struct Caller<'v> {
 }
 
 impl Verifier {
-    /// `config` is `None` if requests with any path may be covered, and `of_routes` if the files
+    /// `config` is `None` if requests with any path may be covered, and `route_settings` if the files
     /// lack the routes. Returns `None` for any other filter, for one with unknown settings, and
     /// if the files show no requirement for a covered request.
     pub fn new(
         filter: HttpFilter<'_>,
         config: Option<&Config>,
-        of_routes: Option<&RouteSettings>,
+        route_settings: Option<&RouteSettings>,
     ) -> Option<Self> {
         let is_verifier = filter.package() == Some("jwt_authn") && !filter.is_discovered();
         let node = filter.config().filter(|_| is_verifier)?;
@@ -84,7 +84,7 @@ impl Verifier {
             return None;
         }
 
-        if let Some(RouteSettings::Alike(values)) = of_routes
+        if let Some(RouteSettings::Alike(values)) = route_settings
             && values
                 .first()
                 .is_some_and(|setting| may_be_on(setting, "/disabled"))
@@ -92,16 +92,16 @@ impl Verifier {
             return None;
         }
 
-        let mut choices = choices_of_routes(&settings, of_routes);
+        let mut choices = choices_of_routes(&settings, route_settings);
         let do_all_routes_choose = matches!(
-            of_routes,
+            route_settings,
             Some(RouteSettings::Alike(values)) if values.len() == 1 && !choices.is_empty()
         );
         let mut takes_all = false;
         if !do_all_routes_choose {
             takes_all = config.is_some()
                 && has_rule_for_all(&settings)
-                && of_routes.is_some_and(|routes| routes.values().is_empty());
+                && route_settings.is_some_and(|routes| routes.values().is_empty());
             choices.extend(choices_of_rules(&settings, node.list("rules"), config));
         }
 
@@ -241,7 +241,7 @@ impl Verifier {
 
 impl Choice {
     fn may_take(&self, rule: &str) -> bool {
-        match &self.reach {
+        match &self.matched_rules {
             MatchedRules::Each | MatchedRules::OneOrMore | MatchedRules::Unknown => true,
             MatchedRules::Listed(rules) => rules.contains_key(rule),
         }
@@ -249,7 +249,7 @@ impl Choice {
 
     /// Whether the files show that it takes requests of the reader.
     fn takes(&self, reader: Reader<'_>) -> bool {
-        match &self.reach {
+        match &self.matched_rules {
             MatchedRules::Each => true,
             MatchedRules::OneOrMore => reader.is_like_all,
             MatchedRules::Unknown => false,
@@ -266,9 +266,9 @@ impl Choice {
 }
 
 /// The entries of `requirement_map` that covered routes may name.
-fn choices_of_routes(settings: &Value, of_routes: Option<&RouteSettings>) -> Vec<Choice> {
+fn choices_of_routes(settings: &Value, route_settings: Option<&RouteSettings>) -> Vec<Choice> {
     let is_named = |name: &str| {
-        of_routes.is_none_or(|routes| {
+        route_settings.is_none_or(|routes| {
             let mut settings = routes.values().iter();
             settings.any(|setting| fields(setting, "requirement_name").contains(&&json!(name)))
         })
@@ -284,7 +284,7 @@ fn choices_of_routes(settings: &Value, of_routes: Option<&RouteSettings>) -> Vec
         .map(|(name, requirement)| Choice {
             selector: json!(name),
             requirement: requirement.clone(),
-            reach: match of_routes {
+            matched_rules: match route_settings {
                 Some(RouteSettings::Alike(values)) if values.len() == 1 => MatchedRules::Each,
                 Some(_) => MatchedRules::OneOrMore,
                 None => MatchedRules::Unknown,
@@ -317,7 +317,7 @@ fn choices_of_rules(settings: &Value, rules: &[Node], config: Option<&Config>) -
             None => rule.get("requires"),
         };
         let selector = rule.get("match").cloned().unwrap_or_default();
-        let reach = match taken {
+        let matched_rules = match taken {
             Some(taken) => MatchedRules::Listed(taken),
             None if rules.len() == 1 || matches_all(&selector) => MatchedRules::OneOrMore,
             None => MatchedRules::Unknown,
@@ -326,7 +326,7 @@ fn choices_of_rules(settings: &Value, rules: &[Node], config: Option<&Config>) -
         choices.push(Choice {
             selector,
             requirement: requirement.cloned().unwrap_or_default(),
-            reach,
+            matched_rules,
         });
     }
 
@@ -338,7 +338,7 @@ fn choices_of_rules(settings: &Value, rules: &[Node], config: Option<&Config>) -
         return vec![Choice {
             selector: Value::Null,
             requirement: first,
-            reach: MatchedRules::Each,
+            matched_rules: MatchedRules::Each,
         }];
     }
 
