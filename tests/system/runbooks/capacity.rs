@@ -10,7 +10,7 @@ use testkit::{
     new_payment, plugin_with, poll_until, refusal,
 };
 
-use super::Played;
+use super::AlertCase;
 
 const QUOTA_FILLING: &str = "IdempotencyQuotaFilling";
 const QUOTA_RUNNING_OUT: &str = "IdempotencyQuotaRunningOut";
@@ -18,12 +18,13 @@ const STORE_FILLING: &str = "IdempotencyStoreFilling";
 const RESPONSES_DROPPED: &str = "IdempotencyResponsesDropped";
 const MEMORY_FILLING: &str = "IdempotencyExecutionMemoryFilling";
 
-pub const ALERTS: [Played; 5] = [
-    (QUOTA_FILLING, "store-filling", 0, ""),
-    (QUOTA_RUNNING_OUT, "store-filling", 0, ""),
-    (STORE_FILLING, "store-filling", 0, ""),
-    (RESPONSES_DROPPED, "store-full", 0, ""),
-    (MEMORY_FILLING, "execution-unavailable", 0, ""),
+#[rustfmt::skip]
+pub const ALERTS: [AlertCase; 5] = [
+    AlertCase { name: QUOTA_FILLING, runbook: "store-filling", exit_code: 0, output: "" },
+    AlertCase { name: QUOTA_RUNNING_OUT, runbook: "store-filling", exit_code: 0, output: "" },
+    AlertCase { name: STORE_FILLING, runbook: "store-filling", exit_code: 0, output: "" },
+    AlertCase { name: RESPONSES_DROPPED, runbook: "store-full", exit_code: 0, output: "" },
+    AlertCase { name: MEMORY_FILLING, runbook: "execution-unavailable", exit_code: 0, output: "" },
 ];
 
 const STORE_LIMIT_BYTES: u64 = 16 << 20;

@@ -1,24 +1,19 @@
 //! One record that needs a decision is enough for an alert. Such a record has failed or is abandoned,
 //! so its retries get 424 until an operator resolves it.
-//!
-//! The alerts run in a real Prometheus. `all_fire` waits for them, `watch` starts a Prometheus that
-//! has scraped before the fault, and `linked` gives an Envoy its link to Redis.
 
 use serde_json::json;
 use testkit::cli::{Running, url};
 use testkit::prometheus::{History, Prometheus};
 use testkit::*;
 
-use super::{Played, all_fire, pay, run_first_command, watch};
+use super::{AlertCase, pay, run_first_command, start_prometheus, wait_until_fired};
 
-/// The alert, its runbook, and the exit code and a part of the output of that runbook's first
-/// command.
-pub const ALERT: Played = (
-    "IdempotencyRecordNeedsDecision",
-    "record-needs-decision",
-    0,
-    "failed",
-);
+pub const ALERT: AlertCase = AlertCase {
+    name: "IdempotencyRecordNeedsDecision",
+    runbook: "record-needs-decision",
+    exit_code: 0,
+    output: "failed",
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_failure_before_the_first_scrape_fires() {
@@ -43,7 +38,7 @@ async fn one_failure_before_the_first_scrape_fires() {
 
         // This Prometheus starts after the failure, so it never sees the counter rise.
         let prometheus = Prometheus::start(&History::default(), &[envoy.admin_addr()]).await;
-        all_fire(&prometheus, &[ALERT]).await;
+        wait_until_fired(&prometheus, &[ALERT]).await;
     }
 }
 
@@ -58,7 +53,7 @@ async fn an_abandoned_record_fires_with_its_first_424() {
         .plugin(plugin)
         .service_addr(service.addr());
     let envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
-    let prometheus = watch(&[&envoy]).await;
+    let prometheus = start_prometheus(&[&envoy]).await;
 
     // A payment is held at the service. The test ends its lease, so that its record looks
     // abandoned.
@@ -71,8 +66,7 @@ async fn an_abandoned_record_fires_with_its_first_424() {
         .lines()
         .find(|line| line.starts_with("idem:"))
         .unwrap();
-    let (alert, runbook, ..) = ALERT;
-    assert!(!prometheus.firing().await.contains(alert));
+    assert!(!prometheus.firing().await.contains(ALERT.name));
 
     // This repeats for two reasons: a newly started Envoy answers 409 instead of 424 at first, and
     // the running payment renews the lease that the test ends.
@@ -81,8 +75,8 @@ async fn an_abandoned_record_fires_with_its_first_424() {
         (ask(&envoy, Protocol::Http1, &request).await.status == 424).then_some(())
     })
     .await;
-    run_first_command(runbook, &envoy, &redis, 0, "abandoned");
-    all_fire(&prometheus, &[ALERT]).await;
+    run_first_command(ALERT.runbook, &envoy, &redis, 0, "abandoned");
+    wait_until_fired(&prometheus, &[ALERT]).await;
 
     barrier.open();
     running.await.unwrap();
@@ -119,5 +113,5 @@ async fn one_failure_fires_under_run_on_sqlite() {
     let text = [("content-type", idempotency_settle::PROMETHEUS.as_bytes())];
     let copy = RawService::start(RawReply::whole(200, &text, metrics.as_bytes())).await;
     let prometheus = Prometheus::start(&History::default(), &[copy.addr()]).await;
-    all_fire(&prometheus, &[ALERT]).await;
+    wait_until_fired(&prometheus, &[ALERT]).await;
 }

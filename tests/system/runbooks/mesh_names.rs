@@ -1,12 +1,9 @@
 //! The alerts on Envoy's own metrics, with the names and the statistics that a mesh gives its proxies.
-//!
-//! The alerts run in a real Prometheus. `faulty` is an Envoy whose VM crashes at the header
-//! `x-test-fault: trap`.
 
 use serde_json::{Value, json};
 use testkit::*;
 
-use super::{PROCESS, all_fire, decision, faulty, pay, watch};
+use super::{PROCESS_ALERTS, decision, pay, start_prometheus, wait_until_fired, with_test_hooks};
 
 /// The `stats_matcher` of Istio's default bootstrap, and those of its tags that apply to any name.
 fn istio_stats() -> Value {
@@ -34,7 +31,7 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
     let service = FakeService::start().await;
     service.respond("/fails", Reply::status(500));
     let named = || {
-        faulty(&service, default_plugin())
+        with_test_hooks(&service, default_plugin())
             .native(false)
             .bootstrap_patch(json!({"stats_config": stats}))
             .main(|main| main.filter_mut().plugin_name = Some(plugin_name.to_owned()))
@@ -46,19 +43,19 @@ async fn alerts_fire(plugin_name: &str, stats: Value) {
         "sha256": "00", "retry_policy": {"num_retries": 0}}}});
     let absent = named().main(|main| main.filter_mut().patch = json!({"vm_config": nowhere}));
     let (crashing, absent) = tokio::join!(named().start(), absent.start());
-    let prometheus = watch(&[&crashing, &absent]).await;
+    let prometheus = start_prometheus(&[&crashing, &absent]).await;
 
     let key = unique_key();
     let answer = ask(&crashing, Protocol::Http1, &pay("/fails", &key)).await;
     assert_eq!((answer.status, service.executions_of(&key)), (500, 1));
-    all_fire(&prometheus, &[decision::ALERT]).await;
+    wait_until_fired(&prometheus, &[decision::ALERT]).await;
 
     crash_vm(&crashing).await;
 
     // The runbook `vm-failed` has two alerts: one for the crash, and one for the absent filter.
-    let mut alerts = PROCESS.to_vec();
-    alerts.retain(|&(_, runbook, ..)| runbook == "vm-failed");
-    all_fire(&prometheus, &alerts).await;
+    let mut alerts = PROCESS_ALERTS.to_vec();
+    alerts.retain(|alert| alert.runbook == "vm-failed");
+    wait_until_fired(&prometheus, &alerts).await;
 }
 
 async fn crash_vm(crashing: &Envoy) {

@@ -1,8 +1,6 @@
-//! Exercises the runbooks. Each test injects a fault, waits for its alert in a real Prometheus, checks the runbook's first
-//! command, fixes the fault, and expects the alert to clear under continued traffic.
-//!
-//! To *play* an alert is to do all that for it. The tables group the alerts by the stage of a test
-//! that plays them.
+//! Exercises the runbooks. Each test injects a fault, waits for its alert in a real Prometheus,
+//! checks the runbook's first command, fixes the fault, and expects the alert to clear under
+//! continued traffic.
 
 mod capacity;
 mod decision;
@@ -20,77 +18,86 @@ use testkit::files::read;
 use testkit::prometheus::{History, Prometheus};
 use testkit::*;
 
-/// An alert, its runbook, and the exit code and output of the runbook's first command during the fault.
-type Played = (&'static str, &'static str, i32, &'static str);
+/// An alert, its runbook, and the exit code and a part of the output of the runbook's first command during the fault.
+#[derive(Clone, Copy, Debug)]
+pub struct AlertCase {
+    name: &'static str,
+    runbook: &'static str,
+    exit_code: i32,
+    output: &'static str,
+}
+
+impl AlertCase {
+    fn check_runbook(self, envoy: &Envoy, redis: &Redis) {
+        run_first_command(self.runbook, envoy, redis, self.exit_code, self.output);
+    }
+}
 
 /// The alerts' lookback window in these tests.
 const WINDOW: Duration = Duration::from_secs(6);
 
 /// Faults of requests and of the configuration.
 #[rustfmt::skip]
-const REQUESTS: [Played; 9] = [
+const REQUEST_ALERTS: [AlertCase; 9] = [
     decision::ALERT,
     // A retry has taken the record over by then. `take_over_a_running_payment` checks the output.
-    ("IdempotencyAbandonedRecords", "abandoned-records", 0, ""),
-    ("IdempotencyClaimsLost", "claims-lost", 0, "ATTEMPT"),
-    ("IdempotencyFailedRecordsRising", "failed-records", 0, "failed status"),
-    ("IdempotencyMismatches", "mismatches", 0, "a body of 1 bytes"),
-    ("IdempotencyCallersUnknown", "callers-unknown", 1, "x-account-id"),
-    ("IdempotencyRouteMisconfigured", "route-misconfigured", 1, "route-rule"),
-    ("IdempotencyKeysIgnored", "keys-ignored", 1, "rule"),
-    ("IdempotencyBodyNotReadable", "body-not-readable", 1, "stop-iteration"),
+    AlertCase { name: "IdempotencyAbandonedRecords", runbook: "abandoned-records", exit_code: 0, output: "" },
+    AlertCase { name: "IdempotencyClaimsLost", runbook: "claims-lost", exit_code: 0, output: "ATTEMPT" },
+    AlertCase { name: "IdempotencyFailedRecordsRising", runbook: "failed-records", exit_code: 0, output: "failed status" },
+    AlertCase { name: "IdempotencyMismatches", runbook: "mismatches", exit_code: 0, output: "a body of 1 bytes" },
+    AlertCase { name: "IdempotencyCallersUnknown", runbook: "callers-unknown", exit_code: 1, output: "x-account-id" },
+    AlertCase { name: "IdempotencyRouteMisconfigured", runbook: "route-misconfigured", exit_code: 1, output: "route-rule" },
+    AlertCase { name: "IdempotencyKeysIgnored", runbook: "keys-ignored", exit_code: 1, output: "rule" },
+    AlertCase { name: "IdempotencyBodyNotReadable", runbook: "body-not-readable", exit_code: 1, output: "stop-iteration" },
 ];
 
 /// Redis is down.
 #[rustfmt::skip]
-const OUTAGE: [Played; 2] = [
-    ("IdempotencyUnprotectedRequests", "unprotected-requests", 3, "nothing accepts connections there"),
-    ("IdempotencyStoreUnreachable", "store-unreachable", 3, "nothing accepts connections there"),
+const OUTAGE_ALERTS: [AlertCase; 2] = [
+    AlertCase { name: "IdempotencyUnprotectedRequests", runbook: "unprotected-requests", exit_code: 3, output: "nothing accepts connections there" },
+    AlertCase { name: "IdempotencyStoreUnreachable", runbook: "store-unreachable", exit_code: 3, output: "nothing accepts connections there" },
 ];
 
 /// Faults in Envoy's own process.
 #[rustfmt::skip]
-const PROCESS: [Played; 7] = [
-    ("IdempotencyStoreFull", "store-full", 0, "idempotency_store_full{} "),
-    ("IdempotencyRecordsEvicted", "records-evicted", 0, "new keys per second"),
-    ("IdempotencyExecutionUnavailable", "execution-unavailable", 1, "execute-cluster"),
-    ("IdempotencyVmFailed", "vm-failed", 0, "vm_reload_success: 1"),
-    ("IdempotencyFilterAbsent", "vm-failed", 0, "remote_load_fetch_failures: 1"),
-    ("IdempotencyInternalErrors", "internal-errors", 0, "found 1 filter"),
-    ("IdempotencyOverShare", "over-share", 0, "payments"),
+const PROCESS_ALERTS: [AlertCase; 7] = [
+    AlertCase { name: "IdempotencyStoreFull", runbook: "store-full", exit_code: 0, output: "idempotency_store_full{} " },
+    AlertCase { name: "IdempotencyRecordsEvicted", runbook: "records-evicted", exit_code: 0, output: "new keys per second" },
+    AlertCase { name: "IdempotencyExecutionUnavailable", runbook: "execution-unavailable", exit_code: 1, output: "execute-cluster" },
+    AlertCase { name: "IdempotencyVmFailed", runbook: "vm-failed", exit_code: 0, output: "vm_reload_success: 1" },
+    AlertCase { name: "IdempotencyFilterAbsent", runbook: "vm-failed", exit_code: 0, output: "remote_load_fetch_failures: 1" },
+    AlertCase { name: "IdempotencyInternalErrors", runbook: "internal-errors", exit_code: 0, output: "found 1 filter" },
+    AlertCase { name: "IdempotencyOverShare", runbook: "over-share", exit_code: 0, output: "payments" },
 ];
 
 /// Redis is slow or set to evict, duplicates pile up, or a record can't be decrypted.
 #[rustfmt::skip]
-const REDIS: [Played; 4] = [
-    // A pause is no slow command, so the slow log may be empty.
-    ("IdempotencyStoreSlow", "store-slow", 0, ""),
-    ("IdempotencyConflictStorm", "conflict-storm", 0, "payments"),
-    ("IdempotencyRedisEvicts", "redis-evicts", 0, "maxmemory_policy:allkeys-lru"),
-    ("IdempotencyRecordsUnreadable", "records-unreadable", 0, "completed"),
+const REDIS_ALERTS: [AlertCase; 4] = [
+    // A pause doesn't count as a slow command, so the slow log may be empty.
+    AlertCase { name: "IdempotencyStoreSlow", runbook: "store-slow", exit_code: 0, output: "" },
+    AlertCase { name: "IdempotencyConflictStorm", runbook: "conflict-storm", exit_code: 0, output: "payments" },
+    AlertCase { name: "IdempotencyRedisEvicts", runbook: "redis-evicts", exit_code: 0, output: "maxmemory_policy:allkeys-lru" },
+    AlertCase { name: "IdempotencyRecordsUnreadable", runbook: "records-unreadable", exit_code: 0, output: "completed" },
 ];
 
 /// Redis can lose records, and does.
 #[rustfmt::skip]
-const LOSSES: [Played; 2] = [
-    ("IdempotencyRedisCanLoseRecords", "redis-loses-records", 0, "aof_enabled:0"),
-    ("IdempotencyRedisLostRecords", "redis-loses-records", 0, "uptime_in_seconds"),
+const LOST_RECORD_ALERTS: [AlertCase; 2] = [
+    AlertCase { name: "IdempotencyRedisCanLoseRecords", runbook: "redis-loses-records", exit_code: 0, output: "aof_enabled:0" },
+    AlertCase { name: "IdempotencyRedisLostRecords", runbook: "redis-loses-records", exit_code: 0, output: "uptime_in_seconds" },
 ];
 
 /// Results can't be written.
-const WRITES: [Played; 2] = [
-    (
-        "IdempotencyOutboxFilling",
-        "outbox-filling",
-        3,
-        "no answer within",
-    ),
+#[rustfmt::skip]
+const LOST_WRITE_ALERTS: [AlertCase; 2] = [
+    AlertCase { name: "IdempotencyOutboxFilling", runbook: "outbox-filling", exit_code: 3, output: "no answer within" },
     // The records may have expired by then, so the list may be empty.
-    ("IdempotencyWritesLost", "writes-lost", 0, ""),
+    AlertCase { name: "IdempotencyWritesLost", runbook: "writes-lost", exit_code: 0, output: "" },
 ];
 
-/// Its command needs a cluster, so `make cluster-test` plays it.
-const BACKSTOP: [Played; 1] = [("IdempotencyBackstopRefuses", "backstop", 0, "")];
+/// This runbook's command needs a cluster, so `make cluster-test` exercises it.
+#[rustfmt::skip]
+const BACKSTOP_ALERTS: [AlertCase; 1] = [AlertCase { name: "IdempotencyBackstopRefuses", runbook: "backstop", exit_code: 0, output: "" }];
 
 #[test]
 fn each_alert_is_played() {
@@ -102,29 +109,24 @@ fn each_alert_is_played() {
     };
     let runbooks = field("runbook_url: docs/runbooks/").map(|page| page.trim_end_matches(".md"));
     let alerts: BTreeSet<(&str, &str)> = field("- alert: ").zip(runbooks).collect();
-    let played = [
-        &REQUESTS[..],
-        &OUTAGE,
-        &PROCESS,
-        &REDIS,
-        &LOSSES,
-        &WRITES,
-        &BACKSTOP,
+    let cases = [
+        &REQUEST_ALERTS[..],
+        &OUTAGE_ALERTS,
+        &PROCESS_ALERTS,
+        &REDIS_ALERTS,
+        &LOST_RECORD_ALERTS,
+        &LOST_WRITE_ALERTS,
+        &BACKSTOP_ALERTS,
         &settle::ALERTS,
         &capacity::ALERTS,
     ]
     .concat();
-    assert_eq!(
-        played
-            .iter()
-            .map(|&(alert, runbook, ..)| (alert, runbook))
-            .collect::<BTreeSet<_>>(),
-        alerts
-    );
+    let tested: BTreeSet<_> = cases.iter().map(|case| (case.name, case.runbook)).collect();
+    assert_eq!(tested, alerts);
 }
 
 /// The alert rules with seconds in place of minutes.
-fn hasty_rules(directory: &std::path::Path) -> std::path::PathBuf {
+fn fast_alert_rules(directory: &std::path::Path) -> std::path::PathBuf {
     let mut rules = read("observability/alerts.yaml");
     for window in ["5m", "10m", "15m"] {
         rules = rules
@@ -161,7 +163,7 @@ fn path_with_command() -> String {
 }
 
 /// Runs a runbook's first command and checks its exit code and output.
-fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, says: &str) {
+fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, expected: &str) {
     let command = first_command(runbook).replace("127.0.0.1:9901", &envoy.admin_addr().to_string());
     let folder = tempfile::tempdir().unwrap();
     std::fs::copy(envoy.configuration(), folder.path().join("envoy.yaml")).unwrap();
@@ -173,27 +175,31 @@ fn run_first_command(runbook: &str, envoy: &Envoy, redis: &Redis, code: i32, say
         .current_dir(folder.path())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(
-        output.status.code() == Some(code) && said.contains(says),
-        "{runbook}: {command}{says:?} is not in\n{said}"
+        output.status.code() == Some(code) && printed.contains(expected),
+        "{runbook}: {command}{expected:?} is not in\n{printed}"
     );
 }
 
 /// A Prometheus that has scraped each Envoy before any fault.
-async fn watch(envoys: &[&Envoy]) -> Prometheus {
+async fn start_prometheus(envoys: &[&Envoy]) -> Prometheus {
     let live: Vec<_> = envoys.iter().map(|envoy| envoy.admin_addr()).collect();
-    let prometheus =
-        Prometheus::with_rules(&History::default(), &live, &hasty_rules(envoys[0].dir())).await;
+    let prometheus = Prometheus::with_rules(
+        &History::default(),
+        &live,
+        &fast_alert_rules(envoys[0].dir()),
+    )
+    .await;
     poll_until(PATIENCE, "the first scrapes", async || {
-        sees_all(&prometheus).await.then_some(())
+        has_scraped_all(&prometheus).await.then_some(())
     })
     .await;
     prometheus
 }
 
 /// Without two samples of an Envoy in the window, no alert on a counter can fire.
-async fn sees_all(prometheus: &Prometheus) -> bool {
+async fn has_scraped_all(prometheus: &Prometheus) -> bool {
     let targets = prometheus.get("/api/v1/targets").await["activeTargets"]
         .as_array()
         .unwrap()
@@ -206,37 +212,44 @@ async fn sees_all(prometheus: &Prometheus) -> bool {
 }
 
 /// Waits until each alert has fired, though not necessarily at the same time.
-async fn all_fire(prometheus: &Prometheus, alerts: &[Played]) {
+async fn wait_until_fired(prometheus: &Prometheus, alerts: &[AlertCase]) {
     let (began, mut silent) = (Instant::now(), alerts.to_vec());
     poll_until(PATIENCE * 2, "the alerts fire", async || {
         let firing = prometheus.firing().await;
-        silent.retain(|&(alert, ..)| !firing.contains(alert));
+        silent.retain(|alert| !firing.contains(alert.name));
         assert!(began.elapsed() < PATIENCE, "these don't fire: {silent:?}");
         silent.is_empty().then_some(())
     })
     .await;
 }
 
-/// Repeats `traffic` until it has filled a whole window and none of the alerts fires: a fault that is still there keeps its alert.
-async fn all_end(prometheus: &Prometheus, alerts: &[Played], traffic: impl AsyncFn()) {
-    let (began, mut pace) = (
-        Instant::now(),
-        tokio::time::interval(Duration::from_millis(100)),
-    );
+/// Repeats `traffic` until none of the alerts fires. It runs for at least a whole window, so that a
+/// fault that is still there keeps its alert firing.
+async fn wait_until_cleared(
+    prometheus: &Prometheus,
+    alerts: &[AlertCase],
+    traffic: impl AsyncFn(),
+) {
+    let began = Instant::now();
+    let mut pace = tokio::time::interval(Duration::from_millis(100));
     loop {
         pace.tick().await;
         traffic().await;
         let mut firing = prometheus.firing().await;
-        firing.retain(|name| alerts.iter().any(|&(alert, ..)| alert == name));
-        if began.elapsed() > WINDOW && firing.is_empty() && sees_all(prometheus).await {
+        firing.retain(|name| alerts.iter().any(|alert| alert.name == name));
+        if began.elapsed() > WINDOW && firing.is_empty() && has_scraped_all(prometheus).await {
             return;
         }
         assert!(began.elapsed() < PATIENCE, "these don't end: {firing:?}");
     }
 }
 
+async fn response_status(envoy: &Envoy, request: &Request) -> u16 {
+    ask(envoy, Protocol::Http1, request).await.status
+}
+
 /// Sends a request with a new key, and its retry.
-async fn runs_once(envoy: &Envoy, service: &FakeService, method: &str, path: &str) {
+async fn assert_runs_once(envoy: &Envoy, service: &FakeService, method: &str, path: &str) {
     let key = unique_key();
     let request = Request::new(method, path)
         .key(&key)
@@ -273,7 +286,7 @@ fn pay(path: &str, key: &str) -> Request {
     Request::post(path).key(key).body("amount=1")
 }
 
-/// Plays `REQUESTS` and then `OUTAGE`, on the same Envoy, Redis and Prometheus.
+/// Exercises `REQUEST_ALERTS` and then `OUTAGE_ALERTS`, on the same Envoy, Redis and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its_fault() {
     let (mut redis, service) = (Redis::start().await, FakeService::start().await);
@@ -296,89 +309,89 @@ async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its
         .routes(routes);
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
 
-    // `deaf` lacks the setting that lets the filter hold a request's headers while it waits for
+    // `bodyless` lacks the setting that lets the filter hold a request's headers while it waits for
     // the body, so it never gets a body.
-    let mut deaf = Envoy::builder()
+    let mut bodyless = Envoy::builder()
         .workers(1)
         .plugin(plugin_with(json!({"body_timeout": "200ms"})))
         .main(|main| main.filter_mut().headers_stop_iteration = false)
         .service_addr(service.addr())
         .start()
         .await;
-    let prometheus = watch(&[&envoy, &deaf]).await;
+    let prometheus = start_prometheus(&[&envoy, &bodyless]).await;
 
     service.respond("/fails", Reply::status(500));
     let running = take_over_a_running_payment(&envoy, &redis, &service).await;
 
     // Further faults, often enough for the alerts on rates: failures, a reused key, and no caller.
-    let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
+    let status = async |request: Request| response_status(&envoy, &request).await;
     let reused = unique_key();
-    assert_eq!(ask(pay("/pay", &reused)).await, 200);
+    assert_eq!(status(pay("/pay", &reused)).await, 200);
     let failed: Vec<String> = (0..15).map(|_| unique_key()).collect();
     for key in &failed {
-        assert_eq!(ask(pay("/fails", key)).await, 500);
-        assert_eq!(ask(pay("/pay", &reused).body("amount=2")).await, 422);
+        assert_eq!(status(pay("/fails", key)).await, 500);
+        assert_eq!(status(pay("/pay", &reused).body("amount=2")).await, 422);
         assert_eq!(
-            ask(pay("/pay", &unique_key()).without("x-account-id")).await,
+            status(pay("/pay", &unique_key()).without("x-account-id")).await,
             400
         );
     }
 
     // And once each: the route without its rule, a key on a method that no rule covers, and the
     // unreadable body.
-    assert_eq!(ask(pay("/renamed", &unique_key())).await, 500);
+    assert_eq!(status(pay("/renamed", &unique_key())).await, 500);
     assert_eq!(
-        ask(Request::new("PUT", "/pay")
-            .key(unique_key())
-            .body("amount=1"))
+        status(
+            Request::new("PUT", "/pay")
+                .key(unique_key())
+                .body("amount=1")
+        )
         .await,
         200
     );
     assert_eq!(
-        testkit::ask(&deaf, Protocol::Http1, &pay("/pay", &unique_key()))
-            .await
-            .status,
+        response_status(&bodyless, &pay("/pay", &unique_key())).await,
         408
     );
     for task in running {
         assert_eq!(task.await.unwrap().status, 200);
     }
 
-    all_fire(&prometheus, &REQUESTS).await;
-    for (_, runbook, code, says) in REQUESTS {
-        let affected = if runbook == "body-not-readable" {
-            &deaf
+    wait_until_fired(&prometheus, &REQUEST_ALERTS).await;
+    for alert in REQUEST_ALERTS {
+        let affected = if alert.runbook == "body-not-readable" {
+            &bodyless
         } else {
             &envoy
         };
-        run_first_command(runbook, affected, &redis, code, says);
+        alert.check_runbook(affected, &redis);
     }
 
     release_the_failed_records(&redis);
     service.respond("/fails", Reply::ok("repaired"));
     for key in &failed {
         assert_eq!(
-            (ask(pay("/fails", key)).await, service.executions_of(key)),
+            (status(pay("/fails", key)).await, service.executions_of(key)),
             (200, 2)
         );
     }
 
-    mend_configurations(&mut envoy, &mut deaf).await;
+    fix_configurations(&mut envoy, &mut bodyless).await;
     // The clients now send their account, and a new key for each operation.
-    all_end(&prometheus, &REQUESTS, async || {
+    wait_until_cleared(&prometheus, &REQUEST_ALERTS, async || {
         for (method, path) in [
             ("POST", "/held"),
             ("POST", "/fails"),
             ("POST", "/renamed"),
             ("PUT", "/pay"),
         ] {
-            runs_once(&envoy, &service, method, path).await;
+            assert_runs_once(&envoy, &service, method, path).await;
         }
-        runs_once(&deaf, &service, "POST", "/pay").await;
+        assert_runs_once(&bodyless, &service, "POST", "/pay").await;
     })
     .await;
 
-    play_outage(&mut redis, &envoy, &service, &prometheus).await;
+    exercise_outage(&mut redis, &envoy, &service, &prometheus).await;
 }
 
 /// Ends the lease of a running payment, so that its record looks abandoned and a retry takes it
@@ -423,9 +436,9 @@ async fn take_over_a_running_payment(
     running
 }
 
-/// Covers PUT, lengthens the lease, adds the missing rule `orders`, and gives `deaf` the default
+/// Covers PUT, lengthens the lease, adds the missing rule `orders`, and gives `bodyless` the default
 /// filter.
-async fn mend_configurations(envoy: &mut Envoy, deaf: &mut Envoy) {
+async fn fix_configurations(envoy: &mut Envoy, bodyless: &mut Envoy) {
     reconfigure(envoy, |plugin| {
         deep_merge(
             &mut plugin["rules"][0],
@@ -434,7 +447,8 @@ async fn mend_configurations(envoy: &mut Envoy, deaf: &mut Envoy) {
         add_rule(plugin, "/renamed", &json!({"name": "orders"}));
     })
     .await;
-    deaf.reload(|main| *main.filter_mut() = FilterSpec::new("idempotency", default_plugin()))
+    bodyless
+        .reload(|main| *main.filter_mut() = FilterSpec::new("idempotency", default_plugin()))
         .await
         .unwrap();
 }
@@ -455,7 +469,7 @@ fn release_the_failed_records(redis: &Redis) {
 }
 
 /// Kills and restarts Redis. Under `on_store_error: allow`, payments run unprotected meanwhile.
-async fn play_outage(
+async fn exercise_outage(
     redis: &mut Redis,
     envoy: &Envoy,
     service: &FakeService,
@@ -463,9 +477,7 @@ async fn play_outage(
 ) {
     let new_payment = async || {
         assert_eq!(
-            testkit::ask(envoy, Protocol::Http1, &pay("/pay", &unique_key()))
-                .await
-                .status,
+            response_status(envoy, &pay("/pay", &unique_key())).await,
             200
         );
     };
@@ -476,13 +488,13 @@ async fn play_outage(
     for answer in burst(envoy.addr(), Protocol::Http1, unprotected).await {
         assert_eq!(answer.unwrap().status, 200);
     }
-    all_fire(prometheus, &OUTAGE).await;
-    for (_, runbook, code, says) in OUTAGE {
-        run_first_command(runbook, envoy, redis, code, says);
+    wait_until_fired(prometheus, &OUTAGE_ALERTS).await;
+    for alert in OUTAGE_ALERTS {
+        alert.check_runbook(envoy, redis);
     }
     redis.restart().await;
-    all_end(prometheus, &OUTAGE, new_payment).await;
-    runs_once(envoy, service, "POST", "/pay").await;
+    wait_until_cleared(prometheus, &OUTAGE_ALERTS, new_payment).await;
+    assert_runs_once(envoy, service, "POST", "/pay").await;
     run_first_command("store-unreachable", envoy, redis, 0, "RECORDS");
 }
 
@@ -493,15 +505,9 @@ async fn an_alert_fires_for_the_native_module() {
         .workers(1)
         .with_service()
         .await;
-    let prometheus = watch(&[&envoy]).await;
+    let prometheus = start_prometheus(&[&envoy]).await;
     assert_eq!(
-        ask(
-            &envoy,
-            Protocol::Http1,
-            &Request::new("PUT", "/pay").key(unique_key())
-        )
-        .await
-        .status,
+        response_status(&envoy, &Request::new("PUT", "/pay").key(unique_key())).await,
         200
     );
     poll_until(PATIENCE, "the alert", async || {
@@ -510,8 +516,7 @@ async fn an_alert_fires_for_the_native_module() {
     .await;
 }
 
-/// An Envoy whose filter lets tests cause faults.
-fn faulty(service: &FakeService, plugin: Value) -> testkit::envoy::Builder {
+fn with_test_hooks(service: &FakeService, plugin: Value) -> testkit::envoy::Builder {
     // Histograms show what was recorded before the last flush.
     let flush = json!({"stats_flush_interval": "0.2s"});
     let builder = Envoy::builder()
@@ -521,7 +526,7 @@ fn faulty(service: &FakeService, plugin: Value) -> testkit::envoy::Builder {
     builder.service_addr(service.addr()).bootstrap_patch(flush)
 }
 
-/// Plays `PROCESS`. Four Envoys with different faults share one Prometheus.
+/// Exercises `PROCESS_ALERTS`. Four Envoys with different faults share one Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
@@ -551,20 +556,25 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
         .service_addr(service.addr());
     let absent = absent.main(|main| main.filter_mut().patch = json!({"vm_config": nowhere}));
     let (mut full, mut evicting, mut shared, mut absent) = tokio::join!(
-        with_execution(faulty(&service, full), &default_routes()).start(),
-        faulty(&service, evicting).start(),
-        linked(faulty(&service, shared), redis.addr(), Pace::STEADY).start(),
+        with_execution(with_test_hooks(&service, full), &default_routes()).start(),
+        with_test_hooks(&service, evicting).start(),
+        linked(
+            with_test_hooks(&service, shared),
+            redis.addr(),
+            Pace::STEADY
+        )
+        .start(),
         absent.start()
     );
-    let prometheus = watch(&[&full, &evicting, &shared, &absent]).await;
+    let prometheus = start_prometheus(&[&full, &evicting, &shared, &absent]).await;
 
-    let detached = testkit::ask(&full, Protocol::Http1, &pay("/detached", &unique_key())).await;
+    let detached = ask(&full, Protocol::Http1, &pay("/detached", &unique_key())).await;
     assert_eq!(detached.kind(), refusal(503, "execution-unavailable"));
     // Many callers together fill the table of `full`. One caller alone fills its share of Redis.
     let pay_until_status = async |envoy: &Envoy, status: u16, account: &dyn Fn(usize) -> String| {
         for nth in 0..400 {
             let request = pay("/pay", &unique_key()).account(account(nth));
-            let answer = testkit::ask(envoy, Protocol::Http1, &request).await.status;
+            let answer = response_status(envoy, &request).await;
             if answer == status {
                 return;
             }
@@ -578,18 +588,18 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     cause_evictions(&evicting).await;
     cause_internal_error_and_crash(&evicting, &full).await;
 
-    all_fire(&prometheus, &PROCESS).await;
-    for (alert, runbook, code, says) in PROCESS {
-        let affected = match alert {
+    wait_until_fired(&prometheus, &PROCESS_ALERTS).await;
+    for alert in PROCESS_ALERTS {
+        let affected = match alert.name {
             "IdempotencyFilterAbsent" => &absent,
             "IdempotencyOverShare" => &shared,
             "IdempotencyRecordsEvicted" | "IdempotencyInternalErrors" => &evicting,
             _ => &full,
         };
-        run_first_command(runbook, affected, &redis, code, says);
+        alert.check_runbook(affected, &redis);
     }
 
-    // Each fault is mended.
+    // Fix each fault.
     absent
         .reload(|main| main.filter_mut().patch = json!({}))
         .await
@@ -607,11 +617,11 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
     })
     .await;
     // The trap and the internal error were injected by a header, which no request has any more.
-    all_end(&prometheus, &PROCESS, async || {
+    wait_until_cleared(&prometheus, &PROCESS_ALERTS, async || {
         for envoy in [&full, &evicting, &shared, &absent] {
-            runs_once(envoy, &service, "POST", "/pay").await;
+            assert_runs_once(envoy, &service, "POST", "/pay").await;
         }
-        runs_once(&full, &service, "POST", "/detached").await;
+        assert_runs_once(&full, &service, "POST", "/detached").await;
     })
     .await;
 }
@@ -620,12 +630,7 @@ async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
 async fn cause_evictions(evicting: &Envoy) {
     for _ in 0..100 {
         let request = pay("/pay", &unique_key());
-        assert_eq!(
-            testkit::ask(evicting, Protocol::Http1, &request)
-                .await
-                .status,
-            200
-        );
+        assert_eq!(response_status(evicting, &request).await, 200);
     }
 }
 
@@ -633,18 +638,13 @@ async fn cause_evictions(evicting: &Envoy) {
 /// `full`.
 async fn cause_internal_error_and_crash(evicting: &Envoy, full: &Envoy) {
     let fault = |fault: &str| pay("/pay", &unique_key()).header("x-test-fault", fault);
-    assert_ne!(
-        testkit::ask(evicting, Protocol::Http1, &fault("unreadable"))
-            .await
-            .status,
-        200
-    );
+    assert_ne!(response_status(evicting, &fault("unreadable")).await, 200);
     let _ = send_once(full.addr(), Protocol::Http1, &fault("trap")).await;
     // The next request triggers the VM reload.
     let _ = send_once(full.addr(), Protocol::Http1, &pay("/pay", &unique_key())).await;
 }
 
-/// Plays `REDIS`, `WRITES` and `LOSSES`, on the same Envoy, Redis and Prometheus.
+/// Exercises `REDIS_ALERTS`, `LOST_WRITE_ALERTS` and `LOST_RECORD_ALERTS`, on the same Envoy, Redis and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_alerts_on_redis_lead_to_their_commands() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
@@ -662,18 +662,18 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     };
     let builder = ["0", "1", "2"]
         .into_iter()
-        .fold(faulty(&service, protected("1")), |builder, id| {
+        .fold(with_test_hooks(&service, protected("1")), |builder, id| {
             builder.vm_env(&format!("KEY_{id}"), &id.repeat(64))
         });
     let mut envoy = linked(builder, redis.addr(), Pace::STEADY).start().await;
-    let prometheus = watch(&[&envoy]).await;
-    let ask = async |request: Request| testkit::ask(&envoy, Protocol::Http1, &request).await.status;
+    let prometheus = start_prometheus(&[&envoy]).await;
+    let status = async |request: Request| response_status(&envoy, &request).await;
 
     pay_while_redis_pauses_and_may_evict(&envoy, &redis).await;
     // Each alert is awaited right after its fault, because it could end again during the later
     // steps.
-    let [slow_store, conflicts, evicts, unreadable] = REDIS;
-    all_fire(&prometheus, &[slow_store]).await;
+    let [slow_store, conflicts, evicts, unreadable] = REDIS_ALERTS;
+    wait_until_fired(&prometheus, &[slow_store]).await;
 
     // Two hundred duplicates of a running payment are a storm of conflicts.
     let barrier = service.hold("/held");
@@ -681,25 +681,22 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
     let running = tokio::spawn(burst(envoy.addr(), Protocol::Http1, vec![held.clone()]));
     barrier.wait_arrived(1, PATIENCE).await;
     for _ in 0..200 {
-        assert_eq!(ask(held.clone()).await, 409);
+        assert_eq!(status(held.clone()).await, 409);
     }
-    run_first_command("conflict-storm", &envoy, &redis, 0, "payments");
-    all_fire(&prometheus, &[conflicts]).await;
+    conflicts.check_runbook(&envoy, &redis);
+    wait_until_fired(&prometheus, &[conflicts]).await;
     let sealed = pay("/pay", &unique_key());
-    assert_eq!(ask(sealed.clone()).await, 200);
+    assert_eq!(status(sealed.clone()).await, 200);
     barrier.open();
     assert_eq!(running.await.unwrap().remove(0).unwrap().status, 200);
     // The encryption key is replaced instead of added, so the response of `sealed` can't be
     // decrypted any more.
     envoy.reload_listener(protected("2")).await.unwrap();
-    let refused = testkit::ask(&envoy, Protocol::Http1, &sealed).await;
+    let refused = ask(&envoy, Protocol::Http1, &sealed).await;
     assert_eq!(refused.kind(), refusal(409, "response-not-kept"));
-    all_fire(&prometheus, &[evicts, unreadable]).await;
-    for (_, runbook, code, says) in REDIS
-        .into_iter()
-        .filter(|&(_, runbook, ..)| runbook != "conflict-storm")
-    {
-        run_first_command(runbook, &envoy, &redis, code, says);
+    wait_until_fired(&prometheus, &[evicts, unreadable]).await;
+    for alert in [slow_store, evicts, unreadable] {
+        alert.check_runbook(&envoy, &redis);
     }
 
     // The old key comes back, and Redis no longer evicts.
@@ -716,17 +713,13 @@ async fn the_alerts_on_redis_lead_to_their_commands() {
         .await;
     // Redis has no pauses any more, and the service answers at once.
     let traffic = async || {
-        assert!(
-            testkit::ask(&envoy, Protocol::Http1, &sealed)
-                .await
-                .is_replay()
-        );
-        runs_once(&envoy, &service, "POST", "/held").await;
+        assert!(ask(&envoy, Protocol::Http1, &sealed).await.is_replay());
+        assert_runs_once(&envoy, &service, "POST", "/held").await;
     };
-    all_end(&prometheus, &REDIS, &traffic).await;
+    wait_until_cleared(&prometheus, &REDIS_ALERTS, &traffic).await;
 
-    play_lost_writes(&envoy, &redis, &service, &prometheus, &sealed, &traffic).await;
-    play_lost_records(&envoy, &redis, &service, &prometheus).await;
+    exercise_lost_writes(&envoy, &redis, &service, &prometheus, &sealed, &traffic).await;
+    exercise_lost_records(&envoy, &redis, &service, &prometheus).await;
 }
 
 /// Sets Redis to evict, and pauses it for 200 ms again and again while payments run. All must
@@ -754,7 +747,7 @@ async fn pay_while_redis_pauses_and_may_evict(envoy: &Envoy, redis: &Redis) {
 
 /// Freezes Redis while 60 payments run, so their results are queued and then dropped. A replay of
 /// `sealed`, an earlier payment, shows that Redis is back.
-async fn play_lost_writes(
+async fn exercise_lost_writes(
     envoy: &Envoy,
     redis: &Redis,
     service: &FakeService,
@@ -770,21 +763,21 @@ async fn play_lost_writes(
     redis.pause();
     barrier.open();
 
-    all_fire(prometheus, &WRITES).await;
-    let [(.., says_of_outbox), (.., says_of_loss)] = WRITES;
-    run_first_command("outbox-filling", envoy, redis, 3, says_of_outbox);
+    wait_until_fired(prometheus, &LOST_WRITE_ALERTS).await;
+    let [outbox_filling, writes_lost] = LOST_WRITE_ALERTS;
+    outbox_filling.check_runbook(envoy, redis);
 
     redis.resume();
-    run_first_command("writes-lost", envoy, redis, 0, says_of_loss);
+    writes_lost.check_runbook(envoy, redis);
     poll_until(PATIENCE, "the link is back", async || {
-        testkit::ask(envoy, Protocol::Http1, sealed)
+        ask(envoy, Protocol::Http1, sealed)
             .await
             .is_replay()
             .then_some(())
     })
     .await;
 
-    all_end(prometheus, &WRITES, traffic).await;
+    wait_until_cleared(prometheus, &LOST_WRITE_ALERTS, traffic).await;
     assert!(
         running
             .await
@@ -795,25 +788,25 @@ async fn play_lost_writes(
 }
 
 /// Empties Redis, which has had no append-only file from its start, and then turns that file on.
-async fn play_lost_records(
+async fn exercise_lost_records(
     envoy: &Envoy,
     redis: &Redis,
     service: &FakeService,
     prometheus: &Prometheus,
 ) {
     poll_until(PATIENCE, "the loss is noticed", async || {
-        runs_once(envoy, service, "POST", "/pay").await;
+        assert_runs_once(envoy, service, "POST", "/pay").await;
         redis.ask(&["FLUSHALL"]).await;
         (envoy.metric("redis.losses").await > 0).then_some(())
     })
     .await;
-    all_fire(prometheus, &LOSSES).await;
-    for (_, runbook, code, says) in LOSSES {
-        run_first_command(runbook, envoy, redis, code, says);
+    wait_until_fired(prometheus, &LOST_RECORD_ALERTS).await;
+    for alert in LOST_RECORD_ALERTS {
+        alert.check_runbook(envoy, redis);
     }
     redis.ask(&["CONFIG", "SET", "appendonly", "yes"]).await;
-    all_end(prometheus, &LOSSES, async || {
-        runs_once(envoy, service, "POST", "/pay").await
+    wait_until_cleared(prometheus, &LOST_RECORD_ALERTS, async || {
+        assert_runs_once(envoy, service, "POST", "/pay").await
     })
     .await;
 }

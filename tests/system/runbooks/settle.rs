@@ -14,15 +14,13 @@ use testkit::cli::{Config, run};
 use testkit::prometheus::{History, Prometheus};
 use testkit::{RawReply, RawService, Redis, eventually};
 
-use super::{Played, first_command, hasty_rules};
+use super::{AlertCase, fast_alert_rules, first_command};
 
-/// The alert, its runbook, and the exit code and a part of the output of that runbook's first
-/// command.
 #[rustfmt::skip]
-pub const ALERTS: [Played; 3] = [
-    ("IdempotencyRecordsStayOpen", "open-records", 0, "caller=secret-caller-1"),
-    ("IdempotencySettleWithoutStore", "open-records", 3, "nothing accepts connections there"),
-    ("IdempotencySettleAbsent", "open-records", 0, ""),
+pub const ALERTS: [AlertCase; 3] = [
+    AlertCase { name: "IdempotencyRecordsStayOpen", runbook: "open-records", exit_code: 0, output: "caller=secret-caller-1" },
+    AlertCase { name: "IdempotencySettleWithoutStore", runbook: "open-records", exit_code: 3, output: "nothing accepts connections there" },
+    AlertCase { name: "IdempotencySettleAbsent", runbook: "open-records", exit_code: 0, output: "" },
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +53,7 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
     let prometheus = Prometheus::with_rules(
         &History::default(),
         &[copy.addr()],
-        &hasty_rules(&config.path("")),
+        &fast_alert_rules(&config.path("")),
     )
     .await;
     let until_firing = async |alerts: &[&str]| {
@@ -72,34 +70,34 @@ async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
     };
 
     // Waits for an alert, and runs its runbook's first command, without the word `idempotency`.
-    let play = async |(alert, runbook, code, says): Played| {
-        until_firing(&[alert]).await;
-        let command = first_command(runbook);
+    let check_runbook = async |alert: AlertCase| {
+        until_firing(&[alert.name]).await;
+        let command = first_command(alert.runbook);
         run(&command
             .split_whitespace()
             .skip(1)
             .chain(["--redis", &url])
             .collect::<Vec<_>>())
-        .expect(code, says);
+        .expect(alert.exit_code, alert.output);
     };
 
-    let [stay_open, without_store, (absent, ..)] = ALERTS;
+    let [stay_open, without_store, absent] = ALERTS;
 
     // The old record alerts until the service knows its outcome.
-    play(stay_open).await;
+    check_runbook(stay_open).await;
     knows.store(true, Ordering::SeqCst);
     until_firing(&[]).await;
 
     // The lost store alerts until it is back.
     redis.kill();
-    play(without_store).await;
+    check_runbook(without_store).await;
     redis.restart().await;
     until_firing(&[]).await;
 
     // A `settle` that no longer answers alerts until it is back.
     copy.set(RawReply::whole(503, &[], b""));
     eventually("the absence alerts", async || {
-        prometheus.firing().await.contains(absent)
+        prometheus.firing().await.contains(absent.name)
     })
     .await;
     until_firing(&[]).await;
