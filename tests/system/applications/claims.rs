@@ -10,10 +10,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::issuer::Issuer;
 use crate::nginx::Nginx;
-use crate::site::{Answer, Site};
+use crate::site::{Answer, DeployedApp};
 
 /// `caller` is the header that identifies a client.
-pub async fn serves_its_clients(site: &Site<'_>, caller: (&str, &str)) {
+pub async fn serves_its_clients(site: &DeployedApp<'_>, caller: (&str, &str)) {
     a_websocket_echoes(site).await;
     events_arrive_one_by_one(site).await;
     an_upload_with_another_boundary_runs_once(site, caller).await;
@@ -22,7 +22,7 @@ pub async fn serves_its_clients(site: &Site<'_>, caller: (&str, &str)) {
 }
 
 /// The caller is the subject of a token, so a new token for the same subject gets the replay.
-pub async fn a_payment_runs_once_across_a_refresh(site: &Site<'_>, issuer: &Issuer) {
+pub async fn a_payment_runs_once_across_a_refresh(site: &DeployedApp<'_>, issuer: &Issuer) {
     let (key, before) = (unique_key(), site.application.runs("payments").await);
     let pay = |bearer: &str| {
         Answer::to(payment(site.post("/api/payments"), &key).header("authorization", bearer))
@@ -51,7 +51,7 @@ pub fn payment(post: RequestBuilder, key: &str) -> RequestBuilder {
         .body(r#"{"amount":5}"#)
 }
 
-async fn a_websocket_echoes(site: &Site<'_>) {
+async fn a_websocket_echoes(site: &DeployedApp<'_>) {
     let handshake = site
         .get("/echo")
         .header("connection", "upgrade")
@@ -83,7 +83,7 @@ async fn a_websocket_echoes(site: &Site<'_>) {
 }
 
 /// The application sends an event only after the client has read the one before.
-async fn events_arrive_one_by_one(site: &Site<'_>) {
+async fn events_arrive_one_by_one(site: &DeployedApp<'_>) {
     let mut stream = site.get("/events").send().await.unwrap();
     for number in 0..3 {
         let mut event = Vec::new();
@@ -101,7 +101,7 @@ async fn events_arrive_one_by_one(site: &Site<'_>) {
     assert_eq!(stream.chunk().await.unwrap(), None);
 }
 
-async fn an_upload_with_another_boundary_runs_once(site: &Site<'_>, caller: (&str, &str)) {
+async fn an_upload_with_another_boundary_runs_once(site: &DeployedApp<'_>, caller: (&str, &str)) {
     // More than nginx allows by default.
     const SIZE: usize = 1_100_000;
     let (key, before) = (unique_key(), site.application.runs("uploads").await);
@@ -151,7 +151,7 @@ fn upload(
 }
 
 /// A client sets each header in which a proxy could describe it, and no such value arrives.
-async fn forged_headers_are_replaced(site: &Site<'_>) {
+async fn forged_headers_are_replaced(site: &DeployedApp<'_>) {
     const FORGED: &str = "203.0.113.7";
     let forwarded = [
         "for",
@@ -213,7 +213,7 @@ async fn forged_headers_are_replaced(site: &Site<'_>) {
 }
 
 /// An nginx with nothing but `proxy_pass` speaks HTTP/1.0 to `run`.
-async fn a_stock_nginx_is_served(site: &Site<'_>, caller: (&str, &str)) {
+async fn a_stock_nginx_is_served(site: &DeployedApp<'_>, caller: (&str, &str)) {
     let nginx = Nginx::with_only(&format!("proxy_pass http://{}", site.port.addr())).await;
     let seen = Answer::to(site.client.get(format!("{}/seen", nginx.url)))
         .await

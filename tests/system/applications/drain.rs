@@ -1,6 +1,5 @@
-//! A payment that is still running when `run` is told to stop.
-//!
-//! `run` then *drains*: it waits for the running requests before it ends Envoy.
+//! A payment that is still running when `run` is told to stop. `run` must wait for it before it
+//! stops Envoy.
 
 use std::net::SocketAddr;
 

@@ -1,10 +1,7 @@
 //! Django, FastAPI and Express behind nginx and `run`.
 //!
 //! The rule covers the paths below `/api/`, and each application counts the payments that it runs.
-//! The caller is the subject of a token, or Django's session. The "keys" in the names of the tests
-//! are those that verify the tokens. Two shared checks come from `claims.rs`:
-//! `a_payment_runs_once_across_a_refresh` retries a payment with a renewed token, and
-//! `serves_its_clients` sends other kinds of requests, such as uploads.
+//! The caller is the subject of a token, or Django's session.
 
 use testkit::{PATIENCE, Redis, poll_until, unique_key};
 
@@ -12,19 +9,19 @@ use crate::application::Application;
 use crate::claims::{a_payment_runs_once_across_a_refresh, payment, serves_its_clients};
 use crate::issuer::Issuer;
 use crate::nginx::Nginx;
-use crate::site::{Answer, Site};
+use crate::site::{Answer, DeployedApp};
 
 /// The options of `init` that make room for the upload of 1.1 MB in `claims.rs`.
 const UPLOADS: [&str; 2] = ["--max-body", "2MiB"];
 
 #[tokio::test]
-async fn fastapi_works_with_keys_from_a_file() {
+async fn fastapi_works_with_a_jwks_file() {
     let issuer = Issuer::new();
     works_with_tokens(&Application::fastapi().await, &issuer, &issuer.key_set()).await;
 }
 
 #[tokio::test]
-async fn express_works_with_keys_from_a_url() {
+async fn express_works_with_a_jwks_url() {
     let issuer = Issuer::new();
 
     // This nginx only serves the issuer's key set.
@@ -45,7 +42,7 @@ async fn express_works_with_keys_from_a_url() {
 #[tokio::test]
 async fn django_works_with_its_admin_login_and_sessions() {
     let django = Application::django().await;
-    let site = Site::start(
+    let site = DeployedApp::start(
         &django,
         &[["--scope", "cookie:sessionid"], UPLOADS].concat(),
     )
@@ -59,7 +56,7 @@ async fn django_works_with_its_admin_login_and_sessions() {
 }
 
 async fn assert_the_session_is_the_caller(
-    site: &Site<'_>,
+    site: &DeployedApp<'_>,
     django: &Application,
     alice: &Session,
     bob: &Session,
@@ -93,7 +90,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
         Issuer::new(),
     );
     let (jwks, url) = (issuer.key_set(), redis.blocking().url());
-    let site = Site::start(
+    let site = DeployedApp::start(
         &django,
         &[
             &Issuer::options(&jwks)[..],
@@ -145,7 +142,7 @@ async fn a_payment_of_django_that_timed_out_is_resolved_by_its_instance_alone() 
 
 /// `jwks` is the path or the URL of the issuer's key set.
 async fn works_with_tokens(application: &Application, issuer: &Issuer, jwks: &str) {
-    let site = Site::start(
+    let site = DeployedApp::start(
         application,
         &[&Issuer::options(jwks)[..], &UPLOADS].concat(),
     )
@@ -162,7 +159,7 @@ struct Session {
 
 impl Session {
     /// Fills in the admin site's login form, and checks that the session works.
-    async fn log_in(site: &Site<'_>, user: &str) -> Self {
+    async fn log_in(site: &DeployedApp<'_>, user: &str) -> Self {
         let page = Answer::to(site.get("/admin/login/")).await.expect(200);
         let token = page
             .text
@@ -217,7 +214,7 @@ impl Session {
     }
 
     /// Pays with this key, and expects 201.
-    async fn check_out(&self, site: &Site<'_>, key: &str, other_cookie: &str) -> Answer {
+    async fn check_out(&self, site: &DeployedApp<'_>, key: &str, other_cookie: &str) -> Answer {
         let request = payment(site.post("/api/checkout"), key)
             .header("origin", &site.nginx.url)
             .header("x-csrftoken", &self.csrf_token)

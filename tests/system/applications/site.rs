@@ -15,7 +15,7 @@ use crate::application::Application;
 use crate::command::command;
 use crate::nginx::Nginx;
 
-pub struct Site<'a> {
+pub struct DeployedApp<'a> {
     pub application: &'a Application,
     pub nginx: Nginx,
     pub client: Client,
@@ -25,7 +25,7 @@ pub struct Site<'a> {
     folder: TempDir,
 }
 
-impl<'a> Site<'a> {
+impl<'a> DeployedApp<'a> {
     /// `options` are those of `init`.
     pub async fn start(application: &'a Application, options: &[&str]) -> Self {
         let (folder, port, tls) = (

@@ -1,7 +1,6 @@
 //! Runs the commands on the book's pages, and compares their output with what each page shows.
 //!
-//! A *mark* is an annotation in a page that makes a code block a step of its test.
-//! docs/dev/book.md describes the marks.
+//! Annotations ("marks") in a page turn its code blocks into test steps: see docs/dev/book.md.
 
 #![allow(
     clippy::disallowed_names,

@@ -1,7 +1,6 @@
 //! Takes the steps of a page on free ports, in an empty folder or in a copy of the repository's examples.
 //!
-//! A *step* is a block of a page with its mark, which `steps.rs` reads. Each port that the page
-//! names is replaced in all scripts, files and expected output.
+//! Each port that the page names is replaced in all scripts, files and expected output.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};

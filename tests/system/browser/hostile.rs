@@ -1,16 +1,15 @@
 //! The console's pages with hostile texts from clients, services, operators and Redis, and its
 //! pages about mistakes.
 //!
-//! A *hostile* text has markup that would set `window.ran` or make the element `#planted` if a page
-//! didn't escape it. `looks::check` checks a page's width on a phone, its contrast and the
-//! browser's log. The shop's service answers `/declined` with 500, and hangs up on `/reset`.
+//! The texts have markup that would set `window.ran` or create the element `#planted` if a page
+//! didn't escape it.
 
 use testkit::console::Console;
 use testkit::*;
 
 use crate::browser::Browser;
 use crate::looks;
-use crate::shop::{Failure, Shop, charge, page, record_page, redis_key};
+use crate::shop::{Failure, ShopBehindEnvoy, charge, page, record_page, redis_key};
 
 /// Markup that breaks out of an attribute and a text area. It has no space, so it is a valid
 /// request id, and a line can't break in it.
@@ -26,7 +25,7 @@ pub fn hostile(label: &str, length: usize) -> String {
 /// The scenarios share one browser and one console.
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_texts_are_shown_as_text_and_fit_a_phone() {
-    let (mut shop, browser) = tokio::join!(Shop::start(), Browser::start());
+    let (mut shop, browser) = tokio::join!(ShopBehindEnvoy::start(), Browser::start());
     let console = shop.console(&[]);
     the_console_asks_for_its_token(&console, &browser).await;
     a_hostile_response_is_inert(&shop, &console, &browser).await;
@@ -50,7 +49,7 @@ async fn the_console_asks_for_its_token(console: &Console, browser: &Browser) {
 }
 
 /// A stored response has a hostile header and body. The operator then forgets its record.
-async fn a_hostile_response_is_inert(shop: &Shop, console: &Console, browser: &Browser) {
+async fn a_hostile_response_is_inert(shop: &ShopBehindEnvoy, console: &Console, browser: &Browser) {
     let (header, body) = (
         hostile("header", 300),
         format!("\n</pre>{}\n\u{202e}reversed", hostile("body", 600)),
@@ -84,7 +83,7 @@ async fn a_hostile_response_is_inert(shop: &Shop, console: &Console, browser: &B
 /// A failed record has a hostile request id, trace id and rule. The operator resolves it with
 /// hostile input.
 async fn a_hostile_record_and_its_resolution_are_inert(
-    shop: &Shop,
+    shop: &ShopBehindEnvoy,
     console: &Console,
     browser: &Browser,
 ) {
@@ -123,7 +122,7 @@ async fn a_hostile_record_and_its_resolution_are_inert(
 
 /// Starts on the page of the failed record, which shows the hostile `record_texts`.
 async fn resolve_with_hostile_input(
-    shop: &Shop,
+    shop: &ShopBehindEnvoy,
     browser: &Browser,
     failure: &Failure,
     record_texts: &[&str],
@@ -173,7 +172,7 @@ async fn resolve_with_hostile_input(
 }
 
 async fn the_overview_says_that_redis_is_down(
-    shop: &mut Shop,
+    shop: &mut ShopBehindEnvoy,
     console: &Console,
     browser: &Browser,
 ) {

@@ -1,8 +1,4 @@
 //! From an order number to its record, and from a filter to the release of several records.
-//!
-//! A record has *labels*, such as its path and here the header `x-order`, which the console shows
-//! and searches. The shop's service hangs up on `/reset`. `assert_inert` checks that a page shows
-//! the given texts as text, and takes a screenshot with the given name.
 
 use testkit::console::Console;
 use testkit::*;
@@ -10,12 +6,12 @@ use testkit::*;
 use crate::browser::Browser;
 use crate::hostile::{assert_inert, hostile};
 use crate::looks;
-use crate::shop::{Failure, Shop, charge, page};
+use crate::shop::{Failure, ShopBehindEnvoy, charge, page};
 
 /// The checks share one browser and one Envoy, and look at the same three failed records.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_order_number_finds_its_record_and_several_are_released_at_once() {
-    let (shop, browser) = tokio::join!(Shop::start(), Browser::start());
+    let (shop, browser) = tokio::join!(ShopBehindEnvoy::start(), Browser::start());
     let console = shop.console(&[]);
     shop.service.respond(
         "/payments/busy",

@@ -1,8 +1,7 @@
 //! The console's overview, which changes while an operator uses it.
 //!
 //! It lists the failed and abandoned records in `#unknown` and the running ones in `#running`, and
-//! has a chart of the traffic. A *survey* is the console's reading of all records, during which the
-//! page *fills in*. The shop's service fails on `/slow`, `/reset` and `/declined`.
+//! has a chart of the traffic. The page fills in while the console surveys all records.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -15,7 +14,7 @@ use tokio::net::TcpStream;
 
 use crate::browser::Browser;
 use crate::looks;
-use crate::shop::{Shop, charge, redis_key};
+use crate::shop::{ShopBehindEnvoy, charge, redis_key};
 
 /// A script for Redis that copies the record `KEYS[1]` to `ARGV[1]` new keys. A store key has 64
 /// hex digits, so the script extends the 40 of a SHA-1 by 24.
@@ -29,7 +28,7 @@ const COPY: &str = "
 /// The two scenarios share one browser and one Envoy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_overview_fills_in_and_refreshes_and_keeps_the_focus() {
-    let (shop, browser) = tokio::join!(Shop::start(), Browser::start());
+    let (shop, browser) = tokio::join!(ShopBehindEnvoy::start(), Browser::start());
     let running = create_incidents(&shop).await;
     the_chart_follows_the_traffic(&shop, &browser).await;
     running.barrier.open();
@@ -38,7 +37,7 @@ async fn the_overview_fills_in_and_refreshes_and_keeps_the_focus() {
 }
 
 /// Leaves five failed records and an abandoned one of the last hours, and a request that runs.
-async fn create_incidents(shop: &Shop) -> HeldRequest {
+async fn create_incidents(shop: &ShopBehindEnvoy) -> HeldRequest {
     let redis = shop.redis.blocking();
 
     // The ages only spread the records over the last hours.
@@ -69,7 +68,7 @@ async fn create_incidents(shop: &Shop) -> HeldRequest {
     HeldRequest::start(&shop.envoy, &shop.service, Protocol::Http1, "/payments").await
 }
 
-async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
+async fn the_chart_follows_the_traffic(shop: &ShopBehindEnvoy, browser: &Browser) {
     let (port, admin) = (Port::new(), format!("http://{}", shop.envoy.admin_addr()));
     let console = shop.console(&["--admin", &admin, "--listen", &port.addr().to_string()]);
     browser.open(console.url()).await;
@@ -98,7 +97,7 @@ async fn the_chart_follows_the_traffic(shop: &Shop, browser: &Browser) {
 }
 
 /// Sends traffic until a refresh has replaced the chart, and no count in its legend is 0.
-async fn trade_until_the_chart_is_replaced(shop: &Shop, browser: &Browser) {
+async fn trade_until_the_chart_is_replaced(shop: &ShopBehindEnvoy, browser: &Browser) {
     browser
         .run("window.chart = document.querySelector('#traffic svg')")
         .await;
@@ -112,7 +111,11 @@ async fn trade_until_the_chart_is_replaced(shop: &Shop, browser: &Browser) {
 }
 
 /// With `SCREENSHOTS=1`, makes the picture for the documents, after a minute of traffic.
-async fn publish_a_screenshot_on_request(shop: &Shop, console: &Console, browser: &Browser) {
+async fn publish_a_screenshot_on_request(
+    shop: &ShopBehindEnvoy,
+    console: &Console,
+    browser: &Browser,
+) {
     if std::env::var_os("SCREENSHOTS").is_some_and(|value| value == "1") {
         trade(shop, |seconds| seconds > 60.0).await;
         browser.open(console.url()).await;
@@ -139,7 +142,7 @@ async fn the_page_notices_the_end_of_its_console(console: Console, browser: &Bro
 }
 
 /// Sends purchases in waves, some retries, and a few reused keys. `is_over` gets the seconds so far.
-async fn trade(shop: &Shop, is_over: impl Fn(f64) -> bool) {
+async fn trade(shop: &ShopBehindEnvoy, is_over: impl Fn(f64) -> bool) {
     let start = Instant::now();
     for number in (0_u64..).take_while(|_| !is_over(start.elapsed().as_secs_f64())) {
         // A tenth are refunds, three tenths orders, and the rest payments.
@@ -166,7 +169,7 @@ async fn trade(shop: &Shop, is_over: impl Fn(f64) -> bool) {
 }
 
 /// A survey that is held halfway shows what it has so far, and goes on to the end in the same page.
-async fn many_records_fill_in_without_a_reload(shop: &Shop, browser: &Browser) {
+async fn many_records_fill_in_without_a_reload(shop: &ShopBehindEnvoy, browser: &Browser) {
     shop.redis.ask(&["FLUSHALL"]).await;
     let completed = charge("/payments");
     assert_eq!(shop.send(&completed).await.status, 201);

@@ -1,24 +1,26 @@
 //! The way from a failed charge to the client's 201, through the console in a browser.
 //!
-//! The shop's service hangs up on `/payments/reset`, and answers `/payments/declined` with 500.
-//! Both leave a failed record, whose `record_id` are its store key. To *resolve* it, an operator
-//! describes the response that retries shall get, sees a preview, and confirms. `looks::check`
-//! checks the open page's width on a phone, its contrast and the browser's log.
+//! The service hangs up on `/payments/reset`, and answers `/payments/declined` with 500. Both leave
+//! a failed record. To resolve it, an operator describes the response that retries should get, sees
+//! a preview, and confirms.
 
 use testkit::console::Console;
 use testkit::*;
 
 use crate::browser::Browser;
 use crate::looks;
-use crate::shop::{Failure, Shop, TRACE_ID, charge, page, record_page};
+use crate::shop::{Failure, ShopBehindEnvoy, TRACE_ID, charge, page, record_page};
 
 const RECEIPT: &str = "{\n  \"id\": \"pay_7\",\n  \"amount\": 4200\n}";
 
 /// The four scenarios share one browser and one console.
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_resolve_failed_charges_and_none_runs_twice() {
-    let (shop, browser, traces) =
-        tokio::join!(Shop::start(), Browser::start(), FakeService::start());
+    let (shop, browser, traces) = tokio::join!(
+        ShopBehindEnvoy::start(),
+        Browser::start(),
+        FakeService::start()
+    );
     let console = shop.console(&[
         "--trace-url",
         &format!("http://{}/trace/{{trace_id}}", traces.addr()),
@@ -40,7 +42,7 @@ async fn operators_resolve_failed_charges_and_none_runs_twice() {
 }
 
 async fn a_pasted_424_becomes_a_201_within_five_clicks(
-    shop: &Shop,
+    shop: &ShopBehindEnvoy,
     console: &Console,
     browser: &Browser,
 ) {
@@ -119,7 +121,7 @@ async fn the_trace_server_gets_no_referrer(
         .unwrap();
 }
 
-async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browser) {
+async fn the_keyboard_is_enough(shop: &ShopBehindEnvoy, console: &Console, browser: &Browser) {
     let failure = shop.fail(charge("/payments/declined")).await;
     let clicks_before = browser.clicks();
 
@@ -154,7 +156,7 @@ async fn the_keyboard_is_enough(shop: &Shop, console: &Console, browser: &Browse
 }
 
 async fn the_second_operator_is_told_and_the_first_response_stays(
-    shop: &Shop,
+    shop: &ShopBehindEnvoy,
     console: &Console,
     browser: &Browser,
 ) {
@@ -214,7 +216,7 @@ async fn describe_response(browser: &Browser, by: &str, body: &str) {
 }
 
 /// Asserts that the retry gets the described response, and that the service ran only once.
-async fn assert_resolved(shop: &Shop, failure: &Failure, body: &str) {
+async fn assert_resolved(shop: &ShopBehindEnvoy, failure: &Failure, body: &str) {
     let retry = shop.send(&failure.request).await;
     assert_eq!(
         (retry.status, retry.is_replay(), retry.text().as_str()),

@@ -1,7 +1,6 @@
 //! A shop's service behind an Envoy with Redis, and consoles for it.
 //!
-//! The rules `payments`, `orders` and `refunds` cover the paths of those names. A record's *digits*
-//! are its store key in hexadecimal.
+//! The rules `payments`, `orders` and `refunds` cover the paths of those names.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -15,7 +14,7 @@ use testkit::*;
 pub const TRACE_ID: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
 /// Under each rule, the service responds to `/declined` with 500, hangs up on `/reset`, and never responds to `/slow`.
-pub struct Shop {
+pub struct ShopBehindEnvoy {
     pub envoy: Envoy,
     pub redis: Redis,
     pub service: FakeService,
@@ -30,7 +29,7 @@ pub struct Failure {
     pub record_id: String,
 }
 
-impl Shop {
+impl ShopBehindEnvoy {
     pub async fn start() -> Self {
         let (redis, service) = (Redis::start().await, FakeService::start().await);
 
@@ -105,14 +104,14 @@ impl Shop {
         }
     }
 
-    /// The digits of a request's record, which the refusal of another request with its key names.
+    /// The ID of a request's record, read from the refusal of another request with the same key.
     pub async fn record_id_of(&self, request: &Request) -> String {
         self.record_id_in(&self.send(&request.clone().body("another body")).await)
             .await
     }
 
-    /// Returns all digits of the record that a refusal names. Its `instance` has only the first
-    /// ones, so this asks Redis.
+    /// Returns the full ID of the record that a refusal names. Its `instance` has only the first
+    /// digits, so this asks Redis.
     async fn record_id_in(&self, refusal: &Response) -> String {
         let body = refusal.json();
         let first = body["instance"]

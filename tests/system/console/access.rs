@@ -1,9 +1,7 @@
 //! The console's guards: the token, `Host`, `Origin`, the CSRF token, and the headers that restrict
 //! a browser.
 //!
-//! The console prints an address with its *token*, and exchanges that for a session's cookie.
-//! `OnCall` is a console with an operator who has that cookie. `redis.failed(1)` writes a failed
-//! record, and returns its key. `audited("done")` lists the changes that the console has made.
+//! The console prints a URL with its token, and exchanges the token for a session cookie.
 
 use testkit::cli::Config;
 use testkit::cli::on_call::{OnCall, RELEASE, console};
@@ -124,7 +122,7 @@ async fn assert_refused_without_the_secret(
 }
 
 #[tokio::test]
-async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
+async fn the_token_is_removed_from_the_url_and_a_token_from_a_file_is_never_printed() {
     // Like a token from `openssl rand -base64`, this has `+`, `/` and `=`, which a URL must encode.
     const TOKEN: &str = "+Zq8/kL3+vN1xY7bT0cD5w==";
     let (redis, files) = (
@@ -171,7 +169,7 @@ async fn the_token_leaves_the_address_and_that_of_a_file_is_never_printed() {
 }
 
 #[tokio::test]
-async fn only_its_own_names_and_pages_can_change_a_record() {
+async fn a_change_from_a_foreign_host_or_origin_is_refused() {
     let redis = RedisServer::start();
     let key = redis.failed(1);
     let operator = OnCall::start(&redis.url(), &["--allow-host", "Console.Internal"]).await;

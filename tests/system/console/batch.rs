@@ -1,9 +1,4 @@
 //! Releasing several records after one confirmation, and the list of decisions.
-//!
-//! `OnCall` is a console with a signed-in operator. `redis.failed(N)` and its kin write record
-//! number N in that state, and return its key. A failed or abandoned record can be released.
-//! `records(ID)` lists the records in a part of a page, and `audited(NAME)` one member of each
-//! audit line.
 
 use serde_json::json;
 use testkit::RedisServer;

@@ -1,9 +1,4 @@
 //! Resolve, release and forget: their forms, their audit lines, and records that change meanwhile.
-//!
-//! `OnCall` is a console with a signed-in operator. Its `form` fills in a record's form as "ann"
-//! with the note "ticket 7", `preview` returns the form that confirms it, and `change` sends that
-//! too. `RESOLVE` describes a 201 with a JSON body. `redis.failed(N)` and its kin write record
-//! number N for owner 1, and return its key. `audited(NAME)` lists one member of each audit line.
 
 use idempotency::store::{ClaimReply, Write};
 use serde_json::{Value, json};
@@ -281,7 +276,7 @@ async fn a_mistake_is_named_keeps_what_was_typed_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_record_is_resolved_only_under_a_rule_and_under_its_own_if_it_has_one() {
+async fn resolving_needs_a_rule_and_uses_the_records_rule_if_it_has_one() {
     for redis in RedisServer::in_each_format() {
         let config = two_rules();
         let operator = OnCall::start(&redis.url(), &["--config", &config.file()]).await;

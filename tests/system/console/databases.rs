@@ -1,8 +1,8 @@
 //! The console's search, and the release of several records, on an SQLite file and on PostgreSQL.
 //!
-//! The database has 2,100 completed records, and two failed ones of the caller `acme`, with the
-//! order numbers as *labels*. A search reads only the *open* records, those that are
-//! not completed, unless it is asked for all. The page's part `gaps` says what it could not search.
+//! The database has 2,100 completed records, and two failed ones of the caller `acme`, labelled
+//! with the order numbers. By default, a search skips the completed records. The page's
+//! section `gaps` says what was not searched.
 
 use idempotency::record::row::Request;
 use serde_json::json;

@@ -1,10 +1,10 @@
 //! Compares the console's pages with what a real Envoy does, and counts the executions after each
 //! change.
 //!
-//! A record's page *foretells* what the next retry gets, and `Site::retry` checks that for each
-//! retry. The Envoy has two listeners, one for each format of records in Redis, and each gets all
-//! steps. The *grace* is the few seconds after the filter has first reached the store, in which it
-//! takes over no abandoned record.
+//! A record's page predicts what the next retry gets, and each retry here checks that prediction.
+//! The Envoy has one listener for each record format in Redis, and all steps run on both. For a
+//! grace period of a few seconds after it first reaches the store, the filter takes over no
+//! abandoned record.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -33,7 +33,7 @@ fn plugin(format: &str) -> Value {
 }
 
 /// The listener that writes one format.
-struct Site<'a> {
+struct FormatListener<'a> {
     addr: SocketAddr,
     /// The type of its records in Redis.
     kind: &'a str,
@@ -57,7 +57,7 @@ struct Statuses {
     not_kept: u16,
 }
 
-impl Site<'_> {
+impl FormatListener<'_> {
     async fn send(&self, request: &Request) -> Response {
         send_once(self.addr, Protocol::Http2, request)
             .await
@@ -110,9 +110,9 @@ impl Site<'_> {
         .await;
     }
 
-    /// Retries, and asserts that the record's page has foretold the response, and how often the service has run.
+    /// Retries, and asserts that the record's page has predicted the response, and how often the service has run.
     async fn retry(&self, payment: &Payment, status: u16, executions: usize) -> Response {
-        let foretold = self
+        let predicted = self
             .operator
             .record(&payment.record)
             .await
@@ -138,7 +138,10 @@ impl Site<'_> {
             (None, _) => " runs".to_owned(),
         };
 
-        assert!(foretold.contains(&says), "{foretold:?}, then {response:?}");
+        assert!(
+            predicted.contains(&says),
+            "{predicted:?}, then {response:?}"
+        );
         assert_eq!(
             (response.status, self.service.executions_of(&payment.key)),
             (status, executions)
@@ -146,7 +149,7 @@ impl Site<'_> {
         response
     }
 
-    async fn assert_each_state_is_foretold(
+    async fn assert_each_state_is_predicted(
         &self,
         rule: &str,
         Statuses {
@@ -299,7 +302,7 @@ impl Site<'_> {
 
 /// All steps share one Envoy, one Redis and one console, whose chart counts them at the end.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
+async fn the_pages_predict_each_retry_and_the_chart_counts_it() {
     let (redis, service) = tokio::join!(Redis::start(), FakeService::start());
     let filter = FilterSpec::new("compact", plugin("compact"));
     let compact = ListenerSpec {
@@ -340,38 +343,40 @@ async fn the_pages_foretell_each_retry_and_the_chart_counts_it() {
     wait_for_chart(operator, ",100.0 ").await;
 
     all_at_once(listeners.map(async |(addr, kind)| {
-        let site = Site {
+        let listener = FormatListener {
             addr,
             kind,
             redis,
             service: &service,
             operator,
         };
-        site.assert_changes_decide_whether_a_retry_runs().await;
-        site.assert_a_refused_resolution_changes_nothing().await;
-        site.assert_a_released_payment_runs_once_more().await;
-        site.assert_calls_are_resolved().await;
-        site.assert_each_state_is_foretold(
-            "custom",
-            Statuses {
-                running: 425,
-                failed: 412,
-                not_kept: 202,
-            },
-        )
-        .await;
-        site.assert_each_state_is_foretold(
-            "usual",
-            Statuses {
-                running: 409,
-                failed: 424,
-                not_kept: 409,
-            },
-        )
-        .await;
+        listener.assert_changes_decide_whether_a_retry_runs().await;
+        listener.assert_a_refused_resolution_changes_nothing().await;
+        listener.assert_a_released_payment_runs_once_more().await;
+        listener.assert_calls_are_resolved().await;
+        listener
+            .assert_each_state_is_predicted(
+                "custom",
+                Statuses {
+                    running: 425,
+                    failed: 412,
+                    not_kept: 202,
+                },
+            )
+            .await;
+        listener
+            .assert_each_state_is_predicted(
+                "usual",
+                Statuses {
+                    running: 409,
+                    failed: 424,
+                    not_kept: 409,
+                },
+            )
+            .await;
 
         // A request without a key is one more refusal for the chart.
-        assert_eq!(site.send(&Request::post("/usual")).await.status, 400);
+        assert_eq!(listener.send(&Request::post("/usual")).await.status, 400);
     }))
     .await;
 

@@ -1,9 +1,4 @@
 //! Labels in the console's pages, the search by what people know, and the list's filter.
-//!
-//! A label is a value of the request, such as its order number, that an unresolved record keeps.
-//! `redis.failed(n)` stores a record that failed with status 500, has no labels, and whose store
-//! key begins with `n` as 16 hexadecimal digits. `OnCall` is a console with the operator ann.
-//! `expect` checks a page's status and text, and `records(id)` gives the keys in one of its lists.
 
 use idempotency::config;
 use idempotency::record::Reason;

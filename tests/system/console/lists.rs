@@ -1,8 +1,6 @@
 //! The console's overview and its search.
 //!
-//! `redis.failed(n)` and its siblings store a record whose store key begins with `n` as 16
-//! hexadecimal digits, and return its key in Redis. `part(id)` is the text of a part of a page, and
-//! `records(id)` has the keys in it. The list "unknown" has the failed and the abandoned records.
+//! The list "unknown" has the failed and the abandoned records.
 
 use idempotency::record::Reason;
 use idempotency::store::Write;

@@ -1,9 +1,5 @@
 //! The console's page of one record. `envoy.rs` compares what it says of the next retry with a real
 //! retry.
-//!
-//! `redis.failed(n)` and its siblings store record number `n`, which names no rule. `completed`
-//! stores a 201 with a location. `OnCall` is a console with its operator, and `expect` checks a
-//! page's status and text. The form `RESOLVE` stores a 201 with the body `{"id":"pay-7"}`.
 
 use std::time::Duration;
 

@@ -1,8 +1,4 @@
 //! The console with a Redis that is down, loses a reply or denies a change, and with a cluster.
-//!
-//! `failed(n)` stores a failed record whose key begins with `n` as 16 hexadecimal digits, so "0000"
-//! finds it. `OnCall` is a console with the operator ann. `preview` returns the form that makes a
-//! change, and `change` also submits it. `audited(member)` has that member of each audit line.
 
 use serde_json::json;
 use testkit::cli::Config;
@@ -77,7 +73,7 @@ async fn assert_pages_time_out(url: &str, key: &str) {
 }
 
 #[tokio::test]
-async fn a_change_that_is_under_way_gets_its_audit_line_whatever_ends() {
+async fn a_change_in_progress_is_audited_even_if_interrupted() {
     let redis = RedisServer::start();
     let (key, mut operator) = (
         redis.failed(1),

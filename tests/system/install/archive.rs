@@ -1,7 +1,4 @@
 //! The archive and the wheel that `make dist` packs, here with the command under test.
-//!
-//! A `Machine` has an empty home and nothing on `PATH`. `assert_protects` starts `run` on it, and
-//! checks that a payment and its retry run once. `binary()` is the tests' own Envoy.
 
 use std::fs;
 use std::path::{Path, PathBuf};

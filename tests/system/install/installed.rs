@@ -1,7 +1,4 @@
 //! Release builds of the command, installed as users install them, protect a service.
-//!
-//! A `Machine` has an empty home and nothing on `PATH`. `assert_protects` starts `run` on it, and
-//! checks that a payment and its retry run once. `binary()` is the tests' own Envoy.
 
 #![allow(
     clippy::disallowed_names,

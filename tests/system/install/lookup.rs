@@ -1,8 +1,7 @@
 //! Which Envoy `run` starts.
 //!
-//! A `Machine` has an empty home, only its folder `bin` on `PATH`, and a package index that doesn't
-//! answer. A stand-in for Envoy reports a version, and leaves a file `.started` beside it if it is
-//! started. func-e is a tool that installs Envoys. No registry has it, so it has a stand-in too.
+//! A stub for Envoy reports a version, and leaves a file `.started` beside itself if it is started.
+//! func-e is a tool that installs Envoy. No registry has func-e, so it has a stub too.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -109,7 +108,7 @@ async fn envoy_comes_from_the_variable_the_cache_the_own_folder_the_path_or_func
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_envoy_of_another_version_beside_it_does_not_displace_that_on_the_path() {
+async fn the_envoy_on_the_path_wins_over_another_version_beside_the_command() {
     let (machine, service) = (Machine::new(), FakeService::start().await);
     let program = installed_as_a_tool(&machine);
     // Neither has the pinned version.

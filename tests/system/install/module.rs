@@ -9,7 +9,7 @@ use testkit::cli::{command, run_in};
 use testkit::exit;
 
 #[test]
-fn the_module_is_that_of_make_build_and_replaces_only_a_module() {
+fn module_writes_the_built_module_and_overwrites_no_other_kind_of_file() {
     let built = fs::read(Wasm::Dist.path()).unwrap();
     // With `-`, the module goes to standard output.
     assert!(command(&["module", "-"]).output().unwrap().stdout == built);

@@ -1,10 +1,8 @@
 //! The backstop refuses what the filter protects, and nothing else. The expected outcome of each
 //! request is what a proxy with a working filter does.
 //!
-//! `Release::install` renders the chart, whose example covers POST and PATCH under `/payments`,
-//! into a model of the mesh. `pod()` starts a real Envoy from that model, and `pod_without` one
-//! that lacks a resource. A pod is *stale* if it has the backstop, but still the filter's settings
-//! for shadow mode.
+//! The chart's example covers POST and PATCH under `/payments`. A stale pod already has the
+//! backstop, but still has the filter's settings for shadow mode.
 
 use serde_json::{Value, json};
 
@@ -123,7 +121,7 @@ async fn stale_pod(release: &Release) -> Proxy {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
+async fn the_backstop_refuses_exactly_the_requests_that_the_filter_protects() {
     let release = gateway().await;
     let (only_filter, both, only_backstop, stale) = tokio::join!(
         release.pod_without("EnvoyFilter", "idempotency-backstop"),
@@ -177,7 +175,7 @@ async fn it_refuses_what_the_filter_protects_and_never_what_that_lets_pass() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_follows_the_metadata_of_a_route() {
+async fn the_backstop_follows_the_metadata_of_a_route() {
     let mut release = gateway().await;
 
     // A route's metadata turns the filter off, or chooses one of `RULES`, whatever the path is.
@@ -240,7 +238,7 @@ async fn a_later_release_in_shadow_mode_stops_no_payment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_a_waypoint_it_spares_other_services() {
+async fn on_a_waypoint_the_backstop_spares_other_services() {
     // The payment goes to the Service "payments", whose name is only a part of these.
     let values = json!({"services": ["orders", "old-payments", "payments-old"]});
     let release = Release::install(Role::Waypoint, values).await;
@@ -250,7 +248,7 @@ async fn on_a_waypoint_it_spares_other_services() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_envoy_gateway_it_has_only_the_routes_of_the_filter() {
+async fn on_envoy_gateway_the_backstop_covers_only_the_filters_routes() {
     // The payment's route is "payments", and an empty list means all routes.
     for (routes, with_filter, without_filter) in [
         (json!([]), PROTECTED, REFUSED),
@@ -275,7 +273,7 @@ async fn on_envoy_gateway_it_has_only_the_routes_of_the_filter() {
 }
 
 #[test]
-fn with_many_paths_it_stays_far_below_the_size_limit_of_a_resource() {
+fn a_backstop_with_many_paths_stays_far_below_the_resource_size_limit() {
     let paths: Vec<_> = (0..200).map(|at| format!("/api/v1/kind{at}/")).collect();
     let values = json!({"paths": paths, "filter": {"defaults": {"missing_key": "pass"}}});
 
@@ -306,7 +304,7 @@ fn a_malformed_rule_is_left_to_validate() {
 }
 
 #[test]
-fn only_a_release_that_enforces_has_one() {
+fn only_a_release_that_enforces_has_a_backstop() {
     // Only the backstop has a statistic of this name.
     let has_backstop = |role, values: &Value| render(role, values).contains("unseen.backstop");
     // Envoy's regex engine, RE2, can't read this. A backstop with it would break the listener.

@@ -1,8 +1,7 @@
 //! The chart with a rule for gRPC calls.
 //!
 //! To replay a call's messages, the module needs a Lua filter behind it: a patch adds it on Istio,
-//! and a policy on Envoy Gateway. `Release::install` renders the chart into a model of the mesh,
-//! and `pod()` starts a real Envoy from that.
+//! and a policy on Envoy Gateway.
 
 use serde_json::{Value, json};
 

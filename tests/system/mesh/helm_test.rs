@@ -1,9 +1,8 @@
 //! The pods of `helm test`: their place in the mesh, and what their containers do.
 //!
-//! `helm test` creates its resources, the *hooks*, in this order: on Istio an `EnvoyFilter` that
-//! makes the control plane *push* its settings; a Service that finds the proxies; a pod that
-//! *waits* until they have the filter; and the *test pod*, which runs `verify` with the request in
-//! the Secret `verify.secret`. `resources` renders a target's example with these values.
+//! `helm test` creates its hooks in this order: on Istio an `EnvoyFilter` that makes the control
+//! plane push its settings; a Service that finds the proxies; a pod that waits until they have the
+//! filter; and the test pod, which runs `verify` with the request in the Secret `verify.secret`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -140,7 +139,7 @@ fn the_wait_comes_first_and_finds_the_proxies_without_a_token() {
 }
 
 #[test]
-fn on_istio_it_first_pushes_the_settings_to_the_proxies_of_the_release() {
+fn on_istio_helm_test_first_pushes_the_settings_to_the_releases_proxies() {
     for target in ["istio-gateway", "istio-sidecar", "istio-waypoint"] {
         // With a wait there are all four hooks. Without one, only the push and the test pod remain.
         for (seconds, count) in [(240, 4), (0, 2)] {
@@ -217,7 +216,7 @@ fn releases_of_two_namespaces_have_different_services_among_the_proxies() {
 }
 
 #[test]
-fn on_istio_it_pushes_without_a_request_but_not_without_the_filter() {
+fn on_istio_helm_test_pushes_without_a_request_but_not_without_the_filter() {
     for (values, wanted) in [
         (json!({}), vec!["EnvoyFilter", "Pod"]),
         (
@@ -233,7 +232,7 @@ fn on_istio_it_pushes_without_a_request_but_not_without_the_filter() {
 }
 
 #[test]
-fn nothing_waits_if_that_is_switched_off_or_the_test_can_only_fail() {
+fn the_wait_is_skipped_if_switched_off_or_if_the_test_can_only_fail() {
     for values in [
         json!({"verify": {"secret": "request", "waitSeconds": 0}}),
         json!({"verify": {"secret": "request"}, "enabled": false}),

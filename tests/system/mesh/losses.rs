@@ -1,6 +1,5 @@
 //! No payment runs twice while one of the chart's resources for Istio's proxies is missing.
 //!
-//! `pod_without` starts a real Envoy from the rendered chart without one resource.
 //! The service always answers 500, and the route would try each request three times.
 
 use serde_json::{Value, json};

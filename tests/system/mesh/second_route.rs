@@ -1,10 +1,9 @@
-//! A gateway's execution listener chooses the route a second time, and refuses another than the
-//! first.
+//! A gateway's execution listener matches the route a second time, and refuses the request if it
+//! gets a different route.
 //!
 //! The clients' listener chooses a route for a detached request, and the filter then sends it
-//! through the execution listener, which has the same routes. That answers 403 if it chooses a
+//! through the execution listener, which has the same routes and answers 403 if it chooses a
 //! different one. If the routes are only changing, the client gets 503 instead, so that it retries.
-//! `Release` is the chart in a model of the mesh, and each pod is a real Envoy.
 
 use serde_json::{Value, json};
 
@@ -57,7 +56,7 @@ async fn a_route_that_has_just_changed_invites_a_retry() {
 
 /// A 403 of the route's fault filter must not become the 503 of a changed route.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_routes_own_403_stays() {
+async fn a_403_from_the_route_is_passed_on_unchanged() {
     let fault = json!({
         "@type": "type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault",
         "abort": {"http_status": 403, "percentage": {"numerator": 100}},

@@ -1,9 +1,8 @@
 //! The chart's Deployment of `settle`: what its container does, and which values are refused.
 //!
-//! `settle` sends the service a signed *question* about each failed record, and stores the answer.
-//! It stores one only if the record has the labels `key` and, unless the scope is shared, `caller`.
-//! `render` and `resources` lay values over a target's example, whose rule `payments` covers
-//! `/payments` with the scope `x-account-id`. `OPTIONAL` and `ON_POSTGRES` are further values.
+//! `settle` sends the service a signed status query for each failed record. It stores the answer
+//! only if the record has the labels `key` and, unless the scope is shared, `caller`. The examples'
+//! rule `payments` covers `/payments` with the scope `x-account-id`.
 
 use std::process::Command;
 
@@ -26,16 +25,16 @@ use crate::targets::assert_valid;
 
 const SETTLE: &str = "idempotency-settle";
 const STORE: &str = "idempotency-store";
-/// The environment variable that has the secret with which the questions are signed.
+/// The environment variable that has the secret with which status queries are signed.
 const VARIABLE: &str = "IDEMPOTENCY_SETTLE_SECRET";
 /// The pod's annotation with the filter's configuration.
 const CONFIGURATION: &str = "envoy-idempotency/records";
-/// No test asks a question at this address.
+/// No test sends a status query to this address.
 const URL: &str = "http://127.0.0.1:1/settle";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocked_payment_gets_the_answer_of_the_service_and_runs_once() {
-    // The endpoint answers each question with 201 and the body `PAID`.
+    // The endpoint answers each status query with 201 and the body `PAID`.
     let endpoint = RawService::start_with(|_, _| paid()).await;
     let url = format!("http://{}/settle", endpoint.addr());
     let role = Role::EnvoyGateway;
@@ -179,7 +178,7 @@ fn the_pod_joins_the_mesh_as_the_store_does_and_differs_in_its_component() {
 }
 
 #[test]
-fn it_adds_only_resources_of_its_own_and_none_without_the_filter() {
+fn settle_only_adds_resources_and_adds_none_without_the_filter() {
     let names = |rendered: &[Value]| -> Vec<Value> {
         let names = rendered.iter().map(|one| one["metadata"]["name"].clone());
         names.collect()
@@ -220,7 +219,7 @@ fn a_wrong_url_or_a_missing_secret_is_refused_without_showing_the_url() {
         (url(""), "set `settle.url`"),
         (url("payments/hunter2"), "begin `settle.url` with http://"),
         (url("http://shop:hunter2@payments/settle"), "without a user or a password"),
-        // A question on a covered path could be taken for a payment.
+        // A status query on a covered path could be taken for a payment.
         (url("http://payments/payments?token=hunter2"), "the rule payments covers the path"),
         (url("http://payments/Payments/settle"), "the rule payments covers the path"),
         (json!({"paths": ["/"]}), "the rule all covers the path"),
@@ -237,7 +236,7 @@ fn a_wrong_url_or_a_missing_secret_is_refused_without_showing_the_url() {
 }
 
 #[test]
-fn a_rule_that_is_off_frees_the_path_of_the_questions() {
+fn a_rule_that_is_off_exempts_the_path_of_status_queries() {
     let rule = json!({"name": "questions", "mode": "off", "match": {"path": {"exact": "/settle"}}});
     let change = json!({"paths": ["/"], "filter": {"rules": [rule]}});
 

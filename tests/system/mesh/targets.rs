@@ -1,9 +1,4 @@
-//! What one `helm install` must give on each target.
-//!
-//! A target, or `Role`, is a kind of proxy. `Release::install` renders the chart into a model of
-//! the mesh, and starts Redis and the store service. Each `pod()` is a real Envoy. `site` has the
-//! service, which counts executions, and the shared checks. `running` is a payment that the service
-//! holds, and `roll_out` stops a proxy under load, during which each payment must run once.
+//! What one `helm install` must give on each target (kind of proxy).
 
 use std::process::Command;
 

@@ -1,8 +1,7 @@
 //! The table of unusual requests and responses, through the chart's execution listener.
 //!
 //! Each case of `testkit::unusual` is sent while another caller's payment is running. It must not
-//! harm that payment, and must end as it does in the same Envoy without the filter. The proxy is a
-//! real Envoy, configured from the rendered chart by a model of the mesh.
+//! harm that payment, and must end as it does in the same Envoy without the filter.
 
 use serde_json::{Value, json};
 

@@ -1,9 +1,4 @@
 //! `forget` and `resolve`: what they change, what they refuse, and what the filter then finds.
-//!
-//! `redis.failed(n)` and its siblings store record number `n` for the owner 1, and return its key.
-//! `redis.record(key)` is the record's content, and empty if there is none. `in_each_format` gives
-//! one Redis for each of the two record formats. `Config::payments` has one rule, `payments`, with
-//! the given settings. `expect` checks the exit code and a part of what was printed.
 
 use std::os::unix::process::CommandExt as _;
 use std::time::Duration;
@@ -30,7 +25,7 @@ fn forget(redis: &RedisServer, key: &str, more: &[&str]) -> Ended {
 }
 
 #[test]
-fn a_removed_record_is_as_if_it_had_never_been() {
+fn a_forgotten_record_leaves_no_trace() {
     for redis in RedisServer::in_each_format() {
         for (number, key) in [redis.failed(0), redis.abandoned(1), redis.completed(2, b"")]
             .iter()
@@ -107,7 +102,7 @@ fn without_terminal(command: &mut std::process::Command) {
 }
 
 #[test]
-fn several_records_are_changed_after_one_question() {
+fn several_records_are_changed_after_one_confirmation() {
     for redis in RedisServer::in_each_format() {
         let url = redis.url();
         let made = [redis.failed(1), redis.failed(2), redis.in_flight(3)];
@@ -165,7 +160,7 @@ fn several_records_are_changed_after_one_question() {
 }
 
 #[test]
-fn a_lease_that_holds_is_let_be() {
+fn a_record_with_a_live_lease_is_left_alone() {
     for redis in RedisServer::in_each_format() {
         let key = redis.in_flight(1);
         let before = redis.record(&key);
@@ -195,7 +190,7 @@ fn a_lease_that_holds_is_let_be() {
 }
 
 #[test]
-fn what_this_version_cannot_read_it_does_not_touch() {
+fn an_unreadable_record_is_left_alone() {
     let redis = RedisServer::start();
     let key = redis.failed(1);
     // The field `v` is the format's version, and a hash has only version 1.
@@ -241,7 +236,7 @@ fn resolve(redis: &RedisServer, key: &str, patch: Value, more: &[&str]) -> Ended
 }
 
 #[test]
-fn a_resolved_record_is_one_that_the_filter_replays() {
+fn the_filter_replays_a_resolved_record() {
     for redis in RedisServer::in_each_format() {
         let (failed, abandoned) = (redis.failed(0), redis.abandoned(1));
         for (number, key, former_state) in
@@ -324,7 +319,7 @@ fn assert_inspect_shows_operator_note_and_former_state(
 
 /// A suspended Envoy resumes after an operator has resolved its record.
 #[test]
-fn what_the_old_owner_still_writes_is_stale() {
+fn writes_by_the_old_owner_are_stale_after_resolve() {
     for redis in RedisServer::in_each_format() {
         let key = redis.abandoned(1);
         resolve(&redis, &key, json!({}), &["--status", "201"]).expect(0, "Resolved");

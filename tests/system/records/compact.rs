@@ -1,8 +1,7 @@
 //! What is particular to compact records: compressed responses, reading only heads, rights, and foreign strings.
 //!
-//! In Redis, a record is a hash, or a *compact* record: one string, whose *head* is all that comes
-//! before the response. `redis.failed(n)` and its siblings store record number `n` in the format
-//! `redis.format`.
+//! A compact record is one Redis string instead of a hash. Its head is the part before the
+//! response.
 
 use idempotency::config::RecordFormat;
 use idempotency::record::compression::compress;

@@ -1,7 +1,6 @@
 //! An operator changes a record with the command, and real Envoys answer the retries accordingly.
 //!
-//! The rule is `payments`, and each request comes from the caller alice. `service` is the service,
-//! which counts the executions of each key. `ask` sends a request through an Envoy.
+//! The rule is `payments`, and each request comes from the caller alice.
 
 use serde_json::{Value, json};
 use testkit::cli::{self, Config, Ended};

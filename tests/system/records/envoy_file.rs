@@ -1,8 +1,4 @@
 //! With `--config` alone, the record commands connect to the Redis of an Envoy file, as Envoy does.
-//!
-//! `redis.failed(n)` stores a failed record, and returns its key. `shipped` reads a bootstrap of
-//! `envoy/`, and gives its clusters these addresses. `expect` checks the exit code and a part of
-//! what was printed.
 
 use serde_json::{Value, json};
 use testkit::cli::{Cli, Ended, run, run_in};
@@ -190,7 +186,7 @@ fn assert_the_native_modules_login_is_used() {
 }
 
 #[test]
-fn a_way_that_cannot_be_followed_exactly_is_an_error() {
+fn an_unsupported_connection_in_the_file_is_an_error() {
     let redis = RedisServer::start();
     let scratch = Scratch::new();
     let list = |bootstrap: Value| {

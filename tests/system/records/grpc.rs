@@ -1,8 +1,8 @@
 //! `inspect` and `resolve` for gRPC calls and for responses with trailers.
 //!
-//! In the body of a call, each message has a *frame* of five bytes in front: whether it is
-//! compressed, and its length. `field(1, text)` is a protobuf message. The gRPC statuses here are 0
-//! (OK), 5 (`NOT_FOUND`), 9 (`FAILED_PRECONDITION`) and 13 (INTERNAL).
+//! In the body of a call, each message has a five-byte prefix: whether it is compressed, and its
+//! length. The gRPC statuses here are 0 (OK), 5 (`NOT_FOUND`), 9 (`FAILED_PRECONDITION`) and 13
+//! (INTERNAL).
 
 use idempotency::record::codec::ResponseEncoder;
 use idempotency::store::Write;

@@ -1,8 +1,7 @@
 //! `inspect` finds a record by its key in Redis or by a request's values, and shows it.
 //!
-//! `redis.failed(n)` and its siblings store record number `n`, with a lease of a minute and a life
-//! of an hour. Each byte of its owner and its fingerprint is 1. `claim_ref(n, 2)` is a retry by
-//! another owner. `Config::payments` has one rule, `payments`, with the scope `x-account-id`.
+//! The fixtures have a lease of a minute and expire after an hour. Each byte of their owner and
+//! fingerprint is 1.
 
 use std::time::Duration;
 
@@ -145,7 +144,7 @@ fn a_body_is_shown_only_where_it_is_asked_for() {
 }
 
 #[test]
-fn what_is_unreadable_here_is_what_a_claim_calls_unreadable() {
+fn inspect_and_a_claim_agree_on_which_records_are_unreadable() {
     let redis = RedisServer::start();
 
     // Each command damages a failed record, whose key takes the place of KEY.
@@ -226,7 +225,7 @@ fn place(redis: &RedisServer, config: &Config, more: &[&str]) -> String {
 
 /// Each spelling of a request leads to the same key in Redis, and each other request to another.
 #[test]
-fn rule_scope_and_key_lead_to_one_place_each() {
+fn rule_scope_and_key_determine_the_redis_key() {
     let redis = RedisServer::start();
     let plain = Config::payments(json!({}));
     let alice = place(

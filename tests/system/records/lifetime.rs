@@ -1,9 +1,7 @@
 //! An outcome that is stored from outside the request never shortens its record's life.
 //!
-//! `resolve`, the console and `settle` each keep the later of two expiries: the record's own, and
-//! that of the rule's `record_ttl`. Each record begins with `LIFE`, one hour. A `Stock` is a store
-//! of any kind, and `Record::new(n)` a failed record with the name `name_of(n)`. In a test's name,
-//! "the question" is the command's prompt for a confirmation.
+//! `resolve`, the console and `settle` each keep the later of two expiries: the record's current
+//! one, and the one from the rule's `record_ttl`. Each record starts with `LIFE`, one hour.
 
 use std::time::{Duration, SystemTime};
 
@@ -162,7 +160,7 @@ async fn each_tool_keeps_the_later_expiry_in_postgres() {
 }
 
 #[test]
-fn an_expiry_that_changes_during_the_question_is_kept_and_so_is_none() {
+fn an_expiry_that_is_changed_or_removed_during_the_prompt_is_kept() {
     for redis in RedisServer::in_each_format() {
         let (config, address) = (config(SHORT), redis.url());
         let file = config.file();
@@ -187,7 +185,7 @@ fn an_expiry_that_changes_during_the_question_is_kept_and_so_is_none() {
 }
 
 #[test]
-fn a_row_keeps_what_its_owner_has_renewed_during_the_question() {
+fn a_row_keeps_an_expiry_that_its_owner_renewed_during_the_prompt() {
     let (scratch, config) = (Scratch::new(), config(SHORT));
     let database = Database::create(scratch.path().join("records.db").to_str().unwrap());
     let (name, file) = (database.abandoned(1), config.file());
@@ -209,7 +207,7 @@ fn a_row_keeps_what_its_owner_has_renewed_during_the_question() {
 }
 
 #[test]
-fn a_row_keeps_its_expiry_whatever_life_the_write_names() {
+fn a_row_keeps_its_expiry_if_the_write_asks_for_a_shorter_one() {
     let scratch = Scratch::new();
     let database = Database::create(scratch.path().join("records.db").to_str().unwrap());
     let name = database.failed(1);

@@ -1,8 +1,6 @@
 //! `list`, which finds records by scanning Redis.
 //!
-//! `redis.failed(n)` and its siblings store a record, and return its key: `idem:`, then `n` as 16
-//! hexadecimal digits, and zeros up to 64. A failed one has the reason "status". `expect` checks
-//! the exit code and a part of what was printed.
+//! The key of record `n` is `idem:`, then `n` as 16 hexadecimal digits, padded with zeros to 64.
 
 use serde_json::json;
 use testkit::cli::{Cli, Config, Ended, run};
@@ -83,7 +81,7 @@ fn each_state_is_found_and_nothing_else() {
 }
 
 #[test]
-fn age_limit_and_prefix_narrow_it() {
+fn age_limit_and_prefix_narrow_the_list() {
     let redis = RedisServer::start();
     let old = redis.failed(1);
     // It was claimed in 1970.
@@ -181,7 +179,7 @@ const MANY: usize = 100_000;
 /// The template of the many records, and every thousandth copy of it.
 const FAILED_OF_MANY: usize = MANY / 1000 + 1;
 
-/// The digits come from the access log, a refusal or a Redis key.
+/// The record ID comes from the access log, a refusal or a Redis key.
 #[test]
 fn the_first_digits_of_a_key_find_its_record() {
     for redis in RedisServer::in_each_format() {

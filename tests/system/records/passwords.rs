@@ -1,7 +1,4 @@
 //! A refused login names the flaw of the password file, and never the password.
-//!
-//! Each test's name says where the password is used. `expect` checks the exit code and a part of
-//! what was printed.
 
 use testkit::cli::{Cli, run};
 use testkit::exit;
@@ -64,7 +61,7 @@ async fn assert_service_names_flaws(store: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_redis() {
+async fn a_flawed_password_file_is_reported_with_redis() {
     let redis = start_redis();
 
     assert_names_flaws(&["list", "--store", &redis.url()]);
@@ -72,7 +69,7 @@ async fn with_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_postgres() {
+async fn a_flawed_password_file_is_reported_with_postgres() {
     let mut postgres = Postgres::start();
     postgres.sql(&format!("CREATE USER shop PASSWORD '{PASSWORD}'"));
     // By default, the test's server asks for no password.
@@ -88,7 +85,7 @@ async fn with_postgres() {
 }
 
 #[test]
-fn before_run_starts_envoy() {
+fn a_flawed_password_file_is_reported_before_run_starts_envoy() {
     let redis = start_redis();
     let scratch = Scratch::new();
     let file = scratch.put("password", "s3cret \n");
@@ -107,7 +104,7 @@ fn before_run_starts_envoy() {
 
 /// `envoy-snippet` doesn't log in, so it only warns.
 #[test]
-fn in_a_file_that_envoy_will_read() {
+fn a_flaw_is_reported_in_a_password_file_that_envoy_will_read() {
     let scratch = Scratch::new();
     let rules = scratch.put("rules.yaml", "rules: [{ name: pay, scope: shared }]");
 

@@ -1,8 +1,7 @@
 //! A record changes while `forget` or `resolve` waits at its confirmation prompt. The command must
-//! then change nothing. Each test's name says what happens meanwhile.
+//! then change nothing.
 //!
-//! A record is made by the owner 1, whose token is 16 bytes of 01. `claim_ref(n, 1)` is that
-//! owner's claim on record number `n`, and `claim_ref(n, 2)` that of a retry.
+//! Owner 1, whose token is 16 bytes of 01, creates each record. Owner 2 is a retry.
 
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ fn changed_meanwhile(
 }
 
 #[test]
-fn a_retry_took_the_abandoned_record_over() {
+fn nothing_changes_if_a_retry_took_the_record_over() {
     changed_meanwhile(
         RedisServer::abandoned,
         "no longer the one",
@@ -65,7 +64,7 @@ fn a_retry_took_the_abandoned_record_over() {
 }
 
 #[test]
-fn the_lease_was_renewed() {
+fn nothing_changes_if_the_lease_was_renewed() {
     changed_meanwhile(
         RedisServer::abandoned,
         "lease was renewed",
@@ -83,7 +82,7 @@ fn the_lease_was_renewed() {
 }
 
 #[test]
-fn its_own_worker_ended_it() {
+fn nothing_changes_if_the_owner_finished_the_request() {
     for end in [completion(b"late"), failure()] {
         changed_meanwhile(
             RedisServer::abandoned,
@@ -99,7 +98,7 @@ fn its_own_worker_ended_it() {
 }
 
 #[test]
-fn somebody_else_released_it_and_it_runs_again() {
+fn nothing_changes_if_the_key_was_released_and_claimed_again() {
     // The second execution is still running, has failed too, or is completed.
     for end in [None, Some(failure()), Some(completion(b"theirs"))] {
         changed_meanwhile(
@@ -121,14 +120,14 @@ fn somebody_else_released_it_and_it_runs_again() {
 }
 
 #[test]
-fn it_is_gone() {
+fn nothing_changes_if_the_record_was_deleted() {
     changed_meanwhile(RedisServer::failed, "is gone", |redis, _, key| {
         redis.command(&["DEL", key]);
     });
 }
 
 #[test]
-fn a_newer_version_wrote_it() {
+fn nothing_changes_if_a_newer_version_rewrote_the_record() {
     changed_meanwhile(RedisServer::failed, "unreadable", |redis, _, key| {
         match redis.format {
             RecordFormat::Hash => redis.command(&["HSET", key, "v", "2"]),
@@ -139,7 +138,7 @@ fn a_newer_version_wrote_it() {
 
 /// A script has no prompt. With `--owner`, it changes only the record that it has inspected.
 #[test]
-fn a_script_is_held_to_the_owner_it_was_shown() {
+fn with_the_owner_flag_only_that_owners_record_is_changed() {
     for redis in RedisServer::in_each_format() {
         let key = redis.failed(1);
         let (before, url) = (redis.record(&key), redis.url());
@@ -168,7 +167,7 @@ fn a_script_is_held_to_the_owner_it_was_shown() {
 
 /// Unlike in the tests above, nothing writes during the prompt, so the change is applied.
 #[test]
-fn nothing_happened() {
+fn the_change_is_applied_if_the_record_stayed_the_same() {
     for redis in RedisServer::in_each_format() {
         let config = Config::payments(json!({}));
         let (url, file) = (redis.url(), config.file());

@@ -1,13 +1,11 @@
 //! How `list`, `inspect`, the console and `settle` find a record in Redis without waiting for a
 //! scan.
 //!
-//! The *ring* is one hash in Redis, in which the filter *notes* the keys of the newest failed
-//! records. It is only a hint: the record stays the truth. Here the tests write the ring
-//! themselves. Where SCAN is denied, only the ring or a record's full name can have led to it.
+//! The ring is one hash in Redis, in which the filter lists the keys of the newest failed records.
+//! It is only a hint: the record is the source of truth. Here the tests write the ring themselves.
+//! Where SCAN is denied, a record can only have been found through the ring or by its full ID.
 //!
 //! Failed record number `n` has the label `secret-key-n`, and all have the request ID `req-7`.
-//! `settle` asks the `Service` about each record that it finds. The answer `paid()` completes the
-//! record, and `noticed()` leaves it open. `OnCall` is a console with its operator.
 
 use idempotency::store::redis::ring::CAPACITY;
 use serde_json::{Value, json};
@@ -319,7 +317,7 @@ async fn results(servers: &Servers) -> Value {
 
 /// The ring names none of these records, so each is found only by its 64 digits.
 #[tokio::test]
-async fn all_digits_of_a_record_need_no_scan() {
+async fn a_full_record_id_needs_no_scan() {
     for servers in Servers::one_and_cluster() {
         servers.deny_scans();
         let [key, second, third] = &[0, 1, 2].map(|number| servers.fail_without_note(number));
@@ -388,7 +386,7 @@ fn assert_the_commands_take_all_digits(
 
 /// A key that is just the digits wins over the same digits with the default prefix.
 #[test]
-fn all_digits_still_name_a_record_under_an_empty_prefix() {
+fn a_full_record_id_finds_its_record_under_an_empty_prefix() {
     let redis = RedisServer::start();
     let key = redis.failed(1);
     redis.command(&["COPY", &key, record_id(&key)]);

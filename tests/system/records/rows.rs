@@ -9,7 +9,7 @@ use testkit::exit;
 
 const SHORT_ID: &str = "eb19260d";
 
-/// Makes the one failed record, whose digits are `SHORT_ID` filled up with "a". Returns its key.
+/// Makes the one failed record, whose ID is `SHORT_ID` filled up with "a". Returns its key.
 fn fail(redis: &RedisServer, prefix: &str) -> String {
     let key = format!("{prefix}{SHORT_ID:a<64}");
     redis.command(&["RENAME", &redis.failed(1), &key]);

@@ -1,7 +1,7 @@
-//! Sealed responses stay hidden unless the keys are in the command's environment.
+//! Sealed (encrypted) responses stay hidden unless the keys are in the command's environment.
 //!
-//! *Sealed* means encrypted. The configuration `protected()` seals with the key 2026-12, which is
-//! in the variable `KEY_a`, and has its key for hashes in `KEY_b`.
+//! The configuration `protected()` seals with the key 2026-12, which is in the variable `KEY_a`,
+//! and has its key for hashes in `KEY_b`.
 
 use idempotency::clock::Timestamp;
 use idempotency::config::{self, RecordFormat};

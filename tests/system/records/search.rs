@@ -1,9 +1,7 @@
 //! Labels in the output, and `--find`. The cases of [`check_all`] run on every store.
 //!
-//! A *label* is a value of the request, such as its order number, that an unresolved record keeps.
-//! A completed record has none. A *clue* is an argument of `--find`, and a *blind spot* is a group
-//! of records that a search could not look into, which it must report. `seal::protected()` encrypts
-//! labels with the key 2026-12, which is in the variable `KEY_a`.
+//! Only unresolved records have labels. A clue is an argument of `--find`. A search must report its
+//! blind spots: the groups of records that it could not look into.
 
 use std::rc::Rc;
 

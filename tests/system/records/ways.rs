@@ -1,8 +1,5 @@
 //! The ways in which the record commands reach Redis: with a password, TLS, Sentinels or a cluster,
 //! and what they say if it doesn't answer.
-//!
-//! `redis.failed(n)` stores failed record number `n`, and returns its key. `expect` checks the exit
-//! code and a part of what was printed. Nothing listens on a new `Port`.
 
 use std::time::{Duration, Instant};
 
@@ -419,7 +416,7 @@ fn connections_received(redis: &RedisServer) -> u64 {
 }
 
 #[test]
-fn a_batch_of_bare_digits_needs_no_connection_for_each_name() {
+fn a_batch_of_record_ids_does_not_connect_once_per_id() {
     let redis = RedisServer::start();
     // None of these fifty records exists.
     let names: Vec<String> = (0..50).map(|number| format!("{number:064x}")).collect();

@@ -1,6 +1,4 @@
 //! The module and the shipped files of a release or of today, and an Envoy that runs them.
-//!
-//! A *plugin configuration* is the filter's JSON. A `Pace` sets the timeouts on the way to Redis.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,8 +1,6 @@
 //! The chart has each released value, with its default. `make test-mesh` also renders `chart-values.txt`.
 //!
-//! A *fact* is a line such as `.store.replicas is 2`. `assert_kept` checks that each fact that was
-//! recorded from a release still holds today, and returns their number. The chart exists since
-//! 0.3.0, which is `VERSIONS[2]`.
+//! The chart exists since 0.3.0, which is `VERSIONS[2]`.
 
 use serde_json::Value;
 use testkit::{deep_merge, documents_of};

@@ -1,8 +1,6 @@
 //! A released module and today's share SQLite or PostgreSQL behind today's store service.
 //!
 //! `ON_A_DATABASE` has the releases from 0.3.0 on in compat.rs, and only today's build in main.rs.
-//! *Sealed* means encrypted. `fake_service` is the service, which counts the executions of each key, and
-//! `settled` waits until an Envoy has written all its records.
 
 use idempotency_sql_store::{Location, Purpose};
 use serde_json::json;

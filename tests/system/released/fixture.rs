@@ -1,7 +1,7 @@
 //! Records fixtures with a release, and compares today's behaviour with them.
 //!
-//! A *fixture* is a file in a release's folder beside this one, such as `0.5.0/flags.txt`. It is
-//! recorded once with the built release, and committed, so the usual tests need no old build.
+//! Each fixture is a file in a release's folder, such as `0.5.0/flags.txt`. It is recorded once
+//! with the built release, and committed, so the usual tests need no old build.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::symlink;

@@ -1,9 +1,6 @@
 //! A released Envoy and today's share one Redis. Each in turn runs the request, and the other gets the retries.
 //!
-//! `service` is the service, which counts the executions of each key. A `HeldRequest` has reached
-//! the service, which holds it until `finish`. `ask_until_decided` retries while the key is in
-//! flight. `sealing` adds encryption, which exists since 0.2.0, and `compact` the record format of
-//! 0.3.0.
+//! Encryption exists since 0.2.0, and the compact record format since 0.3.0.
 
 use serde_json::{Value, json};
 use testkit::*;
@@ -249,8 +246,8 @@ async fn a_release_refuses_retries_of_a_record_whose_response_is_pending() {
     }
 }
 
-/// After an outage of Redis, today's module gives an owner a *grace* beyond its lease, and notes
-/// that in two fields of the record. A release must still read and complete that record.
+/// After an outage of Redis, today's module gives an owner a grace period beyond its lease, and
+/// stores it in two fields of the record. A release must still read and complete that record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_completes_a_record_in_which_a_grace_has_begun() {
     for version in VERSIONS {

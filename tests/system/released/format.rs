@@ -1,8 +1,7 @@
 //! The steps of "Change the record format" in docs/operate/upgrade.md#change-the-configuration,
 //! with Envoys of 0.1.0 and 0.2.0 left on the same Redis.
 //!
-//! A record is a hash, or a *compact* string, which those releases can't read. They must then
-//! refuse the retry, and never run it. A `HeldRequest` waits in the service until `finish`.
+//! Those releases can't read a compact record. They must refuse its retry, and never run it.
 
 use serde_json::{Value, json};
 use testkit::*;

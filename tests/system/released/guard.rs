@@ -1,8 +1,4 @@
 //! The module of 0.5.0 runs in a file with today's retry guard, as during a rollout.
-//!
-//! `RetryingShop` has a bootstrap whose routes retry in many ways, its rules, and the services
-//! behind it. `assert_all` sends payments over those routes, and counts their executions. `Guards`
-//! chooses a variant of the routes and rules, and thereby which listeners need the guard.
 
 use std::process::Command;
 

@@ -1,9 +1,8 @@
 //! Store keys, fingerprints, flags, JSON output, metrics, paths and the library are those of the releases.
 //!
-//! Each test has a function `observe`, which describes a build as *facts*, one line of text each.
-//! `assert_kept` checks that each fact that was recorded from a release still holds today, except
-//! the listed changes since 0.1.0. It returns the number of facts, and the tests' lower bounds show
-//! that a recording isn't nearly empty.
+//! Each test's `observe` describes a build as facts, one line of text each. Each fact that was
+//! recorded from a release must still hold today, except the listed changes since 0.1.0. The lower
+//! bounds on the number of facts catch an incomplete fixture.
 
 use serde_json::{Value, json};
 use testkit::files::{files, make_targets, project, read};

@@ -1,8 +1,7 @@
 //! Each release answers a record with labels as it answers one without.
 //!
-//! Today's Envoy writes the records, with labels: values of the request for an operator's search. A
-//! released Envoy on the same Redis gets the retries. Compact records exist since 0.3.0, which is
-//! `VERSIONS[2]`. A `HeldRequest` waits in the service until `finish`.
+//! Today's Envoy writes the records, and a released Envoy on the same Redis gets the retries.
+//! Compact records exist since 0.3.0, which is `VERSIONS[2]`.
 
 use serde_json::json;
 use testkit::*;

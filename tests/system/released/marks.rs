@@ -1,9 +1,5 @@
 //! What 0.6.0 was the first to store: the mark of shadow mode, the reason `forgotten`, and the ring
 //! of open records, a hash in Redis that lists the latest records that have failed or got a 424.
-//!
-//! `fixture` returns what a release has stored, and records it only if its file is missing.
-//! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
-//! today's build too. It returns their number.
 
 use std::convert::identity;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! The module of 0.5.0 runs in a file of today's `--into`, as during a rollout.
 //!
-//! The test kit sends the same requests to a bootstrap before and after `--into` has added the
-//! filter. A payment keeps its *meaning* if it does the same in both.
+//! The same requests are sent to a bootstrap before and after `--into` has added the filter. Each
+//! payment must have the same effect in both.
 
 use testkit::differential;
 

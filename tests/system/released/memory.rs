@@ -1,8 +1,8 @@
 //! Opens the embedded table and the spilled outbox that `record_memory.rs` wrote with each release.
 //!
-//! The *spilled* outbox is the copy that a VM leaves in Envoy's shared data for its successor.
-//! There are 36 records. The number of each, modulo 6, says how its request has ended: 0 completed,
-//! 1 completed as a tombstone, 2 and 3 failed, 4 released, and 5 is still in flight.
+//! A VM spills its outbox into Envoy's shared data for its successor. There are 36 records. The
+//! number of each, modulo 6, says how its request has ended: 0 completed, 1 completed as a
+//! tombstone, 2 and 3 failed, 4 released, and 5 is still in flight.
 
 use std::rc::Rc;
 use std::time::Duration;

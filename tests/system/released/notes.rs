@@ -1,11 +1,8 @@
 //! What 0.7.0 was the first to store: the note of `run` in Redis and in PostgreSQL, which lists the
 //! configurations whose records may still exist. An SQLite file has that list in a table.
 //!
-//! A recorded store has two of them. They differ only in the name of their rule, which says how
-//! their instance has ended, and which a warning repeats.
-//!
-//! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
-//! today's build too. It returns their number.
+//! A recorded store has two configurations. They differ only in the name of their rule, which says
+//! how their instance has ended, and which a warning repeats.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -34,7 +31,7 @@ const SQLITE_FILE: &str = "records.db";
 const NOTE_AGE_MS: u64 = 3_600_000;
 
 /// A service, and the folder with its configuration.
-struct Site {
+struct RunSetup {
     service: FakeService,
     folder: TempDir,
 }
@@ -52,7 +49,7 @@ fn digest(text: &str) -> String {
     hex::encode(Sha256::digest(text))
 }
 
-impl Site {
+impl RunSetup {
     async fn new() -> Self {
         Self {
             service: FakeService::start().await,
@@ -101,7 +98,7 @@ impl Site {
         }
     }
 
-    /// Moves a recorded note to the present, and gives it this site's upstream and file.
+    /// Moves a recorded note to the present, and gives it this setup's upstream and file.
     fn adopt(&self, note: &str) -> String {
         let mut note: Value = serde_json::from_str(note).unwrap();
         let entries = note["entries"].as_array_mut().unwrap();
@@ -132,8 +129,13 @@ impl Site {
         note.to_string()
     }
 
-    /// Starts with a *slip*, a changed scope. `run` must warn once for each recorded configuration.
-    async fn observe_slip(&self, build: Build, store: &str, upstream: &FakeService) -> Facts {
+    /// Starts with a changed scope. `run` must warn once for each recorded configuration.
+    async fn observe_changed_scope(
+        &self,
+        build: Build,
+        store: &str,
+        upstream: &FakeService,
+    ) -> Facts {
         self.configure("slip", &json!([{"header": "x-account-id"}]));
         let mut run = self.start(build, store, upstream).await;
         let mut facts = Facts::new();
@@ -170,8 +172,13 @@ impl Site {
         let other = Self::new().await;
 
         // The first start shares only the upstream with the note, and the second only the file.
-        let mut facts = other.observe_slip(build, store, &self.service).await;
-        facts.extend(self.observe_slip(build, store, &other.service).await);
+        let mut facts = other
+            .observe_changed_scope(build, store, &self.service)
+            .await;
+        facts.extend(
+            self.observe_changed_scope(build, store, &other.service)
+                .await,
+        );
         facts.extend(self.observe_restart(build, store).await);
         facts
     }
@@ -195,7 +202,7 @@ async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
     let record = async |build| {
         let redis = Redis::start().await;
         let store = format!("redis://{}", redis.addr());
-        Site::new().await.record(build, &store).await;
+        RunSetup::new().await.record(build, &store).await;
         dump::take_with_ring(&redis).await
     };
 
@@ -205,12 +212,12 @@ async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
             let redis = Redis::start().await;
             dump::restore(&redis, &legacy, None).await;
 
-            let site = Site::new().await;
-            let note = site.adopt(&redis.ask(&["HGET", KEY, "note"]).await);
+            let setup = RunSetup::new().await;
+            let note = setup.adopt(&redis.ask(&["HGET", KEY, "note"]).await);
             redis.ask(&["HSET", KEY, "note", &note]).await;
 
             let store = format!("redis://{}", redis.addr());
-            site.observe_shared(build, &store).await
+            setup.observe_shared(build, &store).await
         };
         assert!(assert_kept(version, "notes-read", &[], observe).await > TOO_FEW_FACTS);
     }
@@ -219,19 +226,21 @@ async fn the_note_in_redis_warns_of_a_change_as_it_did_in_the_release() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_configurations_in_a_file_warn_of_a_change_as_they_did_in_the_release() {
     let record = async |build| {
-        let site = Site::new().await;
-        site.record(build, SQLITE_FILE).await;
-        std::fs::read(site.folder.path().join(SQLITE_FILE)).unwrap()
+        let setup = RunSetup::new().await;
+        setup.record(build, SQLITE_FILE).await;
+        std::fs::read(setup.folder.path().join(SQLITE_FILE)).unwrap()
     };
 
     for version in &VERSIONS[SINCE_0_7_0] {
         let legacy = fixture_file(version, "notes.sqlite", record).await;
         let observe = async |build| {
-            let site = Site::new().await;
-            dump::restore_sqlite(&legacy, &site.folder.path().join(SQLITE_FILE));
+            let setup = RunSetup::new().await;
+            dump::restore_sqlite(&legacy, &setup.folder.path().join(SQLITE_FILE));
 
-            let mut facts = site.observe_slip(build, SQLITE_FILE, &site.service).await;
-            facts.extend(site.observe_restart(build, SQLITE_FILE).await);
+            let mut facts = setup
+                .observe_changed_scope(build, SQLITE_FILE, &setup.service)
+                .await;
+            facts.extend(setup.observe_restart(build, SQLITE_FILE).await);
             facts
         };
         assert!(assert_kept(version, "notes-sqlite-read", &[], observe).await > TOO_FEW_FACTS);
@@ -245,12 +254,12 @@ mod postgres {
     const REVIVE: &str =
         "UPDATE idempotency_v1.records SET expires = extract(epoch FROM now() + '1h') * 1000";
 
-    /// Rewrites the note, which is a row among the records, with `Site::adopt`.
-    fn adopt_note(server: &Postgres, site: &Site) {
+    /// Rewrites the note, which is a row among the records, with `RunSetup::adopt`.
+    fn adopt_note(server: &Postgres, setup: &RunSetup) {
         let recorded = server.sql(
             "SELECT convert_from(response, 'UTF8') FROM idempotency_v1.records WHERE key = 'run-configurations'",
         );
-        let digits = hex::encode(site.adopt(&recorded));
+        let digits = hex::encode(setup.adopt(&recorded));
         server.sql(&format!(
             "UPDATE idempotency_v1.records SET response = decode('{digits}', 'hex') WHERE key = 'run-configurations'"
         ));
@@ -260,7 +269,7 @@ mod postgres {
     async fn the_note_warns_of_a_change_as_it_did_in_the_release() {
         let record = async |build| {
             let server = Postgres::start();
-            Site::new().await.record(build, &server.url()).await;
+            RunSetup::new().await.record(build, &server.url()).await;
             server.dump().into_bytes()
         };
 
@@ -271,9 +280,9 @@ mod postgres {
                 server.restore(&dump);
                 server.sql(REVIVE);
 
-                let site = Site::new().await;
-                adopt_note(&server, &site);
-                site.observe_shared(build, &server.url()).await
+                let setup = RunSetup::new().await;
+                adopt_note(&server, &setup);
+                setup.observe_shared(build, &server.url()).await
             };
             assert!(
                 assert_kept(version, "notes-postgres-read", &[], observe).await > TOO_FEW_FACTS

@@ -1,8 +1,4 @@
 //! The records that a released filter left in Redis get the same responses, and the same output of the command.
-//!
-//! `fixture` returns a release's dump of Redis, which `Setup::record` produces if it is missing.
-//! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
-//! today's build too. Records are hashes unless they are *compact*, and *sealed* means encrypted.
 
 use std::convert::identity;
 use std::path::Path;
@@ -335,37 +331,37 @@ async fn the_released_rights_of_a_redis_user_are_enough() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_records_of_0_1_0_are_read_as_it_read_them() {
+async fn the_records_of_0_1_0_are_read_as_in_that_release() {
     assert_records_open("0.1.0", "records", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_records_of_0_2_0_are_read_as_it_read_them() {
+async fn the_records_of_0_2_0_are_read_as_in_that_release() {
     assert_records_open("0.2.0", "records", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_records_of_0_2_0_are_read_as_it_read_them() {
+async fn the_sealed_records_of_0_2_0_are_read_as_in_that_release() {
     assert_records_open("0.2.0", "sealed", sealing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_records_of_0_3_0_are_read_as_it_read_them() {
+async fn the_records_of_0_3_0_are_read_as_in_that_release() {
     assert_records_open("0.3.0", "records", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_records_of_0_3_0_are_read_as_it_read_them() {
+async fn the_sealed_records_of_0_3_0_are_read_as_in_that_release() {
     assert_records_open("0.3.0", "sealed", sealing).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_compact_records_of_0_3_0_are_read_as_it_read_them() {
+async fn the_compact_records_of_0_3_0_are_read_as_in_that_release() {
     assert_records_open("0.3.0", "compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_compact_records_of_0_3_0_are_read_as_it_read_them() {
+async fn the_sealed_compact_records_of_0_3_0_are_read_as_in_that_release() {
     assert_records_open("0.3.0", "compact-sealed", |plugin| compact(sealing(plugin))).await;
 }
 

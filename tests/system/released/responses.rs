@@ -1,8 +1,4 @@
 //! The kinds of response that 0.3.0 was the first to store are replayed whole: with trailers, of gRPC calls, and compressed.
-//!
-//! `fixture` returns a release's dump of Redis, which `record` produces if it is missing.
-//! `assert_kept` checks that each *fact*, a line that `observe` wrote about the release, holds for
-//! today's build too. Records are hashes unless they are *compact*, and *sealed* means encrypted.
 
 use std::convert::identity;
 
@@ -132,17 +128,17 @@ async fn assert_responses_open(version: &'static str, name: &str, change: fn(Val
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_hashes_of_0_3_0_are_read_as_it_read_them() {
+async fn the_trailers_in_hashes_of_0_3_0_are_read_as_in_that_release() {
     assert_responses_open("0.3.0", "trailers", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_compact_records_of_0_3_0_are_read_as_it_read_them() {
+async fn the_trailers_in_compact_records_of_0_3_0_are_read_as_in_that_release() {
     assert_responses_open("0.3.0", "trailers-compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_trailers_of_0_3_0_are_read_as_it_read_them() {
+async fn the_sealed_trailers_of_0_3_0_are_read_as_in_that_release() {
     assert_responses_open("0.3.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
     })
@@ -150,17 +146,17 @@ async fn the_sealed_trailers_of_0_3_0_are_read_as_it_read_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_hashes_of_0_4_0_are_read_as_it_read_them() {
+async fn the_trailers_in_hashes_of_0_4_0_are_read_as_in_that_release() {
     assert_responses_open("0.4.0", "trailers", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_compact_records_of_0_4_0_are_read_as_it_read_them() {
+async fn the_trailers_in_compact_records_of_0_4_0_are_read_as_in_that_release() {
     assert_responses_open("0.4.0", "trailers-compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_trailers_of_0_4_0_are_read_as_it_read_them() {
+async fn the_sealed_trailers_of_0_4_0_are_read_as_in_that_release() {
     assert_responses_open("0.4.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
     })
@@ -168,17 +164,17 @@ async fn the_sealed_trailers_of_0_4_0_are_read_as_it_read_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_hashes_of_0_5_0_are_read_as_it_read_them() {
+async fn the_trailers_in_hashes_of_0_5_0_are_read_as_in_that_release() {
     assert_responses_open("0.5.0", "trailers", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_compact_records_of_0_5_0_are_read_as_it_read_them() {
+async fn the_trailers_in_compact_records_of_0_5_0_are_read_as_in_that_release() {
     assert_responses_open("0.5.0", "trailers-compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_trailers_of_0_5_0_are_read_as_it_read_them() {
+async fn the_sealed_trailers_of_0_5_0_are_read_as_in_that_release() {
     assert_responses_open("0.5.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
     })
@@ -186,17 +182,17 @@ async fn the_sealed_trailers_of_0_5_0_are_read_as_it_read_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_hashes_of_0_6_0_are_read_as_it_read_them() {
+async fn the_trailers_in_hashes_of_0_6_0_are_read_as_in_that_release() {
     assert_responses_open("0.6.0", "trailers", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_compact_records_of_0_6_0_are_read_as_it_read_them() {
+async fn the_trailers_in_compact_records_of_0_6_0_are_read_as_in_that_release() {
     assert_responses_open("0.6.0", "trailers-compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_trailers_of_0_6_0_are_read_as_it_read_them() {
+async fn the_sealed_trailers_of_0_6_0_are_read_as_in_that_release() {
     assert_responses_open("0.6.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
     })
@@ -204,17 +200,17 @@ async fn the_sealed_trailers_of_0_6_0_are_read_as_it_read_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_hashes_of_0_7_0_are_read_as_it_read_them() {
+async fn the_trailers_in_hashes_of_0_7_0_are_read_as_in_that_release() {
     assert_responses_open("0.7.0", "trailers", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_compact_records_of_0_7_0_are_read_as_it_read_them() {
+async fn the_trailers_in_compact_records_of_0_7_0_are_read_as_in_that_release() {
     assert_responses_open("0.7.0", "trailers-compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_trailers_of_0_7_0_are_read_as_it_read_them() {
+async fn the_sealed_trailers_of_0_7_0_are_read_as_in_that_release() {
     assert_responses_open("0.7.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
     })
@@ -222,17 +218,17 @@ async fn the_sealed_trailers_of_0_7_0_are_read_as_it_read_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_hashes_of_0_8_0_are_read_as_it_read_them() {
+async fn the_trailers_in_hashes_of_0_8_0_are_read_as_in_that_release() {
     assert_responses_open("0.8.0", "trailers", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_compact_records_of_0_8_0_are_read_as_it_read_them() {
+async fn the_trailers_in_compact_records_of_0_8_0_are_read_as_in_that_release() {
     assert_responses_open("0.8.0", "trailers-compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_trailers_of_0_8_0_are_read_as_it_read_them() {
+async fn the_sealed_trailers_of_0_8_0_are_read_as_in_that_release() {
     assert_responses_open("0.8.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
     })
@@ -240,17 +236,17 @@ async fn the_sealed_trailers_of_0_8_0_are_read_as_it_read_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_hashes_of_0_9_0_are_read_as_it_read_them() {
+async fn the_trailers_in_hashes_of_0_9_0_are_read_as_in_that_release() {
     assert_responses_open("0.9.0", "trailers", identity).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_trailers_in_compact_records_of_0_9_0_are_read_as_it_read_them() {
+async fn the_trailers_in_compact_records_of_0_9_0_are_read_as_in_that_release() {
     assert_responses_open("0.9.0", "trailers-compact", compact).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_sealed_trailers_of_0_9_0_are_read_as_it_read_them() {
+async fn the_sealed_trailers_of_0_9_0_are_read_as_in_that_release() {
     assert_responses_open("0.9.0", "trailers-sealed", |plugin| {
         compact(sealing(plugin))
     })

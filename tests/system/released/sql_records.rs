@@ -1,10 +1,7 @@
 //! The SQLite file and the PostgreSQL database that a released `idempotency run` left give the same responses, and the same output
 //! of the command. The configuration is the one that the release's `init` wrote.
 //!
-//! `fixture_file` returns what a release has stored, which `Site::record` produces if it is
-//! missing. `assert_kept` checks that each *fact*, a line that `observe` wrote about the release,
-//! holds for today's build too. It returns their number, whose lower bound catches an incomplete
-//! fixture.
+//! The lower bounds on the number of compared facts catch an incomplete fixture.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -35,12 +32,12 @@ async fn send(addr: SocketAddr, request: &Request) -> Response {
 }
 
 /// A folder with the configuration of the release.
-struct Site {
+struct LegacySetup {
     folder: tempfile::TempDir,
     store: String,
 }
 
-impl Site {
+impl LegacySetup {
     async fn new(version: &'static str, store: &str) -> Self {
         let init = async |build| {
             let line =
@@ -199,47 +196,47 @@ async fn describe_retries(addr: SocketAddr, service: &FakeService, facts: &mut F
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_of_0_4_0_is_read_as_it_read_it() {
+async fn the_file_of_0_4_0_is_read_as_in_that_release() {
     assert_file_opens("0.4.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_of_0_5_0_is_read_as_it_read_it() {
+async fn the_file_of_0_5_0_is_read_as_in_that_release() {
     assert_file_opens("0.5.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_of_0_6_0_is_read_as_it_read_it() {
+async fn the_file_of_0_6_0_is_read_as_in_that_release() {
     assert_file_opens("0.6.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_of_0_7_0_is_read_as_it_read_it() {
+async fn the_file_of_0_7_0_is_read_as_in_that_release() {
     assert_file_opens("0.7.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_of_0_8_0_is_read_as_it_read_it() {
+async fn the_file_of_0_8_0_is_read_as_in_that_release() {
     assert_file_opens("0.8.0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_of_0_9_0_is_read_as_it_read_it() {
+async fn the_file_of_0_9_0_is_read_as_in_that_release() {
     assert_file_opens("0.9.0").await;
 }
 
 async fn assert_file_opens(version: &'static str) {
     const FILE: &str = "records.db";
     let record = async |build| {
-        let site = Site::new(version, FILE).await;
-        site.record(build).await;
-        std::fs::read(site.folder.path().join(FILE)).unwrap()
+        let setup = LegacySetup::new(version, FILE).await;
+        setup.record(build).await;
+        std::fs::read(setup.folder.path().join(FILE)).unwrap()
     };
     let legacy = fixture_file(version, "records.sqlite", record).await;
     let observe = async |build| {
-        let site = Site::new(version, FILE).await;
-        dump::restore_sqlite(&legacy, &site.folder.path().join(FILE));
-        site.observe(build).await
+        let setup = LegacySetup::new(version, FILE).await;
+        dump::restore_sqlite(&legacy, &setup.folder.path().join(FILE));
+        setup.observe(build).await
     };
     assert!(assert_kept(version, "sqlite-read", &[], observe).await > TOO_FEW_FACTS);
 }
@@ -251,39 +248,42 @@ mod postgres {
     const REVIVE: &str = "UPDATE idempotency_v1.records SET expires = extract(epoch FROM now() + '1h') * 1000 WHERE head <> ''";
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_dump_of_0_4_0_is_read_as_it_read_it() {
+    async fn the_dump_of_0_4_0_is_read_as_in_that_release() {
         assert_dump_opens("0.4.0").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_dump_of_0_5_0_is_read_as_it_read_it() {
+    async fn the_dump_of_0_5_0_is_read_as_in_that_release() {
         assert_dump_opens("0.5.0").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_dump_of_0_6_0_is_read_as_it_read_it() {
+    async fn the_dump_of_0_6_0_is_read_as_in_that_release() {
         assert_dump_opens("0.6.0").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_dump_of_0_7_0_is_read_as_it_read_it() {
+    async fn the_dump_of_0_7_0_is_read_as_in_that_release() {
         assert_dump_opens("0.7.0").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_dump_of_0_8_0_is_read_as_it_read_it() {
+    async fn the_dump_of_0_8_0_is_read_as_in_that_release() {
         assert_dump_opens("0.8.0").await;
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn the_dump_of_0_9_0_is_read_as_it_read_it() {
+    async fn the_dump_of_0_9_0_is_read_as_in_that_release() {
         assert_dump_opens("0.9.0").await;
     }
 
     async fn assert_dump_opens(version: &'static str) {
         let record = async |build| {
             let server = Postgres::start();
-            Site::new(version, &server.url()).await.record(build).await;
+            LegacySetup::new(version, &server.url())
+                .await
+                .record(build)
+                .await;
             server.dump().into_bytes()
         };
         let dump = read(fixture_file(version, "postgres.sql", record).await);
@@ -291,7 +291,10 @@ mod postgres {
             let server = Postgres::start();
             server.restore(&dump);
             server.sql(REVIVE);
-            Site::new(version, &server.url()).await.observe(build).await
+            LegacySetup::new(version, &server.url())
+                .await
+                .observe(build)
+                .await
         };
         assert!(assert_kept(version, "postgres-read", &[], observe).await > TOO_FEW_FACTS);
     }

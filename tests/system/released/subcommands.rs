@@ -1,7 +1,6 @@
 //! The JSON members, exit codes, codes of findings and metrics that the command has had since 0.3.0.
 //!
-//! `assert_kept` checks that each *fact*, a line that `observe` wrote about a release, holds for
-//! today's build too. It returns their number, whose lower bound catches an incomplete fixture.
+//! The lower bounds on the number of compared facts catch an incomplete fixture.
 
 use std::path::Path;
 

@@ -175,10 +175,10 @@ fn with_old_link(
         .internal_listeners()
 }
 
-/// The release still has a result in its outbox at the swap. Its VM *spills* that into Envoy's
+/// The release still has a result in its outbox at the swap. Its VM spills that into Envoy's
 /// shared data, and today's module writes it to Redis.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_a_release_owes_is_made_after_the_swap() {
+async fn a_write_in_the_legacy_outbox_is_made_after_the_swap() {
     for version in VERSIONS {
         for body_bytes in [200, 200_000] {
             println!("{body_bytes} B with version {version}");

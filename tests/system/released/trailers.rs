@@ -98,7 +98,7 @@ async fn after_a_rollback_the_embedded_table_keeps_the_record() {
     assert_eq!(service.executions_of(&key), 1);
 }
 
-/// A VM that is replaced *spills* its outbox into Envoy's shared data, for the next one to write.
+/// A VM that is replaced spills its outbox into Envoy's shared data, for the next one to write.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_writes_a_spilled_response_whole() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);

@@ -100,7 +100,7 @@ const LOST_WRITE_ALERTS: [AlertCase; 2] = [
 const BACKSTOP_ALERTS: [AlertCase; 1] = [AlertCase { name: "IdempotencyBackstopRefuses", runbook: "backstop", exit_code: 0, output: "" }];
 
 #[test]
-fn each_alert_is_played() {
+fn each_alert_has_a_test_case() {
     let rules = read("observability/alerts.yaml");
     let field = |name: &'static str| {
         rules
@@ -288,7 +288,7 @@ fn pay(path: &str, key: &str) -> Request {
 
 /// Exercises `REQUEST_ALERTS` and then `OUTAGE_ALERTS`, on the same Envoy, Redis and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
-async fn each_alert_leads_to_a_command_that_says_what_is_wrong_and_ends_with_its_fault() {
+async fn request_and_outage_alerts_fire_are_diagnosed_and_clear() {
     let (mut redis, service) = (Redis::start().await, FakeService::start().await);
     let mut plugin = on_redis(plugin_with(json!({})), Pace::STEADY);
     plugin["on_store_error"] = json!("allow");
@@ -528,7 +528,7 @@ fn with_test_hooks(service: &FakeService, plugin: Value) -> testkit::envoy::Buil
 
 /// Exercises `PROCESS_ALERTS`. Four Envoys with different faults share one Prometheus.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_alerts_on_envoys_own_process_lead_to_their_commands() {
+async fn process_alerts_fire_are_diagnosed_and_clear() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
     // Four Envoys: `full` has a small table that rejects and a misspelt `execute_cluster`,
     // `evicting` a small table that evicts, `shared` a small quota in Redis, and `absent` a module
@@ -646,7 +646,7 @@ async fn cause_internal_error_and_crash(evicting: &Envoy, full: &Envoy) {
 
 /// Exercises `REDIS_ALERTS`, `LOST_WRITE_ALERTS` and `LOST_RECORD_ALERTS`, on the same Envoy, Redis and Prometheus.
 #[tokio::test(flavor = "multi_thread")]
-async fn the_alerts_on_redis_lead_to_their_commands() {
+async fn redis_alerts_fire_are_diagnosed_and_clear() {
     let (redis, service) = (Redis::start().await, FakeService::start().await);
     // A configuration that encrypts with this key, and knows no other.
     let protected = |key: &str| {

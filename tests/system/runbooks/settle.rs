@@ -1,7 +1,4 @@
 //! The alerts on the metrics of `idempotency settle`.
-//!
-//! `settle` asks the service about each open record. `noticed()` is an answer that leaves the
-//! record open, and `paid()` one that completes it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +21,7 @@ pub const ALERTS: [AlertCase; 3] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_record_and_a_lost_store_alert_until_they_are_mended() {
+async fn an_old_record_and_a_lost_store_alert_until_they_are_fixed() {
     let (mut redis, config) = (
         Redis::start().await,
         Config::payments(json!({"labels": ["key", "caller"]})),

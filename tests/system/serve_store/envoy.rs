@@ -1,8 +1,7 @@
 //! The filter in a real Envoy, in front of `serve-store` and a real Redis.
 //!
-//! Here the *service* is `serve-store`, and `fake_service` is the protected application. The filter sends
-//! its commands on long-lived *streams*, four in these tests. A `Relay` is a TCP proxy that the
-//! test can cut or redirect.
+//! Here `service` is `serve-store`, and `fake_service` is the protected application. The filter
+//! sends its commands on long-lived streams, four in these tests.
 
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;

@@ -24,7 +24,7 @@ async fn unready(command: Command, why: &str) -> StoreService {
 
 /// The two checks share one PostgreSQL.
 #[tokio::test]
-async fn of_instances_that_start_at_once_one_creates_the_tables_and_none_does_so_later() {
+async fn only_one_concurrent_instance_creates_the_tables_and_none_recreates_them() {
     let postgres = Postgres::start();
     assert_one_instance_creates_the_tables(&postgres).await;
     assert_dropped_tables_are_not_created_again(&postgres).await;
@@ -61,7 +61,7 @@ async fn assert_dropped_tables_are_not_created_again(postgres: &Postgres) {
 }
 
 #[tokio::test]
-async fn it_waits_for_a_server_that_is_down_and_then_names_its_risks() {
+async fn serve_store_waits_for_postgres_and_then_reports_its_risks() {
     let mut postgres = Postgres::start_with(&["fsync=off"]);
     postgres.kill();
     let service = unready(

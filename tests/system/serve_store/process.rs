@@ -1,7 +1,6 @@
 //! The start, the tokens, the probes and the stop of `serve-store`, and its ways to Redis.
 //!
-//! No Envoy runs here. A `ServiceStream` stands for a filter, and `greeted` opens one that is ready
-//! for commands.
+//! No Envoy runs here: a `ServiceStream` takes the place of a filter.
 
 use idempotency::store::redis::SCRIPTS;
 use idempotency::store::redis::service::{PATH, status};
@@ -132,7 +131,7 @@ async fn assert_refusals_are_counted_and_logged_once(service: &StoreService) {
 }
 
 #[tokio::test]
-async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
+async fn serve_store_is_ready_once_redis_answers_and_stays_ready_in_an_outage() {
     let mut redis = Redis::start().await;
     redis.kill();
     let service = StoreService::spawn(StoreService::command(Cli::path(), redis.addr())).await;
@@ -159,7 +158,7 @@ async fn it_is_ready_from_the_first_answer_of_redis_also_in_a_later_outage() {
 }
 
 #[tokio::test]
-async fn after_sigterm_it_is_not_ready_and_takes_streams_for_the_drain_time() {
+async fn after_sigterm_serve_store_is_not_ready_but_takes_streams_for_the_drain_time() {
     let redis = Redis::start().await;
     let mut service =
         StoreService::start_with(Cli::path(), redis.addr(), &["--drain-time", "1h"], &[]).await;
@@ -173,7 +172,7 @@ async fn after_sigterm_it_is_not_ready_and_takes_streams_for_the_drain_time() {
 }
 
 #[tokio::test]
-async fn a_filter_that_does_not_leave_cannot_keep_it_from_stopping() {
+async fn serve_store_stops_even_if_a_filter_stays_connected() {
     let redis = Redis::start().await;
     let mut service =
         StoreService::start_with(Cli::path(), redis.addr(), &["--drain-time", "0s"], &[]).await;
@@ -210,7 +209,7 @@ async fn with_min_replicas_a_claim_is_granted_only_when_a_replica_has_it() {
 }
 
 #[tokio::test]
-async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
+async fn serve_store_reaches_redis_through_a_sentinel_and_with_tls() {
     let tls = Tls::new("IP:127.0.0.1");
     let redis = Redis::start_with(&tls.arguments()).await;
     let sentinel = Sentinel::watching(&redis).await;
@@ -247,7 +246,7 @@ async fn it_reaches_redis_through_a_sentinel_and_with_tls() {
 }
 
 #[tokio::test]
-async fn it_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
+async fn serve_store_is_never_ready_on_a_redis_that_would_refuse_each_claim() {
     let redis = Replicated::start(&[]).await;
     let (no_set, no_pexpire, no_evalsha) = (
         redis_without("-set").await,
@@ -297,7 +296,7 @@ async fn redis_without(rights: &str) -> Redis {
 }
 
 #[tokio::test]
-async fn without_the_rights_for_compact_records_it_is_ready_and_warns() {
+async fn without_the_rights_for_compact_records_serve_store_is_ready_and_warns() {
     let only_hashes = redis_without("-set -setrange -getrange -strlen").await;
     let service = StoreService::start(only_hashes.addr()).await;
     assert!(service.log_text().contains("can't write compact records"));

@@ -1,4 +1,4 @@
-//! The *front* is the filter before the service: `run`, or the Envoy of docs/deploy/envoy.md.
+//! The filter in front of the service: `run`, or the Envoy of docs/deploy/envoy.md.
 //!
 //! Both have the rule of docs/guides/payments.md, which runs the requests below `/payments`
 //! detached. "The page" is docs/operate/restart.md.

@@ -6,20 +6,24 @@ use testkit::{Request, eventually};
 
 use crate::restart::front::{Front, pausable_file, payment};
 use crate::restart::shop::{Server, Shop};
-use crate::restart::site::{Site, begin_held};
+use crate::restart::site::{ProtectedShop, begin_held};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_run_other_requests_pass() {
-    assert_only_payments_pause(Site::behind_run().await, "").await;
+    assert_only_payments_pause(ProtectedShop::behind_run().await, "").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn behind_ones_own_envoy_other_requests_pass() {
-    assert_only_payments_pause(Site::behind_protect(&json!({})).await, "--cluster shop").await;
+async fn behind_a_users_envoy_other_requests_pass() {
+    assert_only_payments_pause(
+        ProtectedShop::behind_protect(&json!({})).await,
+        "--cluster shop",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_access_to_the_configuration_it_pauses_all_requests() {
+async fn without_access_to_the_configuration_the_script_pauses_all_requests() {
     let shop = Shop::new(Server::Gunicorn).await;
     let mut source = pausable_file(shop.addr());
     // The last three are for the test kit, which starts Envoy.
@@ -37,12 +41,12 @@ async fn without_access_to_the_configuration_it_pauses_all_requests() {
     });
     let front = Front::own_envoy(&source).await;
 
-    assert_falls_back(&Site { front, shop }, "Add /config_dump").await;
+    assert_falls_back(&ProtectedShop { front, shop }, "Add /config_dump").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_shadow_mode_it_pauses_all_requests_and_the_verdict_names_the_pause() {
-    let site = Site::behind_run_with(&json!({"mode": "shadow"})).await;
+async fn in_shadow_mode_all_requests_are_paused_and_the_verdict_names_the_pause() {
+    let site = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
 
     assert_falls_back(&site, "detached and enforced").await;
 
@@ -61,7 +65,7 @@ async fn in_shadow_mode_it_pauses_all_requests_and_the_verdict_names_the_pause()
     assert!(verdict.contains("the pause of a restart"), "{verdict}");
 }
 
-async fn assert_only_payments_pause(mut site: Site, cluster_option: &str) {
+async fn assert_only_payments_pause(mut site: ProtectedShop, cluster_option: &str) {
     let hasty = format!("{cluster_option} --payments-only --timeout 1");
 
     // The script waits for a running payment.
@@ -89,7 +93,7 @@ async fn assert_only_payments_pause(mut site: Site, cluster_option: &str) {
     site.assert_payments_pass().await;
 }
 
-async fn assert_falls_back(site: &Site, reason: &str) {
+async fn assert_falls_back(site: &ProtectedShop, reason: &str) {
     let mut terminal = site.begin_restart().await;
 
     let screen = terminal.screen();

@@ -1,9 +1,8 @@
 //! A proxy stands between `run` and the service, while the service is stopped, killed or reloaded.
 //!
-//! "Its lines" are the settings that docs/operate/restart.md, "the page", gives for a proxy, and
-//! `""` leaves the proxy's defaults. The filter releases a key after a 503, and blocks it with 424
-//! after a 502. So a proxy must answer 503 only for a request that the service never got. The
-//! *rehearsal* is the page's way to try that, and the *script* pauses payments during a restart.
+//! The filter releases a key after a 503, and blocks it with 424 after a 502. So a proxy must
+//! answer 503 only for a request that the service never got. docs/operate/restart.md ("the page")
+//! recommends settings for each proxy, and describes a rehearsal that checks them.
 
 use testkit::files::read;
 use testkit::merge::value_of;
@@ -17,7 +16,7 @@ use crate::restart::remedies::restart_under_load;
 use crate::restart::shop::{Server, Shop};
 use crate::restart::terminal::Terminal;
 
-// The *forms* of a payment, as options of curl. The page's shell function `pay` has the first. The
+// The forms of a payment, as options of curl. The page's shell function `pay` has the first. The
 // other two are tested because a proxy is more likely to send them again by itself.
 const WITH_BODY: &str = "-d amount=1";
 const WITHOUT_BODY: &str = "-X POST";
@@ -66,7 +65,7 @@ const BLOCKED_WITHOUT_A_RUN: Outcome = Outcome {
 async fn by_default_nginx_blocks_the_payments_of_an_outage() {
     let shop = Shop::new(Server::Gunicorn).await;
     let nginx = Proxy::nginx(&shop, "").await;
-    let mut site = Site::new(shop, nginx).await;
+    let mut site = ProxiedShop::new(shop, nginx).await;
 
     assert_eq!(site.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
 
@@ -75,10 +74,10 @@ async fn by_default_nginx_blocks_the_payments_of_an_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_its_lines_nginx_releases_only_what_it_never_sent() {
+async fn with_the_recommended_settings_nginx_releases_only_unsent_payments() {
     let shop = Shop::new(Server::GunicornWithThreads).await;
     let nginx = Proxy::nginx(&shop, &page::block("nginx")).await;
-    let mut site = Site::new(shop, nginx).await;
+    let mut site = ProxiedShop::new(shop, nginx).await;
 
     assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
     site.assert_no_kill_repeats_a_payment().await;
@@ -90,7 +89,7 @@ async fn the_rehearsal_exposes_an_nginx_whose_error_page_answers_503() {
     let shop = Shop::new(Server::Gunicorn).await;
     let maintenance_page = "error_page 502 =503 @page; location @page { return 503; }";
     let nginx = Proxy::nginx(&shop, maintenance_page).await;
-    let mut site = Site::new(shop, nginx).await;
+    let mut site = ProxiedShop::new(shop, nginx).await;
 
     let outcome = site.pay_during(Fault::KilledWorkers, WITH_BODY).await;
 
@@ -116,7 +115,7 @@ async fn behind_nginx_the_script_keeps_the_pause_until_the_service_answers() {
 async fn by_default_apache_charges_twice_after_a_kill_or_a_reload_of_php_fpm() {
     let shop = Shop::new(Server::PhpFpm).await;
     let apache = Proxy::apache(&shop, "").await;
-    let mut site = Site::new(shop, apache).await;
+    let mut site = ProxiedShop::new(shop, apache).await;
 
     assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
 
@@ -127,10 +126,10 @@ async fn by_default_apache_charges_twice_after_a_kill_or_a_reload_of_php_fpm() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_its_lines_apache_charges_once_and_an_outage_blocks_payments() {
+async fn with_the_recommended_settings_apache_charges_once_and_an_outage_blocks_payments() {
     let shop = Shop::new(Server::PhpFpm).await;
     let apache = Proxy::apache(&shop, &page::block("apache")).await;
-    let mut site = Site::new(shop, apache).await;
+    let mut site = ProxiedShop::new(shop, apache).await;
 
     assert_eq!(site.pay_during_outage().await, BLOCKED_WITHOUT_A_RUN);
     site.assert_no_kill_repeats_a_payment().await;
@@ -140,11 +139,11 @@ async fn with_its_lines_apache_charges_once_and_an_outage_blocks_payments() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rule_that_treats_503_as_a_failure_replaces_the_lines_for_apache() {
+async fn a_rule_that_treats_503_as_a_failure_replaces_the_apache_settings() {
     let rule_patch = settings_that_treat_503_as_a_failure();
     let shop = Shop::new(Server::PhpFpm).await;
     let apache = Proxy::apache(&shop, "").await;
-    let mut site = Site {
+    let mut site = ProxiedShop {
         front: Front::run_with(apache.addr(), &rule_patch).await,
         _proxy: apache,
         shop,
@@ -168,7 +167,7 @@ fn settings_that_treat_503_as_a_failure() -> serde_json::Value {
 
 /// The 503 of a pause comes from Envoy and not from the proxy, so the rule doesn't take it for a
 /// failure.
-async fn assert_a_pause_releases_the_key(site: &mut Site) {
+async fn assert_a_pause_releases_the_key(site: &mut ProxiedShop) {
     let key = unique_key();
     let script = format!("restart-service --admin 'http://{}'", site.front.admin());
     Terminal::run(&format!("{script} --pause"), &mut site.shop).await;
@@ -194,10 +193,10 @@ async fn a_reload_of_php_fpm_through_the_script_blocks_no_payment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_its_lines_caddy_releases_only_what_it_never_sent() {
+async fn with_the_recommended_settings_caddy_releases_only_unsent_payments() {
     let shop = Shop::new(Server::GunicornWithThreads).await;
     let caddy = Proxy::caddy(&shop, &page::block("caddy")).await;
-    let mut site = Site::new(shop, caddy).await;
+    let mut site = ProxiedShop::new(shop, caddy).await;
 
     assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
     site.assert_no_kill_repeats_a_payment().await;
@@ -209,7 +208,7 @@ async fn with_kept_connections_caddy_charges_a_post_without_a_body_twice() {
     let shop = Shop::new(Server::GunicornWithThreads).await;
     let lines = replaced(&page::block("caddy"), &[("keepalive off", "")]);
     let caddy = Proxy::caddy(&shop, &lines).await;
-    let mut site = Site::new(shop, caddy).await;
+    let mut site = ProxiedShop::new(shop, caddy).await;
 
     let outcome = site.pay_during(Fault::KilledWorkers, WITHOUT_BODY).await;
 
@@ -217,10 +216,10 @@ async fn with_kept_connections_caddy_charges_a_post_without_a_body_twice() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn haproxy_needs_no_lines() {
+async fn haproxy_needs_no_extra_settings() {
     let shop = Shop::new(Server::GunicornWithThreads).await;
     let haproxy = Proxy::haproxy(&shop).await;
-    let mut site = Site::new(shop, haproxy).await;
+    let mut site = ProxiedShop::new(shop, haproxy).await;
 
     assert_eq!(site.pay_during_outage().await, RAN_ON_RETRY);
     site.assert_no_kill_repeats_a_payment().await;
@@ -228,13 +227,13 @@ async fn haproxy_needs_no_lines() {
 }
 
 /// A service behind a proxy and `run`, on which the page's rehearsal takes place.
-struct Site {
+struct ProxiedShop {
     front: Front,
     _proxy: Proxy,
     shop: Shop,
 }
 
-impl Site {
+impl ProxiedShop {
     async fn new(shop: Shop, proxy: Proxy) -> Self {
         Self {
             front: Front::run(proxy.addr()).await,

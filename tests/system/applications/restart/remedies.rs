@@ -1,9 +1,9 @@
 //! Ten restarts of gunicorn under load, with each remedy of docs/operate/restart.md and without
 //! any.
 //!
-//! A restart *blocks* a payment if its retry gets 424 although it never ran. The *script* prevents
-//! that with a pause, in which Envoy answers 503 and clients retry. The *drop-in* lets systemd call
-//! the script. A health check needs no pause. `systemctl` is a stand-in that acts on the [`Shop`].
+//! A restart blocks a payment if its retry gets 424 although it never ran. The restart script
+//! prevents that with a pause, in which Envoy answers 503 and clients retry. A drop-in lets systemd
+//! call the script. A health check needs no pause.
 
 use std::process::Command;
 
@@ -61,7 +61,7 @@ async fn the_script_blocks_no_payment_behind_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn maintenance_mode_blocks_no_payment_behind_ones_own_envoy() {
+async fn maintenance_mode_blocks_no_payment_behind_a_users_envoy() {
     let mut shop = Shop::new(Server::Gunicorn).await;
     let front = Front::own_envoy(&pausable_file(shop.addr())).await;
     let command = replaced(

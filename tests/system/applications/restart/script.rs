@@ -1,10 +1,9 @@
 //! What deploy/restart/restart-service.sh waits for, and that no failure of it leaves the API
 //! paused.
 //!
-//! The script *pauses* Envoy, so that new payments get 503. It waits for the running ones, runs its
-//! command, and ends the pause. Its `systemctl` is a stand-in, which waits until `Terminal::finish`
-//! carries out the *order* on the service. "The page" is docs/operate/restart.md. Under `run`, the
-//! service's cluster is named `payments`, and in the guide's own Envoy `shop`.
+//! The script pauses Envoy, so that new payments get 503. It waits for the running ones, runs its
+//! command, and ends the pause. "The page" is docs/operate/restart.md. The service's cluster is
+//! named `payments` under `run`, and `shop` in the guide's Envoy file.
 
 use serde_json::json;
 use testkit::{FakeService, Port, Reply, Request, eventually, unique_key};
@@ -13,14 +12,14 @@ use crate::command::replaced;
 use crate::restart::front::{Front, guides_file, pausable_file, payment, shop_cluster};
 use crate::restart::page;
 use crate::restart::shop::{Server, Shop};
-use crate::restart::site::{Site, begin_held};
+use crate::restart::site::{ProtectedShop, begin_held};
 use crate::restart::terminal::Terminal;
 
 const RESTART: &str = "-- systemctl restart shop";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn during_the_pause_replays_go_on_and_a_new_payment_runs_only_when_retried() {
-    let mut site = Site::behind_run().await;
+    let mut site = ProtectedShop::behind_run().await;
     let earlier_key = unique_key();
     let new_key = unique_key();
     site.front.ask(&payment(&earlier_key)).await;
@@ -39,7 +38,7 @@ async fn during_the_pause_replays_go_on_and_a_new_payment_runs_only_when_retried
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_restart_ends_the_pause() {
-    let mut site = Site::behind_run().await;
+    let mut site = ProtectedShop::behind_run().await;
     let closed = Port::new();
     let never_ready = format!("--timeout 1 --ready 'http://{}' -- true", closed.addr());
     let login = FakeService::start().await;
@@ -61,7 +60,7 @@ async fn a_failed_restart_ends_the_pause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signal_ends_the_pause() {
-    let site = Site::behind_run().await;
+    let site = ProtectedShop::behind_run().await;
 
     // These signals go to the script and to its command, as from a terminal.
     for number in [libc::SIGINT, libc::SIGQUIT, libc::SIGHUP] {
@@ -90,8 +89,8 @@ async fn a_signal_ends_the_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_says_how_many_payments_failed_during_the_pause() {
-    let mut site = Site::behind_run().await;
+async fn the_script_reports_how_many_payments_failed_during_the_pause() {
+    let mut site = ProtectedShop::behind_run().await;
 
     // The second round must not count the failure of the first.
     for round in 1..=2 {
@@ -117,7 +116,7 @@ async fn it_says_how_many_payments_failed_during_the_pause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_restarted_if_the_pause_is_lost_during_the_wait() {
-    let mut site = Site::behind_run().await;
+    let mut site = ProtectedShop::behind_run().await;
     let _running = begin_held(&site.front, &site.shop, payment).await;
 
     // The trace shows when the script has confirmed its pause, and begins to wait.
@@ -138,7 +137,7 @@ async fn nothing_is_restarted_if_the_pause_is_lost_during_the_wait() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_restart_waits_for_the_lock_but_the_drop_ins_calls_do_not() {
-    let site = Site::behind_run().await;
+    let site = ProtectedShop::behind_run().await;
     let admin = site.front.admin();
     let script = format!("restart-service --admin 'http://{admin}'");
 
@@ -182,7 +181,7 @@ async fn a_member_of_an_aggregate_cluster_is_refused() {
     let clusters = source["static_resources"]["clusters"].as_array_mut();
     clusters.unwrap().push(aggregate);
     let front = Front::own_envoy(&source).await;
-    let mut site = Site { front, shop };
+    let mut site = ProtectedShop { front, shop };
 
     site.assert_fails(
         &format!("--cluster primary {RESTART}"),
@@ -203,7 +202,7 @@ async fn a_member_of_an_aggregate_cluster_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_drop_ins_resume_waits_until_the_service_answers_or_exits() {
-    let site = Site::behind_run().await;
+    let site = ProtectedShop::behind_run().await;
     let unhealthy = site.shop.folder().join("unhealthy");
     std::fs::write(&unhealthy, "").unwrap();
     let script = format!("restart-service --admin 'http://{}'", site.front.admin());
@@ -227,7 +226,7 @@ async fn the_drop_ins_resume_waits_until_the_service_answers_or_exits() {
 }
 
 #[tokio::test]
-async fn it_asks_for_coreutils_if_timeout_lacks_the_long_options() {
+async fn the_script_asks_for_coreutils_if_timeout_lacks_the_long_options() {
     let closed = Port::new();
     let mut terminal = Terminal::open(&format!(
         "ln -s /bin/false timeout; restart-service --admin 'http://{}' -- true",
@@ -240,7 +239,7 @@ async fn it_asks_for_coreutils_if_timeout_lacks_the_long_options() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_wait_for_the_payments_ends_the_pause() {
-    let site = Site::behind_run().await;
+    let site = ProtectedShop::behind_run().await;
     let _running = begin_held(&site.front, &site.shop, payment).await;
 
     for arguments in ["--pause", RESTART] {
@@ -256,7 +255,7 @@ async fn an_interrupted_wait_for_the_payments_ends_the_pause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_sigkill_the_pages_command_ends_the_pause() {
-    let mut site = Site::behind_run().await;
+    let mut site = ProtectedShop::behind_run().await;
     let mut killed = site.begin_restart().await;
     killed.signal_all(libc::SIGKILL);
     killed.exit_code().await;
@@ -282,7 +281,7 @@ async fn after_sigkill_the_pages_command_ends_the_pause() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_restarted_unless_every_envoy_has_paused() {
-    let mut site = Site::behind_run().await;
+    let mut site = ProtectedShop::behind_run().await;
     let closed = Port::new();
 
     // The pause needs an admin layer in Envoy's runtime, which this file lacks.
@@ -311,8 +310,8 @@ async fn nothing_is_restarted_unless_every_envoy_has_paused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_pauses_each_envoy_and_waits_for_the_payments_of_each() {
-    let mut site = Site::behind_run().await;
+async fn the_script_pauses_every_envoy_and_waits_for_their_payments() {
+    let mut site = ProtectedShop::behind_run().await;
     let second = Front::run(site.shop.addr()).await;
     let both = format!("--admin 'http://{}'", second.admin());
     let running = begin_held(&second, &site.shop, payment).await;
@@ -339,7 +338,7 @@ async fn it_pauses_each_envoy_and_waits_for_the_payments_of_each() {
 /// systemd stops the service in any case, so `--pause` fails but still pauses the other Envoys.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_for_systemd_goes_on_past_an_envoy_that_is_down() {
-    let site = Site::behind_run().await;
+    let site = ProtectedShop::behind_run().await;
     let closed = Port::new();
     let admins = format!(
         "--admin 'http://{}' --admin 'http://{}'",
@@ -358,8 +357,8 @@ async fn a_pause_for_systemd_goes_on_past_an_envoy_that_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stream_that_never_ends_does_not_keep_it_waiting() {
-    let site = Site::behind_run().await;
+async fn the_script_does_not_wait_for_an_endless_stream() {
+    let site = ProtectedShop::behind_run().await;
     let stream = |key: &str| Request::get("/events").key(key);
     let _open = begin_held(&site.front, &site.shop, stream).await;
 
@@ -369,8 +368,8 @@ async fn a_stream_that_never_ends_does_not_keep_it_waiting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_waits_for_a_payment_in_shadow_mode_which_holds_no_claim() {
-    let site = Site::behind_run_with(&json!({"mode": "shadow"})).await;
+async fn the_script_waits_for_a_payment_in_shadow_mode_which_holds_no_claim() {
+    let site = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
     let _running = begin_held(&site.front, &site.shop, payment).await;
 
     let mut terminal = site.call(&format!("--timeout 1 {RESTART}"));
@@ -390,7 +389,7 @@ async fn a_gauge_that_is_hidden_is_not_taken_for_zero() {
     let hidden = json!([{"suffix": "in_flight"}]);
     source["stats_config"] = json!({"stats_matcher": {"exclusion_list": {"patterns": hidden}}});
     let front = Front::own_envoy(&source).await;
-    let mut site = Site { front, shop };
+    let mut site = ProtectedShop { front, shop };
     let running = begin_held(&site.front, &site.shop, payment).await;
 
     // The payment is held, so the script must wait until its timeout, although `in_flight` is hidden.

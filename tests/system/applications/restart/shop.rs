@@ -1,6 +1,6 @@
 //! A real server with two workers, which a test can stop, kill and reload.
 //!
-//! It answers each payment with 201, after it has appended the key to its *ledger*, a file.
+//! It appends the key of each payment to a ledger file, and then answers 201.
 
 use std::fs::{self, Permissions};
 use std::net::{SocketAddr, TcpStream};

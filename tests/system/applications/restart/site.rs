@@ -9,12 +9,12 @@ use crate::restart::shop::{Server, Shop};
 use crate::restart::terminal::Terminal;
 
 /// An Envoy with the filter, `front`, and the service behind it, `shop`.
-pub struct Site {
+pub struct ProtectedShop {
     pub front: Front,
     pub shop: Shop,
 }
 
-impl Site {
+impl ProtectedShop {
     pub async fn behind_run() -> Self {
         let shop = Shop::new(Server::Gunicorn).await;
         let front = Front::run(shop.addr()).await;

@@ -1,7 +1,7 @@
 //! A shell in which deploy/restart/restart-service.sh is installed as `restart-service`.
 //!
-//! Its `systemctl` is a stand-in that only leaves an *order*, such as `restart`. The test carries
-//! that out on a [`Shop`].
+//! Its `systemctl` is a stub that only records the command, such as `restart`. The test then
+//! applies that command to a [`Shop`].
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};

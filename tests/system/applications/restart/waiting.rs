@@ -8,11 +8,11 @@ use testkit::merge::value_of;
 use crate::restart::load::{Load, Tally};
 use crate::restart::page;
 use crate::restart::remedies::restart_repeatedly;
-use crate::restart::site::Site;
+use crate::restart::site::ProtectedShop;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_fail_no_order() {
-    restart(Site::behind_protect(&waiting()).await, 2)
+    restart(ProtectedShop::behind_protect(&waiting()).await, 2)
         .await
         .assert_all_paid_once();
 }
@@ -20,7 +20,7 @@ async fn restarts_fail_no_order() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_loop_fails_no_order() {
     deploy_broken_release(
-        Site::behind_run_with(&waiting()).await,
+        ProtectedShop::behind_run_with(&waiting()).await,
         Duration::from_secs(3),
     )
     .await
@@ -29,7 +29,7 @@ async fn a_crash_loop_fails_no_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_the_setting_a_restart_fails_orders() {
-    assert_orders_failed(&restart(Site::behind_run_with(&json!({})).await, 1).await);
+    assert_orders_failed(&restart(ProtectedShop::behind_run_with(&json!({})).await, 1).await);
 }
 
 mod longest {
@@ -39,28 +39,28 @@ mod longest {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn ten_restarts_fail_no_order_behind_run() {
-        restart(Site::behind_run_with(&waiting()).await, 10)
+        restart(ProtectedShop::behind_run_with(&waiting()).await, 10)
             .await
             .assert_all_paid_once();
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn ten_restarts_fail_no_order_behind_protect() {
-        restart(Site::behind_protect(&waiting()).await, 10)
+        restart(ProtectedShop::behind_protect(&waiting()).await, 10)
             .await
             .assert_all_paid_once();
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn without_the_setting_ten_restarts_fail_orders() {
-        assert_orders_failed(&restart(Site::behind_run_with(&json!({})).await, 10).await);
+        assert_orders_failed(&restart(ProtectedShop::behind_run_with(&json!({})).await, 10).await);
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_crash_loop_of_15_seconds_fails_no_order() {
         for site in [
-            Site::behind_run_with(&waiting()).await,
-            Site::behind_protect(&waiting()).await,
+            ProtectedShop::behind_run_with(&waiting()).await,
+            ProtectedShop::behind_protect(&waiting()).await,
         ] {
             deploy_broken_release(site, CRASH_LOOP)
                 .await
@@ -70,7 +70,7 @@ mod longest {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn without_the_setting_a_crash_loop_fails_orders() {
-        let site = Site::behind_run_with(&json!({})).await;
+        let site = ProtectedShop::behind_run_with(&json!({})).await;
         assert_orders_failed(&deploy_broken_release(site, CRASH_LOOP).await);
     }
 }
@@ -81,7 +81,7 @@ fn waiting() -> Value {
 }
 
 /// Each start takes longer than the clients keep retrying.
-async fn restart(mut site: Site, restarts: usize) -> Tally {
+async fn restart(mut site: ProtectedShop, restarts: usize) -> Tally {
     site.shop.slow_down_starts();
     let command = page::restart_command(&site.front, site.shop.addr());
     let load = Load::impatient(site.front.addr());
@@ -90,7 +90,7 @@ async fn restart(mut site: Site, restarts: usize) -> Tally {
 }
 
 /// Deploys a release that listens and then crashes, and rolls it back after `crash_loop`.
-async fn deploy_broken_release(mut site: Site, crash_loop: Duration) -> Tally {
+async fn deploy_broken_release(mut site: ProtectedShop, crash_loop: Duration) -> Tally {
     let load = Load::impatient(site.front.addr());
     load.go_on().await;
 

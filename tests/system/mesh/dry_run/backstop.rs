@@ -2,8 +2,7 @@
 //!
 //! The notes are what Helm prints after an install. The server has a release, and the Gateway `eg`
 //! with the listeners `http` on port 80 and `https` on port 443. Envoy Gateway calls a listener
-//! `default/eg/http`, or `tcp-80` under its newer scheme. `install` upgrades the release, and
-//! `render` only runs the checks of a first install.
+//! `default/eg/http`, or `tcp-80` under its newer scheme.
 
 use std::process::Command;
 

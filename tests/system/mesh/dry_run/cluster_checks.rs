@@ -1,10 +1,9 @@
 //! The chart refuses an install that would protect nothing in the cluster at hand, and says what to change.
 //!
 //! `mod.rs` calls both functions on one API server, and each step sees what the earlier ones have
-//! left. `render(target, values)` runs a first install's checks with the target's example. The
-//! examples select the pods `istio: ingressgateway` or `app: payments`, the waypoint of the Service
-//! `payments`, or the Gateway `eg`. They need the Secret `redis`, and for Envoy Gateway also
-//! `idempotency-store`.
+//! left. The chart's examples select the pods `istio: ingressgateway` or `app: payments`, the
+//! waypoint of the Service `payments`, or the Gateway `eg`. They need the Secret `redis`, and for
+//! Envoy Gateway also `idempotency-store`.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;

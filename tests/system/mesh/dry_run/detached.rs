@@ -1,8 +1,7 @@
 //! The chart with `detached: true`. Above all, the install and `validate` must refuse the same
 //! resources: those whose settings a detached request would lose.
 //!
-//! The cases are in detached.txt. `render` and `resources` lay values over a target's example. A
-//! *route table* is the set of routes by which the execution listener forwards a request.
+//! The cases are in detached.txt.
 
 use std::process::Command;
 

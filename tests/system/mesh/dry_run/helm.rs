@@ -1,7 +1,7 @@
 //! Runs Helm on the chart.
 //!
-//! A *target* is a kind of proxy that the chart protects. Each has a file of values in the chart's
-//! `examples/`, which covers `/payments` and keeps the records in Redis.
+//! Each target (kind of proxy) has a values file in the chart's `examples/`, which covers
+//! `/payments` and keeps the records in Redis.
 
 use std::io::{Seek, Write};
 use std::path::PathBuf;

@@ -1,7 +1,4 @@
 //! The values that docs/reference/chart.md shows must work as they are.
-//!
-//! `resources` and `render` lay values over a target's example. `validated` does what the chart's
-//! Job does: it runs `validate`, and returns the filter's configuration.
 
 use std::process::Command;
 

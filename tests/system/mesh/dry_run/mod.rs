@@ -1,9 +1,7 @@
 //! What Helm and a real Kubernetes API server make of the chart and of the shipped manifests.
 //!
-//! A *target* is a kind of proxy that the chart protects, and `render` lays values over its
-//! example. A dry run lets the server validate resources without storing them. The definitions
-//! (CRDs) of Istio's and Envoy Gateway's kinds accept any field, unless `MESH_CRDS` names the real
-//! ones.
+//! A dry run lets the server validate resources without storing them. The definitions (CRDs) of
+//! Istio's and Envoy Gateway's kinds accept any field, unless `MESH_CRDS` names the real ones.
 
 mod api_server;
 mod backstop;

@@ -1,10 +1,9 @@
 //! Routes that can run a request twice: a first install refuses them, and an upgrade warns.
 //!
 //! The cases are in routes.txt. Its first part is the cluster of all tests: the pods of each
-//! target, the Service `payments`, and the Gateways `public` (Istio) and `eg` (Envoy Gateway).
-//! `render` runs the checks of a first install. `install` upgrades the release, and returns Helm's
-//! *notes*. A *route table* is the set of routes by which the execution listener forwards a
-//! detached request. The *retry guard* keeps a route from retrying a covered request.
+//! target, the Service `payments`, and the Gateways `public` (Istio) and `eg` (Envoy Gateway). The
+//! execution listener forwards a detached request by a route table. The retry guard keeps a route
+//! from retrying a covered request.
 
 use std::process::Command;
 

@@ -89,7 +89,7 @@ fn an_unreadable_duration_or_size_is_an_error() {
 }
 
 #[test]
-fn a_pod_has_gos_durations_and_an_unreadable_one_counts_as_short() {
+fn pod_durations_use_go_syntax_and_an_unreadable_one_counts_as_short() {
     // Each drain time of a pod, and the seconds that the template must read.
     let cases = [
         ("1m30s", 90),

@@ -1,9 +1,8 @@
 //! The chart's values: what they give the filter, and which are refused.
 //!
-//! `render` and `resources` lay values over a target's example, which covers `/payments` with the
-//! scope `x-account-id` and keeps the records in Redis. That of `istio-gateway` also has the host
-//! `payments.example.com`. The chart has a Job that runs `validate` on the filter's configuration,
-//! and a Deployment for the store service. `validated` does what that Job does.
+//! Each target's example covers `/payments` with the scope `x-account-id`, and keeps the records in
+//! Redis. The example for `istio-gateway` also has the host `payments.example.com`. The chart has a
+//! Job that runs `validate` on the filter's configuration, and a Deployment for the store service.
 
 use std::process::Command;
 
@@ -103,7 +102,7 @@ fn assert_released_values_hold(version: &str) {
 }
 
 #[test]
-fn the_filters_own_settings_reach_it_and_a_mistake_in_them_fails_the_job() {
+fn filter_settings_are_passed_through_and_a_mistake_in_them_fails_the_job() {
     let values = json!({"detachedDirect": ["payments.default.svc.cluster.local"], "filter": {
         "route_metadata": false,
         "store": {"redis": {"key_prefix": "shop:", "format": "hash"}},

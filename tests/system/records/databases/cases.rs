@@ -1,10 +1,8 @@
 //! What the record commands and the console must do on SQLite and on PostgreSQL. Each case takes
-//! the address of a database that is no store yet.
+//! the address of an empty database.
 //!
-//! `database.failed(n)` and its siblings store a record of the rule `payments` with the request ID
-//! `req-7`. Its store key begins with `n` as 16 hexadecimal digits, so that of `3 << 60` begins
-//! with 3000. `execute` applies one of the filter's operations, and `claim(2, …)` is a retry's
-//! claim by a second owner.
+//! The fixtures have the rule `payments` and the request ID `req-7`. The store key of record `n`
+//! begins with `n` as 16 hexadecimal digits, so the key of `3 << 60` begins with 3000.
 
 use std::time::{Duration, SystemTime};
 
@@ -210,7 +208,7 @@ pub fn records_are_found_by_what_people_know(address: &str) {
         .expect(0, "request_id=req-paid");
 }
 
-/// A change is *fenced* if it applies only to the record as the operator saw it.
+/// A change must apply only to the record as the operator saw it.
 pub fn changes_are_fenced(address: &str) {
     let (database, config) = (Database::create(address), Config::payments(json!({})));
     let file = config.file();

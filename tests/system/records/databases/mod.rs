@@ -1,7 +1,6 @@
 //! The record commands and the console on an SQLite file, and on PostgreSQL.
 //!
-//! The shared cases are in `cases.rs`. `Database::create` makes a store of an empty database, which
-//! has the tables `records` and `clock`.
+//! The shared cases are in `cases.rs`.
 
 mod cases;
 mod pacing;
