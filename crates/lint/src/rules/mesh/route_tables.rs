@@ -1,6 +1,7 @@
 //! Finds the route tables of execution listeners that no covered request can take.
 //!
-//! Nothing fails with such a table. The requests take another one, and run inline.
+//! Such a table causes no error. The requests take another table and run inline instead of
+//! detached.
 
 use idempotency::config::Config;
 use idempotency_model::entries::{RouteEntry, Source};
@@ -17,7 +18,7 @@ use crate::report::Report;
 
 const ADVICE: &str = "name the route table that clients reach, in the chart as routeTable: docs/reference/chart.md lists the names";
 
-/// Where clients connect to the filter's proxies.
+/// A listener of the Gateway API's `Gateway`, or a server of Istio's own `Gateway`.
 #[derive(Clone, Copy)]
 enum GatewayListener<'m> {
     Listener(Listener<'m>),
@@ -25,16 +26,16 @@ enum GatewayListener<'m> {
 }
 
 /// The Gateways of one filter, and their routes for detached requests.
-struct Check<'a, 'm> {
+struct TableCheck<'a, 'm> {
     index: &'a Index<'m>,
     target_proxies: &'a TargetProxies<'a, 'm>,
     rules: RuleSet<'a>,
-    entrances: Vec<GatewayListener<'m>>,
-    entries: Vec<RouteEntry<'m>>,
+    listeners: Vec<GatewayListener<'m>>,
+    detached_routes: Vec<RouteEntry<'m>>,
 }
 
-/// Warns of each route table of an execution listener that the filter's Gateways lack, or that
-/// forwards no covered request. It is silent unless the files have such a Gateway.
+/// Warns if an execution listener uses a route table that the filter's Gateways don't have, or that
+/// forwards no covered request. Reports nothing if none of those Gateways is in the files.
 pub fn check<'m>(
     index: &Index<'m>,
     target_proxies: &TargetProxies<'_, 'm>,
@@ -52,23 +53,24 @@ pub fn check<'m>(
     let rules = RuleSet::filtered(config, |rule| {
         rule.execute_timeout().is_some() && !rule.is_direct
     });
-    let mut entries = covered_entries(index, config, &rules);
-    entries.retain(|entry| entry.may_be_in(index, target_proxies) && entry.may_take(&rules));
+    let mut detached_routes = covered_entries(index, config, &rules);
+    detached_routes
+        .retain(|entry| entry.may_be_in(index, target_proxies) && entry.may_take(&rules));
 
-    let check = Check {
+    let check = TableCheck {
         index,
         target_proxies,
         rules,
-        entrances: entrances(index, target_proxies),
-        entries,
+        listeners: gateway_listeners(index, target_proxies),
+        detached_routes,
     };
     for table in tables {
         check.check_table(table, report);
     }
 }
 
-/// Lists the listeners and the servers of the filter's Gateways that the files have.
-fn entrances<'m>(
+/// Lists the listeners and servers of the filter's Gateways, as far as they are in the files.
+fn gateway_listeners<'m>(
     index: &Index<'m>,
     target_proxies: &TargetProxies<'_, 'm>,
 ) -> Vec<GatewayListener<'m>> {
@@ -99,41 +101,38 @@ fn entrances<'m>(
         .collect()
 }
 
-impl<'m> Check<'_, 'm> {
+impl<'m> TableCheck<'_, 'm> {
     fn check_table(&self, table: &str, report: &mut Report) {
-        let entrances = self.entrances_of(table);
-        if !entrances.is_empty() && entrances.iter().all(|entrance| entrance.redirects()) {
+        let listeners = self.listeners_for_table(table);
+        if !listeners.is_empty() && listeners.iter().all(|listener| listener.redirects()) {
             let fault = "only redirects to HTTPS, unless a load balancer in front ends TLS";
-            return warn(&entrances, table, fault, report);
+            return warn(&listeners, table, fault, report);
         }
 
-        // Another Gateway may have the table, or add routes to it.
-        if self
-            .entries
-            .iter()
-            .any(|entry| self.lacks_gateway_of(entry))
-        {
+        // A Gateway that isn't in the files may have the table, or add routes to it.
+        let routes = &self.detached_routes;
+        if routes.iter().any(|route| self.has_unknown_parent(route)) {
             return;
         }
-        if entrances.is_empty() {
-            return warn(&self.entrances, table, "doesn't exist", report);
+        if listeners.is_empty() {
+            return warn(&self.listeners, table, "doesn't exist", report);
         }
 
-        let is_taken = self.entries.iter().any(|entry| {
-            !entry.backends.is_empty()
-                && entrances
+        let is_forwarded = |route: &RouteEntry<'m>| {
+            !route.backends.is_empty()
+                && listeners
                     .iter()
-                    .any(|entrance| self.leads_to(*entrance, entry))
-        });
-        if !is_taken && !self.entries.is_empty() {
-            warn(&entrances, table, "forwards no covered request", report);
+                    .any(|listener| self.leads_to(*listener, route))
+        };
+        if !routes.is_empty() && !routes.iter().any(is_forwarded) {
+            warn(&listeners, table, "forwards no covered request", report);
         }
     }
 
-    /// Lists the entrances whose routes may be in the table.
-    fn entrances_of(&self, table: &str) -> Vec<GatewayListener<'m>> {
-        let mut found = self.entrances.clone();
-        found.retain(|entrance| match (entrance, self.target_proxies) {
+    /// Lists the listeners whose routes may be in the table.
+    fn listeners_for_table(&self, table: &str) -> Vec<GatewayListener<'m>> {
+        let mut found = self.listeners.clone();
+        found.retain(|listener| match (listener, self.target_proxies) {
             (GatewayListener::Listener(listener), TargetProxies::Istio(_)) => {
                 listener.has_istio_table(table)
             }
@@ -144,16 +143,17 @@ impl<'m> Check<'_, 'm> {
             return found;
         }
 
-        // The name has the pod's port, to which the gateway's Service may lead that of any server.
-        let mut servers = self.entrances.clone();
+        // In `http.PORT`, the port is the pod's. The gateway's Service may map the port of any
+        // plain HTTP server to it.
+        let mut servers = self.listeners.clone();
         servers.retain(
-            |entrance| matches!(entrance, GatewayListener::Server(server) if server.is_plain_http()),
+            |listener| matches!(listener, GatewayListener::Server(server) if server.is_plain_http()),
         );
         servers
     }
 
     /// Whether the entry is attached to something that the files don't have.
-    fn lacks_gateway_of(&self, entry: &RouteEntry<'m>) -> bool {
+    fn has_unknown_parent(&self, entry: &RouteEntry<'m>) -> bool {
         match entry.source {
             Source::Virtual { root, .. } => {
                 root.gateway_ids().any(|id| self.index.find(id).is_none())
@@ -164,9 +164,9 @@ impl<'m> Check<'_, 'm> {
         }
     }
 
-    /// Whether covered requests that come in at the entrance may take the entry.
-    fn leads_to(&self, entrance: GatewayListener<'m>, entry: &RouteEntry<'m>) -> bool {
-        match (entrance, entry.source) {
+    /// Whether covered requests that arrive at the listener may take the entry's route.
+    fn leads_to(&self, listener: GatewayListener<'m>, entry: &RouteEntry<'m>) -> bool {
+        match (listener, entry.source) {
             (GatewayListener::Listener(listener), Source::GatewayApi { route, .. }) => {
                 let attached = Listener::from_route(self.index, route);
                 attached.iter().any(|other| other.is_same(listener))
@@ -174,7 +174,7 @@ impl<'m> Check<'_, 'm> {
             }
             (GatewayListener::Server(server), Source::Virtual { root, .. }) => {
                 let hosts = server.shared_hosts(&entry.hosts);
-                is_bound(root, server)
+                is_bound_to_gateway(root, server)
                     && !server.redirects()
                     && !hosts.is_empty()
                     && entry.may_take_on(&self.rules, &hosts)
@@ -205,21 +205,21 @@ impl<'m> GatewayListener<'m> {
     }
 }
 
-fn is_bound(service: VirtualService<'_>, server: Server<'_>) -> bool {
+fn is_bound_to_gateway(service: VirtualService<'_>, server: Server<'_>) -> bool {
     service
         .gateway_ids()
         .any(|id| is_same_id(id, server.gateway.id()))
 }
 
-/// Warns at the first of `entrances`, if there is one.
-fn warn(entrances: &[GatewayListener<'_>], table: &str, fault: &str, report: &mut Report) {
-    let Some(entrance) = entrances.first() else {
+/// Warns at the first of `listeners`, if there is one.
+fn warn(listeners: &[GatewayListener<'_>], table: &str, fault: &str, report: &mut Report) {
+    let Some(listener) = listeners.first() else {
         return;
     };
 
     let message = format!(
         "in {}, the route table {table} {fault}: its execution listener detaches nothing",
-        entrance.gateway().title()
+        listener.gateway().title()
     );
-    report.warn(Code::RuleUnrouted, entrance.location(), message, ADVICE);
+    report.warn(Code::RuleUnrouted, listener.location(), message, ADVICE);
 }

@@ -1,10 +1,8 @@
-//! Which provider of `jwt_authn` verifies a covered request, and when its checks choose the scope.
+//! Changes of `jwt_authn`: which provider verifies a covered request, and when a change of its
+//! token checks can change the scope.
 //!
-//! The rule covers `/pay`, and its scope is `x-account`. `provider` takes an issuer, a header, and
-//! the claim that goes into it. `verifier` has two of them: `login` (issuer `a`, claim `sub`) for
-//! `/`, and `staff` (issuer `b`, claim `id`) for `/admin`. `assert_found` takes the old file, the
-//! new one, the finding as `SEVERITY CODE`, and words of its message. An empty finding means that
-//! the change is harmless. `SCOPE` warns that the scope may change, and `ERROR` says that it does.
+//! The rule covers `/pay`, and its scope is `x-account`. The provider `login` (issuer `a`, claim
+//! `sub`) sets that header under `/`, and `staff` (issuer `b`, claim `id`) under `/admin`.
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
@@ -14,6 +12,8 @@ use super::listeners::{
     SCOPE, assert_found, bootstrap, bootstrap_with_rules, by_account, filter, route, routes, sets,
 };
 
+const HARMLESS: &str = "";
+
 fn named(provider: &str) -> Value {
     json!({ "provider_name": provider })
 }
@@ -22,9 +22,9 @@ fn any_of(alternatives: &[&Value]) -> Value {
     json!({ "requires_any": { "requirements": alternatives } })
 }
 
-/// A `jwt_authn` with this requirement for all requests. Beside `login`, it has its `twin`, and
-/// providers that differ from it in the claim (`mobile`), take any issuer (`open`), or read a
-/// cookie (`browser`).
+/// A `jwt_authn` with this requirement for all requests. The further providers are variants of
+/// `login`: `twin` is the same, `mobile` has another claim, `open` takes any issuer, and `browser`
+/// reads a cookie.
 fn requiring(requirement: &Value, patch: &Value) -> Value {
     let mut by_cookie = provider("c", "x-account", "sub");
     by_cookie["from_cookies"] = json!(["token"]);
@@ -49,8 +49,8 @@ fn changed_token_checks_matter_if_a_rejected_token_can_still_get_through() {
     let or_missing = json!({ "allow_missing": {} });
     let or_failed = json!({ "allow_missing_or_failed": {} });
 
-    // The checks of `login` change. That matters if a token that fails them can get through with
-    // another account.
+    // Each row has a requirement, and the finding when the token checks of `login` change. The
+    // change matters if a token that `login` rejects can still get through, as another account.
     #[rustfmt::skip]
     let rows = [
         (any_of(&[&login, &named("mobile")]), SCOPE),
@@ -59,14 +59,14 @@ fn changed_token_checks_matter_if_a_rejected_token_can_still_get_through() {
         (any_of(&[&login, &or_failed]), SCOPE),
         (any_of(&[&login, &json!({})]), SCOPE),
         (or_failed.clone(), SCOPE),
-        (login.clone(), ""),
-        (any_of(&[&login, &named("staff")]), ""),
-        (any_of(&[&login, &named("twin")]), ""),
-        (any_of(&[&login, &or_missing]), ""),
-        (json!({ "requires_all": { "requirements": [login, named("browser")] } }), ""),
+        (login.clone(), HARMLESS),
+        (any_of(&[&login, &named("staff")]), HARMLESS),
+        (any_of(&[&login, &named("twin")]), HARMLESS),
+        (any_of(&[&login, &or_missing]), HARMLESS),
+        (json!({ "requires_all": { "requirements": [login, named("browser")] } }), HARMLESS),
     ];
 
-    // Each pair has a change of the checks, and settings that both files have. With
+    // Each pair has the new token checks, and settings that both files share. With
     // `filter_state_rules`, the comparison can't tell which requirement a request meets.
     let changes = [
         (json!({ "audiences": ["app"] }), json!({})),
@@ -77,11 +77,11 @@ fn changed_token_checks_matter_if_a_rejected_token_can_still_get_through() {
     ];
 
     for (requirement, expected) in rows {
-        for (check, base) in &changes {
-            let mut patch = base.clone();
-            patch["providers"] = json!({ "login": check });
+        for (new_checks, shared) in &changes {
+            let mut patch = shared.clone();
+            patch["providers"] = json!({ "login": new_checks });
 
-            let old = file(&[&requiring(&requirement, base)]);
+            let old = file(&[&requiring(&requirement, shared)]);
             let new = file(&[&requiring(&requirement, &patch)]);
             assert_found(old, new, expected, "jwt_authn");
         }
@@ -90,13 +90,13 @@ fn changed_token_checks_matter_if_a_rejected_token_can_still_get_through() {
 
 #[test]
 fn the_audiences_of_a_requirement_count_like_those_of_its_provider() {
-    for (other, expected) in [("mobile", SCOPE), ("staff", "")] {
-        let file = |audience: &str| {
+    for (other, expected) in [("mobile", SCOPE), ("staff", HARMLESS)] {
+        let issued_for = |audience: &str| {
             let login = json!({ "provider_and_audiences": { "provider_name": "login", "audiences": [audience] } });
             file(&[&requiring(&any_of(&[&login, &named(other)]), &json!({}))])
         };
 
-        assert_found(file("web"), file("app"), expected, "jwt_authn");
+        assert_found(issued_for("web"), issued_for("app"), expected, "jwt_authn");
     }
 }
 
@@ -112,16 +112,17 @@ fn all_providers_matter_if_the_requirement_names_no_provider() {
 
 #[test]
 fn another_claim_is_an_error_only_for_a_rule_that_reads_its_header() {
-    let mut by_name = route("/admin", None);
-    by_name["typed_per_filter_config"] = json!({ "jwt_authn": { "requirement_name": "of_staff" } });
-    let chosen_by_route = json!({ "route_config": routes(&[by_name, route("/", None)]) });
+    let mut staff_route = route("/admin", None);
+    staff_route["typed_per_filter_config"] =
+        json!({ "jwt_authn": { "requirement_name": "of_staff" } });
+    let chosen_by_route = json!({ "route_config": routes(&[staff_route, route("/", None)]) });
 
-    // Only the rule `admin` meets `staff` for certain. Where routes choose the requirement, the
-    // rule for `/pay` may meet it too.
-    for (settings, if_unread) in [(json!({}), ""), (chosen_by_route, SCOPE)] {
-        for (header, expected) in [("x-staff", if_unread), ("x-account", ERROR)] {
+    // The provider `staff` certainly verifies the requests of the rule `admin`. If routes choose the
+    // requirement, it may verify those of the rule for `/pay` too.
+    for (settings, for_other_header) in [(json!({}), HARMLESS), (chosen_by_route, SCOPE)] {
+        for (header, expected) in [("x-staff", for_other_header), ("x-account", ERROR)] {
             let admin = json!({ "name": "admin", "match": { "path": { "prefix": "/admin" } }, "scope": [{ "header": header }] });
-            let file = |claim: &str| {
+            let with_claim = |claim: &str| {
                 let login = verifier(&json!({
                     "providers": { "staff": provider("b", "x-account", claim) },
                     "requirement_map": { "of_staff": named("staff") },
@@ -129,7 +130,7 @@ fn another_claim_is_an_error_only_for_a_rule_that_reads_its_header() {
                 bootstrap_with_rules(&[by_account(), admin.clone()], &[&login], &settings)
             };
 
-            assert_found(file("id"), file("email"), expected, "scope");
+            assert_found(with_claim("id"), with_claim("email"), expected, "scope");
         }
     }
 }
@@ -138,12 +139,17 @@ fn another_claim_is_an_error_only_for_a_rule_that_reads_its_header() {
 fn a_claim_counts_for_a_rule_that_reads_a_copy_of_its_header() {
     let admin = json!({ "name": "admin", "match": { "path": { "prefix": "/admin" } }, "scope": [{ "header": "x-staff" }] });
     let copy = sets("x-staff", "%REQ(x-account)%");
-    let file = |header: &str| {
+    let claim_in = |header: &str| {
         let login = verifier(&json!({ "providers": { "staff": provider("b", header, "id") } }));
         bootstrap_with_rules(&[by_account(), admin.clone()], &[&login, &copy], &json!({}))
     };
 
-    assert_found(file("x-account"), file("x-other"), SCOPE, "jwt_authn");
+    assert_found(
+        claim_in("x-account"),
+        claim_in("x-other"),
+        SCOPE,
+        "jwt_authn",
+    );
 }
 
 #[test]
@@ -152,7 +158,7 @@ fn a_provider_for_one_host_matters_only_if_a_rule_may_cover_the_host() {
     rule["match"]["hosts"] = json!(["shop.test"]);
 
     for (host, expected) in [
-        (json!({ "exact": "admin.test" }), ""),
+        (json!({ "exact": "admin.test" }), HARMLESS),
         (json!({ "exact": "shop.test" }), ERROR),
         (json!({ "exact": "shop.test:8443" }), SCOPE),
         (json!({ "exact": "shop.test." }), SCOPE),
@@ -160,7 +166,7 @@ fn a_provider_for_one_host_matters_only_if_a_rule_may_cover_the_host() {
     ] {
         let mut for_host = requirement("/", "staff");
         for_host["match"]["headers"] = json!([{ "name": ":authority", "string_match": host }]);
-        let file = |claim: &str| {
+        let with_claim = |claim: &str| {
             let login = verifier(&json!({
                 "providers": { "staff": provider("b", "x-account", claim) },
                 "rules": [for_host, requirement("/", "login")],
@@ -168,30 +174,31 @@ fn a_provider_for_one_host_matters_only_if_a_rule_may_cover_the_host() {
             bootstrap(&rule, &[&login], &json!({}))
         };
 
-        assert_found(file("id"), file("email"), expected, "scope");
+        assert_found(with_claim("id"), with_claim("email"), expected, "scope");
     }
 }
 
 #[test]
 fn a_path_that_moves_to_a_provider_with_another_claim_is_an_error() {
-    let file = |rules: Value| file(&[&requiring(&json!({}), &json!({ "rules": rules }))]);
-    let rest = requirement("/", "login");
+    let with_rules = |rules: Value| file(&[&requiring(&json!({}), &json!({ "rules": rules }))]);
+    let catch_all = requirement("/", "login");
     let mut for_app = requirement("/", "mobile");
     for_app["match"]["headers"] = json!([{ "name": "x-app", "present_match": true }]);
 
-    // Each row has the rules of `jwt_authn` that replace `[rest]`, or are replaced by it.
+    // Each row has rules of `jwt_authn`, which are compared with `[catch_all]` in both directions.
     #[rustfmt::skip]
     let rows = [
-        (json!([requirement("/pay", "mobile"), rest]), ERROR),
-        (json!([requirement("/pay/cards", "mobile"), rest]), ERROR),
-        (json!([requirement("/pay/cards", "login"), requirement("/pay/cards/new", "mobile"), rest]), SCOPE),
-        (json!([for_app, rest]), SCOPE),
-        (json!([rest, requirement("/pay", "mobile")]), ""),
+        (json!([requirement("/pay", "mobile"), catch_all]), ERROR),
+        (json!([requirement("/pay/cards", "mobile"), catch_all]), ERROR),
+        (json!([requirement("/pay/cards", "login"), requirement("/pay/cards/new", "mobile"), catch_all]), SCOPE),
+        (json!([for_app, catch_all]), SCOPE),
+        (json!([catch_all, requirement("/pay", "mobile")]), HARMLESS),
     ];
 
     for (rules, expected) in rows {
-        assert_found(file(json!([rest])), file(rules.clone()), expected, "scope");
-        assert_found(file(rules), file(json!([rest])), expected, "scope");
+        let (before, after) = (with_rules(json!([catch_all])), with_rules(rules));
+        assert_found(before.clone(), after.clone(), expected, "scope");
+        assert_found(after, before, expected, "scope");
     }
 }
 
@@ -208,8 +215,8 @@ fn removing_a_header_is_harmless_only_if_a_provider_always_replaces_the_header()
     // Each row has the authentication, and the finding for removing `x-account` in front of it.
     #[rustfmt::skip]
     let rows = [
-        (verifier(&json!({})), ""),
-        (requiring(&any_of(&[&named("login"), &named("staff")]), &json!({})), ""),
+        (verifier(&json!({})), HARMLESS),
+        (requiring(&any_of(&[&named("login"), &named("staff")]), &json!({})), HARMLESS),
         (requiring(&optional, &json!({})), SCOPE),
         (verifier(&json!({ "rules": [public, requirement("/", "login")] })), SCOPE),
         (verifier(&json!({ "rules": [requirement("/pay", "login")] })), SCOPE),

@@ -1,4 +1,5 @@
-//! Makes the step of an HTTP filter: what it writes, what it reads, and which of its settings count.
+//! Turns an HTTP filter in front of ours into a [`Step`]: what it writes, what it reads, and which
+//! of its settings can change a request's rule, scope, key or fingerprint.
 
 use std::collections::BTreeSet;
 
@@ -19,12 +20,12 @@ use super::{authorization, token_providers};
 
 /// The packages of the filters that pass a request as it is, or refuse it.
 #[rustfmt::skip]
-const PASSING: [&str; 12] = [
+const READ_ONLY_FILTERS: [&str; 12] = [
     "adaptive_concurrency", "admission_control", "bandwidth_limit", "buffer", "cors", "csrf",
     "custom_response", "fault", "file_system_buffer", "health_check", "kill_request", "tap",
 ];
-/// The setting by which a rate limit marks a request in place of refusing it.
-const MARKS_REQUESTS: &str = "request_headers_to_add_when_not_enforced";
+/// The setting by which a rate limit adds headers to a request instead of refusing it.
+const UNENFORCED_LIMIT_HEADERS: &str = "request_headers_to_add_when_not_enforced";
 
 /// What a filter may write.
 enum Writes {
@@ -33,13 +34,14 @@ enum Writes {
     Decision,
     /// These kinds of metadata, and nothing of the request itself.
     Metadata(&'static [&'static str]),
-    /// The headers that its settings name, and these parts.
-    Named(&'static [&'static str]),
+    /// The headers that its settings name, and these parts of the request.
+    Headers(&'static [&'static str]),
     Anything,
 }
 
-/// Makes a filter's step, and adds what that reads to `dependencies` if it matters. Returns `None` for a
-/// filter that can only refuse a request.
+/// Builds a filter's step. If the rules depend on what the filter writes, they also depend on what
+/// it reads, so that is added to `dependencies`. Returns `None` for a filter that can only refuse a
+/// request.
 pub fn step(
     manifest: &Manifest,
     filter: &FrontFilter<'_>,
@@ -49,7 +51,7 @@ pub fn step(
         Writes::Nothing => return None,
         Writes::Decision => dependencies.on_named_part(STATE),
         Writes::Metadata(parts) => dependencies.on_parts(parts),
-        Writes::Named(parts) => dependency_on_written_parts(filter, parts, dependencies),
+        Writes::Headers(parts) => dependency_on_written_parts(filter, parts, dependencies),
         Writes::Anything => dependency_on_written_parts(filter, &[], dependencies)
             .max(dependencies.on_unknown_writer()),
     };
@@ -63,8 +65,8 @@ pub fn step(
     );
 
     if has_only_request_mutations(filter) {
-        let all = items(&filter.entry, "/typed_config/mutations/request_mutations");
-        let needed = NeededMutations::new(all, dependencies);
+        let mutations = items(&filter.entry, "/typed_config/mutations/request_mutations");
+        let needed = NeededMutations::new(mutations, dependencies);
         step.needed_settings = json!([filter.entry.get("disabled"), needed.mutations]);
         step.dependency = needed.dependency;
         return Some(step);
@@ -78,31 +80,12 @@ pub fn step(
     step.servers = servers(manifest, filter);
     step.legacy_input =
         legacy_dependency(filter, dependency, dependencies).map(|found| found.input);
-    if let Some(verifier) = &filter.verifier
-        && !may_be_on(&filter.entry, "/disabled")
-    {
-        dependencies
-            .forget(|header| verifier.replaces(header) && !may_choose_route(manifest, header));
-    }
+
+    forget_replaced_headers(manifest, filter, dependencies);
     if let Some(dependency) = dependency {
         add_reads(filter, dependency, dependencies);
     }
     Some(step)
-}
-
-/// Whether a route's condition may read this header, which Envoy does before any filter replaces it.
-fn may_choose_route(manifest: &Manifest, header: &str) -> bool {
-    let reads = |node: &Node| {
-        let conditions = node.list_at(&["match", "headers"]).iter();
-        let names = conditions.filter_map(|condition| condition.text_field("name"));
-
-        names
-            .chain(node.text_field("vhost_header"))
-            .any(|name| name.eq_ignore_ascii_case(header))
-    };
-
-    let mut places = manifest.listeners.iter().chain(&manifest.routes);
-    places.any(|place| place.node.any(&reads))
 }
 
 fn writes(filter: &FrontFilter<'_>) -> Writes {
@@ -112,15 +95,15 @@ fn writes(filter: &FrontFilter<'_>) -> Writes {
     };
 
     match package {
-        _ if PASSING.contains(&package) => Writes::Nothing,
+        _ if READ_ONLY_FILTERS.contains(&package) => Writes::Nothing,
         "compressor" if !inner.compresses_requests() => Writes::Nothing,
         "decompressor" if !inner.decompresses_requests() => Writes::Nothing,
-        "local_ratelimit" if !filter.has_field(MARKS_REQUESTS) => Writes::Nothing,
+        "local_ratelimit" if !filter.has_field(UNENFORCED_LIMIT_HEADERS) => Writes::Nothing,
         "basic_auth" if !filter.has_field("forward_username_header") => Writes::Nothing,
         "api_key_auth" if !filter.has_field("forwarding") => Writes::Nothing,
-        "lua" if sees_only_responses(filter) => Writes::Nothing,
+        "lua" if handles_only_responses(filter) => Writes::Nothing,
 
-        "ratelimit" if !filter.has_field(MARKS_REQUESTS) => Writes::Decision,
+        "ratelimit" if !filter.has_field(UNENFORCED_LIMIT_HEADERS) => Writes::Decision,
         "rbac" if !filter.has_field("shadow_rules") && !filter.has_field("shadow_matcher") => {
             Writes::Decision
         }
@@ -128,31 +111,33 @@ fn writes(filter: &FrontFilter<'_>) -> Writes {
         "grpc_field_extraction" | "grpc_stats" | "rbac" | "set_filter_state" => {
             Writes::Metadata(&[STATE])
         }
-        "header_to_metadata" if filter.has_field("remove") => Writes::Named(metadata_of(filter)),
+        "header_to_metadata" if filter.has_field("remove") => {
+            Writes::Headers(writable_metadata(filter))
+        }
         "header_to_metadata" | "json_to_metadata" | "set_metadata" => {
-            Writes::Metadata(metadata_of(filter))
+            Writes::Metadata(writable_metadata(filter))
         }
 
-        "basic_auth" | "header_mutation" => Writes::Named(&[]),
-        "cdn_loop" => Writes::Named(&["cdn-loop"]),
+        "basic_auth" | "header_mutation" => Writes::Headers(&[]),
+        "cdn_loop" => Writes::Headers(&["cdn-loop"]),
         "compressor" | "decompressor" => {
-            Writes::Named(&[BODY, "content-encoding", "content-length"])
+            Writes::Headers(&[BODY, "content-encoding", "content-length"])
         }
-        "ext_authz" if authorization::names_its_headers(filter) => Writes::Named(&[STATE]),
-        "jwt_authn" if filter.has_field("from_params") => Writes::Named(&[CLAIMS, STATE, PATH]),
-        "jwt_authn" => Writes::Named(&[CLAIMS, STATE]),
+        "ext_authz" if authorization::names_its_headers(filter) => Writes::Headers(&[STATE]),
+        "jwt_authn" if filter.has_field("from_params") => Writes::Headers(&[CLAIMS, STATE, PATH]),
+        "jwt_authn" => Writes::Headers(&[CLAIMS, STATE]),
 
         _ => Writes::Anything,
     }
 }
 
 /// Whether the files have all scripts of a Lua filter, and none of them handles requests.
-fn sees_only_responses(filter: &FrontFilter<'_>) -> bool {
+fn handles_only_responses(filter: &FrontFilter<'_>) -> bool {
     filter.effects.on_area(Area::Headers) == Change::No && !filter.mentions("envoy_on_request")
 }
 
 /// A filter can write claims only under the name of `jwt_authn`.
-fn metadata_of(filter: &FrontFilter<'_>) -> &'static [&'static str] {
+fn writable_metadata(filter: &FrontFilter<'_>) -> &'static [&'static str] {
     if filter.mentions("jwt_authn") {
         &[CLAIMS, STATE]
     } else {
@@ -160,7 +145,7 @@ fn metadata_of(filter: &FrontFilter<'_>) -> &'static [&'static str] {
     }
 }
 
-/// What depends on the parts that a filter's settings or scripts name, and on `other_parts`.
+/// How the rules depend on the parts that a filter's settings or scripts write, or on `other_parts`.
 fn dependency_on_written_parts(
     filter: &FrontFilter<'_>,
     other_parts: &[&str],
@@ -184,15 +169,15 @@ fn dependency_on_written_parts(
     })
 }
 
-/// Whether it is a `header_mutation` whose own `request_mutations` are all that it does to a covered
-/// request.
+/// Whether the filter is a `header_mutation` that changes a covered request only through its own
+/// `request_mutations`.
 pub fn has_only_request_mutations(filter: &FrontFilter<'_>) -> bool {
     filter.is_plain("header_mutation")
         && filter.route_settings.values().is_empty()
         && !filter.has_field("query_parameter_mutations")
 }
 
-/// A filter's entry, without what is known not to matter.
+/// A filter's entry in `http_filters`, without the settings that are known not to matter.
 fn needed_settings(filter: &FrontFilter<'_>, dependencies: &Dependencies) -> Value {
     if let Some(verifier) = &filter.verifier {
         return json!([
@@ -215,6 +200,35 @@ fn needed_settings(filter: &FrontFilter<'_>, dependencies: &Dependencies) -> Val
     entry
 }
 
+/// The earlier value of a header that `jwt_authn` replaces doesn't matter, unless a route matches on
+/// it: Envoy chooses the route before any filter runs.
+fn forget_replaced_headers(
+    manifest: &Manifest,
+    filter: &FrontFilter<'_>,
+    dependencies: &mut Dependencies,
+) {
+    if let Some(verifier) = &filter.verifier
+        && !may_be_on(&filter.entry, "/disabled")
+    {
+        dependencies
+            .forget(|header| verifier.replaces(header) && !may_choose_route(manifest, header));
+    }
+}
+
+fn may_choose_route(manifest: &Manifest, header: &str) -> bool {
+    let matches_on_header = |node: &Node| {
+        let conditions = node.list_at(&["match", "headers"]).iter();
+        let names = conditions.filter_map(|condition| condition.text_field("name"));
+
+        names
+            .chain(node.text_field("vhost_header"))
+            .any(|name| name.eq_ignore_ascii_case(header))
+    };
+
+    let mut resources = manifest.listeners.iter().chain(&manifest.routes);
+    resources.any(|resource| resource.node.any(&matches_on_header))
+}
+
 fn add_reads(filter: &FrontFilter<'_>, dependency: Dependency, dependencies: &mut Dependencies) {
     if let Some(verifier) = &filter.verifier {
         verifier.add_reads(dependency, dependencies);
@@ -225,7 +239,7 @@ fn add_reads(filter: &FrontFilter<'_>, dependency: Dependency, dependencies: &mu
     }
 }
 
-/// What version 0.8.0 takes to depend on a filter, and so on all that stands in front of it.
+/// The dependency that version 0.8.0 assumed for this filter, and so for all filters in front of it.
 fn legacy_dependency(
     filter: &FrontFilter<'_>,
     dependency: Option<Dependency>,
