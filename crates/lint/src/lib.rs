@@ -43,7 +43,7 @@ use crate::rules::{control_planes, envoy_gateway, grpc, istio, reader};
 
 pub use crate::codes::Code;
 pub use crate::loader::{ConfigLoader, LoadedConfig};
-pub use crate::report::allow::{allowed_by_comments, allowed_warnings, is_allowed};
+pub use crate::report::allow::{ChangeComments, allowed_by_comments, allowed_warnings, is_allowed};
 pub use crate::report::explain::{Explanation, UnknownCode, explain};
 pub use crate::report::print::Styles;
 pub use crate::report::{Finding, Severity};
@@ -128,7 +128,7 @@ pub fn validate_with(
         against::check(&set, old, options.compare_run_stores, &mut reports);
     }
 
-    let outcome = Outcome::new(&set, reports, &options.allow);
+    let outcome = Outcome::new(&set, reports, &options.allow, ChangeComments::Apply);
     Ok(Validation {
         set,
         outcome,
@@ -146,7 +146,7 @@ pub fn findings(file: File) -> Result<Vec<Finding>, InputError> {
         .map(|group| check_group(&set, group, None))
         .collect();
 
-    let outcome = Outcome::new(&set, reports, &[]);
+    let outcome = Outcome::new(&set, reports, &[], ChangeComments::Apply);
     Ok(outcome
         .files
         .into_iter()
@@ -170,29 +170,46 @@ pub fn compare_file(
     allow: &[String],
     config_loader: &mut ConfigLoader<'_>,
 ) -> Result<Comparison, InputError> {
+    compare_file_with(file, against, allow, ChangeComments::Apply, config_loader)
+}
+
+/// Like [`compare_file`], but the new file's comments can be ignored.
+pub fn compare_file_with(
+    file: File,
+    against: &[PathBuf],
+    allow: &[String],
+    comments: ChangeComments,
+    config_loader: &mut ConfigLoader<'_>,
+) -> Result<Comparison, InputError> {
     let Some(mut old) = against::read(against, &[], false)? else {
         return Ok(Comparison::default());
     };
     loader::complete_configs(&mut old, config_loader);
 
-    compare_with_set(file, &old, allow)
+    compare_with_set(file, &old, allow, comments)
 }
 
-/// The same comparison with Envoy's `/config_dump`, which is held in memory too.
+/// The same comparison with Envoy's `/config_dump`, which is held in memory too. Only `allow` can
+/// accept a change: the new file's comments are ignored.
 pub fn compare_with_dump(
     file: File,
     dump: File,
     allow: &[String],
 ) -> Result<Comparison, InputError> {
-    compare_with_set(file, &Set::from_file(dump)?, allow)
+    compare_with_set(file, &Set::from_file(dump)?, allow, ChangeComments::Ignore)
 }
 
-fn compare_with_set(file: File, old: &Set, allow: &[String]) -> Result<Comparison, InputError> {
+fn compare_with_set(
+    file: File,
+    old: &Set,
+    allow: &[String],
+    comments: ChangeComments,
+) -> Result<Comparison, InputError> {
     let set = Set::from_file(file)?;
     let mut reports = vec![Report::default()];
     against::check(&set, old, None, &mut reports);
 
-    let outcome = Outcome::new(&set, reports, allow);
+    let outcome = Outcome::new(&set, reports, allow, comments);
     let findings = outcome.files.into_iter().flat_map(|file| file.findings);
     Ok(Comparison {
         findings: findings.collect(),

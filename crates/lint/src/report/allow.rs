@@ -13,6 +13,14 @@ use crate::spelling::did_you_mean;
 /// Begins a comment that allows warnings of its file.
 const COMMENT: &str = "# validate --allow ";
 
+/// Whether the `# validate --allow changed-…` comments of a checked file count. Such a comment
+/// accepts a change for good, and so hides each later change of its kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChangeComments {
+    Apply,
+    Ignore,
+}
+
 /// One `--allow`: a code, and perhaps a place, whose findings the user has accepted.
 #[derive(Debug)]
 pub struct Allowance {
@@ -42,6 +50,10 @@ impl Allowance {
             .iter()
             .map(|text| Self::new(text))
             .collect()
+    }
+
+    pub fn accepts_change(&self) -> bool {
+        self.code.starts_with("changed-")
     }
 
     /// Returns whether the allowance suppresses this finding, and if so marks it as used.

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use idempotency_manifest::{File, Group, Placed, Set, Span, namespace};
 
-use super::allow::Allowance;
+use super::allow::{Allowance, ChangeComments};
 use super::{FilterSummary, Finding, Report, Resource, Severity};
 use crate::codes::Code;
 
@@ -55,7 +55,12 @@ impl FileOutcome {
 impl Outcome {
     /// Distributes the findings of all groups to their files, and applies the `--allow` arguments
     /// in `allowed`. `reports` has one report for each group of the set.
-    pub fn new(set: &Set, reports: Vec<Report>, allowed: &[String]) -> Self {
+    pub fn new(
+        set: &Set,
+        reports: Vec<Report>,
+        allowed: &[String],
+        comments: ChangeComments,
+    ) -> Self {
         let mut outcome = Self::default();
         for file in &set.files {
             outcome.files.push(FileOutcome {
@@ -66,7 +71,7 @@ impl Outcome {
 
         for (index, (group, report)) in set.groups.iter().zip(reports).enumerate() {
             outcome.record_instances(set, index, group, report.filters);
-            outcome.record_findings(set, group, report.findings);
+            outcome.record_findings(set, group, report.findings, comments);
             outcome.unchecked.extend(report.unchecked);
         }
         outcome.warn_of_unreadable_files(set);
@@ -149,7 +154,13 @@ impl Outcome {
     }
 
     /// Moves each finding to the file and line where it is written, unless a comment allows it.
-    fn record_findings(&mut self, set: &Set, group: &Group, findings: Vec<Finding>) {
+    fn record_findings(
+        &mut self,
+        set: &Set,
+        group: &Group,
+        findings: Vec<Finding>,
+        comments: ChangeComments,
+    ) {
         let mut resources: Vec<&Placed> = group.manifest.resources.iter().collect();
         resources.sort_by_key(|resource| resource.node.span());
         let referred_text = read_referred_files(group);
@@ -169,9 +180,9 @@ impl Outcome {
             };
             finding.path = origin.path.to_owned();
 
-            let allowances = allowances_by_holder
-                .entry(holder)
-                .or_insert_with(|| allowances_in_comments(set.files.get(holder), &referred_text));
+            let allowances = allowances_by_holder.entry(holder).or_insert_with(|| {
+                allowances_in_comments(set.files.get(holder), &referred_text, comments)
+            });
             // A file can't hide its own errors.
             let is_allowed = finding.severity != Severity::Error
                 && allowances
@@ -300,11 +311,18 @@ fn read_referred_files(group: &Group) -> Vec<u8> {
 }
 
 /// Collects the `# validate --allow` comments of a file and of the files that its group refers to.
-fn allowances_in_comments(holder: Option<&File>, referred_text: &[u8]) -> Vec<Allowance> {
+fn allowances_in_comments(
+    holder: Option<&File>,
+    referred_text: &[u8],
+    comments: ChangeComments,
+) -> Vec<Allowance> {
     let mut allowances = match holder {
         Some(file) => Allowance::in_comments(&file.bytes),
         None => Vec::new(),
     };
+    if comments == ChangeComments::Ignore {
+        allowances.retain(|allowance| !allowance.accepts_change());
+    }
 
     allowances.extend(Allowance::in_comments(referred_text));
     allowances
