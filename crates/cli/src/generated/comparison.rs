@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
 use idempotency_lint::change::ALLOW_ONCE;
-use idempotency_lint::{Code, Finding, Severity, compare_file, is_allowed};
+use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_file_with, is_allowed};
 use idempotency_manifest::{File, InputError, Span};
 use serde_json::{Map, Value, json};
 
@@ -23,6 +23,7 @@ pub struct Baseline<'a> {
     pub replaced: Option<&'a Path>,
     pub against: &'a [PathBuf],
     pub allow: &'a [String],
+    pub comments: ChangeComments,
 }
 
 #[derive(Default)]
@@ -76,10 +77,10 @@ impl Comparison {
             let note = format!("{name} is missing or empty, so nothing is compared with it");
             comparison.notes.push(note);
         }
-        comparison.add(compare(new(), &against, allow)?);
+        comparison.add(compare(new(), &against, baseline)?);
 
         if let OldFile::Unnamed(old) = old_file {
-            match compare(new(), &[old.to_owned()], allow) {
+            match compare(new(), &[old.to_owned()], baseline) {
                 Ok(found) => comparison.add(found),
                 Err(error) => comparison.add_unless_allowed(not_compared(&error), allow),
             }
@@ -225,13 +226,17 @@ impl<'a> OldFile<'a> {
 fn compare(
     new: File,
     old: &[PathBuf],
-    allow: &[String],
+    baseline: Baseline<'_>,
 ) -> Result<idempotency_lint::Comparison, InputError> {
     let mut loader = RunLoader::default();
 
-    compare_file(new, old, allow, &mut |file, plugin| {
-        loader.complete(file, plugin)
-    })
+    compare_file_with(
+        new,
+        old,
+        baseline.allow,
+        baseline.comments,
+        &mut |file, plugin| loader.complete(file, plugin),
+    )
 }
 
 fn not_compared(error: &InputError) -> Finding {

@@ -56,6 +56,7 @@ impl<'a> Delivery<'a> {
         let text = text::finish(generated, file, &heading::lines(args))?;
 
         let baseline = Baseline {
+            comments: idempotency_lint::ChangeComments::Apply,
             replaced: file,
             against: &args.against,
             allow: &args.allow,

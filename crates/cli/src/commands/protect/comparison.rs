@@ -2,7 +2,7 @@
 //! each change of the store for an error: two addresses may lead to the same data, but only the user
 //! knows, and a warning would show only once.
 
-use idempotency_lint::{Code, Finding, Severity, compare_with_dump};
+use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_with_dump};
 use idempotency_manifest::{File, Span};
 
 use super::files::Files;
@@ -23,15 +23,14 @@ pub fn compare(
             None => &[],
         },
         allow,
+        comments: ChangeComments::Ignore,
     };
 
-    // A comment would accept a change for good, and so hide each later one of its kind.
-    let without_comments = text.replace("--allow changed-", "");
-    let mut comparison = Comparison::new(baseline, &without_comments, None)?;
+    let mut comparison = Comparison::new(baseline, text, None)?;
     if let Some(envoy) = envoy {
         let result = File {
             name: files.output.display().to_string(),
-            bytes: without_comments.into_bytes(),
+            bytes: text.as_bytes().to_vec(),
         };
         let found = compare_with_dump(result, envoy.dump.clone(), allow)?;
         comparison.add_further(found, |finding| name_envoy(finding, envoy));
