@@ -81,7 +81,11 @@ impl ControlGuard {
 }
 
 /// Counts and logs a control header that is not obeyed as it stands.
-pub(super) fn report_objection(verdict: &Verdict, rule: &Rule, cx: &mut StepContext<'_>) {
+pub(super) fn report_ignored_control_header(
+    verdict: &Verdict,
+    rule: &Rule,
+    cx: &mut StepContext<'_>,
+) {
     let Some(objection) = verdict.objection else {
         return;
     };

@@ -9,7 +9,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::control::report_objection;
+use super::control::report_ignored_control_header;
 use super::{Effect, Forwarded, State, StepContext, StoreOp, Warning};
 use crate::clock::Timestamp;
 use crate::config::{LabelWord, Rule};
@@ -98,7 +98,7 @@ impl Lease {
     /// claim has one final response.
     pub fn note_response(&mut self, response: &Capture, cx: &mut StepContext<'_>) {
         self.terms = response.verdict().terms;
-        report_objection(response.verdict(), &self.rule, cx);
+        report_ignored_control_header(response.verdict(), &self.rule, cx);
         if let Some(error) = response.temporary_error() {
             cx.count(Counter::StoredWithRetryAfter);
             let advice = error.advice(&self.rule);

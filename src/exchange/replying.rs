@@ -109,12 +109,12 @@ impl StepContext<'_> {
 
     /// Sends a reply, and returns the state that waits for Envoy to build the response from it.
     pub(super) fn send(&mut self, reply: LocalReply) -> State {
-        State::Replying(self.send_keeping_head(reply))
+        State::Replying(self.send_and_return_headers(reply))
     }
 
     /// Sends a reply, and returns its headers. Envoy changes them when it builds the response, so
     /// the caller keeps them to restore them then.
-    pub(super) fn send_keeping_head(&mut self, reply: LocalReply) -> Option<HeaderBlock> {
+    pub(super) fn send_and_return_headers(&mut self, reply: LocalReply) -> Option<HeaderBlock> {
         let headers = reply.own_head();
         self.push(Effect::Reply(reply));
         headers

@@ -93,7 +93,7 @@ impl Forwarded {
             headers,
             end,
             is_from_upstream,
-            is_from_listener: false,
+            is_from_execution_listener: false,
         };
         let request = cx.refusal_context.sent_request(&lease.client_key);
         let capture = Capture::start(head, &lease.rule, request, purpose);

@@ -126,8 +126,8 @@ impl Lease {
         // `outcome` covers only the last pass or attempt. A release would let a retry repeat an
         // earlier one that may have run.
         match outcome {
-            Outcome::SentElsewhere if has_response => Outcome::Completed,
-            Outcome::NotSent | Outcome::NotProcessed | Outcome::SentElsewhere => {
+            Outcome::ClientRedirected if has_response => Outcome::Completed,
+            Outcome::NotSent | Outcome::NotProcessed | Outcome::ClientRedirected => {
                 Outcome::Failed(reason)
             }
             Outcome::Completed | Outcome::Failed(_) => outcome,
@@ -145,7 +145,7 @@ impl Lease {
             Outcome::Failed(_) => true,
             Outcome::Completed
             | Outcome::NotProcessed
-            | Outcome::SentElsewhere
+            | Outcome::ClientRedirected
             | Outcome::NotSent => false,
         }
     }
@@ -217,7 +217,7 @@ impl Lease {
             ..
         } = self;
 
-        if outcome == Outcome::SentElsewhere
+        if outcome == Outcome::ClientRedirected
             && let Some(redirect) = response.take()
         {
             store_redirect(&claim, redirect.encoded, &rule, cx);
@@ -326,7 +326,7 @@ fn completion_write(
 impl FinalWrite {
     /// Sends the filter's refusal of an inline request, without waiting for the write.
     pub fn refuse_at_once(self, refusal: LocalReply, cx: &mut StepContext<'_>) -> State {
-        let delivery = Delivery::AlreadyReplied(cx.send_keeping_head(refusal));
+        let delivery = Delivery::AlreadyReplied(cx.send_and_return_headers(refusal));
 
         State::Saving(Box::new(self.into_saving(delivery, None)))
     }
@@ -372,7 +372,7 @@ impl FinalWrite {
         let memory = Rc::new(memory);
 
         keep_memory_for_grpc_messages(&reply, Some(&memory), cx);
-        let delivery = Delivery::AlreadyReplied(cx.send_keeping_head(reply));
+        let delivery = Delivery::AlreadyReplied(cx.send_and_return_headers(reply));
         self.into_saving(delivery, Some(memory))
     }
 

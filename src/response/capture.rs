@@ -65,7 +65,7 @@ pub(crate) struct ResponseHead<'a> {
     /// Envoy reports the response as an upstream's, and not as a reply of its own.
     pub is_from_upstream: bool,
     /// The response has passed the execution listener.
-    pub is_from_listener: bool,
+    pub is_from_execution_listener: bool,
 }
 
 impl<'a> ResponseHead<'a> {
@@ -96,7 +96,7 @@ impl<'a> ResponseHead<'a> {
         }
 
         let grpc_head = GrpcHead::new(self.headers?, rule, is_from_service, is_refusal_of_request);
-        Some(if self.is_from_listener {
+        Some(if self.is_from_execution_listener {
             grpc_head.through_listener()
         } else {
             grpc_head
@@ -472,7 +472,7 @@ impl Capture {
                 }
                 Outcome::Completed => Some(Outcome::Failed(reason)),
                 other @ (Outcome::NotProcessed
-                | Outcome::SentElsewhere
+                | Outcome::ClientRedirected
                 | Outcome::NotSent
                 | Outcome::Failed(_)) => Some(other),
             },

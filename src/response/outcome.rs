@@ -30,7 +30,7 @@ pub enum Outcome {
     /// The upstream's status or header says that it did not process the request.
     NotProcessed,
     /// The upstream redirected the client to another target, with the same request.
-    SentElsewhere,
+    ClientRedirected,
     /// The request did not reach an upstream.
     NotSent,
     /// The request may have taken effect.
@@ -88,7 +88,7 @@ impl Verdict {
         }
 
         if self.is_sent_elsewhere {
-            return Outcome::SentElsewhere;
+            return Outcome::ClientRedirected;
         }
         let may_be_lost = self.may_be_proxy_error
             && (hop == Some(HopReply::EncodedError) || is_intermediary_failure(body));
@@ -127,7 +127,7 @@ impl RecordTerms {
 pub fn claim_end(rule: &Rule, outcome: Outcome) -> ClaimEnd {
     match outcome {
         Outcome::Completed => ClaimEnd::Complete,
-        Outcome::NotProcessed | Outcome::SentElsewhere => ClaimEnd::Release(Released::Status),
+        Outcome::NotProcessed | Outcome::ClientRedirected => ClaimEnd::Release(Released::Status),
         Outcome::NotSent => ClaimEnd::Release(Released::NotSent),
         Outcome::Failed(reason) => {
             let policy = match reason {
@@ -199,8 +199,8 @@ mod tests {
         assert_eq!(outcome(201, None, ""), Outcome::Completed);
         assert_eq!(outcome(302, None, ""), Outcome::Completed);
         assert_eq!(outcome(404, None, ""), Outcome::Completed);
-        assert_eq!(outcome(307, None, ""), Outcome::SentElsewhere);
-        assert_eq!(outcome(308, None, ""), Outcome::SentElsewhere);
+        assert_eq!(outcome(307, None, ""), Outcome::ClientRedirected);
+        assert_eq!(outcome(308, None, ""), Outcome::ClientRedirected);
         assert_eq!(outcome(429, None, ""), Outcome::NotProcessed);
         assert_eq!(outcome(503, None, "busy"), Outcome::NotProcessed);
 

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::page::Page;
 
@@ -26,7 +26,7 @@ fn the_guides_values_have_the_rule_for_payments_in_shadow_mode() {
 
     for target in TARGETS {
         let source = format!("{EXAMPLES}/payments-{target}.yaml");
-        let values = value_of(&read(&source));
+        let values = parse_yaml(&read(&source));
 
         assert_eq!(values["paths"], json!([prefix]), "{source}");
         assert_eq!(values["scope"], rule["scope"], "{source}");
@@ -71,5 +71,5 @@ fn rule_for_payments() -> Value {
         .find(|(language, _)| language == "yaml")
         .unwrap();
 
-    value_of(text)["rules"][0].take()
+    parse_yaml(text)["rules"][0].take()
 }

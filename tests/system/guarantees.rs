@@ -15,7 +15,7 @@ use std::net::TcpStream;
 
 use tempfile::TempDir;
 use testkit::cli::{Running, command};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::process::run;
 use testkit::scratch::Scratch;
 use testkit::table::{SHORT_TIMES, Table};
@@ -103,7 +103,7 @@ async fn the_table_holds_in_a_users_own_envoy() {
         "envoy.yaml",
         "--module",
     ]);
-    let mut protected = value_of(&run(into
+    let mut protected = parse_yaml(&run(into
         .arg(Wasm::Dist.path())
         .current_dir(scratch.path())));
     move_cluster(&mut protected, "shop", service.addr());

@@ -33,6 +33,6 @@ pub mod starter;
 pub mod timeouts;
 
 pub use blocks::{capabilities, framing, lua_filter, lua_source};
-pub use limits::{ROUTE_SECONDS, buffer_limit, client_limit, largest_body, route_timeout};
+pub use limits::{ROUTE_SECONDS, buffer_limit, largest_body, max_client_wait, route_timeout};
 pub use scope::scope_parts;
 pub use shipped::shipped;

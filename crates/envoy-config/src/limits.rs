@@ -50,7 +50,7 @@ pub fn route_timeout(execute_timeout: Duration) -> Duration {
 
 /// The longest time for which a client waits for a detached execution, and the setting that says
 /// so.
-pub fn client_limit(config: &Config) -> Option<(Duration, &'static str)> {
+pub fn max_client_wait(config: &Config) -> Option<(Duration, &'static str)> {
     // A request that runs without a claim gets no early 504, because its retry would run again.
     let is_claimed = config.on_store_error != OnStoreError::Allow;
 

@@ -13,7 +13,7 @@ use crate::blocks::{
     SkipList, Skipping, Socket, Store, Timeout, Uncovered, VirtualHost, Vm, WasmFilter,
     covers_custom_method,
 };
-use crate::limits::{ROUTE_SECONDS, buffer_limit, client_limit, http2_window, route_timeout};
+use crate::limits::{ROUTE_SECONDS, buffer_limit, http2_window, max_client_wait, route_timeout};
 
 /// The entries of `http_filters` for a plugin configuration.
 #[derive(Clone, Copy)]
@@ -223,7 +223,7 @@ fn choose_route_timeout(config: &Config) -> Timeout {
 
 /// For how long a client may wait without a byte, for an execution or as a duplicate.
 pub fn longest_silence(config: &Config) -> Duration {
-    client_limit(config)
+    max_client_wait(config)
         .map(|(limit, _)| limit)
         .unwrap_or_default()
         .max(longest_wait(config))

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use envoy_config::client_limit;
 use envoy_config::defaults::TIMEOUT;
+use envoy_config::max_client_wait;
 use envoy_config::run::ForwardedKey;
 use idempotency::config::{Config, ConfigWarning, InFlight};
 use idempotency_lint::{allowed_warnings, rule_warnings, run_warnings};
@@ -88,15 +88,14 @@ impl Plugin {
         })
     }
 
-    /// The time after which a request without any progress hangs, also one whose client has left or
-    /// has had its 504.
+    /// The idle time after which a request counts as hung, even if its client no longer waits.
     pub fn hang_timeout(&self) -> Duration {
         self.max_request_time(self.execute_timeout)
     }
 
-    /// The time after which a request without any progress hangs while its client still waits.
+    /// The idle time after which a request counts as hung while its client still waits.
     pub fn idle_timeout(&self) -> Duration {
-        self.max_request_time(client_limit(&self.config).map(|(limit, _)| limit))
+        self.max_request_time(max_client_wait(&self.config).map(|(limit, _)| limit))
     }
 
     /// Returns the longest time that a request can take, with a margin: it may wait for another

@@ -77,7 +77,7 @@ impl Probes {
 impl Probed for State {
     /// Returns why `/readyz` fails, if it does. As in the store service, a later outage of the
     /// store or the issuer is no reason.
-    fn unreadiness(&self) -> Option<&'static str> {
+    fn not_ready_reason(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Some("stopping");
         }

@@ -118,7 +118,7 @@ impl Metrics {
 
 impl Probed for Metrics {
     /// `settle` gets no traffic, so a probe could only keep scrapes away.
-    fn unreadiness(&self) -> Option<&'static str> {
+    fn not_ready_reason(&self) -> Option<&'static str> {
         None
     }
 

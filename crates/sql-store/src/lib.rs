@@ -36,7 +36,7 @@ pub use self::error::{Error, ErrorKind};
 pub use self::forgotten::note_forgotten;
 pub use self::key::Key;
 pub use self::location::{Location, Opened, Purpose, URL};
-pub use self::note::NoteRow;
+pub use self::note::HistoryRow;
 pub use self::postgres::{PASSWORD, Postgres, SCHEMA as POSTGRES_SCHEMA};
 pub use self::server::ServerKind;
 pub use self::sqlite::{DEFAULT_SIZE_LIMIT, SCHEMA as SQLITE_SCHEMA};

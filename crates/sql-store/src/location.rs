@@ -90,7 +90,7 @@ impl Location {
 
     /// Notes that the records of a file are written under this configuration from now on, and
     /// returns the earlier ones whose records may still exist. PostgreSQL, which several
-    /// applications may share, has a [`NoteRow`](crate::NoteRow) instead.
+    /// applications may share, has a [`HistoryRow`](crate::NoteRow) instead.
     pub fn follow_configuration(&self, json: &str) -> Result<Vec<String>, Error> {
         match self {
             Self::File(path) => {

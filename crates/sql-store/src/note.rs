@@ -1,7 +1,7 @@
-//! The row in which `run` notes the configurations under which a shared database got its records.
+//! The row in which `idempotency run` keeps the history of its configurations.
 //!
-//! Its key is too short to be a record's, so no record command shows it. The sweeper deletes it
-//! when it has expired.
+//! Its key is shorter than any record's, so `list` and `inspect` don't show the row. The sweeper
+//! deletes it when it has expired.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const KEY: &[u8] = b"run-configurations";
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// The row as it was read.
-pub struct NoteRow {
+pub struct HistoryRow {
     /// Empty if there is no row.
     pub content: Vec<u8>,
     /// The store's time.
@@ -23,7 +23,7 @@ pub struct NoteRow {
     version: Option<i64>,
 }
 
-impl NoteRow {
+impl HistoryRow {
     pub fn read(backend: &mut dyn Backend) -> Result<Self, Error> {
         let (mut rows, now) = backend.read(&[Wanted {
             key: &Key(KEY.to_vec()),

@@ -28,7 +28,7 @@ const PLAIN: &str = "text/plain; charset=utf-8";
 /// A process that answers `/healthz`, `/readyz` and `/metrics`.
 pub trait Probed: Send + Sync {
     /// Why it should get no new work.
-    fn unreadiness(&self) -> Option<&'static str>;
+    fn not_ready_reason(&self) -> Option<&'static str>;
 
     /// The content type and the text of its metrics, if it has them now.
     fn metrics(&self) -> BoxFuture<'_, Option<(&'static str, String)>>;
@@ -77,10 +77,10 @@ async fn answer(request: &Request<()>, probed: &dyn Probed) -> Response<String> 
         return refusal;
     }
 
-    let unreadiness = probed.unreadiness();
+    let not_ready_reason = probed.not_ready_reason();
     match request.uri().path() {
         "/healthz" => plain(StatusCode::OK, "ok"),
-        "/readyz" => match unreadiness {
+        "/readyz" => match not_ready_reason {
             None => plain(StatusCode::OK, "ok"),
             Some(why) => plain(StatusCode::SERVICE_UNAVAILABLE, why),
         },

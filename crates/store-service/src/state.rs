@@ -54,7 +54,7 @@ impl Probed for State {
     /// Says why the instance is not ready: it is stopping, or the store has not accepted a write
     /// yet. A later outage of the store is no reason: it would take all instances away, and their
     /// return would prolong it.
-    fn unreadiness(&self) -> Option<&'static str> {
+    fn not_ready_reason(&self) -> Option<&'static str> {
         if self.is_stopping.load(Ordering::Relaxed) {
             Some("stopping")
         } else if self.has_written.load(Ordering::Relaxed) {

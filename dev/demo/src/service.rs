@@ -33,10 +33,12 @@ impl Service {
         let fake_service = FakeService::serve(port.listen());
         let (held, ledger) = (watch::Sender::new(false), Arc::<Ledger>::default());
 
-        let (hold, books, payments) = (held.subscribe(), fake_service.clone(), Arc::clone(&ledger));
+        let (hold, recorder, payments) =
+            (held.subscribe(), fake_service.clone(), Arc::clone(&ledger));
         let behaviour = Behaviour::func(move |seen, nth| {
-            let (hold, books, payments) = (hold.clone(), books.clone(), Arc::clone(&payments));
-            async move { answer(&seen, nth, hold, &books, &payments).await }
+            let (hold, recorder, payments) =
+                (hold.clone(), recorder.clone(), Arc::clone(&payments));
+            async move { answer(&seen, nth, hold, &recorder, &payments).await }
         });
         fake_service.on("/", behaviour);
 
@@ -44,7 +46,7 @@ impl Service {
         let (hold, payments) = (held.subscribe(), Arc::clone(&ledger));
         let behaviour = Behaviour::func(move |seen, _| {
             let (hold, payments) = (hold.clone(), Arc::clone(&payments));
-            async move { answer_question(&seen, hold, &payments).await }
+            async move { answer_status_query(&seen, hold, &payments).await }
         });
         back_office.on("/", behaviour);
 
@@ -102,12 +104,12 @@ async fn answer(
     seen: &Seen,
     nth: usize,
     mut hold: watch::Receiver<bool>,
-    books: &FakeService,
+    recorder: &FakeService,
     payments: &Ledger,
 ) -> Reply {
     let (path, query) = seen.path.split_once('?').unwrap_or((&seen.path, ""));
     if (seen.method.as_str(), path) == ("GET", "/runs") {
-        return reply(200, &report(books));
+        return reply(200, &report(recorder));
     }
     if let ("GET", Some(request)) = (seen.method.as_str(), path.strip_prefix("/ledger/")) {
         let ledger = payments.lock().expect("the ledger");
@@ -158,7 +160,11 @@ async fn answer(
 }
 
 /// Settles only a charge that is in the ledger. examples/payments/ also closes a key without one, and verifies the signature.
-async fn answer_question(seen: &Seen, mut hold: watch::Receiver<bool>, payments: &Ledger) -> Reply {
+async fn answer_status_query(
+    seen: &Seen,
+    mut hold: watch::Receiver<bool>,
+    payments: &Ledger,
+) -> Reply {
     let question: Value = serde_json::from_slice(&seen.body).unwrap_or_default();
     let record = &question["data"];
     let _ = hold.wait_for(|held| !held).await;
@@ -181,9 +187,9 @@ fn reply(status: u16, body: &Value) -> Reply {
 }
 
 /// How often each caller's key was executed, and the last `x-idempotency-attempt` that the filter sent with it.
-fn report(books: &FakeService) -> Value {
+fn report(recorder: &FakeService) -> Value {
     let mut runs = std::collections::BTreeMap::new();
-    for seen in books
+    for seen in recorder
         .requests()
         .iter()
         .filter(|seen| seen.complete && seen.method == "POST")

@@ -5,6 +5,6 @@ pub use json_patch::merge as deep_merge;
 use serde_json::Value;
 
 /// Parses a YAML fragment.
-pub fn value_of(yaml: &str) -> Value {
+pub fn parse_yaml(yaml: &str) -> Value {
     serde_saphyr::from_str(yaml).unwrap_or_else(|error| panic!("{error}\n{yaml}"))
 }

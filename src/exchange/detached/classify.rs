@@ -67,7 +67,7 @@ pub(super) fn classify(
         headers: Some(headers),
         end: response.is_only_a_head(),
         is_from_upstream: facts.code_details == Some(VIA_UPSTREAM),
-        is_from_listener: !lease.rule.is_direct,
+        is_from_execution_listener: !lease.rule.is_direct,
     };
     let purpose = Purpose::Keep {
         request_origin,

@@ -189,7 +189,7 @@ impl Executing {
                 .lease
                 .refusal(Problem::StillRunning { retry_after }, cx);
             self.client_waits = false;
-            self.own_head = cx.send_keeping_head(reply);
+            self.own_head = cx.send_and_return_headers(reply);
         }
     }
 

@@ -76,7 +76,7 @@ pub(super) fn reply_for(
         }
         Outcome::Completed
         | Outcome::NotProcessed
-        | Outcome::SentElsewhere
+        | Outcome::ClientRedirected
         | Outcome::NotSent
         | Outcome::Failed(_) => {
             let not_kept = not_kept(&response, end);

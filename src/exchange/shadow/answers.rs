@@ -19,16 +19,16 @@ impl Shadow {
     /// `Done` unless an arm sets another.
     pub(super) fn on_store_answered(&mut self, answer: StoreAnswer, cx: &mut StepContext<'_>) {
         match (std::mem::replace(&mut self.phase, Phase::Done), answer) {
-            (Phase::Asking { digests, ended }, StoreAnswer::Claim(answer)) => {
+            (Phase::AwaitingClaim { digests, ended }, StoreAnswer::Claim(answer)) => {
                 self.on_claim_answered(&digests, ended, answer, cx);
             }
             // This claim protects nothing, so its loss must not raise the alert of `claims_lost`.
-            (Phase::Holding(_), StoreAnswer::Renew(Ok(WriteReply::Stale))) => {
+            (Phase::HoldingLease(_), StoreAnswer::Renew(Ok(WriteReply::Stale))) => {
                 cx.count(Counter::StaleWrites);
             }
-            (Phase::Holding(mut lease), StoreAnswer::Renew(answer)) => {
+            (Phase::HoldingLease(mut lease), StoreAnswer::Renew(answer)) => {
                 lease.on_renewed(&answer, cx);
-                self.phase = Phase::Holding(lease);
+                self.phase = Phase::HoldingLease(lease);
             }
             (Phase::Ending, StoreAnswer::End(answer)) => {
                 if answer.is_err() {
@@ -38,8 +38,8 @@ impl Shadow {
             (Phase::Ending, StoreAnswer::Renew(_)) => self.phase = Phase::Ending,
             (
                 phase @ (Phase::Hashing { .. }
-                | Phase::Asking { .. }
-                | Phase::Holding(_)
+                | Phase::AwaitingClaim { .. }
+                | Phase::HoldingLease(_)
                 | Phase::Comparing(_)
                 | Phase::Ending
                 | Phase::Done),
@@ -112,7 +112,7 @@ impl Shadow {
             return self.report_quota(why, cx);
         }
 
-        self.phase = Phase::Holding(Lease::new(
+        self.phase = Phase::HoldingLease(Lease::new(
             self.client_key.clone(),
             claim,
             Rc::clone(&self.rule),

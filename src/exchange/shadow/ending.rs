@@ -1,9 +1,9 @@
-//! Measures the response, and ends the claim as `enforce` would have.
+//! Measures the response, and ends the claim as an enforced rule would have.
 
 use super::record::{ShadowResponse, Status};
 use super::{Phase, Shadow, report};
 use crate::exchange::access_log::outcome_of_end;
-use crate::exchange::control::report_objection;
+use crate::exchange::control::report_ignored_control_header;
 use crate::exchange::{Effect, StepContext, StoreOp};
 use crate::http::headers::HeaderBlock;
 use crate::metrics::Counter;
@@ -55,7 +55,7 @@ impl Shadow {
             headers,
             end,
             is_from_upstream: true,
-            is_from_listener: false,
+            is_from_execution_listener: false,
         };
         let request = cx.refusal_context.sent_request(&self.client_key);
         let capture = Capture::start(head, &self.rule, request, Purpose::Measure);
@@ -114,7 +114,7 @@ impl Shadow {
         self.terms = capture.verdict().terms;
         self.response_bytes = capture.measured_bytes();
         self.temporary_error = capture.temporary_error();
-        report_objection(capture.verdict(), &self.rule, cx);
+        report_ignored_control_header(capture.verdict(), &self.rule, cx);
     }
 
     /// Ends the claim when the stream closes, unless the response has ended it already.
@@ -130,14 +130,16 @@ impl Shadow {
                 }
                 self.phase = Phase::Done;
             }
-            Phase::Asking { ended: None, .. } | Phase::Holding(_) | Phase::Comparing(_) => {
+            Phase::AwaitingClaim { ended: None, .. }
+            | Phase::HoldingLease(_)
+            | Phase::Comparing(_) => {
                 if has_client_left && self.detached.is_some() {
                     self.end_as_detached(cx);
                 } else {
                     self.end_as_cut_off(facts, cx);
                 }
             }
-            Phase::Asking { ended: Some(_), .. } | Phase::Ending | Phase::Done => {}
+            Phase::AwaitingClaim { ended: Some(_), .. } | Phase::Ending | Phase::Done => {}
         }
     }
 
@@ -184,13 +186,13 @@ impl Shadow {
         cx: &mut StepContext<'_>,
     ) {
         match std::mem::replace(&mut self.phase, Phase::Ending) {
-            Phase::Asking { digests, .. } => {
-                self.phase = Phase::Asking {
+            Phase::AwaitingClaim { digests, .. } => {
+                self.phase = Phase::AwaitingClaim {
                     digests,
                     ended: Some((outcome, kept)),
                 };
             }
-            Phase::Holding(lease) => self.write_outcome(lease.claim, outcome, kept, cx),
+            Phase::HoldingLease(lease) => self.write_outcome(lease.claim, outcome, kept, cx),
             // The first try may have failed as its retry does, and left a failed record.
             Phase::Comparing(Status::CLIENT_LEFT) => {
                 let has_failed =

@@ -89,11 +89,11 @@ enum Phase {
         held: Reservation,
         call: Option<OpenCall>,
     },
-    Asking {
+    AwaitingClaim {
         digests: RequestDigests,
         ended: Option<(Outcome, ShadowResponse)>,
     },
-    Holding(Lease),
+    HoldingLease(Lease),
     /// A retry waits for its response, to compare that with this status of the first try.
     Comparing(Status),
     Ending,
@@ -210,7 +210,7 @@ impl Shadow {
     pub(super) const fn needs(&self) -> EventInterest {
         let is_open = matches!(
             self.phase,
-            Phase::Asking { .. } | Phase::Holding(_) | Phase::Comparing(_)
+            Phase::AwaitingClaim { .. } | Phase::HoldingLease(_) | Phase::Comparing(_)
         );
         let is_hashing = matches!(self.phase, Phase::Hashing { .. });
         let awaits_head = is_open && self.response.is_none();
@@ -238,7 +238,7 @@ impl Shadow {
     /// Renews the lease if that is due, or stops following a gRPC call that stays open for too
     /// long.
     fn on_ticked(&mut self, cx: &mut StepContext<'_>) {
-        if let Phase::Holding(lease) = &mut self.phase {
+        if let Phase::HoldingLease(lease) = &mut self.phase {
             lease.renew_if_due(cx);
         } else if let Phase::Hashing {
             call: Some(call), ..

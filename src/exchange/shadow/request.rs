@@ -104,7 +104,7 @@ impl Shadow {
             terms,
             provenance: self.provenance.clone(),
         };
-        self.phase = Phase::Asking {
+        self.phase = Phase::AwaitingClaim {
             digests,
             ended: None,
         };

@@ -1,4 +1,4 @@
-//! Reads a compact record: a Redis string that holds what a hash holds in fields.
+//! Reads a compact record: one Redis string with all the fields of the hash format.
 //! `scripts/compact.lua` writes it.
 //!
 //! The fields by their sizes in bytes, with numbers big-endian and moments as doubles:

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use testkit::storm::history::{Execution, Fault, made_body, mark};
+use testkit::storm::history::{Execution, Fault, mark, repeated_to_length};
 use testkit::storm::ledger::{Ledger, TRY_HEADER};
 use testkit::*;
 
@@ -112,7 +112,7 @@ impl Upstream {
         self.ledger.answered(&key, nth);
 
         let mark = mark(&key, nth, variant);
-        let body = made_body(&mark, plan.length);
+        let body = repeated_to_length(&mark, plan.length);
         let reply = Reply::status(plan.status).header("content-type", "text/plain");
         let reply = reply.header(EXECUTION_HEADER, &mark);
 

@@ -208,7 +208,7 @@ fn released(version: &str, path: &str, service: &FakeService) -> Value {
     let text = all
         .split("\n======== ")
         .find_map(|file| file.strip_prefix(path)?.strip_prefix('\n'));
-    let mut bootstrap = merge::value_of(text.expect(path));
+    let mut bootstrap = merge::parse_yaml(text.expect(path));
     move_cluster(&mut bootstrap, "payments", service.addr());
     bootstrap
 }

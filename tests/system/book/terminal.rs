@@ -8,7 +8,7 @@ use tempfile::NamedTempFile;
 use testkit::{PATIENCE, Process, wait_until};
 
 /// The longest time that one block of a page may take.
-const MAX_COMMAND: Duration = Duration::from_secs(120);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub struct Terminal {
     shell: Process,
@@ -30,7 +30,7 @@ impl Terminal {
     }
 
     pub fn wait_for_exit(&mut self) -> Option<i32> {
-        wait_until(MAX_COMMAND, "the command ends", || self.shell.exited()).code()
+        wait_until(COMMAND_TIMEOUT, "the command ends", || self.shell.exited()).code()
     }
 
     pub fn press_ctrl_c(&mut self) {

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 use testkit::cli::{Running, run_in};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::table::{SHORT_TIMES, Table};
@@ -105,7 +105,7 @@ async fn the_readmes_retry_table_holds_under_run() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_readmes_retry_table_holds_in_a_users_file_whose_routes_retry() {
     let service = FakeService::start().await;
-    let mut shop = value_of(SHOP);
+    let mut shop = parse_yaml(SHOP);
     move_cluster(&mut shop, "shop", service.addr());
     // Envoy's defaults would refuse some of the unusual requests before the filter sees them.
     unusual::relax_listener(&mut shop);
@@ -125,7 +125,7 @@ async fn the_readmes_retry_table_holds_in_a_users_file_whose_routes_retry() {
         "--module",
         module.to_str().unwrap(),
     ];
-    let protected = value_of(&run_in(scratch.path(), &line).expect(0, "").out);
+    let protected = parse_yaml(&run_in(scratch.path(), &line).expect(0, "").out);
 
     let envoy = Envoy::shipped(protected).native(false).start().await;
     assert_table_holds_among_others(envoy.addr(), &service).await;

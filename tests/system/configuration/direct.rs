@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use testkit::cli::run;
 use testkit::deep_merge;
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 
 /// The JSON pointer to the first listener's connection manager.
@@ -26,7 +26,7 @@ fn plugin() -> Value {
 fn whole(host: &str) -> Value {
     let scratch = Scratch::new();
     let file = scratch.put("plugin.json", &plugin().to_string());
-    value_of(
+    parse_yaml(
         &run(&["envoy-snippet", &file, "--whole", "--host", host])
             .expect(0, "")
             .out,
@@ -244,7 +244,7 @@ fn later_filters_and_earlier_ones_that_change_the_route_are_errors() {
 
 #[test]
 fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
-    let inline: Value = value_of(&read("envoy/embedded.yaml"));
+    let inline: Value = parse_yaml(&read("envoy/embedded.yaml"));
     let pointer = format!("{MANAGER}/http_filters");
     let router = http_filter("Router", &json!({}));
     let filters = inline.pointer(&pointer).unwrap().as_array().unwrap();
@@ -258,7 +258,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
     let [lua, tagging, mutation] =
         ["Lua", "IPTagging", "HeaderMutation"].map(|kind| http_filter(kind, &json!({})));
 
-    let with_metadata: Value = value_of(&read("envoy/recipes/apis.yaml"));
+    let with_metadata: Value = parse_yaml(&read("envoy/recipes/apis.yaml"));
     let mut lua_then_shipped_chain = with_metadata
         .pointer(&pointer)
         .unwrap()
@@ -296,7 +296,7 @@ fn route_metadata_behind_a_filter_that_changes_the_route_is_an_error() {
 
 #[test]
 fn an_unprotected_route_is_reported_if_a_client_can_select_it_and_a_filter_can_reroute() {
-    let inline: Value = value_of(&read("envoy/embedded.yaml"));
+    let inline: Value = parse_yaml(&read("envoy/embedded.yaml"));
     let pointer = format!("{MANAGER}/http_filters");
     let ours = inline.pointer(&pointer).unwrap()[0].clone();
     let [lua, mutation, router] =

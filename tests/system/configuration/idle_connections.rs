@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use testkit::cli::run;
 use testkit::files::read;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
@@ -120,7 +120,7 @@ fn with_clusters(all_settings: &[&str], service: &FakeService) -> Value {
     let mut clusters = Vec::new();
     let mut routes = Vec::new();
     for (number, settings) in all_settings.iter().enumerate() {
-        let mut cluster = value_of(&settings.replace("$TYPED", TYPED));
+        let mut cluster = parse_yaml(&settings.replace("$TYPED", TYPED));
         cluster["name"] = json!(format!("c{number}"));
         cluster["load_assignment"] = endpoints.clone();
 
@@ -172,7 +172,7 @@ fn follow(warning: &Value, bootstrap: &mut Value) {
         .unwrap();
     let parent = keys.fold(cluster, |parent, key| &mut parent[key]);
 
-    for (key, value) in value_of(lines).as_object().unwrap() {
+    for (key, value) in parse_yaml(lines).as_object().unwrap() {
         let replaced = parent
             .as_object_mut()
             .unwrap()

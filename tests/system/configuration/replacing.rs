@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 use testkit::cli::{Ended, run_in};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::{Wasm, exit, process};
 
@@ -81,7 +81,7 @@ impl Folder {
     }
 
     fn edit_manager(&self, change: impl FnOnce(&mut Value)) {
-        let mut bootstrap = value_of(&self.read("envoy.yaml"));
+        let mut bootstrap = parse_yaml(&self.read("envoy.yaml"));
         let listener = &mut bootstrap["static_resources"]["listeners"][0];
         change(&mut listener["filter_chains"][0]["filters"][0]["typed_config"]);
         self.0.put("envoy.yaml", &format!("{bootstrap:#}"));
@@ -212,7 +212,7 @@ fn a_forgotten_flag_of_the_connection_to_redis_is_a_changed_store() {
 #[test]
 fn a_listener_that_loses_the_filter_is_an_error() {
     let folder = Folder::new();
-    let mut bootstrap = value_of(SHOP);
+    let mut bootstrap = parse_yaml(SHOP);
     let listeners = bootstrap["static_resources"]["listeners"].as_array_mut();
     let listeners = listeners.unwrap();
     listeners.push(listeners[0].clone());
@@ -381,7 +381,7 @@ fn envoy_loads_an_output_whose_name_says_json() {
         let json: Value = serde_json::from_str(&folder.read("out.json")).unwrap();
         assert_eq!(
             json["static_resources"],
-            value_of(&yaml)["static_resources"]
+            parse_yaml(&yaml)["static_resources"]
         );
 
         let mut envoy = std::process::Command::new(testkit::envoy::binary());

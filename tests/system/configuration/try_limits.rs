@@ -6,7 +6,7 @@
 
 use testkit::files::read;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{Envoy, FakeService, Protocol, ask, move_cluster, new_payment};
 
 use super::Cases;
@@ -27,7 +27,7 @@ async fn an_idle_limit_blocks_the_key_of_a_slow_payment_and_gets_a_warning() {
     let file = with_limit(&read("envoy/embedded.yaml"), "per_try_idle_timeout: 1s");
     let service = FakeService::start().await;
     let barrier = service.hold("/payments");
-    let mut bootstrap = value_of(&file);
+    let mut bootstrap = parse_yaml(&file);
     move_cluster(&mut bootstrap, "payments", service.addr());
     let envoy = Envoy::shipped(bootstrap).start().await;
 

@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 use testkit::cli::run_in;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::unusual::{RULES, Service, assert_like_plain_envoy};
 use testkit::{Envoy, Protocol, Wasm, move_cluster};
@@ -66,7 +66,7 @@ fn snippet(options: &[&str]) -> Value {
         module.to_str().unwrap(),
     ];
 
-    value_of(
+    parse_yaml(
         &run_in(scratch.path(), &[&line, options].concat())
             .expect(0, "")
             .out,
@@ -88,7 +88,7 @@ async fn no_case_harms_another_payment_in_a_whole_bootstrap() {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_case_harms_another_payment_in_a_users_bootstrap() {
     let service = Service::start(Protocol::Http1).await;
-    let mut original = value_of(LENIENT_SHOP);
+    let mut original = parse_yaml(LENIENT_SHOP);
     let mut protected = snippet(&["--into", "envoy.yaml"]);
     move_cluster(&mut original, "shop", service.addr());
     move_cluster(&mut protected, "shop", service.addr());

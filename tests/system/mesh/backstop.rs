@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::mesh::{Proxy, Role};
 use testkit::mesh_site::{HOST, Site, payment, resource};
 use testkit::{Protocol, Request, ask, ask_until_decided, eventually, unique_key};
@@ -92,7 +92,7 @@ fn requests() -> Vec<Request> {
 
 /// A gateway with [`RULES`], whose one route takes every request.
 async fn gateway() -> Release {
-    let values = json!({"filter": value_of(RULES), "hosts": [HOST, "internal.example.com"]});
+    let values = json!({"filter": parse_yaml(RULES), "hosts": [HOST, "internal.example.com"]});
     let mut release = Release::install(Role::Gateway, values).await;
 
     let cluster = &mut release.site.cluster;
@@ -292,7 +292,7 @@ fn a_malformed_rule_is_left_to_validate() {
         "key: { from: [ header ] }",
         "key: header",
     ] {
-        let values = value_of(&format!(
+        let values = parse_yaml(&format!(
             "filter: {{ rules: [ {{ name: a, {mistake} }} ] }}"
         ));
         let manifests = render(Role::Gateway, &values);

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use testkit::Protocol;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::mesh::Role;
 use testkit::mesh_site::SERVICE;
 use testkit::unusual::{RULES, Service, assert_like_plain_envoy};
@@ -15,7 +15,7 @@ use crate::release::Release;
 
 /// Installs the chart with the table's rules, in front of the table's service, and sends all cases.
 async fn assert_table(role: Role, mut values: Value) {
-    values["filter"] = value_of(RULES);
+    values["filter"] = parse_yaml(RULES);
     let service = Service::start(Protocol::Http1).await;
     let mut release = Release::install(role, values).await;
     release

@@ -4,7 +4,7 @@
 
 use testkit::cli::run;
 use testkit::exit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use super::{Folder, POSTGRES, REDIS, SHOP, without_writing};
 
@@ -107,7 +107,9 @@ fn the_output_is_the_same_from_any_folder() {
 #[test]
 fn a_bootstrap_in_json_gives_json_that_is_compared_as_well() {
     let folder = Folder::new(&[POSTGRES, "admin: 127.0.0.1:9901", "admin_layer: true"]);
-    folder.0.put("envoy.json", &format!("{:#}", value_of(SHOP)));
+    folder
+        .0
+        .put("envoy.json", &format!("{:#}", parse_yaml(SHOP)));
     folder.edit("idempotency.yaml", "envoy.yaml", "envoy.json");
 
     folder.protect_offline().expect(0, "wrote protected.json");

@@ -23,7 +23,7 @@ use serde_json::Value;
 use testkit::cli::{Ended, command, run_in};
 use testkit::envoy::Builder;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::{Envoy, FakeService, Port, StoreService, move_cluster};
 
@@ -84,7 +84,7 @@ impl Folder {
     }
 
     fn output(&self) -> Value {
-        value_of(&self.text("protected.yaml"))
+        parse_yaml(&self.text("protected.yaml"))
     }
 
     /// The name and the content of each file.
@@ -116,7 +116,7 @@ impl Folder {
         // The test's Envoy doesn't start in this folder.
         let module = self.0.path().join("idempotency.wasm");
         let text = self.text("protected.yaml");
-        let mut bootstrap = value_of(&edit(&text, "idempotency.wasm", module.to_str().unwrap()));
+        let mut bootstrap = parse_yaml(&edit(&text, "idempotency.wasm", module.to_str().unwrap()));
         move_cluster(&mut bootstrap, "shop", service.addr());
 
         Envoy::shipped(bootstrap).native(false)

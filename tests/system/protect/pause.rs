@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{
     FakeService, Protocol, Redis, Request, ask, assert_runs_once, eventually, move_cluster,
     new_payment,
@@ -18,7 +18,7 @@ const SETTINGS: &str = "idempotency.yaml";
 /// A bootstrap that sends `/payments` to the cluster `shop`, and `/refunds` by this action. It also
 /// has the cluster `bank`.
 fn shop_with_refunds(action: &Value) -> Value {
-    let mut bootstrap = value_of(SHOP);
+    let mut bootstrap = parse_yaml(SHOP);
     route_table(&mut bootstrap, 0)["virtual_hosts"][0]["routes"] = json!([
         {"match": {"prefix": "/payments"}, "route": {"cluster": "shop"}},
         {"match": {"prefix": "/refunds"}, "route": action},

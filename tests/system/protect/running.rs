@@ -2,7 +2,7 @@
 //! never have been deployed.
 
 use testkit::cli::Ended;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{
     Envoy, FakeService, Port, Postgres, Protocol, Redis, Request, Response, ask, assert_replayed,
     eventually, exit, new_payment,
@@ -202,7 +202,7 @@ async fn the_envoy_of_another_environment_is_an_error_that_names_offline() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_without_the_filter_is_a_first_deployment() {
     let admin = Port::new();
-    let _envoy = Envoy::shipped(value_of(SHOP))
+    let _envoy = Envoy::shipped(parse_yaml(SHOP))
         .ports(0, admin.number())
         .start()
         .await;

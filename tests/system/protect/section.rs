@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use testkit::exit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use super::{Folder, POSTGRES, REDIS, SHOP, without_writing};
 
@@ -211,7 +211,7 @@ fn an_admin_interface_of_the_user_stays_as_it_is() {
         .protect_offline()
         .expect(0, "envoy.admin has no effect");
 
-    assert_eq!(folder.output()["admin"], value_of(OWN_ADMIN)["admin"]);
+    assert_eq!(folder.output()["admin"], parse_yaml(OWN_ADMIN)["admin"]);
 }
 
 #[test]

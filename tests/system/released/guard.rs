@@ -4,7 +4,7 @@ use std::process::Command;
 
 use testkit::Envoy;
 use testkit::cli::Cli;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::retrying_shop::{Guards, Module, RetryingShop};
 use testkit::scratch::Scratch;
 
@@ -43,7 +43,7 @@ async fn no_retry_runs_a_payment_twice_with_the_module_of_0_5_0() {
             String::from_utf8_lossy(&output.stderr)
         );
 
-        let protected = value_of(&String::from_utf8(output.stdout).unwrap());
+        let protected = parse_yaml(&String::from_utf8(output.stdout).unwrap());
         let envoy = Envoy::shipped(protected)
             .native(false)
             .workers(1)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use testkit::files::project;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::*;
 
 use crate::build::{Build, VERSIONS};
@@ -146,7 +146,7 @@ async fn a_regenerated_bootstrap_keeps_the_store_keys_and_fingerprints() {
         let service = FakeService::start().await;
 
         let legacy = read_bootstrap(&protected_bootstrap(version).await);
-        let regenerated = value_of(&generate(Build::Today, version));
+        let regenerated = parse_yaml(&generate(Build::Today, version));
         let (before, after) = tokio::join!(
             start_on_redis(legacy, &redis, &service),
             start_on_redis(regenerated, &redis, &service),

@@ -8,7 +8,7 @@ use std::process::Command;
 
 use testkit::Protocol;
 use testkit::cli::Running;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::unusual::{RULES, Service, assert_like_plain_envoy};
 
@@ -49,5 +49,5 @@ async fn no_case_harms_another_payment() {
     assert!(arguments.contains("--concurrency\x001\0"), "{arguments}");
 
     let bootstrap = std::fs::read_to_string(running.folder().unwrap().join("envoy.yaml")).unwrap();
-    assert_like_plain_envoy(running.addr, value_of(&bootstrap), &service).await;
+    assert_like_plain_envoy(running.addr, parse_yaml(&bootstrap), &service).await;
 }

@@ -231,7 +231,7 @@ async fn a_request_on_a_listener_that_lds_has_replaced_holds_the_drain() {
 pub async fn start_shop(workplace: &Workplace, source: &str) -> Proxy {
     let file = workplace.protect(source, &Design::default().rules(), &[]);
 
-    Proxy::start_by_manual(workplace.path(), &file.text).await
+    Proxy::start_as_documented(workplace.path(), &file.text).await
 }
 
 /// Like `start_shop`, for the default design with the native module.
@@ -245,7 +245,7 @@ pub async fn start_native_shop(workplace: &Workplace) -> Proxy {
     let file = workplace.protect(&design.source(), &rules, &[&flag]).text;
     let socket = workplace.path().join("execute.sock");
     let file = file.replace("/tmp/idempotency-execute.sock", socket.to_str().unwrap());
-    Proxy::start_by_manual(workplace.path(), &file).await
+    Proxy::start_as_documented(workplace.path(), &file).await
 }
 
 /// Joins the unit's `ExecStop` lines to one script. As in systemd, it goes on after a failure.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use testkit::cli;
 use testkit::exit;
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{Client, FakeService, PATIENCE, Port, Protocol, Reply, Request, unique_key};
 
 use super::design::Design;
@@ -182,7 +182,7 @@ async fn a_stat_prefix_that_an_open_listener_shares_is_named() {
 #[tokio::test]
 async fn the_embedded_store_gets_a_warning() {
     let embedded = read("envoy/embedded.yaml").replace("dist/idempotency.wasm", "idempotency.wasm");
-    let shop = DrainFixture::start(|file| *file = value_of(&embedded)).await;
+    let shop = DrainFixture::start(|file| *file = parse_yaml(&embedded)).await;
 
     shop.drain(&[], 0, "retries of earlier requests will run again")
         .await;
@@ -237,10 +237,10 @@ async fn an_envoy_without_the_filter_is_drained_if_its_listener_is_marked() {
     let without_filter = Design::default().source();
 
     let source = without_filter.replace("INBOUND", "UNSPECIFIED");
-    let unmarked = DrainFixture::start(|file| *file = value_of(&source)).await;
+    let unmarked = DrainFixture::start(|file| *file = parse_yaml(&source)).await;
     unmarked.assert_refused("ingress is not INBOUND").await;
 
-    let marked = DrainFixture::start(|file| *file = value_of(&without_filter)).await;
+    let marked = DrainFixture::start(|file| *file = parse_yaml(&without_filter)).await;
     marked
         .drain(&["--stop", "--json"], 0, "\"stopped\": true")
         .await;

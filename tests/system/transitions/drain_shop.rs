@@ -8,7 +8,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use testkit::exit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{Protocol, Request, Response, eventually, send_once};
 
 use super::design::Design;
@@ -33,7 +33,7 @@ impl DrainFixture {
         let workplace = Workplace::start(&Recording::start()).await;
         let design = Design::default();
         let protected = workplace.protect(&design.source(), &design.rules(), &[]);
-        let mut file = value_of(&protected.text);
+        let mut file = parse_yaml(&protected.text);
         change(&mut file);
 
         let file = file.to_string();

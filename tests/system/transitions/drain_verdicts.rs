@@ -32,7 +32,7 @@ async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
     let design = Design::default();
     let unmarked = edit(&design.source(), "    traffic_direction: INBOUND\n", "");
     let file = workplace.protect(&unmarked, &design.rules(), &[]);
-    let proxy = Proxy::start_by_manual(workplace.path(), &file.text).await;
+    let proxy = Proxy::start_as_documented(workplace.path(), &file.text).await;
     let mut shop = DrainFixture { workplace, proxy };
 
     let barrier = call_ledger_through_envoy(&shop);

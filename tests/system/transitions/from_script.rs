@@ -121,8 +121,8 @@ async fn no_payment_runs_twice_while_two_envoys_move_to_protect() {
     let user = User::from_recording(&recording).await;
     let (folder, legacy) = (user.workplace.path(), user.file("protected.yaml"));
     let mut proxies: [Proxy; 2] = tokio::join!(
-        Proxy::start_by_manual(folder, &legacy),
-        Proxy::start_by_manual(folder, &legacy),
+        Proxy::start_as_documented(folder, &legacy),
+        Proxy::start_as_documented(folder, &legacy),
     )
     .into();
     let addresses = proxies.each_ref().map(Proxy::addr);

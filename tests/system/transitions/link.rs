@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use testkit::files::{files, read};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{Protocol, send_once};
 
 use super::design::Design;
@@ -21,13 +21,13 @@ fn our_layer() -> Value {
 }
 
 fn layers(file: &str) -> Value {
-    value_of(file)["layered_runtime"]["layers"].take()
+    parse_yaml(file)["layered_runtime"]["layers"].take()
 }
 
 /// Fails Envoy's health check, which drains every listener. Ten payments must then run, and the
 /// Redis proxy must have closed no connection.
 async fn assert_link_stays_open(workplace: &Workplace, file: &str) {
-    let proxy = Proxy::start_by_manual(workplace.path(), file).await;
+    let proxy = Proxy::start_as_documented(workplace.path(), file).await;
     proxy.admin("POST", "/healthcheck/fail").await.unwrap();
 
     for _ in 0..10 {
@@ -70,7 +70,7 @@ async fn the_admin_interface_can_modify_the_runtime_only_if_it_could_before() {
         let protected = workplace.protect(&source, &design.rules(), &[]);
 
         for file in [&source, &protected.text] {
-            let proxy = Proxy::start_by_manual(workplace.path(), file).await;
+            let proxy = Proxy::start_as_documented(workplace.path(), file).await;
             let answer = proxy.admin("POST", "/runtime_modify?shop.open=1").await;
             assert_eq!(answer.is_some(), has_admin_layer, "{file}");
         }
@@ -99,7 +99,7 @@ async fn our_layer_goes_in_front_of_the_users_own_in_yaml_and_in_json() {
     ] {
         let yaml = format!("{}layered_runtime: {runtime}\n", design.source());
 
-        for source in [format!("{:#}", value_of(&yaml)), yaml] {
+        for source in [format!("{:#}", parse_yaml(&yaml)), yaml] {
             let file = workplace.protect(&source, &design.rules(), &[]);
             assert_eq!(layers(&file.text), expected, "{source}");
             assert!(file.messages.contains(KEY), "{}", file.messages);

@@ -9,7 +9,7 @@
 use serde_json::{Value, json};
 use testkit::cli::run_in;
 use testkit::envoy::config::cluster;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::{
     Client, Envoy, FakeService, Protocol, Wasm, ask, new_payment, refusal, replace_text,
@@ -53,7 +53,7 @@ impl Services {
         for listener in listeners {
             line.extend(["--listener", listener["name"].as_str().unwrap()]);
         }
-        value_of(&run_in(scratch.path(), &line).expect(0, "").out)
+        parse_yaml(&run_in(scratch.path(), &line).expect(0, "").out)
     }
 
     /// The output of `--into` for one listener, `ingress`, with these routes.

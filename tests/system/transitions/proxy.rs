@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::envoy::binary;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{
     PATIENCE, Port, Process, Protocol, Request, START_PATIENCE, eventually, native, poll_until,
     send_once,
@@ -54,15 +54,14 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts an Envoy that takes every kind of delivery.
+    /// Starts an Envoy that can get a new configuration by LDS, a hot restart or a drain.
     pub async fn start(folder: &Path, file: &str, resources: Resources) -> Self {
         let flags = shlex::split(FLAGS_FOR_TRANSITIONS).unwrap();
 
         Self::start_with(folder, file, resources, flags).await
     }
 
-    /// Starts an Envoy with the flags of the manual's drain.
-    pub async fn start_by_manual(folder: &Path, file: &str) -> Self {
+    pub async fn start_as_documented(folder: &Path, file: &str) -> Self {
         Self::start_with(folder, file, Resources::Static, manual::envoy_flags()).await
     }
 
@@ -175,7 +174,7 @@ impl Proxy {
         let parent = self.process.replace(child).unwrap();
 
         poll_until(START_PATIENCE, "the new Envoy serves", async || {
-            let info = value_of(&self.admin("GET", "/server_info").await?);
+            let info = parse_yaml(&self.admin("GET", "/server_info").await?);
             let is_new = info["command_line_options"]["restart_epoch"] == self.epoch;
             (is_new && info["state"] == "LIVE").then_some(())
         })
@@ -278,9 +277,9 @@ impl Proxy {
         (response.status == 200).then(|| response.text())
     }
 
-    /// Reads a file, and gives its listeners and its admin interface the ports of this Envoy.
+    /// Parses a configuration, and gives its listeners and its admin interface the ports of this Envoy.
     fn load(&mut self, file: &str) {
-        self.bootstrap = value_of(file);
+        self.bootstrap = parse_yaml(file);
         if !self.has_admin_socket() {
             self.bootstrap["admin"]["address"]["socket_address"]["port_value"] =
                 json!(self.admin.number());
@@ -300,7 +299,7 @@ impl Proxy {
 
     fn spawn(&mut self) -> Process {
         self.starts += 1;
-        fs::create_dir(self.start_folder()).unwrap();
+        fs::create_dir(self.working_folder()).unwrap();
 
         let mut command = Command::new(binary());
         command
@@ -327,7 +326,7 @@ impl Proxy {
             command.arg(self.base_id_file());
         }
 
-        Process::start(command, self.start_folder().join("envoy.log"))
+        Process::start(command, self.working_folder().join("envoy.log"))
     }
 
     /// Writes the file for the next process. Dynamic resources go into files of their own.
@@ -348,7 +347,7 @@ impl Proxy {
             });
         }
 
-        let path = self.start_folder().join("envoy.json");
+        let path = self.working_folder().join("envoy.json");
         fs::write(&path, bootstrap.to_string()).unwrap();
         path
     }
@@ -361,16 +360,16 @@ impl Proxy {
         }
 
         // Envoy watches for a file that is moved into place.
-        let draft = self.start_folder().join("draft");
+        let draft = self.working_folder().join("draft");
         let (_, name) = kind.rsplit_once('.').unwrap();
-        let path = self.start_folder().join(format!("{name}.json"));
+        let path = self.working_folder().join(format!("{name}.json"));
         fs::write(&draft, json!({"resources": resources}).to_string()).unwrap();
         fs::rename(draft, &path).unwrap();
         path
     }
 
     /// Each process has its own files, so that the old one of a hot restart sees no update.
-    fn start_folder(&self) -> PathBuf {
+    fn working_folder(&self) -> PathBuf {
         self.files.path().join(self.starts.to_string())
     }
 

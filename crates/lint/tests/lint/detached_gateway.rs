@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use testkit::manifests::{READER, buffer, edit, plugin, policy, resource};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::read;
 use crate::unprotected::INGRESS;
@@ -70,7 +70,7 @@ fn mark() -> Value {
 }
 
 fn example() -> Value {
-    value_of(&read("envoy/detached.yaml"))
+    parse_yaml(&read("envoy/detached.yaml"))
 }
 
 /// The filter's configuration. The first table gives `execute_cluster`, and the others
@@ -89,10 +89,10 @@ fn configuration(tables: &[&str]) -> String {
     }
     config["body_from"] = json!("reader");
     config["store"] = json!({ "shared_data": {} });
-    config["defaults"] = value_of(
+    config["defaults"] = parse_yaml(
         "{ scope: [{ header: a }], on_abandoned: retain, execution: detached, execute_timeout: 3s }",
     );
-    config["rules"] = value_of("[{ name: pay, match: { path: { prefix: /pay } } }]");
+    config["rules"] = parse_yaml("[{ name: pay, match: { path: { prefix: /pay } } }]");
     config.to_string()
 }
 

@@ -4,7 +4,7 @@
 //! used. The tests break only the second one.
 
 use serde_json::{Value, json};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::harness::Cases;
 use crate::read;
@@ -24,7 +24,7 @@ impl Bootstrap {
     /// The clients' filter chain has this name. The first execution listener is for the chain `a`,
     /// and the second for `b`.
     fn new(chain: Option<&str>) -> Self {
-        let mut rest = value_of(&read("envoy/embedded.yaml"));
+        let mut rest = parse_yaml(&read("envoy/embedded.yaml"));
         let resources = &mut rest["static_resources"];
 
         let main = &mut resources["listeners"][0];
@@ -32,7 +32,7 @@ impl Bootstrap {
             main["filter_chains"][0]["name"] = json!(name);
         }
         let plugin = main.pointer_mut(&format!("{MANAGER}{PLUGIN}")).unwrap();
-        let mut config = value_of(plugin.as_str().unwrap());
+        let mut config = parse_yaml(plugin.as_str().unwrap());
         config["execute_if"] = conditions("a");
         config["execute_else"] =
             json!([{ "execute_cluster": "second", "execute_if": conditions("b") }]);

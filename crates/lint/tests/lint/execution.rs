@@ -7,7 +7,7 @@
 
 use serde_json::{Value, json};
 use testkit::deep_merge;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::harness::Cases;
 use crate::read;
@@ -24,7 +24,7 @@ struct Bootstrap(Value);
 
 impl Bootstrap {
     fn new() -> Self {
-        Self(value_of(
+        Self(parse_yaml(
             &read("envoy/embedded.yaml").replace(r#""prefix": "/" }"#, r#""prefix": "/pay" }"#),
         ))
     }
@@ -39,7 +39,7 @@ impl Bootstrap {
     }
 
     fn merge(self, managers: &[&str], path: &str, yaml: &str) -> Self {
-        self.edit(managers, path, |part| deep_merge(part, &value_of(yaml)))
+        self.edit(managers, path, |part| deep_merge(part, &parse_yaml(yaml)))
     }
 
     /// Merges these settings into the route of both managers.
@@ -54,14 +54,14 @@ impl Bootstrap {
     /// Puts a new route in front of the others.
     fn first_route(self, managers: &[&str], yaml: &str) -> Self {
         self.edit(managers, "/route_config/virtual_hosts/0/routes", |routes| {
-            routes.as_array_mut().unwrap().insert(0, value_of(yaml));
+            routes.as_array_mut().unwrap().insert(0, parse_yaml(yaml));
         })
     }
 
     /// Adds a filter named `own` at this index. At 0 it is in front of the idempotency filter. At 1
     /// it is behind that, or behind `execution_report` in the execution listener.
     fn filter(self, managers: &[&str], place: usize, kind: &str, yaml: &str) -> Self {
-        let mut config = value_of(yaml);
+        let mut config = parse_yaml(yaml);
         config["@type"] = json!(format!(
             "type.googleapis.com/envoy.extensions.filters.http.{kind}"
         ));
@@ -518,7 +518,7 @@ fn a_client_steers_envoy_neither_to_the_filters_clusters_nor_into_retries() {
     // `cluster_header` lets a client name any cluster, also that of the executions or of Redis.
     let mirror = "{ match: { prefix: /x }, route: { cluster: payments, request_mirror_policies: [{ cluster_header: x-to }] } }";
     let by_header = |base: Bootstrap| base.first_route(&[MAIN, EXECUTION], mirror);
-    let on_redis = Bootstrap(value_of(
+    let on_redis = Bootstrap(parse_yaml(
         &read("envoy/redis.yaml").replace(r#""prefix": "/" }"#, r#""prefix": "/pay" }"#),
     ));
 
@@ -640,7 +640,7 @@ fn tables_from_a_control_plane_cannot_be_compared() {
 
     let from_server = |manager: &mut Value| {
         manager.as_object_mut().unwrap().remove("route_config");
-        manager["rds"] = value_of("{ route_config_name: public, config_source: { ads: {} } }");
+        manager["rds"] = parse_yaml("{ route_config_name: public, config_source: { ads: {} } }");
     };
     cases.add(
         plain().edit(&[MAIN], "", from_server),

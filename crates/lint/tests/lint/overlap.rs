@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 use testkit::deep_merge;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::harness::Cases;
 use crate::read;
@@ -19,7 +19,7 @@ const YES: &[&str] = &["error/route-retries 5xx"];
 
 /// `envoy/embedded.yaml` with these inline rules and virtual hosts.
 fn file(rules: &[Value], hosts: &[Value]) -> String {
-    let mut file = value_of(&read("envoy/embedded.yaml"));
+    let mut file = parse_yaml(&read("envoy/embedded.yaml"));
     let manager = file.pointer_mut(MANAGER).unwrap();
     let plugin = json!({"store": {"shared_data": {}}, "defaults": {"scope": [{"header": "a"}]}, "rules": rules});
     manager["http_filters"][0]["typed_config"]["config"]["configuration"]["value"] =

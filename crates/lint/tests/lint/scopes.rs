@@ -9,7 +9,7 @@ use idempotency_lint::run_warnings;
 use idempotency_manifest::File;
 use testkit::exit;
 use testkit::files::files;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::harness::Check;
 use crate::shop::{HTTP, MinimalBootstrap};
@@ -490,7 +490,7 @@ fn run_on_a_public_address_without_a_trusted_proxy_gets_a_warning() {
 fn run_itself_warns_by_the_address_and_the_proxy_in_use() {
     const RULES: &str =
         "store: { shared_data: {} }\nrules: [{ name: p, scope: [{ header: x-user }] }]";
-    let config = idempotency::config::load(value_of(RULES).to_string().as_bytes()).unwrap();
+    let config = idempotency::config::load(parse_yaml(RULES).to_string().as_bytes()).unwrap();
     let proxy = Trust::LoopbackAnd(vec!["127.0.0.2/32".parse().unwrap()]);
     let accepted = "# validate --allow scope-forgeable";
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::harness::Check;
 use crate::{Scratch, read};
@@ -15,7 +15,7 @@ pub struct MinimalBootstrap(pub Value);
 
 impl MinimalBootstrap {
     pub fn new() -> Self {
-        Self(value_of(&read("envoy/minimal.yaml")))
+        Self(parse_yaml(&read("envoy/minimal.yaml")))
     }
 
     /// The bootstrap with a filter named `front` before ours. `fields` is YAML without its braces.
@@ -24,7 +24,7 @@ impl MinimalBootstrap {
     }
 
     pub fn with_first_filter(mut self, name: &str, kind: &str, fields: &str) -> Self {
-        let mut config = value_of(&format!("{{ {fields} }}"));
+        let mut config = parse_yaml(&format!("{{ {fields} }}"));
         config["@type"] = json!(format!("{HTTP}.{kind}"));
 
         let filters = self.0.pointer_mut(&format!("{MANAGER}/http_filters"));
@@ -36,7 +36,7 @@ impl MinimalBootstrap {
     /// Sets the field `name` at the JSON pointer `parent` of the connection manager.
     pub fn set(mut self, parent: &str, name: &str, yaml: &str) -> Self {
         let parent = self.0.pointer_mut(&format!("{MANAGER}{parent}")).unwrap();
-        parent[name] = value_of(&format!("value: {yaml}"))["value"].take();
+        parent[name] = parse_yaml(&format!("value: {yaml}"))["value"].take();
         self
     }
 

@@ -23,7 +23,7 @@ pub enum HeaderOrigin<'m> {
         filter: &'m str,
         gap: Gap,
     },
-    /// This filter or setting copies a client's header into it, so removing its own is no help.
+    /// This filter or setting fills it from another header of the client, so removing it doesn't help.
     Copied(&'m str),
     /// That is up to these filters, whose code or server the files don't show.
     Unseen(Vec<&'m str>),
@@ -31,7 +31,7 @@ pub enum HeaderOrigin<'m> {
 }
 
 /// What a request passes before it reaches the idempotency filter.
-pub struct WayToFilter<'m> {
+pub struct PrecedingFilters<'m> {
     site: Site<'m>,
     tables: Vec<Placed>,
     in_front: Vec<Effects<'m>>,
@@ -52,7 +52,7 @@ impl Reader {
     }
 }
 
-impl<'m> WayToFilter<'m> {
+impl<'m> PrecedingFilters<'m> {
     pub fn new(site: Site<'m>) -> Self {
         Self {
             site,
@@ -165,7 +165,7 @@ impl<'m> WayToFilter<'m> {
                 .contains(&manager.client_certificate_details().value);
         }
 
-        // Behind a balancer whose address is internal, each client is. And without the peer's
+        // Behind a balancer with an internal address, all clients count as internal. And without the peer's
         // address, Envoy believes an internal one in x-forwarded-for.
         if self.is_internal_only(header) && !manager.has_internal_callers() {
             return true;

@@ -41,7 +41,7 @@ pub use self::detours::are_detours_harmless;
 pub use self::difference::{Difference, Verdict};
 pub use self::effects::{Area, Change, Effects};
 pub use self::gap::Gap;
-pub use self::header_origin::{HeaderOrigin, WayToFilter};
+pub use self::header_origin::{HeaderOrigin, PrecedingFilters};
 pub use self::mesh::unknown_commands;
 pub use self::rate_limit::is_movable_limit;
 use self::reader::{Reader, Side};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency_sql_store::{Backend, ErrorKind, Key, Location, NoteRow, Page};
+use idempotency_sql_store::{Backend, ErrorKind, HistoryRow, Key, Location, Page};
 
 use super::{HistoryStore, TIMEOUT};
 use crate::error::Error;
@@ -10,7 +10,7 @@ use crate::error::Error;
 pub struct Row {
     backend: Box<dyn Backend>,
     key_prefix: String,
-    latest: Option<NoteRow>,
+    latest: Option<HistoryRow>,
 }
 
 impl Row {
@@ -25,7 +25,7 @@ impl Row {
 
 impl HistoryStore for Row {
     fn read(&mut self) -> Result<(Vec<u8>, u64), Error> {
-        let row = self.latest.insert(NoteRow::read(&mut *self.backend)?);
+        let row = self.latest.insert(HistoryRow::read(&mut *self.backend)?);
         Ok((std::mem::take(&mut row.content), row.now.as_millis()))
     }
 

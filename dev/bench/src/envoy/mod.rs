@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use testkit::configuration::blocks::{SkipList, Skipping, Uncovered};
 use testkit::envoy::Builder;
 use testkit::envoy::config::{cluster, repository};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{
     Envoy, FilterSpec, ListenerSpec, Pace, RedisServer, Wasm, native, with_direct_link,
     with_execution, with_link,
@@ -240,7 +240,7 @@ pub fn listener(variant: &Variant, redis: SocketAddr) -> ListenerSpec {
                     filter: filter.to_json(),
                     list: SkipList::Plain(all_but_other()),
                 };
-                listener.filters_before = vec![value_of(&skipping.to_string())];
+                listener.filters_before = vec![parse_yaml(&skipping.to_string())];
             } else {
                 listener
                     .filters_before

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::files::{files, read};
-use crate::merge::value_of;
+use crate::merge::parse_yaml;
 
 pub const FOLDER: &str = "tests/system/configuration/into/meaning";
 
@@ -130,5 +130,5 @@ pub fn load<T: DeserializeOwned>(path: &str) -> T {
         .replace("$HTTP.", "$EXT.filters.http.")
         .replace("$EXT.", "type.googleapis.com/envoy.extensions.");
 
-    serde_json::from_value(value_of(&text)).unwrap_or_else(|error| panic!("{path}: {error}"))
+    serde_json::from_value(parse_yaml(&text)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }

@@ -11,7 +11,7 @@ use super::case::{FOLDER, load};
 use super::scenario::Scenario;
 use super::services::Services;
 use crate::cli::Cli;
-use crate::merge::value_of;
+use crate::merge::parse_yaml;
 use crate::scratch::Scratch;
 use crate::{Port, Tls};
 
@@ -99,7 +99,7 @@ impl SharedFixture {
         let output = command.output().unwrap();
         let messages = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{messages}");
-        value_of(&String::from_utf8(output.stdout).unwrap())
+        parse_yaml(&String::from_utf8(output.stdout).unwrap())
     }
 
     /// Replaces the placeholders that `base.yaml` explains.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::configuration::blocks::{Plugin, Vm, WasmFilter};
 use crate::merge::deep_merge;
-use crate::merge::value_of;
+use crate::merge::parse_yaml;
 use crate::provided::built;
 
 pub const DEFAULT_ACCESS_LOG: &str =
@@ -167,7 +167,7 @@ impl FilterSpec {
             json!({"@type": "type.googleapis.com/google.protobuf.StringValue", "value": text})
         };
 
-        let mut filter = value_of(&WasmFilter::new(Vm::default(), Plugin::new("{}")).to_string());
+        let mut filter = parse_yaml(&WasmFilter::new(Vm::default(), Plugin::new("{}")).to_string());
         filter["name"] = json!(self.name);
         let plugin = &mut filter["typed_config"]["config"];
         let own = json!({
@@ -299,7 +299,7 @@ pub fn lua(script: &str) -> Value {
 
 /// The Lua filter with which the Wasm module replays gRPC messages.
 pub fn grpc_lua() -> Value {
-    value_of(&crate::configuration::lua_filter())
+    parse_yaml(&crate::configuration::lua_filter())
 }
 
 /// A static cluster of one endpoint.

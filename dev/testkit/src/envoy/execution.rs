@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::configuration::blocks::{Execution, Service, Socket};
 use crate::envoy::Builder;
-use crate::merge::value_of;
+use crate::merge::parse_yaml;
 
 /// The route table that the tests' listeners have by default.
 pub fn default_routes() -> Vec<Value> {
@@ -20,7 +20,7 @@ pub fn with_execution(builder: Builder, routes: &[Value]) -> Builder {
 pub fn with_direct_execution(builder: Builder) -> Builder {
     let mut service = Service::new(Socket::local(0));
     service.removes_internal_mark = true;
-    let cluster = value_of(&service.to_string());
+    let cluster = parse_yaml(&service.to_string());
     builder.cluster_patch(
         json!({"typed_extension_protocol_options": cluster["typed_extension_protocol_options"]}),
     )
@@ -43,12 +43,12 @@ pub fn with_changed_execution(
 }
 
 pub fn execution_cluster() -> Value {
-    value_of(&Execution::default().cluster().to_string())
+    parse_yaml(&Execution::default().cluster().to_string())
 }
 
 /// Inserts `filters` between the outcome-reporting filter and the router. Access logging is off because tests read the log.
 pub fn execution_listener(routes: &[Value], filters: Value) -> Value {
-    let mut listener = value_of(&Execution::default().to_string());
+    let mut listener = parse_yaml(&Execution::default().to_string());
     let manager = &mut listener["filter_chains"][0]["filters"][0]["typed_config"];
     manager["access_log"] = json!([]);
     manager["route_config"]["virtual_hosts"] =

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::configuration::blocks::{Link, Nodes, Platform, Topology};
 use crate::envoy::Builder;
-use crate::merge::{deep_merge, value_of};
+use crate::merge::{deep_merge, parse_yaml};
 
 /// The store's total timeout and `redis_proxy`'s per-command timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub fn with_changed_link(
 
 /// Adds a link that connects directly to Redis, without `redis_proxy`.
 pub fn with_direct_link(builder: Builder, name: &str, redis: SocketAddr) -> Builder {
-    let mut cluster = value_of(&link(Topology::Single, &[redis]).cluster().to_string());
+    let mut cluster = parse_yaml(&link(Topology::Single, &[redis]).cluster().to_string());
     cluster["name"] = json!(name);
     cluster["load_assignment"]["cluster_name"] = json!(name);
     cluster["load_assignment"]["endpoints"] = crate::envoy::config::endpoints(&[redis]);
@@ -94,7 +94,7 @@ fn with_parts(mut builder: Builder, link: &Link, change: impl Fn(&str, &mut Valu
         ("link_cluster", link.cluster().to_string()),
         ("redis_cluster", link.redis_cluster().to_string()),
     ] {
-        let mut part = value_of(&text);
+        let mut part = parse_yaml(&text);
         change(name, &mut part);
         builder = match name {
             "proxy" => builder.extra_listener(part),
@@ -106,7 +106,7 @@ fn with_parts(mut builder: Builder, link: &Link, change: impl Fn(&str, &mut Valu
 
 /// The link's `redis_proxy` on a port, so that a test can send it what the filter would.
 pub fn proxy_on_port(port: u16) -> Value {
-    let mut listener = value_of(&link(Topology::Single, &[]).listener().to_string());
+    let mut listener = parse_yaml(&link(Topology::Single, &[]).listener().to_string());
     let address = json!({"socket_address": {"address": "127.0.0.1", "port_value": port}});
     deep_merge(
         &mut listener,

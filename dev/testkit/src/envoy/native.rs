@@ -9,7 +9,7 @@ use crate::configuration::blocks::{
     Execution, ExecutionAddress, NativeFilter, NativeModule, Plugin, Scalar,
 };
 use crate::envoy::config::grpc_lua;
-use crate::merge::value_of;
+use crate::merge::parse_yaml;
 use crate::provided::built;
 
 /// The variable by which Envoy finds a native module.
@@ -38,7 +38,7 @@ pub fn folder() -> PathBuf {
 /// listener listens.
 pub fn convert(part: &mut Value, redis: Option<&str>, socket: &Path) {
     let address = ExecutionAddress::Pipe(Scalar::from_path(socket));
-    let listener = value_of(
+    let listener = parse_yaml(
         &Execution {
             address,
             ..Execution::default()
@@ -104,7 +104,7 @@ fn is_body_reader(filter: &Value) -> bool {
 
 /// The filter that copies the claims of `jwt_authn` to where the native module can read them.
 pub fn claims_filter() -> Value {
-    value_of(include_str!("claims_filter.yaml"))
+    parse_yaml(include_str!("claims_filter.yaml"))
 }
 
 /// The URL of the Redis that the link of this configuration leads to.
@@ -130,7 +130,7 @@ fn filter(wasm: &Value, redis: Option<&str>) -> Value {
         module: NativeModule::SearchPath,
         plugin: Plugin::new("{}"),
     };
-    let mut filter = value_of(&native.to_string());
+    let mut filter = parse_yaml(&native.to_string());
     filter["name"] = wasm["name"].clone();
 
     let plugin = &wasm["typed_config"]["config"];
@@ -180,7 +180,7 @@ mod tests {
             .filter_map(|block| block.strip_prefix("yaml\n"));
         let shown: Vec<Value> = blocks
             .filter(|block| block.contains("set_filter_state"))
-            .map(value_of)
+            .map(parse_yaml)
             .collect();
         assert_eq!(shown, [claims_filter()]);
     }

@@ -153,7 +153,7 @@ pub fn mark(key: &str, nth: usize, variant: u8) -> String {
     format!("{key}#{nth}/{variant}")
 }
 
-pub fn made_body(mark: &str, length: usize) -> Vec<u8> {
+pub fn repeated_to_length(mark: &str, length: usize) -> Vec<u8> {
     mark.bytes().chain(*b"\n").cycle().take(length).collect()
 }
 
@@ -176,7 +176,7 @@ impl Body {
         if let Some((line, (key, nth, variant))) =
             line.and_then(|line| Some((line, parse_mark(line)?)))
             && header == Some(line)
-            && made_body(line, bytes.len()) == bytes
+            && repeated_to_length(line, bytes.len()) == bytes
         {
             return Body::Made {
                 key,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::audit::{Kind, Licence, audit};
 use super::history::{
     Answer, Body, Execution, Fault, Got, Happened, History, KeyHistory, Life, Millis, Rest, Rule,
-    Scenario, Try, made_body, mark,
+    Scenario, Try, mark, repeated_to_length,
 };
 use crate::Store;
 
@@ -355,7 +355,7 @@ fn audit_finds_answers_that_do_not_belong_to_the_key() {
 
 #[test]
 fn a_body_that_mixes_two_runs_is_detected() {
-    let one = made_body(&mark(KEY, 1, 0), 100);
+    let one = repeated_to_length(&mark(KEY, 1, 0), 100);
     let header = mark(KEY, 1, 0);
     assert_eq!(
         Body::read(&one, Some(&header)),
@@ -369,7 +369,7 @@ fn a_body_that_mixes_two_runs_is_detected() {
 
     let other = mark("chaos-0-0-1", 1, 0);
     let mut mixed = one.clone();
-    mixed.extend(made_body(&other, 100));
+    mixed.extend(repeated_to_length(&other, 100));
     for (bytes, header) in [
         (mixed.as_slice(), Some(header.as_str())),
         (one.as_slice(), Some(other.as_str())),

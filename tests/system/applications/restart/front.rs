@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::cli::{Ended, Running, run_in};
 use testkit::files::{payment_rules, read, sample_bootstrap, yaml_after};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{Envoy, Port, Protocol, Redis, Request, Response, Wasm, deep_merge, send_once};
 
 use crate::restart::page;
@@ -125,9 +125,9 @@ pub fn payment(key: &str) -> Request {
 
 /// Returns the guide's `envoy.yaml`, with these instances and the advised `idle_timeout` in its cluster `shop`.
 pub fn guides_file(instances: &[SocketAddr]) -> Value {
-    let mut source = value_of(&sample_bootstrap());
+    let mut source = parse_yaml(&sample_bootstrap());
     let idle_timeout = yaml_after("docs/reference/limits.md", "closes an idle connection");
-    deep_merge(shop_cluster(&mut source), &value_of(&idle_timeout));
+    deep_merge(shop_cluster(&mut source), &parse_yaml(&idle_timeout));
 
     let endpoints = &mut shop_cluster(&mut source)["load_assignment"]["endpoints"][0];
     let sample = endpoints["lb_endpoints"][0].take();
@@ -145,7 +145,7 @@ pub fn guides_file(instances: &[SocketAddr]) -> Value {
 /// Returns the guide's `envoy.yaml` with the page's admin layer.
 pub fn pausable_file(service: SocketAddr) -> Value {
     let mut source = guides_file(&[service]);
-    deep_merge(&mut source, &value_of(&page::block("admin-layer")));
+    deep_merge(&mut source, &parse_yaml(&page::block("admin-layer")));
     source
 }
 
@@ -155,7 +155,7 @@ pub fn shop_cluster(source: &mut Value) -> &mut Value {
 
 /// Returns the rule for payments. They wait for the service only if the patch says so.
 fn patched_rule(patch: &Value) -> Value {
-    let mut rule = value_of(&payment_rules())["rules"][0].take();
+    let mut rule = parse_yaml(&payment_rules())["rules"][0].take();
     rule.as_object_mut().unwrap().remove("wait_for_service");
     deep_merge(&mut rule, patch);
     rule
@@ -175,5 +175,5 @@ fn protect(folder: &Path, source: &Value, rule_patch: &Value, redis: SocketAddr)
     std::fs::write(folder.join("idempotency.yaml"), settings.to_string()).unwrap();
     run_in(folder, &["protect"]).expect(0, "");
 
-    value_of(&read(folder.join("protected.json")))
+    parse_yaml(&read(folder.join("protected.json")))
 }

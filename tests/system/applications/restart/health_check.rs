@@ -3,7 +3,7 @@
 use serde_json::json;
 use testkit::deep_merge;
 use testkit::eventually;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::application::Application;
 use crate::command::replaced;
@@ -39,7 +39,7 @@ async fn assert_health(service: &Application, passing_check: &str, failing_check
     for (name, check) in [("passing", passing_check), ("failing", failing_check)] {
         let mut cluster = shop_cluster(&mut source).clone();
         cluster["name"] = json!(name);
-        deep_merge(&mut cluster, &value_of(check));
+        deep_merge(&mut cluster, &parse_yaml(check));
         source["static_resources"]["clusters"]
             .as_array_mut()
             .unwrap()

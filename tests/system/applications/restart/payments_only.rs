@@ -6,7 +6,7 @@ use testkit::{Request, eventually};
 
 use crate::restart::front::{Front, pausable_file, payment};
 use crate::restart::shop::{Server, Shop};
-use crate::restart::site::{ProtectedShop, begin_held};
+use crate::restart::site::{ProtectedShop, start_held_request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_run_other_requests_pass() {
@@ -69,14 +69,14 @@ async fn assert_only_payments_pause(mut site: ProtectedShop, cluster_option: &st
     let hasty = format!("{cluster_option} --payments-only --timeout 1");
 
     // The script waits for a running payment.
-    let running = begin_held(&site.front, &site.shop, payment).await;
+    let running = start_held_request(&site.front, &site.shop, payment).await;
     site.assert_fails(&format!("{hasty} -- true"), 1, "requests still run")
         .await;
     site.shop.release();
     assert_eq!(running.finish().await.unwrap().status, 201);
 
     // It doesn't wait for another request, which keeps the cluster busy.
-    let _open = begin_held(&site.front, &site.shop, |key| {
+    let _open = start_held_request(&site.front, &site.shop, |key| {
         Request::get("/events").key(key)
     })
     .await;
@@ -102,7 +102,7 @@ async fn assert_falls_back(site: &ProtectedShop, reason: &str) {
     site.assert_payments_are_refused().await;
     assert_eq!(site.front.ask(&Request::get("/healthz")).await.status, 503);
 
-    terminal.acknowledge_order();
+    terminal.finish_systemctl_call();
     assert_eq!(terminal.exit_code().await, Some(0));
     site.assert_payments_pass().await;
 }

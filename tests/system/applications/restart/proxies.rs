@@ -5,7 +5,7 @@
 //! recommends settings for each proxy, and describes a rehearsal that checks them.
 
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{Request, eventually, unique_key};
 
 use crate::command::replaced;
@@ -162,7 +162,7 @@ fn settings_that_treat_503_as_a_failure() -> serde_json::Value {
     let guarantees = read("docs/reference/guarantees.md");
     let (_, section) = guarantees.split_once("## Treat 503 and 408").unwrap();
     let statuses = section.split("```").nth(1).unwrap();
-    value_of(statuses.strip_prefix("yaml").unwrap())
+    parse_yaml(statuses.strip_prefix("yaml").unwrap())
 }
 
 /// The 503 of a pause comes from Envoy and not from the proxy, so the rule doesn't take it for a

@@ -8,7 +8,7 @@
 use std::process::Command;
 
 use testkit::files::{project, read};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{deep_merge, eventually};
 
 use crate::command::replaced;
@@ -159,7 +159,7 @@ async fn a_failed_health_check_takes_an_instance_out_without_any_refusal() {
         Shop::new(Server::Gunicorn).await,
     ];
     let mut source = guides_file(&instances.each_ref().map(Shop::addr));
-    let health_check = value_of(&page::block("health-check"));
+    let health_check = parse_yaml(&page::block("health-check"));
     deep_merge(shop_cluster(&mut source), &health_check);
     let front = Front::own_envoy(&source).await;
 
@@ -181,7 +181,7 @@ async fn a_failed_health_check_takes_an_instance_out_without_any_refusal() {
         let terminal = Terminal::run(&steps, instance).await;
 
         // The steps have called `systemctl` once, for a restart.
-        assert_eq!(terminal.orders, ["restart"]);
+        assert_eq!(terminal.systemctl_calls, ["restart"]);
     }
     let tally = load.finish(&instances.each_ref()).await;
 

@@ -1,9 +1,8 @@
-//! What deploy/restart/restart-service.sh waits for, and that no failure of it leaves the API
-//! paused.
+//! Tests of deploy/restart/restart-service.sh. No failure of the script may leave the API paused.
 //!
 //! The script pauses Envoy, so that new payments get 503. It waits for the running ones, runs its
 //! command, and ends the pause. "The page" is docs/operate/restart.md. The service's cluster is
-//! named `payments` under `run`, and `shop` in the guide's Envoy file.
+//! named `payments` under `idempotency run`, and `shop` in the guide's Envoy file.
 
 use serde_json::json;
 use testkit::{FakeService, Port, Reply, Request, eventually, unique_key};
@@ -12,7 +11,7 @@ use crate::command::replaced;
 use crate::restart::front::{Front, guides_file, pausable_file, payment, shop_cluster};
 use crate::restart::page;
 use crate::restart::shop::{Server, Shop};
-use crate::restart::site::{ProtectedShop, begin_held};
+use crate::restart::site::{ProtectedShop, start_held_request};
 use crate::restart::terminal::Terminal;
 
 const RESTART: &str = "-- systemctl restart shop";
@@ -81,7 +80,7 @@ async fn a_signal_ends_the_pause() {
         drop(next);
         assert!(site.front.is_paused().await, "signal {number}");
 
-        terminal.acknowledge_order();
+        terminal.finish_systemctl_call();
         assert_eq!(terminal.exit_code().await, Some(128 + number));
         assert!(terminal.screen().contains("before the service was ready"));
         site.assert_payments_pass().await;
@@ -94,15 +93,18 @@ async fn the_script_reports_how_many_payments_failed_during_the_pause() {
 
     // The second round must not count the failure of the first.
     for round in 1..=2 {
-        let _running = begin_held(&site.front, &site.shop, payment).await;
+        let _running = start_held_request(&site.front, &site.shop, payment).await;
         let mut terminal = site.call(RESTART);
         eventually("it pauses", async || site.front.is_paused().await).await;
         site.shop.kill_workers();
 
-        eventually("the script calls systemctl", async || terminal.has_order()).await;
+        eventually("the script calls systemctl", async || {
+            terminal.is_systemctl_waiting()
+        })
+        .await;
         let retry = payment(site.shop.ledger().last().unwrap());
         assert_eq!(site.front.ask(&retry).await.status, 424);
-        terminal.acknowledge_order();
+        terminal.finish_systemctl_call();
 
         assert!(terminal.finish(&mut site.shop).await.success());
         let screen = terminal.screen();
@@ -117,7 +119,7 @@ async fn the_script_reports_how_many_payments_failed_during_the_pause() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_restarted_if_the_pause_is_lost_during_the_wait() {
     let mut site = ProtectedShop::behind_run().await;
-    let _running = begin_held(&site.front, &site.shop, payment).await;
+    let _running = start_held_request(&site.front, &site.shop, payment).await;
 
     // The trace shows when the script has confirmed its pause, and begins to wait.
     let admin = site.front.admin();
@@ -132,11 +134,11 @@ async fn nothing_is_restarted_if_the_pause_is_lost_during_the_wait() {
 
     assert_eq!(terminal.finish(&mut site.shop).await.code(), Some(1));
     assert!(terminal.screen().contains("has lost the pause"));
-    assert!(terminal.orders.is_empty());
+    assert!(terminal.systemctl_calls.is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_restart_waits_for_the_lock_but_the_drop_ins_calls_do_not() {
+async fn a_second_restart_waits_for_the_lock_but_pause_and_resume_do_not() {
     let site = ProtectedShop::behind_run().await;
     let admin = site.front.admin();
     let script = format!("restart-service --admin 'http://{admin}'");
@@ -145,19 +147,25 @@ async fn a_second_restart_waits_for_the_lock_but_the_drop_ins_calls_do_not() {
     let mut first = Terminal::open(&format!(
         "{script} -- sh -c 'tail -f /dev/null & systemctl restart shop'"
     ));
-    eventually("the first calls systemctl", async || first.has_order()).await;
+    eventually("the first calls systemctl", async || {
+        first.is_systemctl_waiting()
+    })
+    .await;
     let mut drop_in = Terminal::open(&format!("{script} --pause; {script} --resume"));
     assert_eq!(drop_in.exit_code().await, Some(0));
 
     // Each terminal has its own TMPDIR, and this one spells the address differently.
     let mut second = Terminal::open(&format!("restart-service --admin '{admin}/' {RESTART}"));
     second.wait_for_text("waiting for another restart").await;
-    first.acknowledge_order();
+    first.finish_systemctl_call();
     assert_eq!(first.exit_code().await, Some(0));
 
-    eventually("the second calls systemctl", async || second.has_order()).await;
+    eventually("the second calls systemctl", async || {
+        second.is_systemctl_waiting()
+    })
+    .await;
     assert!(site.front.is_paused().await);
-    second.acknowledge_order();
+    second.finish_systemctl_call();
     assert_eq!(second.exit_code().await, Some(0));
     site.assert_payments_pass().await;
 }
@@ -201,7 +209,7 @@ async fn a_member_of_an_aggregate_cluster_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_drop_ins_resume_waits_until_the_service_answers_or_exits() {
+async fn resume_under_systemd_waits_until_the_service_answers_or_exits() {
     let site = ProtectedShop::behind_run().await;
     let unhealthy = site.shop.folder().join("unhealthy");
     std::fs::write(&unhealthy, "").unwrap();
@@ -240,7 +248,7 @@ async fn the_script_asks_for_coreutils_if_timeout_lacks_the_long_options() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_wait_for_the_payments_ends_the_pause() {
     let site = ProtectedShop::behind_run().await;
-    let _running = begin_held(&site.front, &site.shop, payment).await;
+    let _running = start_held_request(&site.front, &site.shop, payment).await;
 
     for arguments in ["--pause", RESTART] {
         let mut terminal = site.call(arguments);
@@ -254,7 +262,7 @@ async fn an_interrupted_wait_for_the_payments_ends_the_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_sigkill_the_pages_command_ends_the_pause() {
+async fn after_sigkill_the_documented_command_ends_the_pause() {
     let mut site = ProtectedShop::behind_run().await;
     let mut killed = site.begin_restart().await;
     killed.signal_all(libc::SIGKILL);
@@ -314,7 +322,7 @@ async fn the_script_pauses_every_envoy_and_waits_for_their_payments() {
     let mut site = ProtectedShop::behind_run().await;
     let second = Front::run(site.shop.addr()).await;
     let both = format!("--admin 'http://{}'", second.admin());
-    let running = begin_held(&second, &site.shop, payment).await;
+    let running = start_held_request(&second, &site.shop, payment).await;
 
     // The payment on the second Envoy is held, so the script gives up at its timeout. That is 5 s,
     // because the script waits up to 4 s for any request, and longer only for one with a claim.
@@ -360,17 +368,20 @@ async fn a_pause_for_systemd_goes_on_past_an_envoy_that_is_down() {
 async fn the_script_does_not_wait_for_an_endless_stream() {
     let site = ProtectedShop::behind_run().await;
     let stream = |key: &str| Request::get("/events").key(key);
-    let _open = begin_held(&site.front, &site.shop, stream).await;
+    let _open = start_held_request(&site.front, &site.shop, stream).await;
 
     let terminal = site.call(RESTART);
 
-    eventually("the script calls systemctl", async || terminal.has_order()).await;
+    eventually("the script calls systemctl", async || {
+        terminal.is_systemctl_waiting()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_script_waits_for_a_payment_in_shadow_mode_which_holds_no_claim() {
     let site = ProtectedShop::behind_run_with(&json!({"mode": "shadow"})).await;
-    let _running = begin_held(&site.front, &site.shop, payment).await;
+    let _running = start_held_request(&site.front, &site.shop, payment).await;
 
     let mut terminal = site.call(&format!("--timeout 1 {RESTART}"));
 
@@ -390,7 +401,7 @@ async fn a_gauge_that_is_hidden_is_not_taken_for_zero() {
     source["stats_config"] = json!({"stats_matcher": {"exclusion_list": {"patterns": hidden}}});
     let front = Front::own_envoy(&source).await;
     let mut site = ProtectedShop { front, shop };
-    let running = begin_held(&site.front, &site.shop, payment).await;
+    let running = start_held_request(&site.front, &site.shop, payment).await;
 
     // The payment is held, so the script must wait until its timeout, although `in_flight` is hidden.
     let mut impatient = site.call(&format!("--cluster shop --timeout 5 {RESTART}"));
@@ -402,7 +413,7 @@ async fn a_gauge_that_is_hidden_is_not_taken_for_zero() {
     assert_eq!(running.finish().await.unwrap().status, 201);
     let mut terminal = site.call(&format!("--cluster shop {RESTART}"));
     assert!(terminal.finish(&mut site.shop).await.success());
-    assert_eq!(terminal.orders, ["restart"]);
+    assert_eq!(terminal.systemctl_calls, ["restart"]);
 }
 
 #[tokio::test]

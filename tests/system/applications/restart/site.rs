@@ -46,7 +46,10 @@ impl ProtectedShop {
         let command = page::restart_command(&self.front, self.shop.addr());
         let terminal = Terminal::open(&format!("exec {command}"));
 
-        eventually("the script calls systemctl", async || terminal.has_order()).await;
+        eventually("the script calls systemctl", async || {
+            terminal.is_systemctl_waiting()
+        })
+        .await;
         assert!(self.front.is_paused().await);
         terminal
     }
@@ -60,7 +63,7 @@ impl ProtectedShop {
         assert_eq!(ended.code(), Some(status), "{arguments}: {screen}");
         assert!(screen.contains(message), "{arguments}: {screen}");
         assert!(!screen.contains("can't end the pause"), "{screen}");
-        assert!(terminal.orders.is_empty(), "{arguments}");
+        assert!(terminal.systemctl_calls.is_empty(), "{arguments}");
         assert!(!self.front.is_paused().await, "{arguments}");
     }
 
@@ -80,7 +83,11 @@ impl ProtectedShop {
 }
 
 /// Sends a request with a new key, and returns once the service holds it.
-pub async fn begin_held(front: &Front, shop: &Shop, request: impl Fn(&str) -> Request) -> Pending {
+pub async fn start_held_request(
+    front: &Front,
+    shop: &Shop,
+    request: impl Fn(&str) -> Request,
+) -> Pending {
     let key = unique_key();
     shop.hold();
 

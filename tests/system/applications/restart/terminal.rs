@@ -25,7 +25,7 @@ while [ -e order ]; do sleep 0.02; done
 pub struct Terminal {
     shell: Process,
     /// The verbs that `systemctl` was called with.
-    pub orders: Vec<String>,
+    pub systemctl_calls: Vec<String>,
     folder: TempDir,
 }
 
@@ -55,7 +55,7 @@ impl Terminal {
 
         Self {
             shell: Process::start(shell, folder.path().join("screen")),
-            orders: Vec::new(),
+            systemctl_calls: Vec::new(),
             folder,
         }
     }
@@ -79,8 +79,8 @@ impl Terminal {
     }
 
     /// Whether `systemctl` was called, and still waits.
-    pub fn has_order(&self) -> bool {
-        self.order_file().exists()
+    pub fn is_systemctl_waiting(&self) -> bool {
+        self.call_file().exists()
     }
 
     pub fn screen(&self) -> String {
@@ -105,13 +105,13 @@ impl Terminal {
         self.shell.exit_code().await
     }
 
-    /// Carries out the waiting order, if there is one, and lets `systemctl` return.
+    /// Carries out the waiting call of `systemctl`, if there is one, and lets `systemctl` return.
     async fn obey(&mut self, shop: &mut Shop) {
-        let Ok(order) = fs::read_to_string(self.order_file()) else {
+        let Ok(verb) = fs::read_to_string(self.call_file()) else {
             return;
         };
 
-        match order.as_str() {
+        match verb.as_str() {
             "stop" => shop.stop().await,
             "start" => shop.spawn(),
             "reload" => shop.reload(),
@@ -122,17 +122,17 @@ impl Terminal {
             other => panic!("systemctl {other}"),
         }
 
-        self.acknowledge_order();
+        self.finish_systemctl_call();
     }
 
     /// Lets the waiting `systemctl` return.
-    pub fn acknowledge_order(&mut self) {
-        self.orders
-            .push(fs::read_to_string(self.order_file()).unwrap());
-        fs::remove_file(self.order_file()).unwrap();
+    pub fn finish_systemctl_call(&mut self) {
+        self.systemctl_calls
+            .push(fs::read_to_string(self.call_file()).unwrap());
+        fs::remove_file(self.call_file()).unwrap();
     }
 
-    fn order_file(&self) -> PathBuf {
+    fn call_file(&self) -> PathBuf {
         self.folder.path().join("order")
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use crate::restart::load::{Load, Tally};
 use crate::restart::page;
@@ -77,7 +77,7 @@ mod longest {
 
 /// Returns the page's `wait_for_service`, as a patch for the rule.
 fn waiting() -> Value {
-    value_of(&page::block("wait"))
+    parse_yaml(&page::block("wait"))
 }
 
 /// Each start takes longer than the clients keep retrying.
@@ -96,7 +96,7 @@ async fn deploy_broken_release(mut site: ProtectedShop, crash_loop: Duration) ->
 
     let mut terminal = site.begin_restart().await;
     site.shop.stop().await;
-    terminal.acknowledge_order();
+    terminal.finish_systemctl_call();
     let crashes = site.shop.crash_in_a_loop(crash_loop).await;
     println!("crashes: {crashes}");
     site.shop.spawn();

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use testkit::cli::Cli;
 use testkit::envoy::config::cluster;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{
     Envoy, FakeService, Port, Protocol, Redis, exit, new_payment, replace_text, send_once,
 };
@@ -33,14 +33,14 @@ fn the_label_caller_is_written_for_a_claim_and_suggested_for_a_header() {
     let text = folder.text("idempotency.yaml");
     let chosen = edit(&text, "labels: [method, path, key]", "");
     let chosen = edit(&chosen, "# labels:", "labels:");
-    assert!(labels(&value_of(&chosen)).contains("caller"), "{chosen}");
+    assert!(labels(&parse_yaml(&chosen)).contains("caller"), "{chosen}");
     folder.0.put("idempotency.yaml", &chosen);
     folder.protect();
 }
 
 /// A bootstrap with a listener for each service, which has its name.
 fn two_listeners(services: &[(&str, FakeService); 2], ports: [u16; 2]) -> String {
-    let source = value_of(include_str!("../../released/0.5.0/into-source.yaml"));
+    let source = parse_yaml(include_str!("../../released/0.5.0/into-source.yaml"));
 
     let (mut listeners, mut clusters) = (Vec::new(), Vec::new());
     for ((name, service), port) in services.iter().zip(ports) {
@@ -73,9 +73,9 @@ async fn two_listeners_that_are_separated_as_advised_each_run_a_payment_once() {
         .expect(0, "These listeners share their records");
 
     let said = format!("{}{}", ended.out, ended.err);
-    let part = value_of(quoted_after(&said, "To separate them"));
+    let part = parse_yaml(quoted_after(&said, "To separate them"));
     folder.enforce();
-    let mut settings = value_of(&folder.text("idempotency.yaml"));
+    let mut settings = parse_yaml(&folder.text("idempotency.yaml"));
     settings["defaults"]["scope"]
         .as_array_mut()
         .unwrap()

@@ -12,7 +12,7 @@ mod tokens;
 use serde_json::Value;
 use testkit::cli::{Ended, run_in};
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 
 /// It has `jwt_authn` without `payload_in_metadata`, and no admin interface.
@@ -46,7 +46,7 @@ impl Folder {
     #[track_caller]
     fn settings(&self, options: &str) -> Value {
         self.init(options).expect(0, "next: idempotency protect\n");
-        value_of(&self.text("idempotency.yaml"))
+        parse_yaml(&self.text("idempotency.yaml"))
     }
 
     /// Makes the edit with which the manual ends shadow mode.
@@ -63,7 +63,7 @@ impl Folder {
     fn protect(&self) -> Value {
         self.run("protect --offline")
             .expect(0, "wrote protected.yaml");
-        value_of(&self.text("protected.yaml"))
+        parse_yaml(&self.text("protected.yaml"))
     }
 }
 
@@ -73,10 +73,10 @@ fn plugin_of(bootstrap: &Value) -> Value {
     let filters = manager["typed_config"]["http_filters"].to_string();
 
     // The configuration is a text with JSON, somewhere inside the filters.
-    let mut pending = vec![value_of(&filters)];
+    let mut pending = vec![parse_yaml(&filters)];
     while let Some(value) = pending.pop() {
         match value {
-            Value::String(text) if text.contains("\"rules\"") => return value_of(&text),
+            Value::String(text) if text.contains("\"rules\"") => return parse_yaml(&text),
             Value::Array(items) => pending.extend(items),
             Value::Object(members) => pending.extend(members.into_values()),
             Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}

@@ -6,7 +6,7 @@
 use idempotency::config::{Config, Mode, load};
 use serde_json::{Value, json};
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::process;
 
 use super::{Folder, PAYMENTS, POSTGRES, REDIS, SHOP, plugin_of, with_second_listener};
@@ -61,8 +61,8 @@ fn init_writes_a_rule_with_the_settings_for_payments() {
         labels: [method, path, key]";
     let rules =
         "[{ name: payments, match: { methods: [POST, PATCH], path: { prefix: /payments } } }]";
-    assert_eq!(settings["defaults"], value_of(defaults));
-    assert_eq!(settings["rules"], value_of(rules));
+    assert_eq!(settings["defaults"], parse_yaml(defaults));
+    assert_eq!(settings["rules"], parse_yaml(rules));
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn the_options_of_the_store_become_settings() {
     ] {
         let settings = Folder::with(SHOP).settings(&format!("{options} {PAYMENTS}"));
 
-        for (name, value) in value_of(expected).as_object().unwrap() {
+        for (name, value) in parse_yaml(expected).as_object().unwrap() {
             assert_eq!(&settings["envoy"][name], value, "{options}");
         }
     }
@@ -227,7 +227,7 @@ fn the_options_of_the_store_become_settings() {
 #[test]
 fn a_file_in_another_folder_finds_a_bootstrap_in_json() {
     let folder = Folder::with(SHOP);
-    folder.0.put("envoy.json", &value_of(SHOP).to_string());
+    folder.0.put("envoy.json", &parse_yaml(SHOP).to_string());
     std::fs::create_dir(folder.0.path().join("other")).unwrap();
 
     folder

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 use testkit::envoy::config;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::retrying_shop::RefusingService;
 use testkit::shipped::manager;
 use testkit::{Envoy, FakeService, Reply, Tls, deep_merge, move_cluster, new_payment};
@@ -58,7 +58,7 @@ impl Http3Service {
         let service = start_service(oversized).await;
 
         let tls = Tls::new("DNS:shop.test");
-        let mut bootstrap = value_of(PLAIN_SHOP);
+        let mut bootstrap = parse_yaml(PLAIN_SHOP);
         move_cluster(&mut bootstrap, "shop", service.addr());
         let listeners = bootstrap["static_resources"]["listeners"].as_array_mut();
         listeners.unwrap().push(quic_listener(&tls));
@@ -96,7 +96,7 @@ impl Http3Service {
 
 /// Returns a listener on a free UDP port, which forwards HTTP/3 to the cluster `shop`.
 fn quic_listener(tls: &Tls) -> Value {
-    let mut shop = value_of(PLAIN_SHOP);
+    let mut shop = parse_yaml(PLAIN_SHOP);
     manager(&mut shop, 0)["codec_type"] = json!("HTTP3");
     first_host(&mut shop, 0)["routes"] =
         json!([{"match": {"prefix": "/"}, "route": {"cluster": "shop"}}]);
@@ -182,7 +182,7 @@ async fn start_shop(clusters: &[Value], flags: &[&str]) -> Envoy {
     header["request_headers_to_add"] =
         json!([{"header": {"key": "x-envoy-retry-on", "value": "5xx"}}]);
 
-    let mut source = value_of(PLAIN_SHOP);
+    let mut source = parse_yaml(PLAIN_SHOP);
     first_host(&mut source, 0)["routes"] = json!([policy, header]);
     source["static_resources"]["clusters"] = json!(clusters);
 

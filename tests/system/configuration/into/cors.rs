@@ -5,7 +5,7 @@
 //! Envoy's CORS filter. Where something else sets those headers, it warns.
 
 use serde_json::{Value, json};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::shipped::manager;
 use testkit::{FakeService, Reply, Request, unique_key};
 
@@ -24,7 +24,7 @@ const CORS_WARNING: &str = "a browser may be unable";
 /// Returns the shop with the fields of `routes` in its manager, and no filters but `filter` and the
 /// router.
 fn shop(filter: Option<Value>, routes: &Value) -> String {
-    let mut bootstrap = value_of(SHOP);
+    let mut bootstrap = parse_yaml(SHOP);
     let manager = manager(&mut bootstrap, 0);
 
     let router = manager["http_filters"].as_array_mut().unwrap().pop();

@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 use testkit::cli::run_in;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::{FakeService, Request, exit, unique_key};
 
@@ -219,7 +219,7 @@ fn in_front_of_the_transcoder_only_a_rule_for_a_grpc_method_gets_a_warning() {
 
 /// Returns the plain shop with a changed copy of its listener, which is named `other`.
 fn with_other_listener(change: fn(&mut Value)) -> String {
-    let mut bootstrap = value_of(PLAIN);
+    let mut bootstrap = parse_yaml(PLAIN);
     let listeners = &mut bootstrap["static_resources"]["listeners"];
 
     let mut other = listeners[0].clone();

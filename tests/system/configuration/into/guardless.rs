@@ -6,7 +6,7 @@
 
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{Envoy, FakeService, Port, Reply, exit, new_payment};
 
 use super::insert;
@@ -14,7 +14,7 @@ use super::protected::{DETACHED_RULE, Protected, first_host, logged_lines, send,
 
 /// A shop with an access log, whose one route inherits retries.
 fn retrying_shop() -> Value {
-    let mut source = value_of(&shop("logging.yaml"));
+    let mut source = parse_yaml(&shop("logging.yaml"));
 
     let host = first_host(&mut source, 0);
     host["retry_policy"] = json!({"retry_on": "5xx", "num_retries": 2});
@@ -62,7 +62,7 @@ async fn a_timeout_blocks_the_key_only_if_the_request_was_sent() {
     let closed = Port::new();
 
     // Envoy keeps trying to connect until the execution's two seconds are over.
-    let mut source = value_of(&shop("logging.yaml"));
+    let mut source = parse_yaml(&shop("logging.yaml"));
     first_host(&mut source, 0)["retry_policy"] = json!({"retry_on": "5xx", "num_retries": 1000});
     let rules = DETACHED_RULE.replace("2m", "2s");
     let mut protected = Protected::new(&rules, &source.to_string(), &[]);
@@ -199,7 +199,7 @@ async fn a_template_whose_variable_asks_for_retries_runs_a_payment_once() {
             .replace(r#""${POLICY}""#, POLICY)
             .replace("${NAME}", "x-envoy-retry-on");
         let protected = Protected {
-            bootstrap: value_of(&filled_in),
+            bootstrap: parse_yaml(&filled_in),
             messages: template.err,
         };
 

@@ -4,7 +4,7 @@
 //! client can forge. `PLAIN_SHOP` has no authentication, and doesn't normalize paths.
 
 use serde_json::{Value, json};
-use testkit::merge::{deep_merge, value_of};
+use testkit::merge::{deep_merge, parse_yaml};
 use testkit::shipped::manager;
 use testkit::{Envoy, FakeService, Request, unique_key};
 
@@ -61,13 +61,13 @@ const EARLY_REMOVAL: &str = "early_header_mutation_extensions:
 
 /// Protects the shop, whose connection manager has these further settings.
 fn protect(rules: &str, settings: &[&str]) -> Protected {
-    let mut shop: Value = value_of(PLAIN_SHOP);
+    let mut shop: Value = parse_yaml(PLAIN_SHOP);
     manager(&mut shop, 0)["route_config"]["virtual_hosts"][0]["routes"] = json!([
         {"match": {"prefix": "/search"}, "route": {"cluster": "shop"}},
         {"match": {"prefix": "/"}, "route": {"cluster": "shop"}},
     ]);
     for setting in settings {
-        deep_merge(manager(&mut shop, 0), &value_of(setting));
+        deep_merge(manager(&mut shop, 0), &parse_yaml(setting));
     }
 
     Protected::new(rules, &format!("{shop:#}"), &[])

@@ -5,7 +5,7 @@
 //! of `--into`, listener 1 is the execution listener.
 
 use serde_json::{Value, json};
-use testkit::merge::{deep_merge, value_of};
+use testkit::merge::{deep_merge, parse_yaml};
 use testkit::scratch::Scratch;
 use testkit::{
     Envoy, FakeService, HeldRequest, Protocol, Request, assert_replayed, assert_runs_once,
@@ -183,8 +183,8 @@ async fn wait_until_shedding(envoy: &Envoy) {
 }
 
 fn shop_with(settings: &str) -> Value {
-    let mut shop = value_of(PLAIN_SHOP);
-    deep_merge(&mut shop, &value_of(settings));
+    let mut shop = parse_yaml(PLAIN_SHOP);
+    deep_merge(&mut shop, &parse_yaml(settings));
     shop
 }
 

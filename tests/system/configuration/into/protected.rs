@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use serde_json::Value;
 use testkit::cli::{Ended, run_in};
 use testkit::envoy::config::endpoints;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
@@ -80,7 +80,7 @@ impl Protected {
         let ended = ended.expect(0, "");
 
         Self {
-            bootstrap: value_of(&ended.out),
+            bootstrap: parse_yaml(&ended.out),
             messages: ended.err,
         }
     }

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::retrying_shop::{Guards, Module, RetryingShop};
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
@@ -49,7 +49,7 @@ async fn assert_shop_is_protected(guards: Guards, is_native: bool) {
 
 /// Runs `--into`, and starts Envoy on the result, in front of this service.
 async fn start(rules: &str, bootstrap: &str, flags: &[&str], service: &FakeService) -> Envoy {
-    let mut protected: Value = value_of(&insert(rules, bootstrap, flags).expect(0, "").out);
+    let mut protected: Value = parse_yaml(&insert(rules, bootstrap, flags).expect(0, "").out);
     move_cluster(&mut protected, "shop", service.addr());
 
     Envoy::shipped(protected).native(false).start().await
@@ -125,7 +125,7 @@ async fn a_shadow_rule_changes_no_route_and_stops_no_retry() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_target_of_an_internal_redirect_is_not_retried() {
     let service = FakeService::start().await;
-    let mut shop = value_of(PLAIN_SHOP);
+    let mut shop = parse_yaml(PLAIN_SHOP);
     let manager = manager(&mut shop, 0);
     for route in manager["route_config"]["virtual_hosts"][0]["routes"]
         .as_array_mut()
@@ -180,7 +180,7 @@ async fn a_client_gains_nothing_by_the_headers_of_the_guard() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
     let service = FakeService::start().await;
-    let mut shop = value_of(&PLAIN_SHOP.replace("retry_on: 5xx", "retry_on: refused-stream"));
+    let mut shop = parse_yaml(&PLAIN_SHOP.replace("retry_on: 5xx", "retry_on: refused-stream"));
     shop["static_resources"]["clusters"][0]["http2_protocol_options"] = json!({});
     move_cluster(&mut shop, "shop", service.addr());
     let inserted = insert(INLINE_RULE, &shop.to_string(), &[])
@@ -193,7 +193,7 @@ async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
     }});
 
     // The script is added after `--into`, as the second HTTP filter.
-    let mut protected = value_of(&inserted.out);
+    let mut protected = parse_yaml(&inserted.out);
     let manager = manager(&mut protected, 0);
     manager["http_filters"]
         .as_array_mut()

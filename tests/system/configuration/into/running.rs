@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use serde_json::Value;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::table::{SHORT_TIMES, Table};
 use testkit::{
     Envoy, FakeService, Port, Protocol, Redis, Reply, Request, Response, eventually, move_cluster,
@@ -22,7 +22,7 @@ pub const ALICE: &str = "Bearer eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJ
 
 /// Runs `--into` with the flags `more`, and points the cluster `shop` of the result at `service`.
 fn protected(rules: &str, bootstrap: &str, more: &[&str], service: SocketAddr) -> Value {
-    let mut result = value_of(&insert(rules, bootstrap, more).expect(0, "").out);
+    let mut result = parse_yaml(&insert(rules, bootstrap, more).expect(0, "").out);
     move_cluster(&mut result, "shop", service);
     result
 }

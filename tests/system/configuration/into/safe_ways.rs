@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use testkit::cli::{Ended, run_in};
 use testkit::files::read;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 use testkit::{
@@ -49,7 +49,7 @@ impl Deployment {
 
     async fn on(redis: Redis, rules: &str) -> Self {
         let service = FakeService::start().await;
-        let mut source = value_of(SHOP);
+        let mut source = parse_yaml(SHOP);
         move_cluster(&mut source, "shop", service.addr());
 
         Self {
@@ -91,7 +91,7 @@ impl Deployment {
 
     fn protected(&self) -> Value {
         let text = std::fs::read_to_string(self.folder.path().join("protected.yaml")).unwrap();
-        value_of(&text)
+        parse_yaml(&text)
     }
 
     /// Repeats a request until it is replayed, and returns how often it has run so far.

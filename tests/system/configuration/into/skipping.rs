@@ -6,7 +6,7 @@
 //! payment was protected.
 
 use serde_json::{Value, json};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::shipped::manager;
 use testkit::{Envoy, FakeService, Reply, Request, exit, new_payment};
 
@@ -18,7 +18,7 @@ const KEY_IN_BODY: &str = "  key: { from: [{ body: /id }] }\n";
 
 /// A shop whose routes retry. Those given stand in front of one for all paths.
 fn shop_with(routes: &[Value]) -> Value {
-    let mut source = value_of(&shop("logging.yaml"));
+    let mut source = parse_yaml(&shop("logging.yaml"));
 
     let host = first_host(&mut source, 0);
     host["retry_policy"] = json!({"retry_on": "5xx", "num_retries": 2});

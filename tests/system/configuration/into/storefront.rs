@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 
 use testkit::cli::run;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::{
     End, Envoy, FakeService, H1, Port, RawReply, RawService, Redis, Reply, Request, Tls,
@@ -65,7 +65,7 @@ impl Storefront {
 
         // The tests' clients have no TLS, so the same Envoy gets a plain listener that leads to
         // this one.
-        let mut tls_client = value_of(&shop("tls-client.yaml"));
+        let mut tls_client = parse_yaml(&shop("tls-client.yaml"));
         tls_client["cluster"]["transport_socket"] = self.tls.socket();
         for (list, part) in [("listeners", "listener"), ("clusters", "cluster")] {
             let entries = protected.bootstrap["static_resources"][list].as_array_mut();

@@ -8,7 +8,7 @@ use serde_json::Value;
 use testkit::cli::{command, run};
 use testkit::exit;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 
@@ -38,7 +38,7 @@ fn line_of(text: &str, words: &str) -> usize {
 /// The names of a listener's filters, each after its last dot. The helper filters whose names
 /// begin with `idempotency_` are left out.
 fn filter_names(bootstrap: &str, listener: usize) -> Vec<String> {
-    let filters = manager(&mut value_of(bootstrap), listener)["http_filters"].clone();
+    let filters = manager(&mut parse_yaml(bootstrap), listener)["http_filters"].clone();
     let name = |filter: &Value| {
         filter["name"]
             .as_str()
@@ -142,7 +142,7 @@ fn the_guard_goes_in_front_of_the_routers_own_filters_however_the_router_is_writ
         ),
         (typed_struct.to_owned(), "/typed_config/value", None),
     ] {
-        let mut protected = value_of(
+        let mut protected = parse_yaml(
             &insert(
                 RULES,
                 &edit(&needing_guard(SHOP), router_config, &router),
@@ -281,8 +281,8 @@ fn fields_of_lost_lines(output: &str) -> Vec<&'static str> {
 fn json_gives_json_and_every_spelling_gives_the_same_tree() {
     let redis = ["--redis", "127.0.0.1:6379"];
     let (shop, expected) = (
-        value_of(SHOP),
-        value_of(&insert(RULES, SHOP, &redis).expect(0, "").out),
+        parse_yaml(SHOP),
+        parse_yaml(&insert(RULES, SHOP, &redis).expect(0, "").out),
     );
 
     for json in [shop.to_string(), format!("{shop:#}\n")] {
@@ -299,7 +299,7 @@ fn json_gives_json_and_every_spelling_gives_the_same_tree() {
         format!("# Flow.\n{shop:#}"),
     ] {
         let out = insert(RULES, &yaml, &redis).expect(0, "").out;
-        assert_eq!(value_of(&out), expected);
+        assert_eq!(parse_yaml(&out), expected);
     }
 }
 
@@ -326,7 +326,7 @@ fn fields_in_camel_case_are_understood() {
 
 #[test]
 fn a_number_keeps_its_spelling() {
-    let shop = value_of(SHOP);
+    let shop = parse_yaml(SHOP);
     let with_fraction = edit(
         &shop.to_string(),
         "\"num_retries\":2",
@@ -370,8 +370,8 @@ fn several_listeners_need_a_choice_and_each_gets_its_own_routes() {
         .expect(0, "")
         .out;
     assert_eq!(
-        manager(&mut value_of(&one), 0),
-        manager(&mut value_of(&both), 0)
+        manager(&mut parse_yaml(&one), 0),
+        manager(&mut parse_yaml(&both), 0)
     );
     assert!(filter_names(&one, 1).contains(&"idempotency".to_owned()));
 

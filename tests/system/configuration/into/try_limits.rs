@@ -5,14 +5,14 @@
 
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{Envoy, FakeService, PATIENCE, Port, Reply, Request, new_payment};
 
 use super::protected::{DETACHED_RULE, Protected, first_host, send, shop};
 
 /// A shop whose one route inherits two retries, and this value for both limits of a try.
 fn limited_shop(limit: &str) -> Value {
-    let mut source = value_of(&shop("logging.yaml"));
+    let mut source = parse_yaml(&shop("logging.yaml"));
 
     let host = first_host(&mut source, 0);
     host["retry_policy"] = json!({

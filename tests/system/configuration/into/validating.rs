@@ -7,7 +7,7 @@
 use serde_json::{Value, json};
 use testkit::cli::run;
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::shipped::manager;
 
@@ -32,7 +32,7 @@ const CODES: [&str; 5] = [
 
 /// A file whose two listeners have the guard, and need it for `retry_on: 5xx`.
 fn protected() -> Value {
-    let protected = value_of(&insert(RULES, &needing_guard(SHOP), &[]).expect(0, "").out);
+    let protected = parse_yaml(&insert(RULES, &needing_guard(SHOP), &[]).expect(0, "").out);
 
     with_routes(protected, |route| {
         if let Some(retry_on) = route.pointer_mut("/route/retry_policy/retry_on") {
@@ -134,9 +134,9 @@ fn retries_that_the_guard_covers_are_not_reported() {
 #[test]
 fn a_file_of_0_5_0_has_a_shared_connection_and_no_guard_against_retry_headers() {
     let shared = "warning execute-http2: the running requests of all other callers";
-    assert_findings(&value_of(FILE_OF_0_5_0), &[shared]);
+    assert_findings(&parse_yaml(FILE_OF_0_5_0), &[shared]);
 
-    let asking = with_header(value_of(FILE_OF_0_5_0), "X-Envoy-Retry-On", "5xx");
+    let asking = with_header(parse_yaml(FILE_OF_0_5_0), "X-Envoy-Retry-On", "5xx");
     assert_findings(
         &asking,
         &[
@@ -164,7 +164,7 @@ fn a_guard_that_is_incomplete_or_edited_in_either_listener_counts_as_none() {
 
         let mut edited = protected();
         let script = &mut router(&mut edited, listener)["upstream_http_filters"][1];
-        *script = value_of(&edit(&script.to_string(), "sent == ", "sent ~= "));
+        *script = parse_yaml(&edit(&script.to_string(), "sent == ", "sent ~= "));
         assert_findings(&edited, &unguarded);
 
         let mut incomplete = protected();

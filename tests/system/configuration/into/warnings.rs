@@ -8,7 +8,7 @@ use serde_json::json;
 use testkit::envoy::config::cluster;
 use testkit::files::{payment_rules, sample_bootstrap};
 use testkit::manifests::edit;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::{FakeService, new_payment};
 
 use super::insert;
@@ -101,7 +101,7 @@ fn each_cause_gets_one_warning_and_the_most_harmful_is_printed_last() {
 
 #[test]
 fn twelve_clusters_with_one_fault_get_one_warning_that_lists_them() {
-    let mut bootstrap = value_of(&sample_bootstrap());
+    let mut bootstrap = parse_yaml(&sample_bootstrap());
     let names = Vec::from_iter((1..=12).map(|number| format!("service-{number}")));
 
     let (mut routes, mut clusters) = (Vec::new(), Vec::new());

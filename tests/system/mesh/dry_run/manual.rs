@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::json;
 use testkit::cli::Cli;
 use testkit::files::{project, read};
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::mesh::Role;
 
 use super::helm::{CHART, TARGETS, output, render, resources, tool};
@@ -36,7 +36,7 @@ fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
         "-",
     ];
     let file = output(Command::new(Cli::path()).args(arguments), "").unwrap();
-    let recipe = value_of(&file)["rules"][0].take();
+    let recipe = parse_yaml(&file)["rules"][0].take();
     assert_eq!(recipe["on_abandoned"], "takeover");
 
     // The manual's rule is the one that `init` writes, and the other rules still take nothing over.
@@ -48,7 +48,7 @@ fn the_values_for_webhooks_give_the_recipe_with_a_takeover() {
 #[test]
 fn the_values_pass_the_guides_check_with_their_allowed_warnings() {
     for heading in ["A web application", "Webhooks"] {
-        let values = value_of(&values_in_manual(heading));
+        let values = parse_yaml(&values_in_manual(heading));
         let allowed = values["allowWarnings"].as_array().unwrap().iter();
         let flags: Vec<_> = allowed
             .flat_map(|code| ["--allow", code.as_str().unwrap()])
@@ -118,7 +118,7 @@ fn no_block_that_is_appended_to_the_guides_values_drops_their_key_prefix() {
         ("docs/deploy/envoy-gateway.md", "envoy-gateway"),
     ] {
         let values = read(format!("{CHART}/examples/payments-{target}.yaml"));
-        let key_prefix = value_of(&values)["filter"]["store"]["redis"]["key_prefix"].take();
+        let key_prefix = parse_yaml(&values)["filter"]["store"]["redis"]["key_prefix"].take();
 
         for block in yaml_blocks(&read(page)) {
             let mut helm = tool("helm");

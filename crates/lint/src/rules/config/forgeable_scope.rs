@@ -11,7 +11,7 @@ use envoy_config::scope_parts;
 use idempotency::config::{Config, Mode, Rule, ScopePart};
 use idempotency_manifest::{FileKind, Filter, Manifest, Node};
 use idempotency_model::envoy::Site;
-use idempotency_model::meaning::{HeaderOrigin, WayToFilter};
+use idempotency_model::meaning::{HeaderOrigin, PrecedingFilters};
 
 use super::rules::RuleWarnings;
 use crate::codes::Code;
@@ -42,7 +42,7 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
         return;
     };
 
-    let way = WayToFilter::new(site);
+    let way = PrecedingFilters::new(site);
     let has_internal_callers = site.manager.has_internal_callers();
     let proven = rules_that_prove_callers(&way, config, &headers);
     let is_exposed = |rule: &Rule| !proven.contains(rule.name.as_str());
@@ -75,7 +75,7 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
 /// The names of the rules whose scope tells each caller from all others. With any header beside
 /// that, a client reaches only its own records.
 fn rules_that_prove_callers<'c>(
-    way: &WayToFilter<'_>,
+    way: &PrecedingFilters<'_>,
     config: &'c Config,
     headers: &BTreeSet<String>,
 ) -> BTreeSet<&'c str> {

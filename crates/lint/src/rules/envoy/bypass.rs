@@ -22,7 +22,7 @@ const ADVICE: &str = "give it the filter with the same rules and store, as `--in
 struct Backends {
     clusters: BTreeSet<String>,
     /// Whether there may be others, which the files don't name.
-    is_open: bool,
+    is_incomplete: bool,
 }
 
 /// Warns of each way around one of the `loaded` filters.
@@ -39,7 +39,7 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
             let protected = Backends::from_manager(manifest, manager, config);
             rewrites::check(manifest, manager, config, &protected.clusters, report);
 
-            // What is reported leaves its list, so that a second filter doesn't report it again.
+            // Remove each reported manager, so that a second filter doesn't report it again.
             unprotected
                 .retain(|other| !report_manager(manifest, *other, config, &protected, report));
             listeners.retain(|listener| !report_tcp_proxy(*listener, &protected, report));
@@ -47,7 +47,7 @@ pub fn check(manifest: &Manifest, loaded: &[(&Filter, Config)], report: &mut Rep
     }
 }
 
-/// The managers of listeners for clients that have no idempotency filter.
+/// The client-facing connection managers without an idempotency filter.
 fn unprotected_managers<'m>(
     manifest: &'m Manifest,
     loaded: &[(&Filter, Config)],
@@ -64,12 +64,16 @@ fn unprotected_managers<'m>(
         .filter_map(|chain| ConnectionManager::from_index(manifest, chain))
         .filter(|manager| {
             let mut configs = loaded.iter().map(|(_, config)| config);
-            !configs.any(|config| is_for_executions(manifest, *manager, config))
+            !configs.any(|config| is_execution_listener(manifest, *manager, config))
         })
         .collect()
 }
 
-fn is_for_executions(manifest: &Manifest, manager: ConnectionManager<'_>, config: &Config) -> bool {
+fn is_execution_listener(
+    manifest: &Manifest,
+    manager: ConnectionManager<'_>,
+    config: &Config,
+) -> bool {
     let has_report = manager
         .http_filters()
         .iter()
@@ -118,16 +122,18 @@ fn report_manager(
         .clusters
         .iter()
         .find(|cluster| protected.has_service_of(manifest, cluster));
-    let deed = match shared {
+    let action = match shared {
         Some(cluster) => format!("leads covered requests to the cluster {cluster}"),
-        None if backends.is_open || (protected.is_open && !backends.clusters.is_empty()) => {
+        None if backends.is_incomplete
+            || (protected.is_incomplete && !backends.clusters.is_empty()) =>
+        {
             "may lead covered requests to the same service".to_owned()
         }
         None => return false,
     };
 
     let message = format!(
-        "{} has a filter chain without the idempotency filter, which {deed}: each retry there runs again",
+        "{} has a filter chain without the idempotency filter, which {action}: each retry there runs again",
         listener.title()
     );
     report.warn(
@@ -166,12 +172,12 @@ impl Backends {
 
         let tables = manager.possible_tables(manifest);
         let mut backends = Self {
-            is_open: tables.is_empty(),
+            is_incomplete: tables.is_empty(),
             ..Self::default()
         };
 
         for table in &tables {
-            backends.is_open |= RouteTable::from(&table.node).has_discovered_hosts();
+            backends.is_incomplete |= RouteTable::from(&table.node).has_discovered_hosts();
 
             route_table::walk(&table.node, config, |visited| {
                 if let Some(action) = visited.route().action()
@@ -180,7 +186,7 @@ impl Backends {
                     backends
                         .clusters
                         .extend(action.clusters().map(str::to_owned));
-                    backends.is_open |= !action.names_all_clusters();
+                    backends.is_incomplete |= !action.names_all_clusters();
                 }
             });
         }

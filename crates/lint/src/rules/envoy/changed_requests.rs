@@ -64,7 +64,7 @@ fn check_filter(
     inputs.retain(|input| input.harm == harm);
 
     let names: Vec<&str> = inputs.iter().map(|input| input.name.as_str()).collect();
-    let deed = if change == Change::Written {
+    let action = if change == Change::Written {
         format!("changes {}", names.join(" and "))
     } else {
         format!(
@@ -73,7 +73,7 @@ fn check_filter(
         )
     };
     let message = format!(
-        "{} {deed} before the idempotency filter sees the request: {}",
+        "{} {action} before the idempotency filter sees the request: {}",
         effects.name(),
         harm.consequence()
     );
@@ -213,9 +213,9 @@ fn check_early_changes(
     }
 }
 
-fn warn_of_early_change(deed: &str, header: &str, at: (&str, Span), report: &mut Report) {
+fn warn_of_early_change(action: &str, header: &str, at: (&str, Span), report: &mut Report) {
     let message = format!(
-        "{deed} the key's header {header} before the idempotency filter sees the request: {}",
+        "{action} the key's header {header} before the idempotency filter sees the request: {}",
         Harm::OtherKey.consequence()
     );
 

@@ -234,9 +234,9 @@ impl<'a> RetryCheck<'a> {
     /// execution listener for a detached rule, and that of the filter's own chain for an inline
     /// one.
     fn usually_sends(&self, rule: &Rule) -> bool {
-        let is_for_executions = self.router == Router::ForExecutions;
+        let is_execution_listener = self.router == Router::ForExecutions;
 
-        rule.mode == Mode::Enforce && rule.execute_timeout().is_some() == is_for_executions
+        rule.mode == Mode::Enforce && rule.execute_timeout().is_some() == is_execution_listener
     }
 
     fn check_cluster_policy(

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use envoy_config::blocks::covers_custom_method;
-use envoy_config::client_limit;
+use envoy_config::max_client_wait;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
 use idempotency_manifest::{Filter, Host, Manifest, Placed};
@@ -123,7 +123,7 @@ fn check_client_timeouts(main: ConnectionManager<'_>, config: &Config, report: &
         check_stream_idle_timeout(main, "wait_timeout", longest, effect, report);
     }
 
-    if let Some((longest, setting)) = client_limit(config) {
+    if let Some((longest, setting)) = max_client_wait(config) {
         let effect = "the client then gets 504 or 408 while its execution goes on";
         check_stream_idle_timeout(main, setting, longest, effect, report);
     }

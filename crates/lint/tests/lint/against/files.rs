@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 use testkit::envoy::config::endpoints;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 
 use super::summary;
 use crate::harness::Check;
@@ -98,14 +98,14 @@ fn changes_around_the_plugin_configuration_are_compared() {
 
 #[test]
 fn a_second_server_behind_the_link_takes_some_of_the_keys() {
-    let old = value_of(&read("envoy/redis.yaml"));
+    let old = parse_yaml(&read("envoy/redis.yaml"));
     let mut new = old.clone();
 
     let clusters = new["static_resources"]["clusters"].as_array_mut().unwrap();
     let is_redis = |cluster: &&mut Value| cluster.to_string().contains("6379");
     let redis = clusters.iter_mut().find(is_redis).unwrap();
     let servers = &mut redis["load_assignment"]["endpoints"][0]["lb_endpoints"];
-    let second = value_of(&servers[0].to_string().replace("6379", "6380"));
+    let second = parse_yaml(&servers[0].to_string().replace("6379", "6380"));
     servers.as_array_mut().unwrap().push(second);
 
     let report = compare(&old.to_string(), &new.to_string());
@@ -124,7 +124,7 @@ fn store_services_whose_addresses_only_overlap_may_have_other_records() {
         let cluster =
             json!({ "name": "store", "load_assignment": { "endpoints": endpoints(&addresses) } });
 
-        let mut file = value_of(&dump(&[loaded("a", &config)]));
+        let mut file = parse_yaml(&dump(&[loaded("a", &config)]));
         let parts = file["configs"].as_array_mut().unwrap();
         parts.push(json!({ "static_clusters": [{ "cluster": cluster }] }));
         file.to_string()

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::process::{self, resident_bytes};
 use testkit::scratch::Scratch;
 use testkit::{Envoy, Port, Process, StoreService, move_cluster, replace_text};
@@ -69,7 +69,7 @@ impl Folder {
             wait(StoreService::ready(command))
         });
 
-        let mut bootstrap = value_of(&fs::read_to_string(self.file("protected.yaml"))?);
+        let mut bootstrap = parse_yaml(&fs::read_to_string(self.file("protected.yaml"))?);
         // Envoy doesn't start in this folder.
         replace_text(&mut bootstrap, MODULE, &self.file(MODULE).to_string_lossy());
         move_cluster(&mut bootstrap, "shop", self.upstream);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 use testkit::{Envoy, RedisServer, move_cluster};
 
@@ -72,7 +72,7 @@ impl ShopEnvoy {
     }
 
     fn start(bench: &Bench, name: &str, bootstrap: &str) -> Self {
-        let mut bootstrap = value_of(bootstrap);
+        let mut bootstrap = parse_yaml(bootstrap);
         move_cluster(&mut bootstrap, "shop", bench.upstream);
         let envoy = wait(Envoy::shipped(bootstrap).native(false).workers(1).start());
 

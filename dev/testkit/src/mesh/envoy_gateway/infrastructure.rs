@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::merge::value_of;
+use crate::merge::parse_yaml;
 use crate::mesh::configuration::{Configuration, Shutdown};
 use crate::mesh::fields::{known, list, merge_messages, seconds, text, unknown};
 use crate::mesh::kubernetes::Cluster;
@@ -55,7 +55,7 @@ fn bootstrap(change: &Value) -> Value {
     let mut bootstrap = json!({"layered_runtime": {"layers": [{"name": "global_config", "static_layer": runtime}]}});
     match change["type"].as_str() {
         None if change.is_null() => {}
-        Some("Merge") => merge_messages(&mut bootstrap, &value_of(text(&change["value"]))),
+        Some("Merge") => merge_messages(&mut bootstrap, &parse_yaml(text(&change["value"]))),
         _ => unknown("bootstrap", change),
     }
     bootstrap

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::merge::value_of;
+use crate::merge::parse_yaml;
 use crate::mesh::configuration::Shutdown;
 use crate::mesh::fields::{known, seconds, text};
 use crate::mesh::kubernetes::Cluster;
@@ -14,7 +14,7 @@ use crate::mesh::xds::{RBAC_TYPE, internal_listeners};
 pub fn proxy_config(workload: &Workload) -> Value {
     let config = workload.annotations["proxy.istio.io/config"]
         .as_str()
-        .map_or(Value::Null, value_of);
+        .map_or(Value::Null, parse_yaml);
     known(
         &config,
         "terminationDrainDuration runtimeValues connectionSettings",

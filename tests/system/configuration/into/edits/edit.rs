@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use testkit::deep_merge;
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::shipped::manager;
 
 use super::super::protected::first_host;
@@ -186,5 +186,5 @@ fn parse(file: &str, servers: &Servers) -> Value {
     for (name, value) in variables {
         text = text.replace(name, value);
     }
-    value_of(&text)
+    parse_yaml(&text)
 }

@@ -11,7 +11,7 @@ mod servers;
 use serde_json::Value;
 use testkit::Wasm;
 use testkit::cli::run_in;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 
 use self::edit::{Authentication, Edit};
@@ -145,7 +145,7 @@ fn protect(
     };
 
     let protected = std::fs::read_to_string(folder.path().join("protected.yaml")).unwrap();
-    (verdict, value_of(&protected))
+    (verdict, parse_yaml(&protected))
 }
 
 /// Pays through the running file, and retries through the edited one, which has this index.

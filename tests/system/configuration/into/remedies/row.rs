@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use testkit::cli::run_in;
 use testkit::files::read;
-use testkit::merge::value_of;
+use testkit::merge::parse_yaml;
 use testkit::scratch::Scratch;
 
 pub const FOLDER: &str = "tests/system/configuration/into/remedies";
@@ -71,7 +71,7 @@ pub struct Told {
 
 impl Row {
     pub fn read_all(file: &Path) -> Vec<Self> {
-        serde_json::from_value(value_of(&read(file)))
+        serde_json::from_value(parse_yaml(&read(file)))
             .unwrap_or_else(|error| panic!("{}: {error}", file.display()))
     }
 
@@ -101,7 +101,7 @@ impl Row {
     }
 
     fn slots(&self) -> Slots {
-        let defaults = value_of(&read(format!("{FOLDER}/slots.yaml")));
+        let defaults = parse_yaml(&read(format!("{FOLDER}/slots.yaml")));
         let mut slots: Slots = serde_json::from_value(defaults).unwrap();
 
         slots.extend(self.given.clone());
@@ -241,7 +241,7 @@ fn validate(scratch: &Scratch, text: &str, flags: &str) -> Result<Told, String> 
 
 /// Whether an execution listener has routes.
 fn has_detached_route(bootstrap: &str) -> bool {
-    let bootstrap = value_of(bootstrap);
+    let bootstrap = parse_yaml(bootstrap);
     let listeners = bootstrap["static_resources"]["listeners"].as_array();
 
     listeners.into_iter().flatten().any(|listener| {
