@@ -58,7 +58,7 @@ impl Slot {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CasError {
     /// Another worker has written since the read, so read again.
-    Lost,
+    Conflict,
     /// The host refused.
     Host,
 }
@@ -76,7 +76,7 @@ pub trait Cas {
     /// The host's `cas = None` overwrites unconditionally; no implementation ever passes it.
     ///
     /// # Errors
-    /// [`CasError::Lost`] if the value has changed; [`CasError::Host`].
+    /// [`CasError::Conflict`] if the value has changed; [`CasError::Host`].
     fn swap(&self, name: &str, seen: Seen, value: &[u8]) -> Result<(), CasError>;
 }
 
@@ -93,7 +93,7 @@ impl Cas for MemoryCas {
     fn swap(&self, name: &str, seen: Seen, value: &[u8]) -> Result<(), CasError> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if slots.get(name).map_or(Seen::Absent, Slot::seen) != seen {
-            return Err(CasError::Lost);
+            return Err(CasError::Conflict);
         }
 
         let cas = match seen {

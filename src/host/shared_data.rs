@@ -5,7 +5,7 @@ use proxy_wasm::types::Status;
 
 use crate::cas::{Cas, CasError, Seen, Slot};
 
-/// The process-wide map of this VM id.
+/// Envoy's shared data, which all VMs with this `vm_id` see.
 #[derive(Debug, Clone, Copy)]
 pub struct HostCas;
 
@@ -34,7 +34,7 @@ impl Cas for HostCas {
 
         match set_shared_data(name, Some(value), Some(cas)) {
             Ok(()) => Ok(()),
-            Err(Status::CasMismatch) => Err(CasError::Lost),
+            Err(Status::CasMismatch) => Err(CasError::Conflict),
             Err(_) => Err(CasError::Host),
         }
     }

@@ -390,7 +390,7 @@ impl Usage {
             let swapped = self
                 .shared
                 .swap(&self.name, slot.seen(), &encode(&self.parts));
-            if swapped != Err(CasError::Lost) {
+            if swapped != Err(CasError::Conflict) {
                 return admission;
             }
         }

@@ -79,7 +79,7 @@ impl SpillIndex {
                 notice.write(&mut bytes);
             }
 
-            if shared.swap(&self.list_name, list.seen(), &bytes) != Err(CasError::Lost) {
+            if shared.swap(&self.list_name, list.seen(), &bytes) != Err(CasError::Conflict) {
                 return;
             }
         }

@@ -166,14 +166,14 @@ proptest! {
             // Deliver the replies that are due, and tick every 10 ms. A stream that goes wrong is
             // replaced.
             let data = stream.take_arrived(now);
-            let mut is_well = !stream.ends;
+            let mut is_well_formed = !stream.ends;
             for piece in data.chunks(cut) {
-                is_well = is_well && pipeline.on_data(piece.to_vec(), &mut context, now, &mut settled);
+                is_well_formed = is_well_formed && pipeline.on_data(piece.to_vec(), &mut context, now, &mut settled);
             }
             if now.as_millis().is_multiple_of(10) {
-                is_well &= pipeline.on_tick(&context, now, &mut settled);
+                is_well_formed &= pipeline.on_tick(&context, now, &mut settled);
             }
-            if !is_well {
+            if !is_well_formed {
                 pipeline.on_end(Cause::NoAnswer, &mut context, now, &mut settled);
                 stream = Stream::default();
             }

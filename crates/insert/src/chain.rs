@@ -8,7 +8,7 @@ use envoy_config::snippet::Entries;
 use idempotency::config::{Config, Rule, ScopePart};
 use idempotency_manifest::InputError;
 use idempotency_manifest::edit::{Part, parse_linked_items};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter};
 use idempotency_model::meaning::is_movable_limit;
 use serde_json::{Map, Value, json};
 
@@ -52,7 +52,7 @@ pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<us
         .count();
     let position = before_router.len() - filters_behind;
 
-    let in_front = Site::planned(inputs.manifest, manager, position, config).in_front();
+    let in_front = FilterPosition::planned(inputs.manifest, manager, position, config).in_front();
     if let Some(transcoder) = in_front.iter().find(|filter| filter.is_transcoder()) {
         return Err(Diagnostic::at(
             transcoder.span().line,

@@ -9,7 +9,9 @@ use std::collections::{HashMap, HashSet};
 use envoy_config::snippet::has_direct_rule;
 use idempotency::config::{Config, Rule};
 use idempotency_manifest::{Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteIds, RouteTable, Site};
+use idempotency_model::envoy::{
+    ConnectionManager, FilterPosition, HttpFilter, RouteIds, RouteTable,
+};
 use idempotency_model::meaning::{Difference, Hop, RouteChecker, Routing};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, RoutePosition, VisitedRoute};
@@ -64,7 +66,7 @@ pub struct Inputs<'m> {
 
 impl<'m> Detachment<'m> {
     /// Returns `None` if no rule uses an execution listener.
-    pub fn decide(inputs: Inputs<'m>, site: Site<'m>) -> Option<Self> {
+    pub fn decide(inputs: Inputs<'m>, site: FilterPosition<'m>) -> Option<Self> {
         inputs.config.rules_through_listener().next()?;
 
         let manager = site.manager;

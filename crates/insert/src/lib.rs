@@ -61,7 +61,7 @@ use envoy_config::snippet::Entries;
 use idempotency_lint::Code;
 use idempotency_manifest::edit::Document;
 use idempotency_manifest::{File, Loaded, Node};
-use idempotency_model::envoy::{ConnectionManager, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition};
 
 pub use self::admin::AdminSettings;
 use self::detachment::{Detachment, Inputs};
@@ -201,7 +201,7 @@ fn report_fallbacks(
 
     for manager in managers {
         let position = chain::position(*manager, inputs)?;
-        let site = Site::planned(inputs.manifest, *manager, position, inputs.config);
+        let site = FilterPosition::planned(inputs.manifest, *manager, position, inputs.config);
         if let Some(detachment) = Detachment::decide(inputs, site) {
             fallbacks.extend(detachment.fallbacks);
             used_vouches.extend(detachment.used_vouches);

@@ -4,7 +4,7 @@ use envoy_config::blocks::{Pinning, TableIdFilter, Tracing, covers_custom_method
 use envoy_config::snippet::Entries;
 use idempotency_manifest::Node;
 use idempotency_manifest::edit::Part;
-use idempotency_model::envoy::{ConnectionManager, RouteIds, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, RouteIds};
 
 use crate::chain::{self, Detached};
 use crate::detachment::{Detachment, Inputs};
@@ -77,7 +77,7 @@ impl Protector<'_> {
 
         let uncovered = skipping::uncovered(
             self.inputs,
-            Site::planned(self.inputs.manifest, manager, position, self.inputs.config),
+            FilterPosition::planned(self.inputs.manifest, manager, position, self.inputs.config),
             adapted.names_rule,
             filter.skips_uncovered,
         );
@@ -100,7 +100,7 @@ impl Protector<'_> {
         let config = self.inputs.config;
 
         let position = chain::position(manager, self.inputs)?;
-        let site = Site::planned(manifest, manager, position, config);
+        let site = FilterPosition::planned(manifest, manager, position, config);
         let detachment = Detachment::decide(self.inputs, site);
         let guarded = Guarded::decide(self.inputs, detachment.as_ref());
         let planner = Planner::new(site, detachment.as_ref(), &guarded);

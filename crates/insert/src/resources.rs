@@ -6,7 +6,7 @@ pub mod runtime;
 
 use envoy_config::blocks::{INTERNAL_LISTENERS, Store};
 use idempotency_manifest::edit::{Document, EditError, Part};
-use idempotency_manifest::{Manifest, Placed, Span};
+use idempotency_manifest::{Manifest, NodeAtPath, Span};
 use idempotency_model::envoy::PROTECT_NOTES;
 
 use crate::diagnostic::{Diagnostic, Error, require_editable};
@@ -84,9 +84,9 @@ fn clusters_of_store(store: &Store, notes: Option<&str>) -> Result<Vec<Part>, Ed
     Part::parse_items(&text)
 }
 
-fn check_name_is_free(part: &Part, existing: &[Placed]) -> Result<(), Diagnostic> {
+fn check_name_is_free(part: &Part, existing: &[NodeAtPath]) -> Result<(), Diagnostic> {
     let has_same_name =
-        |resource: &&Placed| part.get("name") == Some(&Part::from_text(resource.name()));
+        |resource: &&NodeAtPath| part.get("name") == Some(&Part::from_text(resource.name()));
     let Some(taken) = existing.iter().find(has_same_name) else {
         return Ok(());
     };

@@ -8,8 +8,8 @@ use idempotency::config::{Config, Mode, PathMatcher, Rule};
 use idempotency_lint::Code;
 use idempotency_manifest::{Manifest, Span};
 use idempotency_model::envoy::{
-    ConnectionManager, GuardGap, HttpFilter, Mechanism, RefusedStreams, Risk, RouteAction,
-    RouteLevel, RouteRetries, Site, safe_part_of,
+    ConnectionManager, FilterPosition, GuardGap, HttpFilter, Mechanism, RefusedStreams, Risk,
+    RouteAction, RouteLevel, RouteRetries, safe_part_of,
 };
 use idempotency_model::meaning::Effects;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
@@ -135,11 +135,11 @@ pub struct Planner<'m> {
 
 impl<'m> Planner<'m> {
     pub fn new(
-        site: Site<'m>,
+        site: FilterPosition<'m>,
         detachment: Option<&'m Detachment<'m>>,
         guarded: &'m Guarded,
     ) -> Self {
-        let Site {
+        let FilterPosition {
             manifest,
             manager,
             config,

@@ -3,7 +3,7 @@
 use envoy_config::blocks::Uncovered;
 use idempotency::http::header_names::REMOVED;
 use idempotency_manifest::edit::{EditError, Part};
-use idempotency_model::envoy::{ConnectionManager, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition};
 use idempotency_model::meaning::{Change, Effects};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
@@ -13,7 +13,7 @@ use crate::detachment::Inputs;
 /// `trusts_unseen_routes`, the user says so of the routes that are not in the file.
 pub fn uncovered(
     inputs: Inputs<'_>,
-    site: Site<'_>,
+    site: FilterPosition<'_>,
     names_rule: bool,
     trusts_unseen_routes: bool,
 ) -> Uncovered {
@@ -62,7 +62,7 @@ pub fn names_rule(inputs: Inputs<'_>, manager: ConnectionManager<'_>) -> bool {
 }
 
 /// Whether a route may redirect a request internally without the matcher's knowledge.
-fn may_hide_redirect(inputs: Inputs<'_>, site: Site<'_>) -> bool {
+fn may_hide_redirect(inputs: Inputs<'_>, site: FilterPosition<'_>) -> bool {
     let manager = site.manager;
     let may_lack_header = Effects::on_redirect_header(site) != Change::No;
 

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use crate::filter::Host;
 use crate::find::Manifest;
 use crate::mesh::namespace;
-use crate::placed::Placed;
+use crate::placed::NodeAtPath;
 
 /// The proxy and the resource names that a file claims when it loads the module. Files whose
 /// footprints conflict are alternatives.
@@ -81,7 +81,7 @@ impl Footprint {
         true
     }
 
-    fn add_name(&mut self, kind: &str, resource: &Placed) {
+    fn add_name(&mut self, kind: &str, resource: &NodeAtPath) {
         let (name, _) = resource.identity();
         self.names
             .insert([kind, namespace(resource), name].map(str::to_owned));

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::error::InputError;
 use crate::node::Node;
-use crate::placed::Placed;
+use crate::placed::NodeAtPath;
 
 #[derive(Debug, Default)]
 pub struct Documents {
@@ -16,7 +16,7 @@ pub struct Documents {
     pub top_level: Vec<Node>,
     pub referred: Vec<XdsFile>,
     /// The names of files that can't be read.
-    pub unread: Vec<Placed>,
+    pub unread: Vec<NodeAtPath>,
 }
 
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Documents {
             }
 
             let Some((path, documents)) = read(&name)? else {
-                unread.push(Placed { path: name, node });
+                unread.push(NodeAtPath { path: name, node });
                 continue;
             };
             for document in &documents {

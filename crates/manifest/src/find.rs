@@ -11,7 +11,7 @@ use crate::filter::Filter;
 use crate::kind::FileKind;
 use crate::mesh;
 use crate::node::{Node, Value};
-use crate::placed::{Placed, join};
+use crate::placed::{NodeAtPath, join};
 use crate::plugin::Plugin;
 use crate::span::Span;
 use crate::unreadable::{self, Unreadable};
@@ -27,27 +27,27 @@ pub struct Manifest {
     /// The instances of the module that copy bodies for a filter.
     pub readers: Vec<Filter>,
     pub chains: Vec<Chain>,
-    pub listeners: Vec<Placed>,
-    pub clusters: Vec<Placed>,
+    pub listeners: Vec<NodeAtPath>,
+    pub clusters: Vec<NodeAtPath>,
     /// Standalone route tables, and the mesh resources that configure retries and mirroring.
-    pub routes: Vec<Placed>,
+    pub routes: Vec<NodeAtPath>,
     /// Kubernetes resources.
-    pub resources: Vec<Placed>,
+    pub resources: Vec<NodeAtPath>,
     /// The names of files that the documents refer to and that can't be read.
-    pub unread: Vec<Placed>,
+    pub unread: Vec<NodeAtPath>,
     /// A template's variables, and values of an unexpected shape, where they may matter.
     pub unreadable: Vec<Unreadable>,
     pub has_internal_listener_extension: bool,
     /// The bootstrap's extensions, where the file has any.
-    pub extensions: Option<Placed>,
+    pub extensions: Option<NodeAtPath>,
     /// The bootstrap's replacement for `x-envoy` in the names of headers.
-    pub header_prefix: Option<Placed>,
+    pub header_prefix: Option<NodeAtPath>,
     /// The address of the first bootstrap's admin interface.
     pub admin_address: Option<Node>,
     /// The `stats_matcher` of each bootstrap that has one.
-    pub stats_matchers: Vec<Placed>,
+    pub stats_matchers: Vec<NodeAtPath>,
     /// The `overload_manager` of each bootstrap that has one.
-    pub overload_managers: Vec<Placed>,
+    pub overload_managers: Vec<NodeAtPath>,
     /// The layers of the bootstraps' `layered_runtime`.
     pub runtime_layers: Vec<Node>,
     /// The files are bootstraps that refer to no xDS server and no unreadable file, so a resource
@@ -67,7 +67,7 @@ pub struct Manifest {
 pub struct Chain {
     pub path: String,
     pub manager: Node,
-    pub listener: Option<Rc<Placed>>,
+    pub listener: Option<Rc<NodeAtPath>>,
 }
 
 impl Chain {
@@ -124,13 +124,13 @@ impl Manifest {
             .chain(&self.link_filters)
     }
 
-    pub fn resources_by_kind(&self, kind: &str) -> impl Iterator<Item = &Placed> {
+    pub fn resources_by_kind(&self, kind: &str) -> impl Iterator<Item = &NodeAtPath> {
         self.resources
             .iter()
             .filter(move |resource| resource.kind() == kind)
     }
 
-    pub fn cluster(&self, name: &str) -> Option<&Placed> {
+    pub fn cluster(&self, name: &str) -> Option<&NodeAtPath> {
         self.clusters.get(*self.cluster_names.get(name)?)
     }
 
@@ -139,14 +139,14 @@ impl Manifest {
         self.extension_configs.get(name)
     }
 
-    pub fn listener(&self, name: &str) -> Option<&Placed> {
+    pub fn listener(&self, name: &str) -> Option<&NodeAtPath> {
         self.listeners
             .iter()
             .find(|listener| listener.name() == name)
     }
 
     /// Returns the listener's first chain of HTTP filters, though it may have several.
-    pub fn listener_chain(&self, listener: &Placed) -> Option<&Chain> {
+    pub fn listener_chain(&self, listener: &NodeAtPath) -> Option<&Chain> {
         self.chains.iter().find(|chain| {
             chain
                 .listener
@@ -156,9 +156,9 @@ impl Manifest {
     }
 
     /// Returns the chain's route table, inline or referenced by name.
-    pub fn route_table(&self, chain: &Chain) -> Option<Placed> {
+    pub fn route_table(&self, chain: &Chain) -> Option<NodeAtPath> {
         if let Some(table) = chain.manager.get("route_config") {
-            return Some(Placed {
+            return Some(NodeAtPath {
                 path: format!("{}.route_config", chain.path),
                 node: table.clone(),
             });
@@ -206,7 +206,7 @@ impl Manifest {
     /// Records a document by its Kubernetes kind, and searches it for filters and parts of Envoy's
     /// configuration.
     fn add_document(&mut self, document: &Node, path: &str) {
-        let placed = || Placed {
+        let placed = || NodeAtPath {
             path: path.to_owned(),
             node: document.clone(),
         };
@@ -224,13 +224,13 @@ impl Manifest {
             self.admin_address = document.at(&["admin", "address"]).cloned();
         }
         if let Some(matcher) = document.at(&["stats_config", "stats_matcher"]) {
-            self.stats_matchers.push(Placed {
+            self.stats_matchers.push(NodeAtPath {
                 path: join(path, "stats_config.stats_matcher"),
                 node: matcher.clone(),
             });
         }
         if let Some(manager) = document.get("overload_manager") {
-            self.overload_managers.push(Placed {
+            self.overload_managers.push(NodeAtPath {
                 path: join(path, "overload_manager"),
                 node: manager.clone(),
             });
@@ -296,7 +296,7 @@ impl Manifest {
             && let Some(text) = prefix.text()
             && !matches!(text, "" | "x-envoy")
         {
-            self.header_prefix = Some(Placed {
+            self.header_prefix = Some(NodeAtPath {
                 path: join(path, "header_prefix"),
                 node: prefix.clone(),
             });

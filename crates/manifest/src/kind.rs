@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::documents::is_bootstrap;
 use crate::node::Node;
-use crate::placed::Placed;
+use crate::placed::NodeAtPath;
 use crate::plugin::{PLUGIN_FIELDS, Plugin};
 use crate::syntax::{Error, strip_bom};
 use crate::{dump, template};
@@ -44,7 +44,7 @@ impl FileKind {
     /// `resources` are the Kubernetes resources among the documents, and in their lists.
     pub(crate) fn from_documents<'d>(
         documents: impl Iterator<Item = &'d Node>,
-        resources: &[Placed],
+        resources: &[NodeAtPath],
     ) -> Self {
         documents
             .map(Self::from_envoy_document)
@@ -83,7 +83,7 @@ impl FileKind {
         }
     }
 
-    fn from_resource(resource: &Placed) -> Self {
+    fn from_resource(resource: &NodeAtPath) -> Self {
         let kind = resource.kind();
         let api = resource.node.text_field("apiVersion").unwrap_or_default();
 

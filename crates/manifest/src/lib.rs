@@ -14,7 +14,7 @@
 //! ```
 //!
 //! - Its bytes are a [`File`], and its one document is a tree of [`Node`]s. Each node has a
-//!   [`Span`]: that of `store` is line 5 of this file. A [`Placed`] is a node with the path by
+//!   [`Span`]: that of `store` is line 5 of this file. A [`NodeAtPath`] is a node with the path by
 //!   which messages name it, such as `spec`.
 //! - Its [`Manifest`] lists the parts that matter to the filter: listeners, [`Chain`]s of HTTP
 //!   filters, routes, clusters, Kubernetes resources, and the instances of the module.
@@ -70,7 +70,7 @@ pub use load::{Loaded, load, plain_json};
 pub use mesh::{backend_prefix, filter_name, namespace, operations};
 pub use node::{Node, spells_field};
 pub use parse::is_json;
-pub use placed::Placed;
+pub use placed::NodeAtPath;
 pub use plugin::Plugin;
 pub use set::{Group, Set};
 pub use span::Span;

@@ -2,7 +2,7 @@
 
 use crate::filter::{Filter, Host, NATIVE, is_named_idempotency};
 use crate::node::Node;
-use crate::placed::Placed;
+use crate::placed::NodeAtPath;
 use crate::plugin::{Plugin, looks_like_our_config};
 use crate::span::Span;
 
@@ -85,7 +85,7 @@ fn modules<'n>(document: &Node, spec: &'n Node, path: &str) -> Vec<Module<'n>> {
 }
 
 /// Returns Envoy Gateway's name for a policy's filter.
-pub fn filter_name(policy: &Placed, index: usize) -> String {
+pub fn filter_name(policy: &NodeAtPath, index: usize) -> String {
     format!(
         "envoy.filters.http.wasm/{}/wasm/{index}",
         policy_name(policy)
@@ -94,11 +94,11 @@ pub fn filter_name(policy: &Placed, index: usize) -> String {
 
 /// Returns how Envoy Gateway's cluster names for a policy's backend begin. `NAMESPACE/GATEWAY/0`
 /// follows.
-pub fn backend_prefix(policy: &Placed, alias: &str) -> String {
+pub fn backend_prefix(policy: &NodeAtPath, alias: &str) -> String {
     format!("{}/backend/{alias}/gateway/", policy_name(policy))
 }
 
-fn policy_name(policy: &Placed) -> String {
+fn policy_name(policy: &NodeAtPath) -> String {
     format!(
         "envoyextensionpolicy/{}/{}",
         namespace(policy),
@@ -107,7 +107,7 @@ fn policy_name(policy: &Placed) -> String {
 }
 
 /// Returns the namespace of a resource, or `default` if it names none.
-pub fn namespace(resource: &Placed) -> &str {
+pub fn namespace(resource: &NodeAtPath) -> &str {
     let (_, namespace) = resource.identity();
     if namespace.is_empty() {
         "default"
@@ -118,7 +118,7 @@ pub fn namespace(resource: &Placed) -> &str {
 
 /// Changes the `settings` of Envoy Gateway's Wasm filters as `patch_settings` does. Native modules,
 /// and each filter's `plugin`, stay as they are.
-pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
+pub fn apply_patches(resources: &[NodeAtPath], filters: &mut [Filter]) {
     let policies = resources
         .iter()
         .filter(|resource| resource.kind() == "EnvoyExtensionPolicy");
@@ -138,7 +138,7 @@ pub fn apply_patches(resources: &[Placed], filters: &mut [Filter]) {
 
 /// Applies each operation whose `jsonPath` contains `filter_name`. The policy's target is ignored,
 /// and `path` is taken as one name: `/a/b` is the member `a/b`.
-fn patch_settings(settings: &mut Node, filter_name: &str, resources: &[Placed]) {
+fn patch_settings(settings: &mut Node, filter_name: &str, resources: &[NodeAtPath]) {
     let patches = resources
         .iter()
         .filter(|resource| resource.kind() == "EnvoyPatchPolicy");
@@ -174,7 +174,7 @@ fn apply_operation(settings: &mut Node, field: &str, operation: &Node) {
 }
 
 /// The operations of an `EnvoyPatchPolicy`.
-pub fn operations(policy: &Placed) -> impl Iterator<Item = &Node> {
+pub fn operations(policy: &NodeAtPath) -> impl Iterator<Item = &Node> {
     let patches = policy.node.list_at(&["spec", "jsonPatches"]);
     patches.iter().filter_map(|patch| patch.get("operation"))
 }

@@ -4,12 +4,12 @@ use crate::node::Node;
 
 /// A node and its path.
 #[derive(Debug, Clone)]
-pub struct Placed {
+pub struct NodeAtPath {
     pub path: String,
     pub node: Node,
 }
 
-impl Placed {
+impl NodeAtPath {
     pub fn name(&self) -> &str {
         self.node.text_field("name").unwrap_or_default()
     }

@@ -3,7 +3,7 @@
 use crate::filter::Filter;
 use crate::find::Manifest;
 use crate::node::Node;
-use crate::placed::Placed;
+use crate::placed::NodeAtPath;
 
 impl Manifest {
     /// Returns the index of each chain that has the instance, with its position there. Several
@@ -36,7 +36,7 @@ impl Manifest {
     }
 
     /// The innermost Kubernetes resource that contains the instance.
-    pub fn owning_resource(&self, instance: &Filter) -> Option<&Placed> {
+    pub fn owning_resource(&self, instance: &Filter) -> Option<&NodeAtPath> {
         self.resources
             .iter()
             .rfind(|resource| instance.path.starts_with(&resource.path))

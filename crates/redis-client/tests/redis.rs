@@ -176,7 +176,7 @@ async fn whatever_happens_to_a_server_commands_are_answered_in_time_and_it_is_fo
         match fault {
             "killed" => server.restart().await,
             "paused" => server.resume(),
-            _ => relay.lead_to(server.addr()),
+            _ => relay.forward_to(server.addr()),
         }
         let found = until_done(&client, &["SET", "a", "1"]).await;
         println!("{fault}: found again after {found:?}");
@@ -211,7 +211,7 @@ async fn a_command_is_unsent_only_if_it_never_runs() {
     );
 
     // Even once the way is mended, only the first `INCR` has run.
-    relay.lead_to(server.addr());
+    relay.forward_to(server.addr());
     until_done(&client, &["GET", "runs"]).await;
     assert_eq!(server.ask(&["GET", "runs"]).await, "1");
 }

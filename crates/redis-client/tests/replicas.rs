@@ -337,7 +337,7 @@ async fn a_slow_replica_counts_as_missing_until_a_timeout_covers_it() {
 
     // The replica confirms after 200 ms, and a hasty claim waits for 125 ms.
     let detour = Detour::to(redis.primary.addr(), Duration::from_millis(200)).await;
-    redis.replication.lead_to(detour.addr());
+    redis.replication.forward_to(detour.addr());
     let patient = open(redis.url(), None, 1);
     until_claimed(&patient, "first").await;
 

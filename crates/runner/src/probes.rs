@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::future::BoxFuture;
 use idempotency_admin::Admin;
 use idempotency_settle::{Metrics, PROMETHEUS};
-use idempotency_store_service::{Probed, serve_probes};
+use idempotency_store_service::{HealthSource, serve_probes};
 
 use crate::error::Error;
 use crate::network;
@@ -74,7 +74,7 @@ impl Probes {
     }
 }
 
-impl Probed for State {
+impl HealthSource for State {
     /// Returns why `/readyz` fails, if it does. As in the store service, a later outage of the
     /// store or the issuer is no reason.
     fn not_ready_reason(&self) -> Option<&'static str> {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use idempotency_records::clock;
-use idempotency_store_service::Probed;
+use idempotency_store_service::HealthSource;
 
 pub const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -116,7 +116,7 @@ impl Metrics {
     }
 }
 
-impl Probed for Metrics {
+impl HealthSource for Metrics {
     /// `settle` gets no traffic, so a probe could only keep scrapes away.
     fn not_ready_reason(&self) -> Option<&'static str> {
         None

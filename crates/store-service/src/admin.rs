@@ -26,7 +26,7 @@ const MAX_HEAD_BYTES: usize = 16 << 10;
 const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// A process that answers `/healthz`, `/readyz` and `/metrics`.
-pub trait Probed: Send + Sync {
+pub trait HealthSource: Send + Sync {
     /// Why it should get no new work.
     fn not_ready_reason(&self) -> Option<&'static str>;
 
@@ -35,7 +35,7 @@ pub trait Probed: Send + Sync {
 }
 
 /// Answers probes and scrapes, and never returns.
-pub async fn serve_probes(listener: TcpListener, probed: Arc<dyn Probed>) {
+pub async fn serve_probes(listener: TcpListener, probed: Arc<dyn HealthSource>) {
     let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
     loop {
         let (socket, _) = accept(|| listener.accept()).await;
@@ -52,7 +52,7 @@ pub async fn serve_probes(listener: TcpListener, probed: Arc<dyn Probed>) {
 }
 
 /// Answers one request on a connection, and closes it after `LIFETIME` at the latest.
-async fn serve(socket: TcpStream, probed: Arc<dyn Probed>) {
+async fn serve(socket: TcpStream, probed: Arc<dyn HealthSource>) {
     let service = service_fn(|request: Request<_>| {
         let head = request.map(drop);
         let probed = Arc::clone(&probed);
@@ -66,7 +66,7 @@ async fn serve(socket: TcpStream, probed: Arc<dyn Probed>) {
     let _ = timeout(LIFETIME, http1).await;
 }
 
-async fn answer(request: &Request<()>, probed: &dyn Probed) -> Response<String> {
+async fn answer(request: &Request<()>, probed: &dyn HealthSource) -> Response<String> {
     let plain = |status, line: &str| response(status, PLAIN, format!("{line}\n"));
 
     if ![Method::GET, Method::HEAD].contains(request.method()) {

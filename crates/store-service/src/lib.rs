@@ -30,7 +30,7 @@ mod store;
 mod stream;
 mod token;
 
-pub use self::admin::{Probed, serve_probes};
+pub use self::admin::{HealthSource, serve_probes};
 pub use self::local::Local;
 pub use self::server::{block_on, serve};
 pub use self::settings::{Limits, STORE_DIGEST_HEADER, STORE_PATH, Settings};

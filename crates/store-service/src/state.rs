@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::BoxFuture;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::admin::Probed;
+use crate::admin::HealthSource;
 use crate::metrics::Metrics;
 use crate::settings::Settings;
 use crate::store::Store;
@@ -50,7 +50,7 @@ impl State {
     }
 }
 
-impl Probed for State {
+impl HealthSource for State {
     /// Says why the instance is not ready: it is stopping, or the store has not accepted a write
     /// yet. A later outage of the store is no reason: it would take all instances away, and their
     /// return would prolong it.

@@ -126,9 +126,10 @@ pub fn redis_reply(data: &[u8]) {
             let mut settled = Vec::new();
             if !pipeline.next_message(&mut context, now).is_empty() {
                 let (first, second) = data.split_at(cut);
-                let is_well = pipeline.on_data(first.to_vec(), &mut context, now, &mut settled)
-                    && pipeline.on_data(second.to_vec(), &mut context, now, &mut settled);
-                let cause = if is_well {
+                let is_well_formed =
+                    pipeline.on_data(first.to_vec(), &mut context, now, &mut settled)
+                        && pipeline.on_data(second.to_vec(), &mut context, now, &mut settled);
+                let cause = if is_well_formed {
                     Cause::NoAnswer
                 } else {
                     Cause::StrayReply
@@ -147,9 +148,9 @@ pub fn redis_reply(data: &[u8]) {
                         );
                     }
                     Settled::Eviction(_)
-                    | Settled::Noted(_)
+                    | Settled::RingAppended(_)
                     | Settled::Again(_)
-                    | Settled::Strayed(_) => {
+                    | Settled::Misdelivered(_) => {
                         panic!("{settled:?}")
                     }
                 }

@@ -192,7 +192,7 @@ impl Cas for FakeCas {
             if let Some(value) = self.get(name) {
                 self.map.insert(name, &value);
             }
-            return Err(CasError::Lost);
+            return Err(CasError::Conflict);
         }
         // Mirrors the host binding. An absent name is inserted regardless of the CAS value.
         let cas = match seen {
@@ -206,7 +206,7 @@ impl Cas for FakeCas {
             .get(name)
             .is_some_and(|(_, current)| *current != cas);
         if is_other && !self.map.forgets_versions.get() {
-            return Err(CasError::Lost);
+            return Err(CasError::Conflict);
         }
         self.map.insert(name, value);
         Ok(())

@@ -14,10 +14,10 @@ pub fn built(variable: &str, target: &str, default: &str) -> PathBuf {
     let mut make = Command::new("make");
     // Cargo sets these for a test. Some build scripts would run again because of them.
     for (name, _) in std::env::vars_os() {
-        let is_of_the_test = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+        let is_set_by_test = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
         if ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"]
             .iter()
-            .any(is_of_the_test)
+            .any(is_set_by_test)
         {
             make.env_remove(name);
         }

@@ -84,7 +84,7 @@ pub(super) fn open_namespace<C: Cas>(
             Slot::Emptied { .. } => return Err(unreadable()),
             Slot::Absent => match cas.swap(&name, Seen::Absent, &encode(&wanted)) {
                 Ok(()) => return Ok(wanted),
-                Err(CasError::Lost) => continue,
+                Err(CasError::Conflict) => continue,
                 Err(CasError::Host) => return Err(OpenError::Host),
             },
         };

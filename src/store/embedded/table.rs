@@ -418,7 +418,7 @@ pub(super) fn swap<C: Cas>(
 ) -> Result<bool, StoreError> {
     match cas.swap(name, seen, value) {
         Ok(()) => Ok(true),
-        Err(CasError::Lost) => {
+        Err(CasError::Conflict) => {
             events.contentions = events.contentions.saturating_add(1);
             Ok(false)
         }

@@ -124,12 +124,12 @@ pub enum Settled {
     /// What a server says about itself, if it has answered.
     Eviction(Option<ServerInfo>),
     /// Whether the ring has taken a note.
-    Noted(bool),
+    RingAppended(bool),
     /// The job must be sent again, or its next step.
     Again(PendingCommand),
     /// The reply has another nonce or shape, so it is not this job's, and later replies on its
     /// stream can't be trusted.
-    Strayed(PendingCommand),
+    Misdelivered(PendingCommand),
 }
 
 impl PendingCommand {
@@ -452,24 +452,24 @@ impl PendingCommand {
     pub fn settle(mut self, reply: &Value<'_>, context: &mut Context, now: Timestamp) -> Settled {
         let values = match reply {
             Value::Array(values) => values.as_slice(),
-            Value::Error(_) if self.is_ring_append() => return Settled::Noted(false),
+            Value::Error(_) if self.is_ring_append() => return Settled::RingAppended(false),
             Value::Error(error) if *error == NOT_WRITTEN.as_bytes() => {
                 return self.fail_unsent(Cause::NoReplicas, context, now);
             }
             Value::Error(error) => return self.on_fault(Fault::from_error(error), context, now),
             Value::Simple(_) | Value::Integer(_) | Value::Bulk(_) | Value::Null => {
-                return Settled::Strayed(self);
+                return Settled::Misdelivered(self);
             }
         };
 
         let [nonce, time, words @ ..] = values else {
-            return Settled::Strayed(self);
+            return Settled::Misdelivered(self);
         };
         if nonce.number() != Some(self.nonce) {
-            return Settled::Strayed(self);
+            return Settled::Misdelivered(self);
         }
         if self.is_ring_append() {
-            return Settled::Noted(matches!(words, [Value::Bulk(b"noted")]));
+            return Settled::RingAppended(matches!(words, [Value::Bulk(b"noted")]));
         }
 
         if let Some(time) = time.number() {
@@ -639,7 +639,7 @@ impl PendingCommand {
             Command::Operation { .. } | Command::Eviction(_) => {
                 self.answer_error(StoreError::Unavailable)
             }
-            Command::Note(_) => Settled::Noted(false),
+            Command::Note(_) => Settled::RingAppended(false),
         }
     }
 

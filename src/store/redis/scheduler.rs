@@ -238,9 +238,9 @@ impl Scheduler {
         let Attempt { job, charge } = attempt;
         let slot = job.slot();
         let settled = match job.settle(reply, context, now) {
-            Settled::Strayed(job) => return Err(Attempt { job, charge }),
+            Settled::Misdelivered(job) => return Err(Attempt { job, charge }),
             // A note that is refused must not make the operations of its range suspect.
-            noted @ Settled::Noted(_) => {
+            noted @ Settled::RingAppended(_) => {
                 self.window.refund(&charge);
                 return Ok(Some(noted));
             }

@@ -69,7 +69,7 @@ pub fn merge(shared: &impl Cas, own: Fills, now: Timestamp) -> Merged {
                 break;
             }
             Ok(()) | Err(CasError::Host) => break,
-            Err(CasError::Lost) => {}
+            Err(CasError::Conflict) => {}
         }
     }
 

@@ -304,8 +304,10 @@ impl Link {
                     }
                     self.queue_eviction_query(host, now);
                 }
-                Settled::Noted(is_noted) => self.note_answer = Some((is_noted, now)),
-                Settled::Again(job) | Settled::Strayed(job) => self.transport.submit(host, job),
+                Settled::RingAppended(is_noted) => self.note_answer = Some((is_noted, now)),
+                Settled::Again(job) | Settled::Misdelivered(job) => {
+                    self.transport.submit(host, job)
+                }
             }
         }
 

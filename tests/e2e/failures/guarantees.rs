@@ -299,7 +299,7 @@ async fn a_silent_owner(silence: Silence) {
     }
     if silence == Silence::CutOff {
         silent.wait_metric("outbox_queued", 1, PATIENCE).await;
-        relay.lead_to(redis.addr());
+        relay.forward_to(redis.addr());
     }
     // The two results for keys that were taken over are rejected.
     silent.wait_metric("stale_writes", 2, PATIENCE).await;

@@ -66,7 +66,10 @@ impl Storage {
             Kind::Server => vec![Redis::start().await],
             Kind::Cluster => all_at_once(buses.iter().map(start_shard)).await,
         };
-        let over_wire: Vec<_> = nodes.iter().map(|node| wire.lead_to(node.addr())).collect();
+        let over_wire: Vec<_> = nodes
+            .iter()
+            .map(|node| wire.forward_to(node.addr()))
+            .collect();
         if kind == Kind::Cluster {
             join(&nodes, &buses, &over_wire).await;
         }

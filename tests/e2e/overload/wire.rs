@@ -29,7 +29,7 @@ async fn connections_share_the_bandwidth_of_a_wire_and_lose_nothing() {
     let server = echo();
     let mut wire = Wire::new(Speed::new(10, 20));
     let bytes = Rng::new(1).bytes(50_000);
-    let entrances = [(); 4].map(|()| wire.lead_to(server.addr));
+    let entrances = [(); 4].map(|()| wire.forward_to(server.addr));
 
     let begin = Instant::now();
     let echoes = all_at_once(entrances.map(|entrance| round_trip(entrance, &bytes))).await;
@@ -50,7 +50,7 @@ async fn connections_share_the_bandwidth_of_a_wire_and_lose_nothing() {
 #[tokio::test]
 async fn a_stalled_wire_delivers_when_it_resumes() {
     let (server, mut wire) = (echo(), Wire::new(Speed::UNLIMITED));
-    let entrance = wire.lead_to(server.addr);
+    let entrance = wire.forward_to(server.addr);
     wire.stall();
     let (echoed, ()) = tokio::join!(round_trip(entrance, b"ping"), async {
         eventually("a packet waits", async || wire.stalled_packets() == 1).await;

@@ -78,7 +78,7 @@ impl Pair {
                 .starts_with("+OK")
         );
         for (relay, envoy) in self.relays.iter().zip(&mut self.envoys) {
-            relay.lead_to(self.replica.addr());
+            relay.forward_to(self.replica.addr());
             if envoy.is_running() {
                 first_payment(envoy).await;
             }

@@ -162,7 +162,9 @@ impl ManualWorker {
             match job.settle(&value, &mut self.context, self.now) {
                 Settled::Again(again) => job = again,
                 Settled::Answered(_, answer, _) => return answer,
-                other @ (Settled::Eviction(_) | Settled::Noted(_) | Settled::Strayed(_)) => {
+                other @ (Settled::Eviction(_)
+                | Settled::RingAppended(_)
+                | Settled::Misdelivered(_)) => {
                     panic!("{other:?}")
                 }
             }

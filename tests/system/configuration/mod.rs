@@ -1,4 +1,4 @@
-//! The `idempotency` command's side of the configuration: schema, reference, `validate`, `explain`, `envoy-snippet`.
+//! The commands that write and check configurations: schema, reference, `validate`, `explain`, `envoy-snippet`.
 //!
 //! The findings of `validate` are tested in process, in crates/lint/tests.
 

@@ -65,7 +65,7 @@ impl Servers {
             self.standby.sql("SELECT pg_promote()");
             std::mem::swap(&mut self.primary, &mut self.standby);
             self.standby = standby_of(&self.primary);
-            self.endpoint.lead_to(self.primary.addr());
+            self.endpoint.forward_to(self.primary.addr());
         } else if pair.contains(&Crash) {
             self.primary.restart();
         } else if pair.contains(&Stall) {

@@ -226,7 +226,7 @@ async fn assert_owed_write_is_made(version: &'static str, body_bytes: usize) {
     envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
 
     // Redis is back.
-    relay.lead_to(redis.addr());
+    relay.forward_to(redis.addr());
     eventually("a replay", async || {
         ask(&envoy, H1, &request).await.is_replay()
     })

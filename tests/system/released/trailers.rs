@@ -134,7 +134,7 @@ async fn a_release_writes_a_spilled_response_whole() {
     // The release takes the outbox over and writes it, but can't replay what it has written.
     load(&mut envoy, Build::Released("0.2.0")).await;
     envoy.wait_metric("outbox_spilled", 1, PATIENCE).await;
-    relay.lead_to(redis.addr());
+    relay.forward_to(redis.addr());
     let record = redis.ask(&["KEYS", "*"]).await;
     let is_completed =
         async || redis.ask(&["HGET", record.trim(), "state"]).await.trim() == "completed";

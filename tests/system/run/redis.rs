@@ -294,7 +294,7 @@ async fn a_stop_after_a_reload_waits_for_the_results_of_the_old_configuration() 
     assert!(early.is_err(), "it has stopped without Redis");
 
     // With Redis back, the result is stored and the command ends.
-    relay.lead_to(redis.addr());
+    relay.forward_to(redis.addr());
     assert_eq!(running.exit_code().await, Some(0));
     assert!(start().await.ask(&request).await.replays(&first));
     assert_eq!(service.executions_of(&key), 1);

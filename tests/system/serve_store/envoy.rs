@@ -203,7 +203,7 @@ async fn moving_draining_and_killing_under_load_run_nothing_twice_and_refuse_not
 
     // During a kill, store operations fail, but each payment still succeeds.
     let mut killed = start(&[]).await;
-    relay.lead_to(killed.addr());
+    relay.forward_to(killed.addr());
     under_load(&envoy, &fake_service, async {
         carries_load(&killed).await;
         kill_with_a_lost_reply(&mut killed, &relay, &envoy, &fake_service).await;

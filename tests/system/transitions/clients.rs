@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::audit::Answer;
 use super::recording::Recording;
-use super::workplace::MILLISECONDS;
+use super::workplace::DURATION_HEADER;
 
 const CLIENTS: usize = 36;
 /// A pause and a payment together are well below the drain time, so that no connection outlasts it.
@@ -172,7 +172,7 @@ impl Payment {
             .key(&self.key)
             .account(if self.is_guest { "guest" } else { "member" })
             .header("x-tenant", "shop")
-            .header(MILLISECONDS, self.service_milliseconds.to_string())
+            .header(DURATION_HEADER, self.service_milliseconds.to_string())
             .body("amount=1")
     }
 }

@@ -1,6 +1,6 @@
 //! `idempotency drain --stop` while many clients pay, some of which leave before their response.
 //!
-//! The rule is detached, with its records in Redis. The header `MILLISECONDS` tells the service,
+//! The rule is detached, with its records in Redis. The header `DURATION_HEADER` tells the service,
 //! `ledger`, how long to take.
 
 mod under_load {
@@ -15,7 +15,7 @@ mod under_load {
     use crate::transitions::manual;
     use crate::transitions::proxy::Proxy;
     use crate::transitions::recording::Recording;
-    use crate::transitions::workplace::{MILLISECONDS, Workplace};
+    use crate::transitions::workplace::{DURATION_HEADER, Workplace};
 
     const CLIENTS_OF_EACH_KIND: usize = 16;
 
@@ -25,7 +25,7 @@ mod under_load {
         let mut sent = Vec::new();
 
         loop {
-            let request = payment("/payments").header(MILLISECONDS, "100");
+            let request = payment("/payments").header(DURATION_HEADER, "100");
             let answer = client.send(&request).await;
             sent.push(request);
             if answer.is_err() {
@@ -39,7 +39,7 @@ mod under_load {
         let mut sent = Vec::new();
 
         loop {
-            let request = payment("/payments").header(MILLISECONDS, "3000");
+            let request = payment("/payments").header(DURATION_HEADER, "3000");
             let answer = timeout(
                 Duration::from_millis(300),
                 send_once(proxy, protocol, &request),

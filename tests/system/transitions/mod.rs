@@ -57,7 +57,7 @@ impl Simulation {
     async fn open(rng: &mut Rng) -> Self {
         let recording = Recording::start();
         let workplace = Workplace::start(&recording).await;
-        let file = workplace.install_released();
+        let file = workplace.install_legacy();
 
         let (static_proxy, dynamic_proxy) = tokio::join!(
             Proxy::start(workplace.path(), &file.text, Resources::Static),

@@ -27,7 +27,7 @@ const SERVICES: [(Service, u16); 3] = [
 const REDIS_PORT: u16 = 6390;
 
 /// The header in which a request tells the service how long to take.
-pub const MILLISECONDS: &str = "x-milliseconds";
+pub const DURATION_HEADER: &str = "x-milliseconds";
 
 pub struct Workplace {
     folder: Scratch,
@@ -77,7 +77,7 @@ impl Workplace {
     }
 
     /// Saves the file of 0.6.0 as `protected.yaml`.
-    pub fn install_released(&self) -> Prepared {
+    pub fn install_legacy(&self) -> Prepared {
         let text = self.with_real_ports(LEGACY_FILE);
         self.folder.put("protected.yaml", &text);
 
@@ -187,7 +187,7 @@ pub fn old_module() -> Option<PathBuf> {
     std::env::var_os("TRANSITIONS_OLD_MODULE").map(PathBuf::from)
 }
 
-/// A service that records each request, and answers 200 after the time in `MILLISECONDS`.
+/// A service that records each request, and answers 200 after the time in `DURATION_HEADER`.
 async fn start_service(service: Service, recording: Recording) -> FakeService {
     let answer = move |seen: Seen, _| {
         recording.add_run(Run {
@@ -198,7 +198,7 @@ async fn start_service(service: Service, recording: Recording) -> FakeService {
         });
 
         let milliseconds = seen
-            .header(MILLISECONDS)
+            .header(DURATION_HEADER)
             .map_or(0, |text| text.parse().unwrap());
         std::future::ready(Reply::echo(200).after(Duration::from_millis(milliseconds)))
     };

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use envoy_config::blocks::Pinning;
 use idempotency_manifest::edit::{Document, EditError, Part};
-use idempotency_manifest::{Manifest, Placed};
+use idempotency_manifest::{Manifest, NodeAtPath};
 use idempotency_model::envoy::{RouteAction, find_all};
 
 use super::{MANAGER, runtime};
@@ -71,7 +71,7 @@ pub fn separate(
     Ok(())
 }
 
-fn raise(cluster: &Placed, root: &mut Part, notices: &mut Notices) -> Result<(), EditError> {
+fn raise(cluster: &NodeAtPath, root: &mut Part, notices: &mut Notices) -> Result<(), EditError> {
     let part = require_editable(root.find_mut(&cluster.path), cluster.node.span())?;
     field_or_empty(part, BREAKERS)?.push("thresholds", Part::parse(THRESHOLD)?);
 
@@ -98,7 +98,7 @@ fn warn_of_whole_table(manifest: &Manifest, table: &mut Part, notices: &mut Noti
     }
 }
 
-fn warn_of_default_breakers(cluster: &Placed, notices: &mut Notices) {
+fn warn_of_default_breakers(cluster: &NodeAtPath, notices: &mut Notices) {
     let warning = Diagnostic {
         line: is_in_bootstrap(&cluster.path).then_some(cluster.node.line),
         message: format!(
@@ -114,7 +114,7 @@ fn warn_of_default_breakers(cluster: &Placed, notices: &mut Notices) {
 }
 
 /// A cluster that is made of others has their breakers.
-fn has_breakers(cluster: &Placed) -> bool {
+fn has_breakers(cluster: &NodeAtPath) -> bool {
     let members = cluster.node.get("cluster_type");
 
     cluster.node.get(BREAKERS).is_some()
@@ -133,7 +133,7 @@ fn clusters_at_high_priority(manifest: &Manifest) -> HashSet<&str> {
             .flat_map(RouteAction::clusters)
             .collect()
     } else {
-        manifest.clusters.iter().map(Placed::name).collect()
+        manifest.clusters.iter().map(NodeAtPath::name).collect()
     }
 }
 
@@ -146,7 +146,7 @@ fn actions(table: &mut Part) -> Vec<&mut Part> {
         .collect()
 }
 
-fn clusters_of<'m>(manifest: &'m Manifest, actions: &mut [&mut Part]) -> Vec<&'m Placed> {
+fn clusters_of<'m>(manifest: &'m Manifest, actions: &mut [&mut Part]) -> Vec<&'m NodeAtPath> {
     let names: BTreeSet<String> = actions
         .iter_mut()
         .flat_map(|action| cluster_names(action))

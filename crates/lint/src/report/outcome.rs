@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use idempotency_manifest::{File, Group, Placed, Set, Span, namespace};
+use idempotency_manifest::{File, Group, NodeAtPath, Set, Span, namespace};
 
 use super::allow::{Allowance, ChangeComments};
 use super::{FilterSummary, Finding, Report, Resource, Severity};
@@ -161,7 +161,7 @@ impl Outcome {
         findings: Vec<Finding>,
         comments: ChangeComments,
     ) {
-        let mut resources: Vec<&Placed> = group.manifest.resources.iter().collect();
+        let mut resources: Vec<&NodeAtPath> = group.manifest.resources.iter().collect();
         resources.sort_by_key(|resource| resource.node.span());
         let referred_text = read_referred_files(group);
         let mut allowances_by_holder = HashMap::new();
@@ -285,7 +285,7 @@ fn merge_by_line(findings: Vec<Finding>) -> Vec<Finding> {
 }
 
 /// The last resource that begins at or before `span`. `resources` is sorted by span.
-fn resource_at(resources: &[&Placed], span: Span) -> Option<Resource> {
+fn resource_at(resources: &[&NodeAtPath], span: Span) -> Option<Resource> {
     let begun = resources.partition_point(|resource| resource.node.span() <= span);
     let resource = resources.get(begun.checked_sub(1)?)?;
 

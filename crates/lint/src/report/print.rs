@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use anstyle::Style;
-use idempotency_manifest::{Manifest, Placed, Set, Span};
+use idempotency_manifest::{Manifest, NodeAtPath, Set, Span};
 use serde_json::json;
 
 use super::outcome::{FileOutcome, Outcome};
@@ -113,7 +113,7 @@ fn list_checked(set: &Set, outcome: &Outcome) -> Vec<String> {
 }
 
 /// Counts the parts of one kind. A file that is in several groups counts only in the first.
-fn count_parts(set: &Set, parts_of: fn(&Manifest) -> &[Placed]) -> usize {
+fn count_parts(set: &Set, parts_of: fn(&Manifest) -> &[NodeAtPath]) -> usize {
     let mut total = 0;
 
     for (index, group) in set.groups.iter().enumerate() {

@@ -11,8 +11,8 @@ use std::collections::HashMap;
 
 use envoy_config::blocks::Pinning;
 use idempotency::config::{Condition, Config};
-use idempotency_manifest::{Filter, Manifest, Placed};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, Route, Site};
+use idempotency_manifest::{Filter, Manifest, NodeAtPath};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, Levels, Route};
 use idempotency_model::meaning::{Hop, Routing};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
@@ -26,12 +26,12 @@ pub struct ListenerPair<'m> {
     /// The rules that use the execution listener.
     pub rules: RuleSet<'m>,
     /// The filter in the listener for clients.
-    pub main: Option<Site<'m>>,
+    pub main: Option<FilterPosition<'m>>,
     pub execution: ConnectionManager<'m>,
     /// What a request must meet to go to this execution listener.
     pub conditions: &'m [Condition],
     /// The route tables that the execution listener may have.
-    pub tables: Vec<Placed>,
+    pub tables: Vec<NodeAtPath>,
     copies_by_id: HashMap<&'m str, Vec<RouteCopy<'m>>>,
 }
 
@@ -56,7 +56,7 @@ impl<'m> ListenerPair<'m> {
             rules: RuleSet::filtered(config, |rule| {
                 rule.execute_timeout().is_some() && !rule.is_direct
             }),
-            main: Site::for_filter(manifest, filter, config),
+            main: FilterPosition::for_filter(manifest, filter, config),
             execution,
             conditions,
             tables: execution.possible_tables(manifest),
@@ -85,14 +85,14 @@ impl<'m> ListenerPair<'m> {
     }
 
     /// The route tables that the listener for clients may have.
-    pub fn main_tables(&self) -> Vec<Placed> {
+    pub fn main_tables(&self) -> Vec<NodeAtPath> {
         self.main
             .map(|main| main.manager.possible_tables(self.manifest))
             .unwrap_or_default()
     }
 
     /// Visits the detached routes in one of [`Self::main_tables`].
-    pub fn walk_pinned(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+    pub fn walk_pinned(&self, table: &NodeAtPath, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
         self.walk_covered(table, |visited| {
             if !visited.route().lacks_detached_mark(self.conditions) {
                 visit(visited);
@@ -110,7 +110,7 @@ impl<'m> ListenerPair<'m> {
 
     /// Visits the routes of one of the execution listener's tables. A pinned copy doesn't show
     /// which requests it takes, so it has those of its original.
-    pub fn walk_execution(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+    pub fn walk_execution(&self, table: &NodeAtPath, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
         if self.hop().routing == Routing::Repeated {
             return route_table::walk(&table.node, self.config, visit);
         }
@@ -125,19 +125,19 @@ impl<'m> ListenerPair<'m> {
     }
 
     pub fn earlier_filters(&self) -> Vec<HttpFilter<'m>> {
-        self.main.map(Site::in_front).unwrap_or_default()
+        self.main.map(FilterPosition::in_front).unwrap_or_default()
     }
 
     /// The filters behind the idempotency filter, including the router.
     pub fn later_filters(&self) -> Vec<HttpFilter<'m>> {
-        self.main.map(Site::behind).unwrap_or_default()
+        self.main.map(FilterPosition::behind).unwrap_or_default()
     }
 
     /// Visits the routes that a detached request may take. An uncertain match counts, because the
     /// client chooses the spelling of its path. The routes that `idempotency run` adds for requests
     /// which the filter lets pass are left out, and so are the pause routes.
-    pub fn walk_covered(&self, table: &Placed, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
-        let entry = self.main.and_then(Site::entry);
+    pub fn walk_covered(&self, table: &NodeAtPath, mut visit: impl FnMut(&VisitedRoute<'_, '_>)) {
+        let entry = self.main.and_then(FilterPosition::entry);
 
         route_table::walk(&table.node, self.config, |visited| {
             if visited.runs(entry)

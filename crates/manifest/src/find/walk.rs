@@ -7,7 +7,7 @@ use super::{Chain, Discovery, Manifest};
 use crate::filter::{Filter, Host, is_named_idempotency};
 use crate::keys::Keys;
 use crate::node::{Node, Value};
-use crate::placed::{Placed, join};
+use crate::placed::{NodeAtPath, join};
 use crate::plugin::{Plugin, looks_like_our_config};
 use crate::span::Span;
 
@@ -56,7 +56,7 @@ impl Manifest {
     /// Records the node if it is a listener, a cluster, a route table or a resource of ECDS, and
     /// notes a listener in `ancestors`. Clears `is_closed` if the node names an xDS server.
     fn collect_resources(&mut self, node: &Node, path: &str, ancestors: &mut Ancestors<'_>) {
-        let placed = || Placed {
+        let placed = || NodeAtPath {
             path: path.to_owned(),
             node: node.clone(),
         };
@@ -103,7 +103,7 @@ impl Manifest {
         }
 
         if let Some(extensions) = node.get("bootstrap_extensions") {
-            self.extensions = Some(Placed {
+            self.extensions = Some(NodeAtPath {
                 path: join(path, "bootstrap_extensions"),
                 node: extensions.clone(),
             });
@@ -163,7 +163,7 @@ impl Manifest {
 /// no tree.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Ancestors<'n> {
-    listener: Option<Rc<Placed>>,
+    listener: Option<Rc<NodeAtPath>>,
     chain: Option<usize>,
     position_in_chain: Option<usize>,
     insertion: Option<(&'n str, Span)>,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Manifest, Node, Placed, Span};
+use idempotency_manifest::{Manifest, Node, NodeAtPath, Span};
 
 use super::address::{Address, host_and_port};
 use super::http_filter::HttpFilter;
@@ -28,7 +28,7 @@ const HOST_CHOICES: [&str; 5] = [
 ];
 
 #[derive(Debug, Clone, Copy)]
-pub struct Cluster<'m>(&'m Placed);
+pub struct Cluster<'m>(&'m NodeAtPath);
 
 impl<'m> Cluster<'m> {
     pub fn all(manifest: &'m Manifest) -> impl Iterator<Item = Self> {

@@ -1,6 +1,6 @@
 //! An HTTP connection manager: its filters, its routes and its limits.
 
-use idempotency_manifest::{Chain, Filter, Manifest, Node, Placed, Span};
+use idempotency_manifest::{Chain, Filter, Manifest, Node, NodeAtPath, Span};
 
 use super::http_filter::HttpFilter;
 use super::listener::Listener;
@@ -98,14 +98,14 @@ impl<'m> ConnectionManager<'m> {
     }
 
     /// The route table, whether it is inline or referenced by name.
-    pub fn routes(self, manifest: &Manifest) -> Option<Placed> {
+    pub fn routes(self, manifest: &Manifest) -> Option<NodeAtPath> {
         manifest.route_table(self.0)
     }
 
     /// Lists the route tables that the manager may use. That is normally its one table. With
     /// `scoped_routes`, it is those written inside this manager and those that stand outside every
     /// manager.
-    pub fn possible_tables(self, manifest: &Manifest) -> Vec<Placed> {
+    pub fn possible_tables(self, manifest: &Manifest) -> Vec<NodeAtPath> {
         if let Some(table) = self.routes(manifest) {
             return vec![table];
         }
@@ -113,7 +113,7 @@ impl<'m> ConnectionManager<'m> {
             return Vec::new();
         }
 
-        let is_inline = |table: &Placed| {
+        let is_inline = |table: &NodeAtPath| {
             manifest
                 .chains
                 .iter()

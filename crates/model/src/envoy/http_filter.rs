@@ -187,7 +187,7 @@ impl<'m> HttpFilter<'m> {
     /// kind.
     pub fn may_reroute(self) -> bool {
         // The router's own filters run after the route is final.
-        if self.is_router() || self.is_of_retry_guard() || self.is_of_tracing() {
+        if self.is_router() || self.belongs_to_retry_guard() || self.is_of_tracing() {
             return false;
         }
 
@@ -216,8 +216,9 @@ impl<'m> HttpFilter<'m> {
     /// The router's own filters without the codec and the retry guard.
     pub fn upstream_filters_of_user(self) -> Vec<Self> {
         let mut filters = self.upstream_filters();
-        filters
-            .retain(|filter| !filter.is_of_retry_guard() && !filter.is_extension("upstream_codec"));
+        filters.retain(|filter| {
+            !filter.belongs_to_retry_guard() && !filter.is_extension("upstream_codec")
+        });
         filters
     }
 

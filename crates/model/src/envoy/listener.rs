@@ -1,6 +1,6 @@
 //! A listener and its network filters.
 
-use idempotency_manifest::{Manifest, Node, Placed, Span};
+use idempotency_manifest::{Manifest, Node, NodeAtPath, Span};
 
 use super::address::Address;
 use super::redis::{self, RedisProxy};
@@ -11,10 +11,10 @@ use super::{BUFFER, Field, find_all, text_with_span, typed_config};
 const DEFAULT_BUFFER_BYTES: u64 = 1024 * 1024;
 
 #[derive(Debug, Clone, Copy)]
-pub struct Listener<'m>(&'m Placed);
+pub struct Listener<'m>(&'m NodeAtPath);
 
-impl<'m> From<&'m Placed> for Listener<'m> {
-    fn from(placed: &'m Placed) -> Self {
+impl<'m> From<&'m NodeAtPath> for Listener<'m> {
+    fn from(placed: &'m NodeAtPath) -> Self {
         Self(placed)
     }
 }
@@ -28,7 +28,7 @@ impl<'m> Listener<'m> {
         manifest.listener(name).map(Self)
     }
 
-    pub(super) const fn placed(self) -> &'m Placed {
+    pub(super) const fn placed(self) -> &'m NodeAtPath {
         self.0
     }
 

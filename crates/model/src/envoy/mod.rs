@@ -114,7 +114,7 @@ pub use self::route_retries::{
     GuardGap, RATE_LIMITED, RefusedStreams, RetryHeader, RetryHeaderKind, RouteRetries,
     safe_part_of,
 };
-pub use self::site::Site;
+pub use self::site::FilterPosition;
 pub use self::stats_matcher::{KeptStats, StatsMatcher};
 pub use self::stats_name::canonical_stats_name;
 pub use self::unreadable::unreadable_values;

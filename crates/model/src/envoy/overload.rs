@@ -1,6 +1,6 @@
 //! The overload manager of a bootstrap.
 
-use idempotency_manifest::{Manifest, Node, Placed, Span};
+use idempotency_manifest::{Manifest, Node, NodeAtPath, Span};
 
 use super::{Field, typed_config};
 
@@ -14,7 +14,7 @@ const SHED_POINTS: &str = "loadshed_points";
 const ROUTER_SHED_POINT: &str = "envoy.load_shed_points.http_downstream_filter_check";
 
 #[derive(Debug, Clone, Copy)]
-pub struct OverloadManager<'m>(&'m Placed);
+pub struct OverloadManager<'m>(&'m NodeAtPath);
 
 impl<'m> OverloadManager<'m> {
     pub fn all(manifest: &'m Manifest) -> impl Iterator<Item = Self> {

@@ -16,7 +16,7 @@ impl HttpFilter<'_> {
     pub fn is_generated(self) -> bool {
         let is_body_reader = self.mentions("body_reader") && self.contains_type(".Wasm");
 
-        self.is_of_retry_guard()
+        self.belongs_to_retry_guard()
             || self.passes_context()
             || self.ungated().carries_table_id()
             || self.is_of_tracing()

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::connection_manager::ConnectionManager;
 use super::http_filter::HttpFilter;
 use super::route::Levels;
-use super::site::Site;
+use super::site::FilterPosition;
 
 /// What keeps the router of a connection manager from sending a claimed request twice.
 #[derive(Debug, Clone)]
@@ -26,7 +26,7 @@ pub enum RetryControl<'m> {
 
 impl<'m> RetryControl<'m> {
     /// That of the manager which has the idempotency filter.
-    pub fn behind(site: Site<'m>) -> Self {
+    pub fn behind(site: FilterPosition<'m>) -> Self {
         let behind = site.behind();
         if let Some(guard) = Guard::in_chain(&behind) {
             return Self::Guard(guard);
@@ -141,7 +141,7 @@ fn find_parts<'m>(chain: &[HttpFilter<'m>], parts: &[GuardFilter]) -> Option<Vec
 impl<'m> HttpFilter<'m> {
     /// Whether this is one of the guard's filters, or takes their place. Such a filter changes
     /// nothing that the service or the client sees, so most checks skip it.
-    pub fn is_of_retry_guard(self) -> bool {
+    pub fn belongs_to_retry_guard(self) -> bool {
         self.guard_part().is_some() || self.marks_as_claimed()
     }
 

@@ -9,7 +9,7 @@ use super::listener::Listener;
 
 /// The filter in a connection manager, or the place where `--into` will put it.
 #[derive(Clone, Copy)]
-pub struct Site<'m> {
+pub struct FilterPosition<'m> {
     pub manifest: &'m Manifest,
     pub manager: ConnectionManager<'m>,
     pub config: &'m Config,
@@ -19,7 +19,7 @@ pub struct Site<'m> {
     is_present: bool,
 }
 
-impl<'m> Site<'m> {
+impl<'m> FilterPosition<'m> {
     /// `None` if the files don't show the filter's chain.
     pub fn for_filter(manifest: &'m Manifest, filter: &Filter, config: &'m Config) -> Option<Self> {
         Self::at(manifest, filter.chain?, config)
@@ -116,7 +116,7 @@ impl<'m> Site<'m> {
             self.entry().into_iter().chain(self.behind()).collect()
         };
 
-        filters.retain(|filter| !filter.is_of_retry_guard());
+        filters.retain(|filter| !filter.belongs_to_retry_guard());
         filters
     }
 

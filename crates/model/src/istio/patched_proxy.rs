@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use idempotency_manifest::{Filter, Host, Manifest, Placed};
+use idempotency_manifest::{Filter, Host, Manifest, NodeAtPath};
 
 use super::extension::{EnvoyFilter, Extension};
 use super::patch::Context;
@@ -57,7 +57,7 @@ impl PatchedProxies {
     }
 
     /// A route table that is no patch may be of the filter's own proxy.
-    pub fn proxy_for(&self, table_or_patch: &Placed) -> PatchedProxy {
+    pub fn proxy_for(&self, table_or_patch: &NodeAtPath) -> PatchedProxy {
         let known = self.0.get(&table_or_patch.path);
 
         known.copied().unwrap_or(PatchedProxy::Own)

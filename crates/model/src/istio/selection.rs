@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use idempotency_manifest::{Node, Placed};
+use idempotency_manifest::{Node, NodeAtPath};
 
 use crate::kubernetes::{Labels, labels_conflict, may_be_same_namespace, parse_labels};
 
@@ -46,7 +46,7 @@ impl ListenerMatch {
 }
 
 impl<'m> Selection<'m> {
-    pub fn new(resource: &'m Placed) -> Self {
+    pub fn new(resource: &'m NodeAtPath) -> Self {
         let node = &resource.node;
         let (_, namespace) = resource.identity();
         let labels = node

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use idempotency_manifest::{Filter, Manifest, Node, Placed, Span};
+use idempotency_manifest::{Filter, Manifest, Node, NodeAtPath, Span};
 
 use super::labels::{Labels, is_store, parse_labels};
 use crate::envoy::find_all;
@@ -56,10 +56,10 @@ pub(crate) use view;
 
 /// A resource of any kind.
 #[derive(Clone, Copy)]
-pub struct Resource<'m>(&'m Placed);
+pub struct Resource<'m>(&'m NodeAtPath);
 
 impl<'m> Resource<'m> {
-    pub fn new(placed: &'m Placed) -> Self {
+    pub fn new(placed: &'m NodeAtPath) -> Self {
         Self(placed)
     }
 
@@ -81,7 +81,7 @@ impl<'m> Resource<'m> {
         std::ptr::eq(self.0, other.0)
     }
 
-    pub fn placed(self) -> &'m Placed {
+    pub fn placed(self) -> &'m NodeAtPath {
         self.0
     }
 

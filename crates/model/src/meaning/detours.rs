@@ -11,7 +11,7 @@ use idempotency::config::{Config, KeyPart, Rule, ScopePart, camel_case};
 use idempotency_manifest::{Node, spells_field};
 use serde_json::{Map, Value, json};
 
-use crate::envoy::{HttpFilter, Route, RouteRetries, RouteTable, Site};
+use crate::envoy::{FilterPosition, HttpFilter, Route, RouteRetries, RouteTable};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 use crate::paths::trie::Hosts;
@@ -48,7 +48,7 @@ impl Treatments {
 }
 
 /// Whether the files show that each spelling of a covered path is treated alike.
-pub fn are_detours_harmless(site: Site<'_>) -> bool {
+pub fn are_detours_harmless(site: FilterPosition<'_>) -> bool {
     let Some(table) = site.manager.routes(site.manifest) else {
         return false;
     };
@@ -133,7 +133,7 @@ fn forwards_detours(visited: &VisitedRoute<'_, '_>, config: &Config) -> bool {
 
 /// Describes what a route does with a request. Its cluster counts only if that may retry, since the
 /// filter claims the request wherever it goes.
-fn treatment(site: Site<'_>, visited: &VisitedRoute<'_, '_>) -> String {
+fn treatment(site: FilterPosition<'_>, visited: &VisitedRoute<'_, '_>) -> String {
     let route = visited.route();
     let mut settings = decisive_settings(route.node());
 

@@ -1,13 +1,13 @@
 //! What an HTTP filter may do to a request before the next filter sees it.
 
 use envoy_config::blocks::Uncovered;
-use idempotency_manifest::{Manifest, Node, Placed};
+use idempotency_manifest::{Manifest, Node, NodeAtPath};
 
 use super::lua_writes::LuaWrites;
 use super::reader::unreadable_lua_sources;
 use super::request_changes::RequestChanges;
 use super::texts::is_script;
-use crate::envoy::{ConnectionManager, HttpFilter, RouteTable, Site, find_all};
+use crate::envoy::{ConnectionManager, FilterPosition, HttpFilter, RouteTable, find_all};
 
 /// The packages of the filters that change nothing but the headers which their settings name, or
 /// that decode each request in the same way. The members of a `composite` count on their own.
@@ -95,13 +95,13 @@ impl<'m> Effects<'m> {
     }
 
     /// Lists the effects of the filters in front of the idempotency filter.
-    pub fn in_front(site: Site<'m>) -> Vec<Self> {
+    pub fn in_front(site: FilterPosition<'m>) -> Vec<Self> {
         Self::for_filters(site.manifest, site.manager, &site.in_front())
     }
 
     /// Whether the filter's matcher may not learn of an internal redirect, because its header has
     /// another name, or a filter in front removes it.
-    pub fn on_redirect_header(site: Site<'m>) -> Change {
+    pub fn on_redirect_header(site: FilterPosition<'m>) -> Change {
         let by_prefix = match site.manifest.header_prefix {
             Some(_) => Change::Unseen,
             None => Change::No,
@@ -112,7 +112,7 @@ impl<'m> Effects<'m> {
             .fold(by_prefix, Change::max)
     }
 
-    fn new(filter: HttpFilter<'m>, tables: &[Placed]) -> Option<Self> {
+    fn new(filter: HttpFilter<'m>, tables: &[NodeAtPath]) -> Option<Self> {
         let mut settings = vec![filter.node()];
         for table in tables {
             let mut of_routes = filter.all_settings(Some(RouteTable::from(&table.node)));

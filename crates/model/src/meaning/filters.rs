@@ -194,7 +194,7 @@ fn named_after(filter: HttpFilter<'_>, mut differences: Vec<Difference>) -> Vec<
 fn writes_state(filter: HttpFilter<'_>, key: &str) -> bool {
     let package = filter.package().unwrap_or_default();
     let is_own_namespace = key.strip_prefix("envoy.filters.http.") == Some(package)
-        || (key == retry_guard::NAMESPACE && filter.is_of_retry_guard());
+        || (key == retry_guard::NAMESPACE && filter.belongs_to_retry_guard());
     let is_named_in_settings = ApiMessage::StateWriter.look_up(package).is_some()
         && filter.node().any(&|node| node.text() == Some(key));
     let is_set_by_script =

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use idempotency::config::Rule;
-use idempotency_manifest::Placed;
+use idempotency_manifest::NodeAtPath;
 
 use super::effects::{Change, Effects};
 use super::gap::Gap;
 use super::header_copy::HeaderCopy;
 use super::header_setter::{HeaderSetter, mutation_gap};
-use crate::envoy::{ConnectionManager, HttpFilter, Route, RouteLevel, RouteTable, Site};
+use crate::envoy::{ConnectionManager, FilterPosition, HttpFilter, Route, RouteLevel, RouteTable};
 use crate::paths::overlap::{Overlap, RuleSet};
 use crate::paths::route_table::{self, VisitedRoute};
 
@@ -32,8 +32,8 @@ pub enum HeaderOrigin<'m> {
 
 /// What a request passes before it reaches the idempotency filter.
 pub struct PrecedingFilters<'m> {
-    site: Site<'m>,
-    tables: Vec<Placed>,
+    site: FilterPosition<'m>,
+    tables: Vec<NodeAtPath>,
     in_front: Vec<Effects<'m>>,
 }
 
@@ -53,7 +53,7 @@ impl Reader {
 }
 
 impl<'m> PrecedingFilters<'m> {
-    pub fn new(site: Site<'m>) -> Self {
+    pub fn new(site: FilterPosition<'m>) -> Self {
         Self {
             site,
             tables: site.manager.possible_tables(site.manifest),
@@ -73,7 +73,7 @@ impl<'m> PrecedingFilters<'m> {
 
     /// Whether `internal_only_headers` has the header.
     pub fn is_internal_only(&self, header: &str) -> bool {
-        let is_listed = |table: &Placed| RouteTable::from(&table.node).is_internal_only(header);
+        let is_listed = |table: &NodeAtPath| RouteTable::from(&table.node).is_internal_only(header);
 
         self.site.manager.node().get("scoped_routes").is_none() && self.tables.iter().any(is_listed)
     }

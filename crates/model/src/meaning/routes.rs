@@ -1,7 +1,7 @@
 //! Finds where a route treats a detached request differently from an inline one: in the settings of
 //! the route, its virtual host, its table or its clusters.
 
-use idempotency_manifest::{Placed, Span};
+use idempotency_manifest::{NodeAtPath, Span};
 
 use super::choice::Choices;
 use super::difference::Difference;
@@ -31,7 +31,7 @@ pub struct RouteChecker<'m> {
 }
 
 impl<'m> RouteChecker<'m> {
-    pub fn new(hop: &'m Hop<'m>, table: &'m Placed) -> Self {
+    pub fn new(hop: &'m Hop<'m>, table: &'m NodeAtPath) -> Self {
         Self {
             hop,
             table_path: &table.path,

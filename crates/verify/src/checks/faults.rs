@@ -26,7 +26,7 @@ pub async fn hang_up(
     retry: &Step,
     is_detached: Option<bool>,
 ) -> Outcome {
-    if !baseline.takes_new_keys {
+    if !baseline.accepts_new_keys {
         return Outcome::not_testable("needs a new key that gets a result");
     }
     if baseline.execution_time < MIN_EXECUTION_TIME {

@@ -1,13 +1,13 @@
 //! `other-body`, `other-query`, `missing-key` and `malformed-key`: requests that should be refused.
 
 use super::causes;
-use super::replay::{compare_replay, seeming_rerun};
+use super::replay::{compare_replay, suspected_rerun};
 use super::session::{Baseline, Session};
 use crate::evidence::ResultSource;
 use crate::exchange::{Exchange, Response, Step};
 use crate::outcome::{Outcome, Verdict};
 
-/// Sends a changed request with the first one's key, and expects a refusal. `control` is the same
+/// Sends a changed request with the original request's key, and expects a refusal. `control` is the same
 /// change with a new key, and shows whether the refusal is about the key. `cause` is the likely
 /// cause if the request is not refused.
 pub async fn mismatch(
@@ -78,7 +78,7 @@ fn pass_if_refused(exchange: &Exchange) -> Outcome {
 /// Passes if the request was refused because of its key. That is known only if the filter says so,
 /// or if the same request gets a result with a good key.
 fn pass_if_refused_for_key(baseline: &Baseline, exchange: &Exchange) -> Outcome {
-    if baseline.takes_new_keys
+    if baseline.accepts_new_keys
         || exchange.response_is(|response| response.filter_refusal().is_some())
     {
         pass_if_refused(exchange)
@@ -146,7 +146,7 @@ pub async fn malformed_key(session: &mut Session, baseline: &Baseline, step: &St
         },
         ResultSource::OtherExecution(sign) => ran(&sign),
         ResultSource::Unknown if replay.body != result.body => {
-            seeming_rerun(causes::BAD_KEY_IGNORED, &proof)
+            suspected_rerun(causes::BAD_KEY_IGNORED, &proof)
         }
         ResultSource::Unknown => Outcome::without_evidence(&retry),
     }

@@ -102,7 +102,7 @@ pub async fn run_first_checks(
         execution_time: execution_time(&first, &with_new_key, &retry),
         first,
         result,
-        takes_new_keys: with_new_key.result().is_some(),
+        accepts_new_keys: with_new_key.result().is_some(),
     };
     FirstChecks {
         retry: outcome,
@@ -134,7 +134,7 @@ fn reason_to_stop(
     // Another body suggests a second execution. `--distinct` is not proven yet, and proving it
     // would cost one more execution, so stop here.
     if replay.body != result.body && counted_runs.is_none() {
-        return Some(seeming_rerun(cause_of_rerun(session, replay), &proof));
+        return Some(suspected_rerun(cause_of_rerun(session, replay), &proof));
     }
 
     if origin == ResultSource::Unknown {
@@ -238,7 +238,7 @@ pub async fn ignored_change(session: &mut Session, baseline: &Baseline, step: &S
 }
 
 /// The outcome of a retry that got another body, while nothing reliable shows that it did not run.
-pub fn seeming_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
+pub fn suspected_rerun(cause: &'static str, proof: &[&Exchange]) -> Outcome {
     Outcome::double_execution(
         "the retry ran again, as it seems: it got another body",
         cause,

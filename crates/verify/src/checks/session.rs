@@ -33,7 +33,7 @@ pub struct Baseline {
     /// How much longer an execution takes than a replay.
     pub execution_time: Duration,
     /// Whether a new key got a result. If not, the service may refuse the request whatever its key.
-    pub takes_new_keys: bool,
+    pub accepts_new_keys: bool,
 }
 
 impl Session {

@@ -1,7 +1,7 @@
 //! `other-caller` and `second-proxy`: a record is shared by all proxies, and by no other caller.
 
 use super::causes;
-use super::replay::{compare_replay, seeming_rerun};
+use super::replay::{compare_replay, suspected_rerun};
 use super::session::{Baseline, Session};
 use crate::evidence::ResultSource;
 use crate::exchange::{Response, Step};
@@ -73,7 +73,7 @@ async fn check_proxy(session: &mut Session, baseline: &Baseline, step: &Step) ->
             ResultSource::SameExecution => compare_replay(&baseline.result, replay, &proof, &[]),
             ResultSource::OtherExecution(sign) => ran(&sign),
             ResultSource::Unknown if replay.body != baseline.result.body => {
-                seeming_rerun(causes::OWN_STORES, &proof)
+                suspected_rerun(causes::OWN_STORES, &proof)
             }
             ResultSource::Unknown => Outcome::without_evidence(&exchange),
         },

@@ -95,7 +95,7 @@ impl Relay {
     }
 
     /// Closes all connections and forwards new ones to `target`.
-    pub fn lead_to(&self, target: SocketAddr) {
+    pub fn forward_to(&self, target: SocketAddr) {
         self.road.send_replace(Road::To(target));
     }
 

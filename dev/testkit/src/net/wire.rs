@@ -96,7 +96,7 @@ impl Wire {
     }
 
     /// Returns an address that leads to `server` over this wire.
-    pub fn lead_to(&mut self, server: SocketAddr) -> SocketAddr {
+    pub fn forward_to(&mut self, server: SocketAddr) -> SocketAddr {
         let _on_own_thread = self
             .runtime
             .as_ref()

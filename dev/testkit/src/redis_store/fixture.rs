@@ -118,9 +118,9 @@ pub fn answers(settled: Vec<Settled>) -> Vec<(u64, Answer)> {
     let answer = |settled| match settled {
         Settled::Answered(ticket, answer, _) => (ticket, answer),
         other @ (Settled::Eviction(_)
-        | Settled::Noted(_)
+        | Settled::RingAppended(_)
         | Settled::Again(_)
-        | Settled::Strayed(_)) => {
+        | Settled::Misdelivered(_)) => {
             panic!("{other:?}")
         }
     };

@@ -63,7 +63,7 @@ impl Replicated {
     }
 
     pub async fn mend_replication(&self) {
-        self.replication.lead_to(self.primary.addr());
+        self.replication.forward_to(self.primary.addr());
         self.catch_up().await;
     }
 
@@ -74,10 +74,10 @@ impl Replicated {
             .ask(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])
             .await;
         self.replica.ask(&["REPLICAOF", "NO", "ONE"]).await;
-        self.replication.lead_to(self.replica.addr());
+        self.replication.forward_to(self.replica.addr());
         let replica = Redis::replica_of(self.replication.addr()).await;
         self.primary = std::mem::replace(&mut self.replica, replica);
-        self.endpoint.lead_to(self.primary.addr());
+        self.endpoint.forward_to(self.primary.addr());
         self.catch_up().await;
     }
 }

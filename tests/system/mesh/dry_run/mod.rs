@@ -96,7 +96,7 @@ fn render_each_variant() -> String {
     // The module comes from an address. Only Envoy Gateway can take a CA for that.
     let module = json!({"url": "https://files.example/idempotency.wasm", "sha256": "0".repeat(64)});
     let mut at_address = json!({"module": module});
-    let of_istio = at_address.to_string();
+    let for_istio = at_address.to_string();
     at_address["module"]["caSecret"] = json!("ca");
 
     let optional = with_settle(OPTIONAL);
@@ -115,7 +115,7 @@ fn render_each_variant() -> String {
                 "envoy-gateway",
                 r#"{"detached": true, "routeTable": "default/eg/http"}"#,
             ),
-            ("istio-gateway", &of_istio),
+            ("istio-gateway", &for_istio),
             ("envoy-gateway", &at_address.to_string()),
         ])
         .map(|(target, values)| render(target, values).unwrap())

@@ -1,7 +1,7 @@
 //! What a route chooses in place of the rules, and whether the chosen rule finds the old records.
 
 use idempotency::config::Rule;
-use idempotency_model::envoy::{Levels, Route, Site};
+use idempotency_model::envoy::{FilterPosition, Levels, Route};
 
 use super::{Kind, rule};
 
@@ -13,7 +13,7 @@ pub enum Choice<'m> {
     Rule(&'m str),
 }
 
-pub fn choice<'m>(site: Site<'_>, levels: &Levels<'m>) -> Option<Choice<'m>> {
+pub fn choice<'m>(site: FilterPosition<'_>, levels: &Levels<'m>) -> Option<Choice<'m>> {
     let route = Route::from(levels[0]);
     let runs = site.entry().is_none_or(|entry| entry.is_enabled(levels));
     let obeys_metadata = site.config.route_metadata;

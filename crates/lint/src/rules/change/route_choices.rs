@@ -2,7 +2,7 @@
 
 use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::Node;
-use idempotency_model::envoy::{Route, Site};
+use idempotency_model::envoy::{FilterPosition, Route};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
@@ -15,7 +15,7 @@ use crate::report::{Finding, Severity};
 ///
 /// If an old route has made a choice too, the same requests may have taken that one. Then
 /// [`route_moves`] compares request by request.
-pub fn compare(old: Site<'_>, new: Site<'_>) -> Vec<Finding> {
+pub fn compare(old: FilterPosition<'_>, new: FilterPosition<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (Some(before), Some(after)) = (
         old.manager.routes(old.manifest),
@@ -63,7 +63,7 @@ pub fn compare(old: Site<'_>, new: Site<'_>) -> Vec<Finding> {
 }
 
 /// Whether a route makes a choice for requests that one of the rules may match.
-fn has_choice(site: Site<'_>, table: &Node, rules: &RuleSet<'_>) -> bool {
+fn has_choice(site: FilterPosition<'_>, table: &Node, rules: &RuleSet<'_>) -> bool {
     let mut has_choice = false;
 
     route_table::walk(table, site.config, |visited| {

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use idempotency::config::{Config, Mode, Rule};
 use idempotency::http::authority::Authority;
 use idempotency::request::policy::{Coverage, RouteOverride, decide_coverage};
-use idempotency_manifest::{Node, Placed, may_have_variable};
+use idempotency_manifest::{Node, NodeAtPath, may_have_variable};
 use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
-use idempotency_model::envoy::{Route, RouteCondition, RouteTable, Site};
+use idempotency_model::envoy::{FilterPosition, Route, RouteCondition, RouteTable};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 use idempotency_model::paths::router::{ListedRoute, Router, RulePaths, sample_host};
@@ -40,9 +40,9 @@ struct Candidate<'r, 'm> {
 }
 
 struct Search<'a> {
-    old: Site<'a>,
-    new: Site<'a>,
-    new_table: &'a Placed,
+    old: FilterPosition<'a>,
+    new: FilterPosition<'a>,
+    new_table: &'a NodeAtPath,
     /// Whether the tables alone say which route takes a request.
     is_readable: bool,
     steps_left: usize,
@@ -52,7 +52,11 @@ struct Search<'a> {
 
 /// Returns an error for a request that the tables show to lose its record, or else a warning if one
 /// may.
-pub fn compare(old: Site<'_>, new: Site<'_>, tables: [&Placed; 2]) -> Option<Finding> {
+pub fn compare(
+    old: FilterPosition<'_>,
+    new: FilterPosition<'_>,
+    tables: [&NodeAtPath; 2],
+) -> Option<Finding> {
     let [old_table, new_table] = tables;
     if spelled(&old_table.node) == spelled(&new_table.node) {
         return None;
@@ -89,7 +93,7 @@ fn spelled(node: &Node) -> Value {
     value
 }
 
-fn is_readable(site: Site<'_>, table: &Node) -> bool {
+fn is_readable(site: FilterPosition<'_>, table: &Node) -> bool {
     let has_template = |node: &Node| {
         let mut fields = ["match", "domains"].into_iter();
         fields.any(|name| {
@@ -105,7 +109,7 @@ fn is_readable(site: Site<'_>, table: &Node) -> bool {
 }
 
 /// The covered routes whose requests a few samples can't stand for.
-fn unsampled_routes(table: &Placed, config: &Config) -> Vec<Value> {
+fn unsampled_routes(table: &NodeAtPath, config: &Config) -> Vec<Value> {
     let rules = RuleSet::enforced(config);
     let mut routes = Vec::new();
 
@@ -131,7 +135,7 @@ fn unsampled_routes(table: &Placed, config: &Config) -> Vec<Value> {
     routes
 }
 
-fn router<'m>(site: Site<'m>, table: &'m Placed, config: &'m Config) -> Router<'m> {
+fn router<'m>(site: FilterPosition<'m>, table: &'m NodeAtPath, config: &'m Config) -> Router<'m> {
     let ignores_port = site.manager.node().flag("strip_any_host_port")
         || table.node.flag("ignore_port_in_host_matching");
 
@@ -141,7 +145,7 @@ fn router<'m>(site: Site<'m>, table: &'m Placed, config: &'m Config) -> Router<'
 impl<'a> Search<'a> {
     /// Tries each host, path and method that the tables or the rules tell apart. Returns `None` if
     /// it gives up.
-    fn try_all(&mut self, old_table: &'a Placed) -> Option<()> {
+    fn try_all(&mut self, old_table: &'a NodeAtPath) -> Option<()> {
         let config = self.old.config;
         let before = router(self.old, old_table, config);
         let after = router(self.new, self.new_table, config);
@@ -313,7 +317,10 @@ impl Candidate<'_, '_> {
     }
 }
 
-fn candidates<'r, 'm>(site: Site<'_>, routes: Vec<&'r ListedRoute<'m>>) -> Vec<Candidate<'r, 'm>> {
+fn candidates<'r, 'm>(
+    site: FilterPosition<'_>,
+    routes: Vec<&'r ListedRoute<'m>>,
+) -> Vec<Candidate<'r, 'm>> {
     let candidate = |route: &'r ListedRoute<'m>| Candidate {
         route,
         choice: choice(site, &route.levels),

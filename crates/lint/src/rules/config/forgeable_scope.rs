@@ -10,7 +10,7 @@ use envoy_config::run::forwarded_names;
 use envoy_config::scope_parts;
 use idempotency::config::{Config, Mode, Rule, ScopePart};
 use idempotency_manifest::{FileKind, Filter, Manifest, Node};
-use idempotency_model::envoy::Site;
+use idempotency_model::envoy::FilterPosition;
 use idempotency_model::meaning::{HeaderOrigin, PrecedingFilters};
 
 use super::rules::RuleWarnings;
@@ -38,7 +38,7 @@ fn check_bootstrap(manifest: &Manifest, filter: &Filter, config: &Config, report
     if headers.is_empty() {
         return;
     }
-    let Some(site) = Site::for_filter(manifest, filter, config) else {
+    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
 

@@ -7,7 +7,7 @@ use idempotency::clock::UnixTime;
 use idempotency::config::{Config, HostPattern, Matcher, Mode, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};
 use idempotency_model::automaton::TooComplex;
-use idempotency_model::envoy::Site;
+use idempotency_model::envoy::FilterPosition;
 use idempotency_model::meaning::{Change, Effects};
 use idempotency_model::paths::path_set::PathSet;
 use idempotency_model::paths::route_table::Destinations;
@@ -26,7 +26,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .map(|rule| PathSet::from_rule(&rule.matcher.path))
         .collect();
 
-    let table = Site::for_filter(manifest, filter, config)
+    let table = FilterPosition::for_filter(manifest, filter, config)
         .filter(|site| !may_route_other_target(*site))
         .and_then(|site| site.manager.routes(manifest));
     let destinations = table
@@ -86,7 +86,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 
 /// Whether Envoy may choose the route by another method, host or path than the filter sees. The
 /// routes then don't tell whether a rule gets requests.
-fn may_route_other_target(site: Site<'_>) -> bool {
+fn may_route_other_target(site: FilterPosition<'_>) -> bool {
     let is_routed_earlier = Effects::in_front(site)
         .iter()
         .any(Effects::may_keep_route_of_changed_target);

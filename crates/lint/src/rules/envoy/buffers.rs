@@ -1,7 +1,7 @@
 //! Checks that Envoy's buffers hold the largest request that a rule reads.
 
 use idempotency::config::{Config, Rule};
-use idempotency_manifest::{Filter, Host, Manifest, Node, Placed, Span};
+use idempotency_manifest::{Filter, Host, Manifest, Node, NodeAtPath, Span};
 use idempotency_model::envoy::{BUFFER, ConnectionManager, Field, RouteLevel, RouteTable, WINDOW};
 use idempotency_model::gateway::{ClientTrafficPolicy, EnvoyPatchPolicy};
 use idempotency_model::istio::{ConfigPatch, EnvoyFilter, PatchContent, Selection};
@@ -28,7 +28,7 @@ struct MeshLimit<'m> {
 /// A limit that a patch of an `EnvoyFilter` sets.
 struct PatchedLimit<'m> {
     limit: MeshLimit<'m>,
-    resource: &'m Placed,
+    resource: &'m NodeAtPath,
     patch: PatchContent<'m>,
 }
 
@@ -193,7 +193,7 @@ fn largest_request_bytes(config: &Config) -> u64 {
 fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<MeshLimit<'m>> {
     let filter_selection = manifest.owning_resource(filter).map(Selection::new);
 
-    let mut resources: Vec<&Placed> = manifest.resources_by_kind(EnvoyFilter::KIND).collect();
+    let mut resources: Vec<&NodeAtPath> = manifest.resources_by_kind(EnvoyFilter::KIND).collect();
     if let Some(filter_selection) = &filter_selection {
         resources.retain(|resource| !filter_selection.is_apart(&Selection::new(resource)));
     }
@@ -235,7 +235,7 @@ fn patched_limits<'m>(manifest: &'m Manifest, filter: &Filter) -> Vec<MeshLimit<
 }
 
 /// The limits in a resource of Envoy Gateway.
-fn gateway_limits(resource: &Placed) -> Vec<MeshLimit<'_>> {
+fn gateway_limits(resource: &NodeAtPath) -> Vec<MeshLimit<'_>> {
     let resource = Resource::new(resource);
     let path = resource.path();
     let mut limits = Vec::new();

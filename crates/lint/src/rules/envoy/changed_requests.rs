@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{AuthorityPart, BodyPart, Config, KeyPart, PathMatcher, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, RouteTable, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, RouteTable};
 use idempotency_model::meaning::{Area, Change, Effects};
 
 use crate::codes::Code;
@@ -32,7 +32,7 @@ struct ChangedInput {
 /// Warns once of each filter in front that may change what the rules match, or take as the key, or
 /// fingerprint. A scope's header is meant to be set there.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    for site in Site::all(manifest, filter, config) {
+    for site in FilterPosition::all(manifest, filter, config) {
         let manager = site.manager;
         let mut in_front = site.in_front();
         // The transcoder has findings of its own.

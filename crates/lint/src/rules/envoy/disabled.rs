@@ -2,7 +2,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{HttpFilter, Site};
+use idempotency_model::envoy::{FilterPosition, HttpFilter};
 use idempotency_model::paths::route_table;
 
 use crate::codes::Code;
@@ -13,7 +13,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         return;
     }
 
-    for site in Site::all(manifest, filter, config) {
+    for site in FilterPosition::all(manifest, filter, config) {
         let Some(entry) = site.entry() else {
             continue;
         };
@@ -25,7 +25,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 /// Reports a filter that is disabled in its chain, unless a route enables it.
-fn check_for_enabling_route(site: Site<'_>, entry: HttpFilter<'_>, report: &mut Report) {
+fn check_for_enabling_route(site: FilterPosition<'_>, entry: HttpFilter<'_>, report: &mut Report) {
     const MESSAGE: &str = "the filter is disabled, so every request runs unprotected unless its route enables the filter";
     const ADVICE: &str = "remove `disabled` from the filter, or enable it in the typed_per_filter_config of the covered routes";
 

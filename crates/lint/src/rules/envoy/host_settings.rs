@@ -2,7 +2,9 @@
 
 use idempotency::config::{BodyFrom, BodyPart, Config, PathMatcher, Rule};
 use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::{ConnectionManager, Field, HttpFilter, ModuleSettings, Site};
+use idempotency_model::envoy::{
+    ConnectionManager, Field, FilterPosition, HttpFilter, ModuleSettings,
+};
 use idempotency_model::gateway::EnvoyPatchPolicy;
 use idempotency_model::kubernetes::resources;
 use idempotency_model::meaning::are_detours_harmless;
@@ -41,13 +43,17 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         .active_rules()
         .any(|rule| !matches!(rule.matcher.path, PathMatcher::Any));
     if !manager.is_bare_list() && matches_path {
-        check_path_normalization(manager, Site::for_filter(manifest, filter, config), report);
+        check_path_normalization(
+            manager,
+            FilterPosition::for_filter(manifest, filter, config),
+            report,
+        );
     }
 }
 
 fn check_path_normalization(
     manager: ConnectionManager<'_>,
-    site: Option<Site<'_>>,
+    site: Option<FilterPosition<'_>>,
     report: &mut Report,
 ) {
     const NORMALIZE: &str = "normalize all paths, so that /a//b/../c reaches your service as /a/c, and /a%2Fb gets a 307 to \

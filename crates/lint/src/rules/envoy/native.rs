@@ -5,7 +5,7 @@ use idempotency::request::native_attributes::{
     CLAIMS_FORMAT, CLAIMS_STATE, needs_claims, unreadable,
 };
 use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{Cluster, ModuleSettings, Site};
+use idempotency_model::envoy::{Cluster, FilterPosition, ModuleSettings};
 use idempotency_model::execution::ExecutionTarget;
 
 use crate::codes::Code;
@@ -73,7 +73,7 @@ fn check_claims(manifest: &Manifest, filter: &Filter, config: &Config, report: &
     let Some(index) = config.rules.iter().position(|rule| needs_claims(rule)) else {
         return;
     };
-    let Some(site) = Site::for_filter(manifest, filter, config) else {
+    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
 

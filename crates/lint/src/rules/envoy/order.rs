@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{Config, Rule, Scope, ScopePart, StoreConfig};
 use idempotency_manifest::{Filter, Manifest, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, ModuleSettings, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, ModuleSettings};
 use idempotency_model::meaning::Hop;
 use idempotency_model::paths::overlap::Overlap;
 
@@ -29,7 +29,7 @@ const AUTH_FILTERS: [&str; 9] = [
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
     check_insertion(filter, report);
 
-    let Some(site) = Site::for_filter(manifest, filter, config) else {
+    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
 

@@ -2,8 +2,8 @@
 //! filter saw.
 
 use idempotency::config::Config;
-use idempotency_manifest::{Filter, Manifest, Placed};
-use idempotency_model::envoy::{HttpFilter, RouteTable, Site, contains_grpc_lua};
+use idempotency_manifest::{Filter, Manifest, NodeAtPath};
+use idempotency_model::envoy::{FilterPosition, HttpFilter, RouteTable, contains_grpc_lua};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
 
 use crate::codes::Code;
@@ -13,7 +13,7 @@ pub const REMEDY: &str = "put an envoy.filters.http.header_mutation without muta
 
 /// The chain of a filter, as far as it decides which route a request ends on.
 pub struct Rerouting<'m> {
-    site: Site<'m>,
+    site: FilterPosition<'m>,
     /// Whether the filter still sees the first route after an earlier filter has changed it. Envoy
     /// chooses the route anew only when a filter asks for it, which the Wasm module can't.
     /// The native module, a matcher and `HeaderMutation` do ask, the last two to find their
@@ -22,7 +22,7 @@ pub struct Rerouting<'m> {
 }
 
 impl<'m> Rerouting<'m> {
-    pub fn new(site: Site<'m>, filter: &Filter) -> Self {
+    pub fn new(site: FilterPosition<'m>, filter: &Filter) -> Self {
         Self {
             site,
             sees_first_route: !filter.is_native && filter.matcher.is_none(),
@@ -92,7 +92,7 @@ impl<'m> Rerouting<'m> {
 /// Reports the filters that change the route, so that the settings of one route apply to a request
 /// that takes another.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let Some(site) = Site::for_filter(manifest, filter, config) else {
+    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
     let rerouting = Rerouting::new(site, filter);
@@ -106,7 +106,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let tables = table
         .as_ref()
         .map_or(manifest.routes.as_slice(), std::slice::from_ref);
-    let has_metadata = |table: &Placed| RouteTable::from(&table.node).has_metadata();
+    let has_metadata = |table: &NodeAtPath| RouteTable::from(&table.node).has_metadata();
     if !config.route_metadata || !tables.iter().any(has_metadata) {
         return;
     }
@@ -129,7 +129,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 /// filter can then move the request to a different route.
 fn check_unprotected_routes(
     rerouting: &Rerouting<'_>,
-    table: &Placed,
+    table: &NodeAtPath,
     config: &Config,
     report: &mut Report,
 ) {

@@ -6,8 +6,8 @@
 use idempotency::config::{Config, Mode, Rule};
 use idempotency_manifest::{Filter, Manifest, Span};
 use idempotency_model::envoy::{
-    Cluster, ConnectionManager, GuardGap, GuardNeed, HttpFilter, RefusedStreams, RetryControl,
-    Risk, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES, Site,
+    Cluster, ConnectionManager, FilterPosition, GuardGap, GuardNeed, HttpFilter, RefusedStreams,
+    RetryControl, Risk, RouteAction, RouteLevel, RouteRetries, SAFE_RETRIES,
 };
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::VisitedRoute;
@@ -59,7 +59,7 @@ struct Unguarded<'a> {
 impl<'a> RetryCheck<'a> {
     /// A check of the router in the filter's own chain.
     pub fn for_clients(manifest: &'a Manifest, filter: &'a Filter, config: &'a Config) -> Self {
-        let site = Site::for_filter(manifest, filter, config);
+        let site = FilterPosition::for_filter(manifest, filter, config);
 
         Self {
             manifest,
@@ -67,7 +67,9 @@ impl<'a> RetryCheck<'a> {
             config,
             manager: site.map(|site| site.manager),
             control: site.map_or(RetryControl::None, RetryControl::behind),
-            header_sources: site.map(Site::retry_header_sources).unwrap_or_default(),
+            header_sources: site
+                .map(FilterPosition::retry_header_sources)
+                .unwrap_or_default(),
             router: Router::ForClients,
         }
     }

@@ -1,7 +1,7 @@
 //! Checks the routes that covered requests take.
 
 use idempotency::config::Config;
-use idempotency_manifest::{Chain, Filter, Manifest, Placed};
+use idempotency_manifest::{Chain, Filter, Manifest, NodeAtPath};
 use idempotency_model::envoy::{Cluster, ConnectionManager, HttpFilter, Route, RouteTable};
 use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
@@ -67,7 +67,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 pub fn check_execution_table(
     pair: &ListenerPair<'_>,
     filter: &Filter,
-    table: &Placed,
+    table: &NodeAtPath,
     report: &mut Report,
 ) {
     let ListenerPair {
@@ -129,7 +129,7 @@ struct Check<'a> {
 impl Check<'_> {
     /// Checks a table or a patch that is not tied to a chain. A patch without whole routes is read
     /// as settings that it merges into existing ones.
-    fn check_unattached(&self, placed: &Placed, report: &mut Report) {
+    fn check_unattached(&self, placed: &NodeAtPath, report: &mut Report) {
         let patch = PatchContent::new(&placed.node);
         let value = patch.value().unwrap_or(&placed.node);
         self.check_table(value.into(), &placed.path, report);

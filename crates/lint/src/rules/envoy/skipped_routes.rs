@@ -5,7 +5,7 @@ use std::cell::LazyCell;
 use envoy_config::blocks::Uncovered;
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest};
-use idempotency_model::envoy::{HttpFilter, Matcher, RouteAction, Site};
+use idempotency_model::envoy::{FilterPosition, HttpFilter, Matcher, RouteAction};
 use idempotency_model::meaning::{Change, Effects};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table::{self, VisitedRoute};
@@ -20,7 +20,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
     let Some(matcher) = filter.matcher.as_ref().and_then(Matcher::from_extension) else {
         return;
     };
-    let Some(site) = Site::for_filter(manifest, filter, config) else {
+    let Some(site) = FilterPosition::for_filter(manifest, filter, config) else {
         return;
     };
 

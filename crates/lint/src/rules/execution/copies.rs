@@ -1,7 +1,7 @@
 //! Checks that a pinned execution listener has a true copy of each detached route.
 
 use envoy_config::blocks::Pinning;
-use idempotency_manifest::Placed;
+use idempotency_manifest::NodeAtPath;
 use idempotency_model::envoy::{HttpFilter, Levels, Route};
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
 }
 
 /// Compares each detached route in a table of the listener for clients with its copies.
-fn check_originals(pair: &ListenerPair<'_>, table: &Placed, report: &mut Report) {
+fn check_originals(pair: &ListenerPair<'_>, table: &NodeAtPath, report: &mut Report) {
     let later_filters = pair.later_filters();
     let originals = Originals::new(pair, table);
 

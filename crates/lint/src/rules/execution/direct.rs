@@ -5,10 +5,10 @@
 //! past later filters and the route's own settings.
 
 use idempotency::config::{Config, Mode};
-use idempotency_manifest::{Filter, Host, Manifest, Placed, Span};
+use idempotency_manifest::{Filter, Host, Manifest, NodeAtPath, Span};
 use idempotency_model::envoy::{
-    Cluster, ConnectionManager, Destination, Field, HttpFilter, Route, RouteAction, RouteTable,
-    Site,
+    Cluster, ConnectionManager, Destination, Field, FilterPosition, HttpFilter, Route, RouteAction,
+    RouteTable,
 };
 use idempotency_model::gateway::HttpRoute;
 use idempotency_model::istio::{PatchContent, PatchedProxies, PatchedProxy, VirtualService};
@@ -69,7 +69,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
         report,
     };
 
-    let site = Site::for_filter(manifest, filter, config);
+    let site = FilterPosition::for_filter(manifest, filter, config);
     if let Some(site) = site {
         check.check_later_filters(site);
         check.check_earlier_filters(filter, site);
@@ -116,10 +116,10 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Reports the filters behind the idempotency filter, which a direct execution skips.
-    fn check_later_filters(&mut self, site: Site<'_>) {
+    fn check_later_filters(&mut self, site: FilterPosition<'_>) {
         let manager = site.manager;
         for later in &site.behind() {
-            if later.is_router() || later.is_of_retry_guard() {
+            if later.is_router() || later.belongs_to_retry_guard() {
                 continue;
             }
 
@@ -140,7 +140,7 @@ impl Check<'_> {
     }
 
     /// Reports the filters in front whose choice of a route or a host a direct execution ignores.
-    fn check_earlier_filters(&mut self, filter: &Filter, site: Site<'_>) {
+    fn check_earlier_filters(&mut self, filter: &Filter, site: FilterPosition<'_>) {
         let manager = site.manager;
         for earlier in Rerouting::new(site, filter).unnoticed() {
             let kind = earlier.kind();
@@ -317,7 +317,7 @@ impl Check<'_> {
     }
 
     /// Checks a route table, or what a patch adds to routes.
-    fn check_table_or_patch(&mut self, placed: &Placed) {
+    fn check_table_or_patch(&mut self, placed: &NodeAtPath) {
         let path = &placed.path;
         let Some(value) = PatchContent::new(&placed.node).value() else {
             self.check_table((&placed.node).into(), path);

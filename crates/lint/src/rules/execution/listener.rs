@@ -6,7 +6,7 @@ use envoy_config::blocks::covers_custom_method;
 use envoy_config::max_client_wait;
 use idempotency::config::{Config, InFlight, Rule};
 use idempotency::http::retry_guard;
-use idempotency_manifest::{Filter, Host, Manifest, Placed};
+use idempotency_manifest::{Filter, Host, Manifest, NodeAtPath};
 use idempotency_model::envoy::{Cluster, ConnectionManager, Field, HttpFilter, Listener};
 use idempotency_model::execution::ExecutionTarget;
 
@@ -164,7 +164,7 @@ fn find_listener_or_report<'a>(
 
 /// Reports the routes of the execution listener whose timeout is not below `execute_timeout`. The
 /// route must time out first, or the outcome of the execution is unknown.
-fn check_route_timeouts(table: &Placed, pair: &ListenerPair<'_>, report: &mut Report) {
+fn check_route_timeouts(table: &NodeAtPath, pair: &ListenerPair<'_>, report: &mut Report) {
     let ListenerPair { config, rules, .. } = pair;
     let seconds = |rule: &Rule| rule.execute_timeout().unwrap_or_default().as_secs_f64();
     let shortest = config

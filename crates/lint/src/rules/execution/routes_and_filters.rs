@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use idempotency::config::camel_case;
-use idempotency_manifest::{Node, Placed, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Levels, RouteTable, Site};
+use idempotency_manifest::{Node, NodeAtPath, Span};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, Levels, RouteTable};
 use idempotency_model::paths::overlap::Overlap;
 use idempotency_model::paths::trie::Hosts;
 use serde_json::{Map, Value, json};
@@ -43,7 +43,7 @@ const ADVICE: &str = "give each listener an execution listener with its own rout
 /// Reports the filters that the execution listener lacks, and the first route in which it differs
 /// from the clients' listener.
 pub fn check(pair: &ListenerPair<'_>, report: &mut Report) {
-    let Some(Site { manager: main, .. }) = pair.main else {
+    let Some(FilterPosition { manager: main, .. }) = pair.main else {
         return;
     };
     check_filters(pair, main, report);
@@ -181,7 +181,7 @@ impl ComparedRoute {
 }
 
 /// Collects the routes that detached requests may take, in a form that can be compared.
-fn routes_by_host(pair: &ListenerPair<'_>, table: &Placed) -> RoutesByHost {
+fn routes_by_host(pair: &ListenerPair<'_>, table: &NodeAtPath) -> RoutesByHost {
     let methods: BTreeSet<&str> = pair
         .config
         .rules_through_listener()
@@ -229,7 +229,11 @@ fn push_route(routes: &mut Vec<ComparedRoute>, route: ComparedRoute) {
 
 /// Adds a placeholder for each host of the rules that has no route for detached requests. Such a
 /// host answers them with 404, while the other table may pass them to a different host.
-fn add_hosts_without_routes(pair: &ListenerPair<'_>, table: &Placed, by_host: &mut RoutesByHost) {
+fn add_hosts_without_routes(
+    pair: &ListenerPair<'_>,
+    table: &NodeAtPath,
+    by_host: &mut RoutesByHost,
+) {
     for host in RouteTable::from(&table.node).virtual_hosts() {
         let hosts = Hosts::new(host.domains());
         let mut rules = pair.config.rules_through_listener();

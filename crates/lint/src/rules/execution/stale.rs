@@ -5,10 +5,10 @@ use std::collections::HashMap;
 
 use envoy_config::blocks::Pinning;
 use idempotency::http::retry_guard;
-use idempotency_manifest::{Node, Placed};
+use idempotency_manifest::{Node, NodeAtPath};
 use idempotency_model::envoy::{
-    ConnectionManager, HttpFilter, IdFault, Levels, Route, RouteTable, SAFE_RETRIES, Site,
-    TRY_LIMITS, VirtualHost, safe_part_of,
+    ConnectionManager, FilterPosition, HttpFilter, IdFault, Levels, Route, RouteTable,
+    SAFE_RETRIES, TRY_LIMITS, VirtualHost, safe_part_of,
 };
 use idempotency_model::paths::route_table::VisitedRoute;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ pub struct Originals<'m> {
 }
 
 impl<'m> Originals<'m> {
-    pub fn new(pair: &ListenerPair<'m>, table: &'m Placed) -> Self {
+    pub fn new(pair: &ListenerPair<'m>, table: &'m NodeAtPath) -> Self {
         let mut last_routes = HashMap::new();
         let hosts = RouteTable::from(&table.node).hosts_with_paths();
         for (host_index, (_, host)) in hosts.enumerate() {
@@ -203,7 +203,7 @@ pub fn check_table_id(pair: &ListenerPair<'_>, report: &mut Report) {
 /// Compares the settings and the filters that a pinned execution listener has from its manager for
 /// clients.
 pub fn check_manager(pair: &ListenerPair<'_>, report: &mut Report) {
-    let Some(Site { manager: main, .. }) = pair.main else {
+    let Some(FilterPosition { manager: main, .. }) = pair.main else {
         return;
     };
     let has_copies = pair

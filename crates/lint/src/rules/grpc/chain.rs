@@ -2,7 +2,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Site, contains_grpc_lua};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter, contains_grpc_lua};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
@@ -11,8 +11,8 @@ use crate::rules::envoy::matcher;
 
 /// Finds why calls of `rules` don't pass the Lua filter right behind the idempotency filter.
 /// `None` if they do, or don't need to.
-pub fn fault(site: Site<'_>, rules: RulePredicate<'_>) -> Option<Fault> {
-    let Site {
+pub fn fault(site: FilterPosition<'_>, rules: RulePredicate<'_>) -> Option<Fault> {
+    let FilterPosition {
         manifest,
         manager,
         config,
@@ -49,7 +49,7 @@ pub fn fault(site: Site<'_>, rules: RulePredicate<'_>) -> Option<Fault> {
 
 /// Whether gRPC-Web is the only way for a call to reach the filter, since plain gRPC needs HTTP/2
 /// or a bridge. Envoy's own answer to gRPC-Web keeps its body, so it needs no Lua filter.
-fn takes_only_grpc_web(site: Site<'_>) -> bool {
+fn takes_only_grpc_web(site: FilterPosition<'_>) -> bool {
     let entries = site.manager.http_filters();
     site.manager.accepts_only_http1()
         && site

@@ -2,7 +2,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::Manifest;
-use idempotency_model::envoy::{Cluster, Site};
+use idempotency_model::envoy::{Cluster, FilterPosition};
 use idempotency_model::execution::ExecutionTarget;
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
@@ -17,8 +17,8 @@ const BRIDGES: [&str; 2] = ["grpc_http1_reverse_bridge", "grpc_json_reverse_tran
 
 /// Reports the clusters that get protected gRPC calls and speak only HTTP/1.1, or that follow the
 /// client's protocol under a `detached_direct` rule.
-pub fn check_routes(site: Site<'_>, report: &mut Report) {
-    let Site {
+pub fn check_routes(site: FilterPosition<'_>, report: &mut Report) {
+    let FilterPosition {
         manifest,
         manager,
         config,

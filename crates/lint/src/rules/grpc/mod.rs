@@ -13,7 +13,7 @@ mod transcoder;
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::Site;
+use idempotency_model::envoy::FilterPosition;
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -22,7 +22,7 @@ pub use self::mesh::check_envoy_gateway;
 
 /// Runs the gRPC checks for each chain that has the filter, or else for its mesh resources.
 pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut Report) {
-    let sites = Site::all(manifest, filter, config);
+    let sites = FilterPosition::all(manifest, filter, config);
     for site in &sites {
         refused::check(*site, report);
         transcoder::check(*site, report);
@@ -48,7 +48,7 @@ pub fn check(manifest: &Manifest, filter: &Filter, config: &Config, report: &mut
 }
 
 /// Warns of `grpc_web` behind the filter.
-fn check_grpc_web(site: Site<'_>, report: &mut Report) {
+fn check_grpc_web(site: FilterPosition<'_>, report: &mut Report) {
     for entry in site.behind() {
         if entry.kind() == "GrpcWeb" {
             report.warn(

@@ -2,7 +2,7 @@
 
 use idempotency::config::{Config, Mode, Rule, Unprotectable};
 use idempotency_model::entries::ANY_METHOD;
-use idempotency_model::envoy::Site;
+use idempotency_model::envoy::FilterPosition;
 use idempotency_model::paths::overlap::{Overlap, RouteMatch, RoutePath, RuleSet};
 
 use crate::codes::Code;
@@ -61,7 +61,7 @@ pub fn refusing_rule<'c>(refusing: &RuleSet<'c>, route: &RouteMatch<'_>) -> Opti
 
 /// Warns if a filter of the chain makes gRPC calls of other requests, and a rule refuses those
 /// calls.
-pub fn check(site: Site<'_>, report: &mut Report) {
+pub fn check(site: FilterPosition<'_>, report: &mut Report) {
     // The filter knows gRPC-Web by its content-type, also before it is translated.
     let mut later_web = site.behind();
     later_web.retain(|entry| entry.is_extension("grpc_web"));

@@ -5,7 +5,9 @@
 
 use idempotency::config::Rule;
 use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, RouteTable, Site, find_all};
+use idempotency_model::envoy::{
+    ConnectionManager, FilterPosition, HttpFilter, RouteTable, find_all,
+};
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -14,8 +16,8 @@ const MOVE_BEHIND: &str =
     "put the transcoder behind the idempotency filter, and let a rule cover the API's own paths";
 
 /// Warns of the rules that miss JSON calls.
-pub fn check(site: Site<'_>, report: &mut Report) {
-    let Site {
+pub fn check(site: FilterPosition<'_>, report: &mut Report) {
+    let FilterPosition {
         manifest,
         manager,
         config,

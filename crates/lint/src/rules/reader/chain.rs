@@ -2,7 +2,7 @@
 
 use idempotency::config::Config;
 use idempotency_manifest::{Filter, Manifest, Node, Span};
-use idempotency_model::envoy::{HttpFilter, Levels, Matcher, Site};
+use idempotency_model::envoy::{FilterPosition, HttpFilter, Levels, Matcher};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
 use idempotency_model::paths::route_table;
 
@@ -23,8 +23,8 @@ pub fn position(
     let mut reader_places = manifest.places(reader).into_iter();
     let reader_place = reader_places.find(|(chain, _)| *chain == filter_chain)?;
 
-    let site = Site::at(manifest, place, config)?;
-    let reader_site = Site::at(manifest, reader_place, config)?;
+    let site = FilterPosition::at(manifest, place, config)?;
+    let reader_site = FilterPosition::at(manifest, reader_place, config)?;
     let manager = site.manager;
     let reader_entry = reader_site.entry()?;
     let filter_entry = site.entry()?;
@@ -89,7 +89,7 @@ fn matcher_json(instance: &Filter) -> Option<serde_json::Value> {
 }
 
 /// Why a reader may be in front of the filter although the file shows none.
-pub fn uncertainty(site: Site<'_>) -> Option<String> {
+pub fn uncertainty(site: FilterPosition<'_>) -> Option<String> {
     if site.manager.is_bare_list() {
         return Some("this list of filters may be only a part of the chain".to_owned());
     }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use idempotency::config::{BodyFrom, Config};
 use idempotency_manifest::{Filter, Host, Manifest};
-use idempotency_model::envoy::Site;
+use idempotency_model::envoy::FilterPosition;
 use idempotency_model::kubernetes::Resource;
 
 use self::position::ReaderPosition;
@@ -225,7 +225,9 @@ fn report_missing(manifest: &Manifest, user: &ReaderUser<'_>, report: &mut Repor
     let ReaderUser { filter, place, .. } = user;
     let at = (filter.path.as_str(), filter.plugin.span_at("body_from"));
     let uncertainty = match place {
-        Some(place) => Site::at(manifest, *place, user.config).and_then(chain::uncertainty),
+        Some(place) => {
+            FilterPosition::at(manifest, *place, user.config).and_then(chain::uncertainty)
+        }
         // A route gets the `wasm` list of one policy only.
         None if filter.host == Host::EnvoyGateway => None,
         None => Some("it is a resource of its own, which may be in another file".to_owned()),

@@ -1,4 +1,4 @@
-//! Changes of the filters that say who the caller is, and of those in front of them.
+//! Changes to the authentication filters, and to the filters in front of them.
 //!
 //! tests/system/configuration/into/edits/ has the ordinary ones, on a real Envoy.
 //!

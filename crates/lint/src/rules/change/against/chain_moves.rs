@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use idempotency_manifest::{Filter, Manifest, Placed};
+use idempotency_manifest::{Filter, Manifest, NodeAtPath};
 use serde_json::Value;
 
 use super::{Chains, Instance, Pair, report_changes};
@@ -22,7 +22,7 @@ type ListenerId<'a> = (usize, &'a str);
 /// The filter chain that has a filter.
 pub struct ChainPlace<'a> {
     id: ListenerId<'a>,
-    listener: &'a Placed,
+    listener: &'a NodeAtPath,
     chains: Rc<Chains>,
     index: usize,
 }

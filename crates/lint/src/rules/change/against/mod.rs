@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use idempotency::config::{self, Config};
 use idempotency_manifest::{Filter, Host, InputError, Manifest, Set, Span};
-use idempotency_model::envoy::{ConnectionManager, HttpFilter, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, HttpFilter};
 
 use self::chain_moves::ChainPlace;
 use super::listener::chains::Chains;
@@ -227,8 +227,8 @@ impl Instance<'_> {
     }
 
     /// `None` if the configuration is invalid, or the files don't show the filter's chain.
-    fn site(&self) -> Option<Site<'_>> {
-        Site::for_filter(self.manifest, self.filter, self.config.as_ref()?)
+    fn site(&self) -> Option<FilterPosition<'_>> {
+        FilterPosition::for_filter(self.manifest, self.filter, self.config.as_ref()?)
     }
 
     /// Where the filter runs: its listener, or the namespace of its resource.

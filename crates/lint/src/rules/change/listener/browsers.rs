@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use idempotency_manifest::{Manifest, Node};
-use idempotency_model::envoy::{ConnectionManager, Site, find_all, is_cors_policy};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, find_all, is_cors_policy};
 
 use crate::codes::Code;
 use crate::report::Report;
@@ -11,7 +11,7 @@ use crate::rules::change::rule::key_headers;
 
 /// Warns if a CORS policy of `manager` refuses the header of a key, which all of the old one allow.
 pub fn compare(
-    old: Site<'_>,
+    old: FilterPosition<'_>,
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
     report: &mut Report,

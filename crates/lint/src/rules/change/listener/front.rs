@@ -1,9 +1,9 @@
 //! Reads the HTTP filters in front of the idempotency filter, as the covered requests meet them.
 
 use idempotency::config::Config;
-use idempotency_manifest::{Node, Placed};
+use idempotency_manifest::{Node, NodeAtPath};
 use idempotency_model::envoy::spelling::with_proto_names;
-use idempotency_model::envoy::{HttpFilter, Route, Site};
+use idempotency_model::envoy::{FilterPosition, HttpFilter, Route};
 use idempotency_model::meaning::{Change, Effects};
 use serde_json::Value;
 
@@ -13,11 +13,11 @@ use super::tokens::Verifier;
 
 /// What a listener has in front of the filter.
 pub struct Front<'m> {
-    pub site: Site<'m>,
+    pub site: FilterPosition<'m>,
     /// Has the rules that made the records.
     pub config: &'m Config,
     /// The routes to take into account.
-    pub tables: &'m [Placed],
+    pub tables: &'m [NodeAtPath],
     pub filters: Vec<FrontFilter<'m>>,
 }
 
@@ -31,7 +31,7 @@ pub struct FrontFilter<'m> {
 }
 
 impl<'m> Front<'m> {
-    pub fn new(site: Site<'m>, config: &'m Config, tables: &'m [Placed]) -> Self {
+    pub fn new(site: FilterPosition<'m>, config: &'m Config, tables: &'m [NodeAtPath]) -> Self {
         let all_effects = Effects::in_front(site);
 
         // Then a rule's `match` doesn't say with which path its requests pass a filter.

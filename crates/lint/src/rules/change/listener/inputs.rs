@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use envoy_config::scope_parts;
 use idempotency::config::{Rule, ScopePart};
 use idempotency_manifest::FileKind;
-use idempotency_model::envoy::Site;
+use idempotency_model::envoy::FilterPosition;
 
 use super::dependencies::{CLAIMS, Dependencies, Dependency, Input};
 use super::front::Front;
@@ -37,7 +37,7 @@ const REWRITES: [Rewrite; 5] = [
 
 /// Reports as errors what the files show to change a scope or a key. Names each other changed step
 /// once, under the most harmful input that may depend on it.
-pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
+pub fn compare(old: FilterPosition<'_>, new: FilterPosition<'_>, report: &mut Report) {
     // A list of filters is only a part of a chain.
     if old.manager.is_bare_list() || new.manager.is_bare_list() {
         return;
@@ -119,14 +119,18 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
     }
 }
 
-const fn is_dump(site: Site<'_>) -> bool {
+const fn is_dump(site: FilterPosition<'_>) -> bool {
     matches!(site.manifest.kind, FileKind::ConfigDump)
 }
 
 impl Rewrite {
     /// If the switch is flipped: of the rules whose scope it rewrites, the one whose records live
     /// longest.
-    fn harmed_rule<'m>(&self, old: Site<'m>, new: Site<'_>) -> Option<&'m Rule> {
+    fn harmed_rule<'m>(
+        &self,
+        old: FilterPosition<'m>,
+        new: FilterPosition<'_>,
+    ) -> Option<&'m Rule> {
         if self.is_on(old)? == self.is_on(new)? {
             return None;
         }
@@ -138,7 +142,7 @@ impl Rewrite {
     }
 
     /// `None` if the value is no boolean, such as a template's variable.
-    fn is_on(&self, site: Site<'_>) -> Option<bool> {
+    fn is_on(&self, site: FilterPosition<'_>) -> Option<bool> {
         match site.manager.node().get(self.setting) {
             Some(value) => value.to_json().as_bool(),
             None => Some(false),
@@ -159,7 +163,7 @@ impl Rewrite {
         false
     }
 
-    fn report(&self, rule: &Rule, site: Site<'_>, report: &mut Report) {
+    fn report(&self, rule: &Rule, site: FilterPosition<'_>, report: &mut Report) {
         let Self {
             setting, trigger, ..
         } = self;
@@ -207,7 +211,7 @@ fn changed_steps<'s>(before: &'s [Step], after: &'s [Step]) -> Vec<&'s Step> {
     changed
 }
 
-fn warning(site: Site<'_>, dependency: Dependency, names: &str) -> Finding {
+fn warning(site: FilterPosition<'_>, dependency: Dependency, names: &str) -> Finding {
     let input = dependency.input.name();
     let result = match dependency.input {
         Input::Scope | Input::Key => "run again",

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use idempotency::config::{Mode, Rule};
 use idempotency_manifest::{Manifest, Span};
 use idempotency_model::envoy::spelling::{as_in_dump, with_proto_names};
-use idempotency_model::envoy::{ConnectionManager, Route, RouteCondition, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition, Route, RouteCondition};
 use idempotency_model::paths::overlap::RuleSet;
 use idempotency_model::paths::route_table;
 use serde_json::{Value, json};
@@ -54,7 +54,7 @@ struct CoveredRoute<'m> {
 type CoveredRoutes<'m> = BTreeMap<String, Vec<CoveredRoute<'m>>>;
 
 /// Reports what the new filter's listener does worse than that of the old one.
-pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
+pub fn compare(old: FilterPosition<'_>, new: FilterPosition<'_>, report: &mut Report) {
     if old.config.enforced_rules().next().is_some() {
         compare_routes(old, new, report);
         inputs::compare(old, new, report);
@@ -65,7 +65,7 @@ pub fn compare(old: Site<'_>, new: Site<'_>, report: &mut Report) {
 
 /// Reports that `manager` takes the place of the old filter's, and has no filter.
 pub fn report_removal(
-    old: Site<'_>,
+    old: FilterPosition<'_>,
     manifest: &Manifest,
     manager: ConnectionManager<'_>,
     report: &mut Report,
@@ -88,7 +88,7 @@ pub fn report_removal(
     browsers::compare(old, manifest, manager, report);
 }
 
-fn compare_routes(old: Site<'_>, new: Site<'_>, report: &mut Report) {
+fn compare_routes(old: FilterPosition<'_>, new: FilterPosition<'_>, report: &mut Report) {
     if old.manager.routes(old.manifest).is_none() {
         return;
     }
@@ -144,7 +144,7 @@ fn path_condition(route: Route<'_>) -> Value {
     fields
 }
 
-fn covered_routes(site: Site<'_>) -> CoveredRoutes<'_> {
+fn covered_routes(site: FilterPosition<'_>) -> CoveredRoutes<'_> {
     let mut routes = CoveredRoutes::new();
     let Some(table) = site.manager.routes(site.manifest) else {
         return routes;

@@ -1,7 +1,7 @@
 //! Reads what the covered routes set for a filter in front.
 
 use idempotency::config::Config;
-use idempotency_manifest::Placed;
+use idempotency_manifest::NodeAtPath;
 use idempotency_model::envoy::spelling::with_proto_names;
 use idempotency_model::envoy::{HttpFilter, find_all};
 use idempotency_model::paths::overlap::{Overlap, RuleSet};
@@ -17,11 +17,11 @@ pub enum RouteSettings {
 }
 
 impl RouteSettings {
-    pub fn new(filter: HttpFilter<'_>, config: &Config, tables: &[Placed]) -> Self {
+    pub fn new(filter: HttpFilter<'_>, config: &Config, tables: &[NodeAtPath]) -> Self {
         let Some(name) = filter.name() else {
             return Self::Alike(Vec::new());
         };
-        let names_filter = |table: &Placed| table.node.any(&|node| node.get(name).is_some());
+        let names_filter = |table: &NodeAtPath| table.node.any(&|node| node.get(name).is_some());
         if !tables.iter().any(names_filter) {
             return Self::Alike(Vec::new());
         }

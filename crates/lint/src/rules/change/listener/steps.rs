@@ -3,9 +3,9 @@
 //! The list is built from the last step to the first, because whatever a step reads makes the
 //! earlier steps that write it matter.
 
-use idempotency_manifest::{Manifest, Node, Placed};
+use idempotency_manifest::{Manifest, Node, NodeAtPath};
 use idempotency_model::envoy::spelling::{is_default, with_proto_names};
-use idempotency_model::envoy::{ConnectionManager, Site};
+use idempotency_model::envoy::{ConnectionManager, FilterPosition};
 use serde_json::{Value, json};
 
 use super::dependencies::{
@@ -109,7 +109,7 @@ pub fn list(front: &Front<'_>, mut dependencies: Dependencies) -> Vec<Step> {
 }
 
 /// The routes as one step, if a rule reads their attributes.
-fn route_step(tables: &[Placed], dependencies: &Dependencies) -> Option<Step> {
+fn route_step(tables: &[NodeAtPath], dependencies: &Dependencies) -> Option<Step> {
     let dependency = dependencies.on_named_part(ROUTE)?;
     let settings = tables.iter().map(|table| with_proto_names(&table.node));
 
@@ -121,7 +121,7 @@ fn route_step(tables: &[Placed], dependencies: &Dependencies) -> Option<Step> {
 }
 
 /// The user's extensions that change headers before the route is chosen.
-pub fn early_mutations(site: Site<'_>) -> impl DoubleEndedIterator<Item = &Node> {
+pub fn early_mutations(site: FilterPosition<'_>) -> impl DoubleEndedIterator<Item = &Node> {
     let extensions = site.manager.node().list(ConnectionManager::EARLY_MUTATIONS);
 
     extensions
@@ -153,7 +153,7 @@ fn early_mutation_step(extension: &Node, dependencies: &mut Dependencies) -> Ste
 }
 
 /// One step for each header that Envoy removes from external requests.
-fn internal_header_steps(tables: &[Placed], dependencies: &mut Dependencies) -> Vec<Step> {
+fn internal_header_steps(tables: &[NodeAtPath], dependencies: &mut Dependencies) -> Vec<Step> {
     const NAME: &str = "internal_only_headers";
 
     let mut headers: Vec<String> = tables
