@@ -168,16 +168,6 @@ pub fn compare_file(
     file: File,
     against: &[PathBuf],
     allow: &[String],
-    config_loader: &mut ConfigLoader<'_>,
-) -> Result<Comparison, InputError> {
-    compare_file_with(file, against, allow, ChangeComments::Apply, config_loader)
-}
-
-/// Like [`compare_file`], but the new file's comments can be ignored.
-pub fn compare_file_with(
-    file: File,
-    against: &[PathBuf],
-    allow: &[String],
     comments: ChangeComments,
     config_loader: &mut ConfigLoader<'_>,
 ) -> Result<Comparison, InputError> {

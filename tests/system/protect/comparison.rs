@@ -101,6 +101,24 @@ fn no_comment_accepts_another_store() {
 }
 
 #[test]
+fn a_comment_in_an_xds_file_does_not_accept_another_store() {
+    let folder = Folder::new(&[REDIS]);
+    let clusters = "# validate --allow changed-store\nresources: []\n";
+    folder.0.put("clusters.yaml", clusters);
+    let reference =
+        "dynamic_resources: { cds_config: { path_config_source: { path: clusters.yaml } } }";
+    let bootstrap = format!("{}{reference}\n", folder.text("envoy.yaml"));
+    folder.0.put("envoy.yaml", &bootstrap);
+    folder.protect_offline().expect(0, "");
+
+    folder.edit("idempotency.yaml", "127.0.0.1:1", "127.0.0.1:2");
+
+    folder
+        .protect_offline()
+        .expect(exit::FINDINGS, "[changed-store]");
+}
+
+#[test]
 fn a_new_name_of_the_output_makes_no_first_run() {
     // The last output is that of `protect`, or that of a user's script with `envoy-snippet`.
     let of_protect = Folder::protected(&[REDIS]);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 
 use idempotency_lint::change::ALLOW_ONCE;
-use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_file_with, is_allowed};
+use idempotency_lint::{ChangeComments, Code, Finding, Severity, compare_file, is_allowed};
 use idempotency_manifest::{File, InputError, Span};
 use serde_json::{Map, Value, json};
 
@@ -230,7 +230,7 @@ fn compare(
 ) -> Result<idempotency_lint::Comparison, InputError> {
     let mut loader = RunLoader::default();
 
-    compare_file_with(
+    compare_file(
         new,
         old,
         baseline.allow,

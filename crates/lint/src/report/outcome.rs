@@ -320,10 +320,10 @@ fn allowances_in_comments(
         Some(file) => Allowance::in_comments(&file.bytes),
         None => Vec::new(),
     };
+    allowances.extend(Allowance::in_comments(referred_text));
+
     if comments == ChangeComments::Ignore {
         allowances.retain(|allowance| !allowance.accepts_change());
     }
-
-    allowances.extend(Allowance::in_comments(referred_text));
     allowances
 }

@@ -6,7 +6,7 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use idempotency_lint::compare_file;
+use idempotency_lint::{ChangeComments, compare_file};
 use idempotency_manifest::File;
 use serde_json::{Value, json};
 
@@ -66,7 +66,14 @@ fn allocations(count: usize, matcher: Matcher) -> usize {
     };
 
     let before = ALLOCATIONS.get();
-    let comparison = compare_file(new, &[old.into()], &[], &mut |_, _| None).unwrap();
+    let comparison = compare_file(
+        new,
+        &[old.into()],
+        &[],
+        ChangeComments::Apply,
+        &mut |_, _| None,
+    )
+    .unwrap();
     assert!(comparison.findings.len() >= count);
 
     ALLOCATIONS.get() - before

@@ -252,7 +252,9 @@ async fn differences_from_dump(fleet: &Fleet) -> Vec<String> {
     let file = idempotency_manifest::File::read(&folder.path().join("envoy.json")).unwrap();
     let dump = folder.path().join("dump.json");
 
-    let comparison = idempotency_lint::compare_file(file, &[dump], &[], &mut |_, _| None).unwrap();
+    let comments = idempotency_lint::ChangeComments::Apply;
+    let comparison =
+        idempotency_lint::compare_file(file, &[dump], &[], comments, &mut |_, _| None).unwrap();
     let findings = comparison.findings.iter();
     findings
         .map(|finding| format!("against the dump: {}: {}", finding.path, finding.message))
