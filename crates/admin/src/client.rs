@@ -126,7 +126,11 @@ impl Admin {
 
         let patient = self.clone().with_timeout(PATIENCE);
         match patient.try_call(Method::GET, "/config_dump") {
-            Err(CallError::Status(403)) => Err("its allow_paths lacks /config_dump".to_owned()),
+            Err(CallError::Status(403)) => {
+                Err("the admin interface's allow_paths doesn't include \
+                /config_dump"
+                    .to_owned())
+            }
             answer => answer.map_err(|error| error.to_string()),
         }
     }

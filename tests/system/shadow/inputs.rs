@@ -113,12 +113,11 @@ fn assert_count_is_named(name: &str) {
         [&counted["name"], &counted["value"]],
         [&json!(name), &json!(3)]
     );
-    // This matches both "Under" and "under".
     assert!(
         counted["under_enforce"]
             .as_str()
             .unwrap()
-            .contains("nder enforce")
+            .contains("Once you enforce")
     );
 }
 
@@ -126,7 +125,9 @@ fn assert_count_can_be_accepted(name: &str) {
     let accepting = Cli::new(&["shadow", "-", "--accept", name]);
     let risen = passing().replace(&sample(name, "0"), &sample(name, "3"));
     let accepted = accepting.input(risen.as_bytes()).run();
-    accepted.expect(0, &format!("accepted: {name} 3: "));
+    accepted
+        .expect(0, &format!("accepted: {name} 3: "))
+        .expect(0, "apart from the counters that you accepted");
 }
 
 fn assert_absent_or_invalid_count_is_missing(name: &str) {
@@ -142,7 +143,8 @@ fn a_pass_and_retries_of_failed_requests_lead_to_the_page_on_restarts() {
 
     // Standard output still ends with the verdict.
     let passed = as_text(&passing()).expect(0, PAGE);
-    assert!(passed.out.ends_with("speaks against enforcing\n"));
+    let verdict = "PASS: 7 claimed, and nothing was seen that would make enforcing unsafe\n";
+    assert!(passed.out.ends_with(verdict), "{}", passed.out);
 
     let with_failures = passing().replace("failed_replies{} 0", "failed_replies{} 3");
     as_text(&with_failures).expect(exit::FINDINGS, PAGE);
@@ -340,4 +342,6 @@ fn the_report_shows_projected_records_beside_the_quota() {
     );
     assert_eq!(report["counters"][0]["name"], "capacity");
     assert_eq!(report["counters"][0]["value"], 150);
+
+    as_text(&after_traffic(72_000, 100, 3600, 3000)).expect(exit::FINDINGS, "capacity 150%: ");
 }

@@ -67,7 +67,7 @@ async fn assert_drain_waits_for_a_payment(shop: &mut DrainFixture, address: &str
         assert!(pending.finish().await.unwrap().ran());
     };
     let drain = cli::command(&["drain", address, "--stop"]);
-    let says = "drained: no request runs, and Envoy has stopped\n";
+    let says = "drained: no request is running, and Envoy has stopped\n";
     tokio::join!(shop.expect(drain, 0, says), during_the_drain);
 
     shop.restart().await;
@@ -100,7 +100,7 @@ async fn allow_paths_is_named_before_anything_changes() {
     );
 
     for flags in [&["--stop", "--dry-run"][..], &["--stop"]] {
-        let says = "has /drain_listeners, but not with a query, which `exact` refuses";
+        let says = "allows /drain_listeners only without a query string";
         exact.drain(flags, exit::UNREACHABLE, says).await;
         prefixes
             .drain(flags, exit::UNREACHABLE, "add `prefix: /quitquitquit`")
@@ -111,7 +111,7 @@ async fn allow_paths_is_named_before_anything_changes() {
 
     // Without `--stop`, the prefixes are enough.
     prefixes
-        .drain(&[], 0, "allow_paths lacks /healthcheck/fail")
+        .drain(&[], 0, "allow_paths doesn't include /healthcheck/fail")
         .await;
     prefixes.wait_closed().await;
 }

@@ -120,7 +120,7 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
     shop.drain(
         &["--keep-open=other"],
         exit::USAGE,
-        "the listeners are ingress",
+        "Its listeners are ingress",
     )
     .await;
     shop.assert_serves("ingress").await;
@@ -146,7 +146,10 @@ async fn a_protected_listener_stays_open_only_if_it_is_named() {
         ),
         during_the_drain
     );
-    assert!(output.contains("drained: no request runs"), "{output}");
+    assert!(
+        output.contains("drained: no request is running"),
+        "{output}"
+    );
 }
 
 #[tokio::test]
@@ -168,7 +171,10 @@ async fn a_request_of_an_open_listener_with_the_same_stat_prefix_does_not_hold_t
         .run(shop.command(1, &["--keep-open=own-calls"]))
         .await;
     assert!(status.success(), "{output}");
-    assert!(output.contains("own-calls stayed in use"), "{output}");
+    assert!(
+        output.contains("may still be arriving on own-calls"),
+        "{output}"
+    );
 }
 
 #[tokio::test]
@@ -226,7 +232,7 @@ async fn a_hidden_gauge_is_not_taken_for_zero() {
                 .await;
 
         shop.assert_refused(gauge).await;
-        shop.drain(&["--dry-run"], exit::REFUSED, "let your stats_matcher keep")
+        shop.drain(&["--dry-run"], exit::REFUSED, "change your stats_matcher")
             .await;
     }
 }
@@ -252,7 +258,11 @@ async fn a_server_that_is_not_envoy_gets_no_post() {
     let service = FakeService::start().await;
     let drain = |address: &str| cli::run(&["drain", address, "--stop"]);
 
-    for (status, says) in [(200, "is not Envoy's"), (302, "302"), (404, "404")] {
+    for (status, says) in [
+        (200, "doesn't look like Envoy's"),
+        (302, "302"),
+        (404, "404"),
+    ] {
         service.respond("/", Reply::status(status));
         drain(&service.addr().to_string()).expect(exit::UNREACHABLE, says);
     }

@@ -61,7 +61,7 @@ async fn payments_that_need_the_closed_listener_are_reported_as_failed() {
 
     assert_eq!(answers, [(500, 1); ORDERS]);
     assert!(
-        output.contains("has stopped; 10 records failed during the drain")
+        output.contains("has stopped. 10 records failed during the drain")
             && output.contains("1 request ended without a result"),
         "{output}"
     );
@@ -129,14 +129,14 @@ async fn a_worker_that_pays_through_an_open_listener_is_reported() {
             sleep(WORKERS_PAUSE).await;
         }
     };
-    let says = "warning: the listener own-calls may still take requests";
+    let says = "warning: the listener own-calls may still be receiving requests";
     let output = tokio::select! {
         output = shop.drain(&["--keep-open=own-calls"], 0, says) => output,
         () = worker => unreachable!(),
     };
 
     assert!(
-        output.contains("drained: ") && !output.contains("no request runs"),
+        output.contains("drained: ") && !output.contains("no request is running"),
         "{output}"
     );
 }
@@ -246,7 +246,7 @@ async fn a_stop_spares_the_payment_of_a_hot_restarts_old_process() {
     shop.expect(
         hasty,
         exit::REFUSED,
-        "old process of a hot restart may live",
+        "old process of a hot restart may run for another",
     )
     .await;
     assert!(shop.is_ready().await);

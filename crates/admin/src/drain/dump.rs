@@ -53,12 +53,15 @@ impl Dump {
             .bootstrap()
             .and_then(|bootstrap| bootstrap.allows_admin_path(path));
         let cause = if allows_bare_path == Some(true) {
-            format!("allow_paths has {path}, but not with a query, which `exact` refuses")
+            format!(
+                "allow_paths allows {path} only without a query string, as an `exact` entry does, but \
+                the drain sends one"
+            )
         } else {
-            format!("allow_paths lacks {path}")
+            format!("allow_paths doesn't include {path}")
         };
 
-        format!("{cause}\n  -> add `prefix: {path}` to it")
+        format!("{cause}\n  -> add `prefix: {path}` to allow_paths")
     }
 
     /// `None` without a `stats_matcher`.
@@ -69,13 +72,16 @@ impl Dump {
     /// Says what a missing statistic means, and its likely cause.
     pub fn explain(&self, Missing(name): &Missing) -> String {
         let advice = if self.kept_stats().is_some() {
-            "let your stats_matcher keep the names that contain `downstream_` or `idempotency`"
+            "change your stats_matcher so that it keeps all statistics whose names contain `downstream_` or \
+             `idempotency`"
         } else {
-            "the bootstrap has no stats_matcher, so check Envoy's log for a listener or a module that has not loaded"
+            "check Envoy's log for a listener or a module that failed to load. The bootstrap has no \
+             stats_matcher that could hide the statistic"
         };
 
         format!(
-            "Envoy's statistics lack {name}, so the drain can't see what still runs\n  -> {advice}"
+            "Envoy's statistics don't include {name}, so the drain can't tell which requests are still \
+             running\n  -> {advice}"
         )
     }
 

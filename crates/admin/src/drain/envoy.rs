@@ -66,7 +66,7 @@ struct ClusterStatus {
 pub enum Failed {
     #[error("{0}: {1}")]
     Call(Call, CallError),
-    #[error("the answer to {0} is not Envoy's")]
+    #[error("the response to {0} doesn't look like Envoy's")]
     Foreign(Call),
 }
 
@@ -81,7 +81,7 @@ impl Envoy {
             .map_err(|failed| Error::unreachable(describe_first_failure(address, &failed)))?;
         if !matches!(info.state.as_str(), "LIVE" | "DRAINING") {
             return Err(Error::refused(
-                "nothing was changed: Envoy is still starting, so its listeners are not known yet",
+                "nothing was changed, because Envoy is still starting and its listeners are not known yet",
             ));
         }
 
@@ -150,8 +150,8 @@ impl Envoy {
             || now.uptime_current_epoch < self.info.uptime_current_epoch
         {
             return Err(Error::unfinished(
-                "Envoy was restarted during the drain. The new process is not drained, and what became of the old one's \
-                 requests is unknown",
+                "Envoy was restarted during the drain. The new process has not been drained, and it is \
+                 unknown whether the old process finished its requests",
             ));
         }
         Ok(())
@@ -177,8 +177,8 @@ impl Envoy {
         while !self.is_closed() {
             if start.elapsed() > PATIENCE {
                 return Err(Error::unreachable(format!(
-                    "Envoy is drained and has accepted the stop, but may not have stopped: {} still takes connections, as a \
-                     tunnel would",
+                    "Envoy is drained and has accepted the request to stop, but it may not have stopped. {} \
+                     still accepts connections, which can also happen if that address is a tunnel to Envoy",
                     self.address
                 )));
             }
@@ -201,7 +201,7 @@ impl Envoy {
 
     fn failure(&self, failed: &Failed) -> Error {
         Error::unreachable(format!(
-            "the Envoy at {} is not known to be drained ({failed}){}",
+            "can't confirm that the Envoy at {} is drained ({failed}){}",
             self.address,
             failed.advice()
         ))
@@ -213,11 +213,12 @@ impl Failed {
     fn advice(&self) -> String {
         match self {
             Self::Call(call, CallError::Status(FORBIDDEN)) => format!(
-                "\n  -> add `prefix: {}` to the allow_paths of the admin interface, or allow it in a proxy in front",
+                "\n  -> add `prefix: {}` to the allow_paths of the admin interface. If a proxy is in front \
+                 of the admin interface, allow the path there too",
                 call.path()
             ),
             Self::Call(_, CallError::TimedOut(_)) => {
-                "\n  -> Envoy may be frozen or overloaded, or the way to it may be broken"
+                "\n  -> Envoy may be frozen or overloaded, or the network connection to it may be broken"
                     .to_owned()
             }
             Self::Call(..) | Self::Foreign(_) => String::new(),
@@ -228,13 +229,14 @@ impl Failed {
 fn describe_first_failure(address: &Address, failed: &Failed) -> String {
     match failed {
         Failed::Call(_, CallError::Status(FORBIDDEN) | CallError::TimedOut(_)) => format!(
-            "nothing was changed: the first call to {address} failed ({failed}){}",
+            "nothing was changed, because the first request to {address} failed ({failed}){}",
             failed.advice()
         ),
         Failed::Call(..) | Failed::Foreign(_) => format!(
-            "found no admin interface of Envoy at {address} ({failed})\n  -> check that Envoy runs, and give the address under \
-             `admin` in its file, such as http://127.0.0.1:9901 or unix:/run/envoy/admin.sock. `idempotency run` needs no \
-             drain: it finishes its requests when you stop it"
+            "found no admin interface of Envoy at {address} ({failed})\n  -> check that Envoy is running, \
+             and specify the address that is under `admin` in Envoy's configuration, such as \
+             http://127.0.0.1:9901 or unix:/run/envoy/admin.sock. You don't need to drain `idempotency \
+             run`, because it finishes its requests when you stop it"
         ),
     }
 }

@@ -18,17 +18,20 @@ pub fn check_may_fail(envoy: &Envoy, dump: &Dump, plan: &Plan) -> Result<(), Str
     dump.check_allowed(&[Call::FailHealthCheck, Call::Runtime])?;
     let value = envoy
         .runtime_value(KEY)
-        .map_err(|cause| format!("{KEY} can't be read ({cause})"))?;
+        .map_err(|cause| format!("the runtime key {KEY} can't be read ({cause})"))?;
     if value.as_deref() == Some("0") {
         return Ok(());
     }
 
     Err(format!(
-        "failing it would close the link to Redis under running payments\n  -> set `{KEY}: 0` in a static_layer of \
-         layered_runtime"
+        "a failing health check would close the filter's connections to Redis while payments are \
+         running\n  -> to keep those connections open, set `{KEY}: 0` in a static_layer of layered_runtime"
     ))
 }
 
 pub fn warning(reason: &str) -> String {
-    format!("Envoy's health check goes on passing, so it warns no load balancer: {reason}")
+    format!(
+        "Envoy's health check will keep passing, so it won't tell a load balancer to stop sending \
+        traffic. The drain can't make it fail, because {reason}"
+    )
 }

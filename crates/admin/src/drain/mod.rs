@@ -90,7 +90,8 @@ impl Drain {
         calls.extend(options.stops.then_some(Call::Quit));
         dump.check_allowed(&calls).map_err(|faults| {
             Error::unreachable(format!(
-                "nothing was changed, because the admin interface refuses what the drain needs:\n{faults}"
+                "nothing was changed, because the admin interface doesn't allow all the requests that the \
+                 drain needs to send:\n{faults}"
             ))
         })?;
 
@@ -114,8 +115,9 @@ impl Drain {
         let hidden_counter = outcomes::hidden_counter(&dump, &first_stats);
         warnings.extend(hidden_counter.as_ref().map(|name| {
             format!(
-                "your stats_matcher hides {name}, so the drain can't say what becomes of the payments\n  -> let it keep the \
-                 names that contain `idempotency`"
+                "your stats_matcher hides {name}, so the drain can't report how the running payments \
+                 end\n  -> change the stats_matcher so that it keeps all statistics whose names contain \
+                 `idempotency`"
             )
         }));
 
@@ -156,7 +158,8 @@ impl Drain {
         if self.may_fail_health_check {
             self.envoy.fail_health_check().map_err(|failed| {
                 format!(
-                    "Envoy's health check may go on passing, and warn no load balancer ({failed})"
+                    "the request to make Envoy's health check fail didn't succeed ({failed}), so a load \
+                     balancer may keep sending traffic"
                 )
             })?;
         }
@@ -212,9 +215,10 @@ fn check_old_process(time_left: Option<Duration>, options: &Options<'_>) -> Resu
         Some(left) if options.stops && left > options.timeout => {
             let seconds = left.as_secs().saturating_add(1);
             Err(Error::refused(format!(
-                "nothing was changed: the old process of a hot restart may live for {seconds} s more, and a stop would cut off \
-                 its requests\n  -> drain after that time, or wait with --timeout {seconds}s. Envoy's \
-                 --parent-shutdown-time-s sets how long it lives"
+                "nothing was changed, because the old process of a hot restart may run for another \
+                 {seconds} s. Stopping Envoy before then would cut off the old process's requests\n  -> \
+                 drain after that time, or pass --timeout {seconds}s so that the drain waits. Envoy's \
+                 --parent-shutdown-time-s sets how long the old process runs"
             )))
         }
         Some(_) | None => Ok(()),
@@ -226,8 +230,8 @@ fn warnings(envoy: &Envoy, manifest: &Manifest) -> Vec<String> {
 
     if !envoy.closes_connections_at_once() {
         warnings.push(
-            "this Envoy runs without --drain-strategy immediate, so busy connections may stay open for minutes. The \
-             drain succeeds only once all have closed",
+            "this Envoy was started without --drain-strategy immediate, so busy connections may stay open \
+             for minutes. The drain succeeds only after all connections have closed",
         );
     }
 

@@ -98,7 +98,11 @@ impl Plan {
         }
 
         if faults.is_empty() && plan.closed.is_empty() {
-            faults.push("no listener would close\n  -> set traffic_direction: INBOUND on the listeners for clients".to_owned());
+            faults.push(
+                "no listener is INBOUND, so the drain would close nothing\n  -> set \
+                traffic_direction: INBOUND on the listeners that your clients connect to"
+                    .to_owned(),
+            );
         }
         if !faults.is_empty() {
             return Err(refusal(&faults));
@@ -118,8 +122,9 @@ impl Plan {
 
         (!prefixes.is_empty()).then(|| {
             format!(
-                "a listener that stays open shares the stat_prefix {} with a closed one, so the drain may wait for its traffic \
-                 too\n  -> give each listener and each connection manager its own stat_prefix",
+                "a listener that stays open shares the stat_prefix {} with a listener that the drain \
+                 closes. The drain can't tell their traffic apart, so it may wait for both\n  -> give each \
+                 listener and each connection manager its own stat_prefix",
                 Vec::from_iter(prefixes).join(" and ")
             )
         })
@@ -128,8 +133,9 @@ impl Plan {
 
 pub fn refusal(faults: &[String]) -> Error {
     Error::refused(format!(
-        "nothing was changed, because the drain would not be safe:\n{}\nTo restart this Envoy as it is, first take it out of \
-         your load balancer, and wait for longer than your slowest request.",
+        "nothing was changed, because the drain would not be safe:\n{}\nTo restart this Envoy without a \
+         drain, first take it out of your load balancer, and then wait longer than your slowest request \
+         takes.",
         faults.join("\n")
     ))
 }
@@ -139,7 +145,7 @@ fn check_names(manifest: &Manifest, keep_open: &[String]) -> Result<(), Error> {
         if name.is_empty() || !Listener::all(manifest).any(|listener| listener.is_called(name)) {
             let labels: Vec<_> = Listener::all(manifest).map(Listener::label).collect();
             return Err(Error::usage(format!(
-                "--keep-open {name}: the listeners are {}",
+                "--keep-open {name}: Envoy has no such listener. Its listeners are {}",
                 labels.join(", ")
             )));
         }
@@ -153,15 +159,18 @@ fn wrong_direction(listener: Listener<'_>, role: Role) -> Option<String> {
 
     match (role, listener.is_inbound().value) {
         (Role::Protected, false) => Some(format!(
-            "{title} is not INBOUND, so it would go on taking requests\n  -> set traffic_direction: INBOUND on it. If it is \
-             only for your service's own calls, pass --keep-open {} instead",
+            "{title} is not INBOUND, so it would keep accepting requests during the drain\n  -> set \
+             traffic_direction: INBOUND on this listener. If only your service uses the listener, for its \
+             own calls, pass --keep-open {} instead",
             listener.label()
         )),
         (Role::KeptOpen, true) => Some(format!(
-            "{title} is INBOUND, so Envoy can't keep it open\n  -> set traffic_direction: OUTBOUND on it"
+            "{title} is INBOUND, so Envoy can't keep it open during a drain\n  -> set traffic_direction: \
+             OUTBOUND on this listener"
         )),
         (Role::OfFilter, true) => Some(format!(
-            "{title} is INBOUND, but the filter needs it to finish running requests\n  -> remove its traffic_direction"
+            "{title} is INBOUND, but the filter needs it to stay open until the running requests have \
+             finished\n  -> remove traffic_direction from this listener"
         )),
         (Role::Protected, true) | (Role::KeptOpen | Role::OfFilter, false) | (Role::Other, _) => {
             None
@@ -209,8 +218,9 @@ impl Check<'_> {
 
             if !source.is_inbound().value {
                 faults.push(format!(
-                    "{} is not INBOUND, and can hand connections to {}. Their requests could be cut off, or miss the filter and \
-                     run twice\n  -> set traffic_direction: INBOUND on both",
+                    "{} is not INBOUND, and can hand connections to {}. The first listener would stay open \
+                     during the drain, so its requests could be cut off, or could bypass the filter and run \
+                     twice\n  -> set traffic_direction: INBOUND on both listeners",
                     source.title(),
                     protected.title()
                 ));

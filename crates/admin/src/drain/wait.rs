@@ -55,7 +55,8 @@ impl<'a> Wait<'a> {
             Waited::Done(work) => Ok(work),
             Waited::TimedOut(work) => {
                 let mut lines = vec![format!(
-                    "the time is over, and Envoy still has {work}. It runs on, closed to new connections\n  -> {}",
+                    "the drain has timed out, and Envoy still has {work}. Envoy keeps running, but its \
+                     INBOUND listeners accept no new connections\n  -> {}",
                     self.advice(&work)
                 )];
                 lines.extend(self.drain.plan.describe_shared_prefixes());
@@ -76,7 +77,7 @@ impl<'a> Wait<'a> {
         if work.has_unstored_results() || self.busy_listeners().is_empty() {
             work.advice()
         } else {
-            "stop the callers of the listeners that stay open, and drain again"
+            "stop the clients that use the listeners of --keep-open, and drain again"
         }
     }
 

@@ -80,12 +80,15 @@ impl Work {
     /// What to do if this is left when the time is over.
     pub const fn advice(&self) -> &'static str {
         if self.has_unstored_results() {
-            "check that the store is reachable, and drain again. A stop would lose those results"
+            "check that the store is reachable, and drain again. If you stop Envoy now, the unstored \
+             results are lost"
         } else if self.executions > 0 {
-            "drain again, because a stop would leave their outcome unknown. If your service is idle, a crashed VM has left its \
-             count behind: docs/runbooks/vm-failed.md"
+            "drain again. If you stop Envoy now, the outcome of the running payments will be unknown. If \
+             your service is in fact idle, the count is left over from a crash of the filter's VM, so \
+             follow docs/runbooks/vm-failed.md"
         } else if self.requests > 0 {
-            "drain again, or stop Envoy if these are streams without an end, such as server-sent events. None of them has claimed a key"
+            "drain again. If these requests are streams that never end, such as server-sent events, you can \
+             stop Envoy instead. None of them has claimed an idempotency key"
         } else {
             "drain again, or make the clients close their connections"
         }
@@ -111,7 +114,7 @@ impl fmt::Display for Work {
         }
 
         if parts.is_empty() {
-            return f.write_str("new requests");
+            return f.write_str("requests that keep arriving");
         }
         f.write_str(&parts.join(", "))
     }

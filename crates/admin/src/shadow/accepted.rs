@@ -23,7 +23,8 @@ impl Accepted {
             let is_known = known.iter().any(|known| flat(known) == flat_name);
             if !is_known && !is_vm_reload(&flat_name) {
                 return Err(Error::usage(format!(
-                    "--accept: got {name:?}, expected a counter that speaks against enforcing: {}, or wasm_PLUGIN_vm_reload_RESULT",
+                    "--accept: got {name:?}, expected one of these counters: {}, or \
+                     wasm_PLUGIN_vm_reload_RESULT",
                     known.join(", ")
                 )));
             }

@@ -44,7 +44,7 @@ impl Metrics {
                 // In a sum, one proxy's evidence would hide that another has none.
                 if own == flat(CLAIMED) && !names_of_evidence.insert(name.to_owned()) {
                     return Err(
-                        "these are the metrics of several proxies. Check each one by itself"
+                        "these are the metrics of several proxies. Check each proxy separately"
                             .to_owned(),
                     );
                 }
@@ -58,14 +58,14 @@ impl Metrics {
 
         if samples.is_empty() {
             return Err(
-                "found no metrics in text form. Envoy's admin interface has them at /stats/prometheus, and \
-                 the --admin-listen of `run` at /metrics"
+                "found no metrics in text format. Envoy's admin interface serves them at /stats/prometheus. \
+                 `idempotency run` serves them at /metrics on its --admin-listen address"
                     .to_owned(),
             );
         }
         if metrics.of_filter.is_empty() {
-            return Err("these metrics have none of the filter. Check that this is the right proxy, that it has loaded the module, and \
-                        that no stats_matcher hides them".to_owned());
+            return Err("these metrics include none of the filter's counters. Check that this is the right \
+                proxy, that the proxy has loaded the module, and that no stats_matcher hides the counters".to_owned());
         }
         Ok(metrics)
     }

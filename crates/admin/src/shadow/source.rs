@@ -27,7 +27,10 @@ impl Source {
 
         for argument in arguments {
             let source = Self::parse(argument).map_err(|expected| {
-                Error::usage(format!("{expected}. For a file, TLS or a login, pipe the metrics into `idempotency shadow -`"))
+                Error::usage(format!(
+                    "{expected}. If the metrics are in a file, or need TLS or a login, \
+                    pipe them into `idempotency shadow -`"
+                ))
             })?;
             if sources.contains(&source) {
                 return Err(Error::usage(format!("{source} is given twice")));
@@ -56,7 +59,9 @@ impl Source {
             }
             Self::Proxy(address) => {
                 let text = fetch(address).map_err(|cause| {
-                    format!("{cause}. Check the address, and that the proxy runs")
+                    format!(
+                        "{cause}. Check that the address is correct, and that the proxy is running"
+                    )
                 })?;
                 Metrics::parse(&text)
             }

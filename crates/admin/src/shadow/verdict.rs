@@ -48,6 +48,13 @@ pub struct Counted {
     pub advice: &'static str,
 }
 
+impl Counted {
+    /// What to print after the value.
+    pub fn unit(&self) -> &'static str {
+        if self.name == CAPACITY.name { "%" } else { "" }
+    }
+}
+
 impl Report {
     pub fn new(proxy: String, metrics: Result<Metrics, String>, accepted: &Accepted) -> Self {
         let mut report = Self {

@@ -11,7 +11,9 @@ pub fn report(drain: &Drain, stops: bool, output: &Output) {
     let mut untried = Vec::new();
     for (call, is_allowed) in drain.untried_calls() {
         if !is_allowed {
-            output.warn(&format!("can't tell whether allow_paths lets {call} pass"));
+            output.warn(&format!(
+                "can't tell whether the admin interface's allow_paths allows {call}"
+            ));
         }
         untried.push(call);
     }
@@ -19,7 +21,8 @@ pub fn report(drain: &Drain, stops: bool, output: &Output) {
     let old_process = old_process_seconds(drain);
     if let Some(seconds) = old_process {
         output.warn(&format!(
-            "the old process of a hot restart may live for {seconds} s more, and Envoy must not stop before"
+            "the old process of a hot restart may run for another {seconds} s. Don't stop Envoy before \
+             then, because that would cut off the old process's requests"
         ));
     }
 
@@ -37,7 +40,7 @@ pub fn report(drain: &Drain, stops: bool, output: &Output) {
 
     let mut steps = Vec::new();
     if drain.may_fail_health_check {
-        steps.push("fail the health check".to_owned());
+        steps.push("make the health check fail".to_owned());
     }
     steps.push(format!("close {}", plan.closed.join(" and ")));
     if !plan.left_open.is_empty() {
@@ -48,7 +51,8 @@ pub fn report(drain: &Drain, stops: bool, output: &Output) {
     }
 
     output.print_error(&format!(
-        "not tried, so a proxy in front of the admin interface could still refuse them: {}",
+        "not tried: {}. A dry run doesn't send these requests, so a proxy in front of the admin interface \
+         could still refuse them",
         untried.join(", ")
     ));
     output.print(&format!(

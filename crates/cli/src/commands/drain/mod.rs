@@ -19,49 +19,62 @@ use crate::output::Output;
 
 /// Let the requests in your own Envoy finish, before you stop it.
 ///
-/// Closes the listeners with `traffic_direction: INBOUND`, which only a restart opens again. Ends
-/// with 0 once no request runs on them and all results are stored. It says how many records have
-/// failed meanwhile, which doesn't change the exit code. If closing those listeners would be
-/// unsafe, it changes nothing, and ends with 4.
+/// The command closes the listeners that have `traffic_direction: INBOUND`. They stay closed until
+/// you restart Envoy. It then waits until no request is running on those listeners and all results
+/// are stored, and exits with 0. It also reports how many records failed during the drain, but
+/// failed records don't change the exit code. If closing the listeners would be unsafe, the command
+/// changes nothing, and exits with 4.
 ///
-/// Right before it closes them, it fails Envoy's health check, so that `/ready` tells a load
-/// balancer. It doesn't wait for the balancer's next check. With a link to Redis, it fails the check
-/// only under the runtime key `redis.drain_close_enabled: 0`.
+/// Just before it closes the listeners, the command makes Envoy's health check fail, so that a load
+/// balancer that polls `/ready` stops sending traffic. It doesn't wait for the load balancer's next
+/// poll.
+///
+/// If the filter reaches Redis through a `redis_proxy` listener, a failing health check would also
+/// close the filter's connections to Redis. In that case, the command makes the health check fail
+/// only if you have set the runtime key `redis.drain_close_enabled: 0`, which keeps those
+/// connections open.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency drain http://127.0.0.1:9901 --stop\n  \
     idempotency drain unix:/run/envoy/admin.sock --stop --dry-run")]
 pub struct Args {
-    /// Envoy's admin interface: `http://HOST:PORT` or `unix:PATH`.
+    /// The address of Envoy's admin interface, as `http://HOST:PORT` or `unix:PATH`.
     ///
-    /// Any `allow_paths` needs a `prefix` for `/server_info`, `/config_dump`, `/clusters`, `/stats`,
-    /// `/drain_listeners` and `/quitquitquit`. The health check also needs `/healthcheck/fail` and
-    /// `/runtime`.
+    /// If the admin interface has `allow_paths`, that list needs a `prefix` entry for each of
+    /// `/server_info`, `/config_dump`, `/clusters`, `/stats`, `/drain_listeners` and
+    /// `/quitquitquit`. To make the health check fail, the command also needs `/healthcheck/fail`
+    /// and `/runtime`.
     ///
-    /// Only --dry-run can do without it, in the folder of `protect`, so that nobody closes a port by
-    /// accident.
+    /// The address is required, so that nobody closes a port by accident. You can leave it out only
+    /// with --dry-run, in the folder in which you ran `protect`.
     url: Option<String>,
-    /// How long to wait for connections to close, and then again for running requests.
+    /// How long to wait for connections to close. If that time runs out, the command waits up to
+    /// the same time again for running requests.
     ///
-    /// Keep it above your longest `execute_timeout` and route `timeout`. A WebSocket counts as an
-    /// idle connection, which the stop cuts off.
+    /// Keep this value above your longest `execute_timeout` and your longest route `timeout`. A
+    /// WebSocket counts as an idle connection, and is cut off when Envoy stops.
     #[arg(long, value_name = "DURATION", default_value = "130s", value_parser = humantime::parse_duration)]
     timeout: Duration,
-    /// The name or port of a protected listener for the service's own calls. Repeatable.
+    /// The name or port of a protected listener that must stay open, because your service sends its
+    /// own calls through it. Can be repeated.
     ///
-    /// Stop your workers first, because the stop can cut off what they send through it. The drain
-    /// warns of them only if it sees one of their requests.
+    /// Stop your background workers before you drain. Otherwise, stopping Envoy can cut off a
+    /// request that a worker has sent through this listener. The command warns you about such
+    /// workers only if it happens to see one of their requests.
     #[arg(long, value_name = "LISTENER")]
     keep_open: Vec<String>,
     /// Stop Envoy if the drain succeeds.
     ///
-    /// After a hot restart, a stop also ends the old process. So the drain waits until Envoy's
-    /// `--parent-shutdown-time-s` is over, or ends with 4 if that takes longer than --timeout.
+    /// After a hot restart, stopping Envoy also ends the old Envoy process, which may still be
+    /// running requests. The command therefore waits until Envoy's `--parent-shutdown-time-s` has
+    /// passed. If that would take longer than --timeout, the command changes nothing, and exits
+    /// with 4.
     #[arg(long)]
     stop: bool,
-    /// Run every check of a drain with these flags, and change nothing.
+    /// Run all the checks that a real drain with these flags would run, but change nothing.
     ///
-    /// It can't try the calls that change something, so it looks them up in `allow_paths`.
+    /// A dry run can't send the admin requests that change something, so it only checks that
+    /// `allow_paths` allows them.
     #[arg(long)]
     dry_run: bool,
 }
@@ -72,7 +85,8 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         None if args.dry_run => LastOutput::in_this_folder("URL", output)?.admin()?,
         None => {
             return Err(Failure::usage(
-                "<URL> is missing: a drain closes Envoy's port, so name its admin interface, such as http://127.0.0.1:9901",
+                "<URL> is missing. Specify the address of Envoy's admin interface, such as \
+                 http://127.0.0.1:9901. There is no default, because a drain closes Envoy's port",
             ));
         }
     };
@@ -117,7 +131,10 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 fn tell_load_balancer(drain: &Drain, output: &Output) -> bool {
     match drain.tell_load_balancer() {
         Ok(true) => {
-            output.print_error("the health check fails from now on");
+            output.print_error(
+                "the health check fails from now on, which tells a load balancer to stop \
+                sending traffic",
+            );
             true
         }
         Ok(false) => false,

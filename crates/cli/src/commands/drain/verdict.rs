@@ -22,8 +22,10 @@ pub fn warnings(report: &Report) -> Vec<String> {
 
     if outcomes.failed_records > 0 {
         warnings.push(format!(
-            "{} failed during the drain\n  -> find them with `idempotency list --state failed`. If your service calls through \
-             a closed listener, say to its ledger, give those calls an OUTBOUND listener",
+            "{} failed during the drain. The retries of such a payment get 424 until you resolve its \
+             record\n  -> find the records with `idempotency list --state failed`. One possible cause is \
+             that your service sends its own calls, for example to its ledger, through a listener that the \
+             drain has closed. If so, send those calls through an OUTBOUND listener",
             count(outcomes.failed_records, "record")
         ));
     }
@@ -35,15 +37,16 @@ pub fn warnings(report: &Report) -> Vec<String> {
     }
     if outcomes.dropped_writes > 0 {
         warnings.push(format!(
-            "the filter gave up on {} to the store during the drain\n  -> find the records with `idempotency list --state \
-             abandoned`, once their claims have expired",
+            "the filter gave up on {} to the store during the drain\n  -> wait until the claims of those \
+             requests have expired, and then find their records with `idempotency list --state abandoned`",
             count(outcomes.dropped_writes, "write")
         ));
     }
     for listener in &report.busy_listeners {
         warnings.push(format!(
-            "the listener {listener} may still take requests that no running request has caused. A stop can cut off such a \
-             payment, and block its retries\n  -> stop its callers before the drain"
+            "the listener {listener} may still be receiving requests that don't belong to a running \
+             payment, for example from a background worker. Stopping Envoy can cut off such a request, and \
+             then its retries are blocked\n  -> stop the clients of this listener before you drain"
         ));
     }
 
@@ -75,18 +78,20 @@ impl Verdict<'_> {
         if self.rest.upgraded > 0 {
             let verb = if self.is_stopped { "has" } else { "will" };
             warnings.push(format!(
-                "the stop {verb} cut off {}, such as a WebSocket",
+                "stopping Envoy {verb} cut off {}, such as a WebSocket",
                 count(self.rest.upgraded, "upgraded connection")
             ));
         }
 
         if let Some(seconds) = old_process {
             warnings.push(format!(
-                "don't stop Envoy for {seconds} s: that would cut off the requests of a hot restart's old process"
+                "don't stop Envoy for another {seconds} s. The old process of a hot restart may still be \
+                 running requests, and stopping Envoy would cut them off"
             ));
         } else if self.rest.connections > 0 && !self.is_stopped {
             warnings.push(format!(
-                "stop Envoy now, or use --stop: a request can still arrive on an idle connection ({} open)",
+                "stop Envoy now, or use --stop, because a new request can still arrive on an idle \
+                 connection ({} still open)",
                 self.rest.connections
             ));
         }
@@ -97,29 +102,29 @@ impl Verdict<'_> {
     fn sentence(&self, old_process: Option<u64>) -> String {
         let is_all_idle = self.busy_listeners.is_empty() && old_process.is_none();
         let requests = if is_all_idle {
-            "no request runs"
+            "no request is running"
         } else {
             "the closed listeners are idle"
         };
 
-        let mut clauses = vec![match (self.is_stopped, is_all_idle) {
+        let mut sentences = vec![match (self.is_stopped, is_all_idle) {
             (true, _) => format!("{requests}, and Envoy has stopped"),
             (false, true) => format!("{requests}, and you can stop Envoy"),
             (false, false) => requests.to_owned(),
         }];
         if !self.busy_listeners.is_empty() {
             let listeners = self.busy_listeners.join(" and ");
-            clauses.push(format!("{listeners} stayed in use"));
+            sentences.push(format!("Requests may still be arriving on {listeners}"));
         }
         if old_process.is_some() {
-            clauses.push("the old process of a hot restart may still run".to_owned());
+            sentences.push("The old process of a hot restart may still be running".to_owned());
         }
         if self.outcomes.failed_records > 0 {
             let records = count(self.outcomes.failed_records, "record");
-            clauses.push(format!("{records} failed during the drain"));
+            sentences.push(format!("{records} failed during the drain"));
         }
 
-        clauses.join("; ")
+        sentences.join(". ")
     }
 
     fn to_json(&self, old_process: Option<u64>) -> Value {

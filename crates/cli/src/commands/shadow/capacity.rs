@@ -4,12 +4,16 @@ use idempotency_admin::shadow::{Capacity, Projection};
 
 use crate::capacity::format_rate;
 
-const UNKNOWN: &str = "  room in the store: not checked. That needs a store outside Envoy, a module of 0.10.0 or newer, and a few \
-    seconds of traffic";
-const BELOW_SETTING: &str = "    a quota holds less than its setting, because records count a tenth longer than they live, and one \
-    caller may use only its share";
-const TOO_SHORT: &str = "    that doesn't fit, but the run is too short to tell whether it was only a burst. Check again \
-    after at least ten minutes and 100 requests";
+const UNKNOWN: &str = "  room in the store: not checked, so the verdict doesn't say whether the store is \
+    large enough. The metrics show no quota or size of the store, or no traffic yet. If the proxy has only \
+    just started, send some requests and check again in a few seconds. This check doesn't work with the \
+    embedded store, with a module before 0.10.0, or if the filter has no quota and can't read the store's \
+    size";
+const BELOW_SETTING: &str = "    a quota holds less than the value that you set, for two reasons. A record \
+    counts against the quota for up to 10% longer than its TTL, and one caller may use only a share of the \
+    quota";
+const TOO_SHORT: &str = "    this traffic would exceed a limit, but it may have been only a short burst, so \
+    it doesn't affect the verdict yet. Check again after at least ten minutes and 100 requests";
 
 pub fn describe(capacity: Option<&Capacity>) -> Vec<String> {
     let Some(capacity) = capacity else {
@@ -28,7 +32,7 @@ pub fn describe(capacity: Option<&Capacity>) -> Vec<String> {
             "the quota",
             mebibytes,
         ),
-        compare(&capacity.store_bytes, "in all", "the store", mebibytes),
+        compare(&capacity.store_bytes, "in total", "the store", mebibytes),
     ];
 
     if capacity

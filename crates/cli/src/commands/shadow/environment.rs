@@ -38,8 +38,10 @@ pub fn describe_difference(
 
         let output = last.path.display();
         return Ok(Some(format!(
-            "this Envoy has another {setting} than {output}, so its counters say nothing about this folder\n    -> it may be \
-             another environment's Envoy. Start Envoy and any `serve-store` with {output}, or give the address of one that runs with it"
+            "this Envoy uses a different {setting} than {output}, so its counters say nothing about the \
+             configuration in this folder\n    -> don't enforce yet. This may be another environment's \
+             Envoy. Start Envoy with {output}, and also `serve-store` if you use it. Or specify the address \
+             of an Envoy that already runs with that file"
         )));
     }
 

@@ -15,27 +15,38 @@ use crate::output::{ERROR, GOOD, Output, STRONG};
 use crate::running::envoy::RunningEnvoy;
 
 /// It is no condition of a pass, because the metrics don't show whether the service has restarted.
-const RESTART_ADVICE: &str = "A restart of your service can block payments. If this run had none, restart \
-    it once while clients pay and retry, as docs/operate/restart.md says, and check again";
+const RESTART_ADVICE: &str = "A restart of your service can block payments. If your service hasn't \
+    restarted while in shadow mode, restart it once while clients are paying and retrying, and then run \
+    this check again. docs/operate/restart.md explains how to restart it.";
 const UNKNOWN: &str = "unknown";
 
 /// Say whether the rules in shadow mode are safe to enforce.
 ///
-/// Reads the metrics of each proxy, says how many duplicates enforcing would have stopped, and
-/// explains each counter that speaks against enforcing. Ends with 0 only if every proxy has claimed
-/// a key in the store, and has no such counter that you haven't accepted. `capacity` counts as one
-/// if the quotas or the store won't hold the observed traffic.
+/// In shadow mode, the filter forwards every request, and only counts what it would have done. This
+/// command reads those counters from each proxy's metrics, and says how many duplicates enforcing
+/// would have stopped. For each counter that shows a problem, it says what happened, what will
+/// happen once you enforce, and what to do.
 ///
-/// Without a URL, the Envoy must also have the store and the scopes of this folder.
+/// The exit code is 0 only if every proxy passes. To pass, a proxy must have claimed at least one
+/// key, which means that it has recorded a new request in the store. Each counter that shows a
+/// problem must also be 0, unless you accept it with --accept. If the quotas or the store are too
+/// small for the observed traffic, that problem is reported as the counter `capacity`.
+///
+/// If you specify no URL, the command also checks that the running Envoy uses the same store and
+/// scopes as the configuration in this folder.
+///
+/// Some problems don't show in the counters. They are listed in docs/reference/shadow.md.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency shadow http://127.0.0.1:9901")]
 pub struct Args {
-    /// The admin interface or the metrics of each proxy, as a URL or `unix:PATH`, or - for one proxy's metrics on standard input
-    /// [default: the admin interface of the last output of `protect`].
+    /// The address of each proxy's admin interface or metrics, as a URL or `unix:PATH`. Use - to
+    /// read one proxy's metrics from standard input [default: the admin interface in the file that
+    /// `protect` last wrote].
     #[arg(value_name = "URL")]
     proxies: Vec<String>,
 
-    /// Pass although this counter isn't 0, because you accept its effect. Can be repeated.
+    /// Let the check pass even though this counter isn't 0. Use this only if you accept the effect
+    /// that the command describes for the counter. Can be repeated.
     #[arg(long, value_name = "COUNTER", value_delimiter = ',')]
     accept: Vec<String>,
 }
@@ -100,7 +111,7 @@ fn judge_envoy_of_folder(args: &Args, output: &Output) -> Result<Vec<Report>, Fa
                 }
             }
             Err(why) => output.warn(&format!(
-                "{why}, so make sure that the Envoy there runs with {}",
+                "{why}. Check for yourself that the Envoy at this address runs with {}",
                 last.path.display()
             )),
         }
@@ -122,34 +133,59 @@ fn to_text(report: &Report) -> String {
     }
     for counted in &report.accepted {
         lines.push(format!(
-            "  accepted: {} {}: {}",
-            counted.name, counted.value, counted.under_enforce
+            "  accepted: {} {}{}: {}",
+            counted.name,
+            counted.value,
+            counted.unit(),
+            counted.under_enforce
         ));
     }
     for counted in &report.counters {
         lines.push(format!(
-            "  {STRONG}{} {}{STRONG:#}: {}",
-            counted.name, counted.value, counted.under_enforce
+            "  {STRONG}{} {}{}{STRONG:#}: {}",
+            counted.name,
+            counted.value,
+            counted.unit(),
+            counted.under_enforce
         ));
         lines.push(format!("    -> {}", counted.advice));
     }
     if !report.missing.is_empty() {
         lines.push(format!(
-            "  missing, so what they count is unknown: {}",
+            "  missing from the metrics: {}. Without these counters, the check can't rule out the problems \
+             that they count",
             report.missing.join(", ")
         ));
-        lines.push("    -> read all metrics, without `usedonly` or a stats_matcher that hides these, or update the module".to_owned());
+        lines.push(
+            "    -> read the metrics without the `usedonly` parameter, and check that no \
+            stats_matcher hides these counters. If they are still missing, update the module"
+                .to_owned(),
+        );
     }
 
     let claimed = report.claimed;
     lines.push(match report.verdict {
-        Verdict::Pass => format!("  {GOOD}PASS:{GOOD:#} {claimed} claimed, and no counter speaks against enforcing"),
-        Verdict::NotYet => format!("  {ERROR}NOT YET:{ERROR:#} {claimed} claimed. Fix the causes above, and restart the proxy to reset its counters. To accept a counter's effect, pass --accept COUNTER"),
-        Verdict::NoEvidence => format!(
-            "  {ERROR}NO EVIDENCE:{ERROR:#} no request was claimed in shadow mode\n    -> check that the filter reaches its store, \
-             and that requests with a key match a rule with `mode: shadow`"
+        Verdict::Pass if report.accepted.is_empty() => format!(
+            "  {GOOD}PASS:{GOOD:#} {claimed} claimed, and nothing was seen that would make enforcing unsafe"
         ),
-        Verdict::Unreadable => format!("  {ERROR}UNREADABLE:{ERROR:#} {}", report.error.as_deref().unwrap_or_default()),
+        Verdict::Pass => format!(
+            "  {GOOD}PASS:{GOOD:#} {claimed} claimed, and apart from the counters that you accepted, nothing \
+             was seen that would make enforcing unsafe"
+        ),
+        Verdict::NotYet => format!(
+            "  {ERROR}NOT YET:{ERROR:#} {claimed} claimed, but the problems above can make enforcing \
+             unsafe. Fix their causes, restart the proxy to reset its counters, and check again. If you can \
+             accept what a counter describes, pass --accept COUNTER instead"
+        ),
+        Verdict::NoEvidence => format!(
+            "  {ERROR}NO EVIDENCE:{ERROR:#} no request was claimed in shadow mode, which means that no \
+             rule in that mode has recorded a key in the store\n    -> don't enforce yet. Check that the \
+             filter can reach its store, and that requests with a key match a rule with `mode: shadow`"
+        ),
+        Verdict::Unreadable => format!(
+            "  {ERROR}UNREADABLE:{ERROR:#} {}\n    -> don't enforce until this proxy passes the check",
+            report.error.as_deref().unwrap_or_default()
+        ),
     });
 
     lines.join("\n") + "\n"
@@ -159,22 +195,27 @@ fn to_text(report: &Report) -> String {
 fn numbers(report: &Report) -> Vec<String> {
     let time = match report.uptime_seconds {
         Some(seconds) => format!(
-            "{}, since the proxy started",
+            "{}, since the proxy started. The verdict covers only this time, which should include your \
+             busiest hours",
             span(Duration::from_secs(seconds))
         ),
-        None => "unknown, because the metrics lack server.uptime".to_owned(),
+        None => "unknown, because the metrics don't include server.uptime".to_owned(),
     };
     let duplicates = match report.duplicates {
         Some(0) => "0".to_owned(),
         Some(count) => format!(
-            "{count}. If your clients retry less often, one of them uses a key for several requests"
+            "{count}. Compare this number with how often your clients really retry. If it is much higher, \
+             some client is probably reusing one key for different payments. Once you enforce, only the \
+             first of those payments will run. To find such a client, look in the access log for a short ID \
+             (`key=`) that repeats"
         ),
         None => UNKNOWN.to_owned(),
     };
     let without_key = match report.without_key {
         Some(0) => "0".to_owned(),
         Some(count) => format!(
-            "{count}. Under enforce, they are refused, or run unprotected with `missing_key: pass`"
+            "{count}. Once you enforce, such requests are refused, unless the rule has `missing_key: pass`, \
+             which lets them run unprotected. Remove that setting when this number stops rising"
         ),
         None => UNKNOWN.to_owned(),
     };
@@ -187,7 +228,8 @@ fn numbers(report: &Report) -> Vec<String> {
     lines.extend(capacity::describe(report.capacity.as_ref()));
     if !report.not_counted.is_empty() {
         lines.push(format!(
-            "  not counted, as by a module before 0.9.0: {}",
+            "  not counted: {}. Modules before 0.9.0 don't have these counters, so a proxy can pass without \
+             them",
             report.not_counted.join(", ")
         ));
     }
