@@ -9,12 +9,12 @@ use idempotency_records::ErrorKind;
 /// The exit code section of `--help`, also in docs/reference/cli.md.
 pub const HELP: &str = "Exit codes:\n  \
     0  success, possibly with warnings\n  \
-    1  success, with findings: a wrong configuration, a refused request, a failed check or a missing record\n  \
-    2  wrong usage: an unknown argument or an unreadable file\n  \
+    1  the command found a wrong configuration, a refused request, a failed check or a missing record\n  \
+    2  wrong usage, such as an unknown argument or an unreadable file\n  \
     3  the store or the server can't be reached or didn't respond\n  \
-    4  refused, because the change would be unsafe; the refused records were not changed\n  \
-    5  not confirmed; nothing was changed\n  \
-    6  the record has changed since it was shown; nothing was changed";
+    4  the command refused an unsafe change, and didn't change the records that it refused\n  \
+    5  you didn't confirm, so nothing was changed\n  \
+    6  the record has changed since it was shown, so the command changed nothing";
 
 /// An exit code listed in [`HELP`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,6 +11,7 @@ mod config_file;
 mod confirm;
 mod exit;
 mod generated;
+mod help_groups;
 mod last_output;
 mod output;
 mod progress;
@@ -38,15 +39,12 @@ use crate::output::{Color, Output};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Runs Envoy with the envoy-idempotency filter, checks its configurations, and manages its records.
+/// Sets up and operates an Envoy filter that runs a request at most once per Idempotency-Key.
 #[derive(Debug, Parser)]
 #[command(
     name = "idempotency",
     version,
-    max_term_width = 100,
-    help_template = "{about-with-newline}\nTo protect a service:\n  \
-        idempotency init --upstream http://127.0.0.1:8080 --scope header:x-account-id\n  \
-        idempotency run\n\n{usage-heading} {usage}\n\n{all-args}{after-help}",
+    max_term_width = help_groups::MAX_WIDTH,
     after_help = exit::HELP
 )]
 struct Cli {
@@ -62,24 +60,24 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    Run(run::Args),
     Init(init::Args),
     Protect(protect::Args),
-    Validate(validate::Args),
-    Explain(explain::Args),
+    Run(run::Args),
+    Shadow(shadow::Args),
+    Verify(verify::Args),
+    Console(console::Args),
     List(list::Args),
     Inspect(inspect::Args),
     Resolve(resolve::Args),
     Forget(forget::Args),
-    Console(console::Args),
     Settle(settle::Args),
-    Shadow(shadow::Args),
-    Verify(verify::Args),
     Drain(drain::Args),
+    ServeStore(serve_store::Args),
+    Validate(validate::Args),
+    Explain(explain::Args),
     #[command(alias = "snippet")]
     EnvoySnippet(envoy_snippet::Args),
     Module(module::Args),
-    ServeStore(serve_store::Args),
     Schema(schema::Args),
     Completions(completions::Args),
     Man(man::Args),
@@ -88,7 +86,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let matches = short_help::shorten(Cli::command()).get_matches();
+    let program = help_groups::group_subcommands(Cli::command());
+    let matches = short_help::shorten(program).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(cli.json, cli.color);
 

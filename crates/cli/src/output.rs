@@ -12,7 +12,7 @@ use crate::exit::{Exit, Failure};
 /// When to print colours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Color {
-    /// If standard output is a terminal and NO_COLOR is not set.
+    /// Use colours if standard output is a terminal and NO_COLOR is not set.
     Auto,
     Always,
     Never,

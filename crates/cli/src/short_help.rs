@@ -1,4 +1,4 @@
-//! Cuts `-h` down to one screen. `--help` and the manual pages keep everything.
+//! Cuts a subcommand's `-h` down to one screen. `--help` and the manual pages keep everything.
 
 use clap::{Arg, Command};
 

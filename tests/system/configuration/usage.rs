@@ -1,7 +1,7 @@
 //! What every subcommand has in common: help, usage errors, JSON, colour, completions and manual
 //! pages.
 
-use testkit::cli::{command, run};
+use testkit::cli::{command, listed_subcommands, run};
 use testkit::exit;
 use testkit::scratch::Scratch;
 
@@ -52,13 +52,35 @@ fn assert_each_subcommand_has_help() {
 }
 
 #[test]
+fn the_help_lists_every_visible_subcommand_once_and_by_task() {
+    let titles = [
+        "Protect a service:\n  init ",
+        "Unblock a payment:\n  console ",
+        "Operate:\n  drain ",
+        "Check a configuration:\n  validate ",
+        "Other:\n  envoy-snippet ",
+    ];
+    let names = "init protect run shadow verify console list inspect resolve forget settle drain \
+        serve-store validate explain envoy-snippet module schema completions man";
+
+    for argument in ["-h", "--help", "help"] {
+        let help = run(&[argument]).expect(0, "idempotency protect\n").out;
+        assert!(titles.iter().all(|title| help.contains(title)), "{help}");
+        assert_eq!(listed_subcommands(&help).join(" "), names);
+    }
+
+    run(&["help", "resolve"]).expect(0, "--release");
+}
+
+#[test]
 fn the_short_help_fits_on_a_screen_and_the_long_one_has_the_rest() {
     const MAX_LINES: usize = 36;
+    // The overview also has the first steps, and a title for each group of subcommands.
+    const MAX_OVERVIEW_LINES: usize = 50;
 
     let overview = run(&["-h"]).expect(0, "--help").out;
-    assert!(overview.lines().count() <= MAX_LINES, "{overview}");
+    assert!(overview.lines().count() <= MAX_OVERVIEW_LINES, "{overview}");
 
-    // The subcommands are the first words of the indented lines below "Commands:".
     for name in subcommands() {
         let help = run(&[&name, "-h"])
             .expect(0, "--help shows all options")
@@ -152,12 +174,6 @@ fn a_file_that_is_neither_json_nor_yaml_is_a_usage_error() {
 /// The subcommands that `-h` lists, but for `help`.
 fn subcommands() -> Vec<String> {
     let overview = run(&["-h"]).expect(0, "").out;
-    let (_, listed) = overview.split_once("Commands:\n").unwrap();
-
-    listed
-        .lines()
-        .map_while(|line| line.strip_prefix("  ")?.split(' ').next())
-        .filter(|name| !["", "help"].contains(name))
-        .map(str::to_owned)
-        .collect()
+    let names = listed_subcommands(&overview);
+    names.into_iter().map(str::to_owned).collect()
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use testkit::cli::Cli;
+use testkit::cli::{Cli, listed_subcommands};
 
 use crate::page::{self, code_list, item, nested_item, paragraph, words};
 
@@ -38,7 +38,7 @@ fn the_page_is_current() {
     // Each subcommand gets a line of the index, and a section. `shown` has the groups of flags so
     // far.
     let (mut index, mut sections, mut shown) = (String::new(), String::new(), Vec::new());
-    for name in subcommands(&help) {
+    for name in listed_subcommands(&help) {
         let help = output(&[name, "--help"]);
         let (about, rest) = help.split_once("\n\nUsage: ").unwrap();
         let about: Vec<String> = about.split("\n\n").map(sentence).collect();
@@ -85,19 +85,6 @@ fn output(arguments: &[&str]) -> String {
         .unwrap();
     assert!(output.status.success(), "{arguments:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
-}
-
-/// The names under "Commands:", without `help`.
-fn subcommands(help: &str) -> impl Iterator<Item = &str> {
-    let lines = help
-        .split_once("Commands:\n")
-        .unwrap()
-        .1
-        .lines()
-        .map_while(|line| line.strip_prefix("  "));
-    lines
-        .filter_map(|line| line.split(' ').next())
-        .filter(|name| !["", "help"].contains(name))
 }
 
 /// Parses the flags of a help text. A title isn't indented, a flag a little, and its description by

@@ -5,6 +5,7 @@
 //! bounds on the number of facts catch an incomplete fixture.
 
 use serde_json::{Value, json};
+use testkit::cli::listed_subcommands;
 use testkit::files::{files, make_targets, project, read};
 use testkit::{FakeService, Pace, Redis, deep_merge, default_plugin, first_payment};
 
@@ -146,17 +147,6 @@ fn described_values(help: &str) -> Vec<String> {
     values
 }
 
-/// The first words of the paragraph "Commands:" in a help text, without `help`.
-fn subcommands(help: &str) -> Vec<&str> {
-    let from_list_on = help.split("Commands:\n").nth(1).unwrap();
-    let list = from_list_on.split("\n\n").next().unwrap();
-
-    list.lines()
-        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
-        .filter(|name| !["", "help"].contains(name))
-        .collect()
-}
-
 #[tokio::test]
 async fn the_command_has_every_released_flag() {
     let observe = async |build| {
@@ -165,7 +155,7 @@ async fn the_command_has_every_released_flag() {
         let top = help("");
 
         let mut facts = Facts::from_iter(flags(&top));
-        for name in subcommands(&top) {
+        for name in listed_subcommands(&top) {
             facts.extend(
                 flags(&help(name))
                     .iter()

@@ -22,42 +22,45 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, STRONG, error_line};
 use crate::records::source::{self, ConfigChoice, Rules};
 
-/// Serve pages on which to find, resolve, release and forget records.
+/// Serve a web console to find, resolve, release and forget records.
 ///
-/// It prints its address, which has the token that every access needs. Each change prints an audit
-/// line in JSON.
+/// The command prints the console's URL. The URL contains an access token, which every request to
+/// the console needs. For each change to a record, the command prints an audit line in JSON.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency console --redis redis://127.0.0.1 --config filter.json\n  \
     idempotency console --config filter.json --admin http://127.0.0.1:9901 \\\n      \
         --trace-url 'https://jaeger.internal/trace/{trace_id}'")]
 pub struct Args {
-    /// The filter's settings, or an Envoy or mesh file with them. Without it, records can't be
-    /// resolved [default: idempotency.yaml, without --store or --redis].
+    /// A file with the filter's settings, or an Envoy or mesh file that contains them. The console
+    /// needs this file to resolve records [default: idempotency.yaml, unless you pass --store or
+    /// --redis].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The filter to use, if that file has several.
+    /// The name of the filter to use, if the file contains several filters.
     #[arg(long, value_name = "NAME")]
     filter: Option<String>,
-    /// The value of `store.redis.key_prefix`, in place of --config [default: idem:].
+    /// The value of `store.redis.key_prefix`, if you don't pass --config [default: idem:].
     #[arg(long, value_name = "TEXT", conflicts_with = "config")]
     key_prefix: Option<String>,
-    /// The address of the pages; port 0 is any free port.
+    /// The address on which the console listens. Port 0 picks any free port.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0", value_parser = parse_local)]
     listen: SocketAddr,
-    /// Envoy's admin interface, as a URL or `unix:PATH`, for a chart of executions, replays and refusals
-    /// [default: that of the last output of `protect`].
+    /// Envoy's admin interface, as a URL or `unix:PATH`. The console uses it for a chart of
+    /// executions, replays and refusals [default: the admin interface in the file that `protect`
+    /// last wrote].
     // No parser of clap's, whose error would repeat a password.
     #[arg(long, value_name = "URL")]
     admin: Option<String>,
-    /// The address of a trace, in which {trace_id} stands for its id. Otherwise the id is appended.
+    /// The URL of a trace in your tracing system. The console replaces {trace_id} with the trace
+    /// ID. If the URL has no such placeholder, the console appends the ID.
     #[arg(long, value_name = "URL", value_parser = parse_trace_url)]
     trace_url: Option<String>,
-    /// A file with the token, in place of a random one. It is not printed.
+    /// Read the access token from this file, instead of generating a random token. The token is
+    /// then not printed.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// A host name under which operators open the console, besides localhost. Repeat it for
-    /// several.
+    /// A host name, besides localhost, that operators use to open the console. Can be repeated.
     #[arg(long, value_name = "NAME", value_parser = parse_host)]
     allow_host: Vec<String>,
     /// Also append the audit lines to this file.

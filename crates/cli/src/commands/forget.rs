@@ -8,16 +8,17 @@ use crate::records::change::{self, Job};
 use crate::records::source;
 use crate::records::target;
 
-/// Delete a record, so that the next request with its key runs.
+/// Delete a record, so that the next request with its key runs again.
 ///
-/// If a list on standard input has records that it must not delete, it names them, deletes the
-/// rest, and exits with 4.
+/// You can pass a list of records on standard input. If the command must not delete some of them,
+/// it reports those records, deletes the others, and exits with code 4.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     idempotency forget --redis-key eb19260d --note 'ticket 7'\n  \
     idempotency list --rule payments --older-than 2h --json | idempotency forget --redis-key -")]
 pub struct Args {
-    /// Also delete the record of a running request. A retry can then run at the same time.
+    /// Delete the record even if its request is still running. A retry can then run at the same
+    /// time as that request.
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -12,7 +12,7 @@ use crate::records::name::RecordName;
 use crate::records::source;
 use crate::records::{show, target};
 
-/// Show the record of a key.
+/// Show one record in detail.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("key", |key| key.required_unless_present("find")))]
 #[command(mut_arg("find", |find| find.conflicts_with_all(["record", "redis_key", "key", "scope", "scope_file"])))]
@@ -22,11 +22,13 @@ use crate::records::{show, target};
         --scope x-account-id=alice --key order-1\n  \
     idempotency inspect --store records.db urn:envoy-idempotency:records/eb19260d --show-body")]
 pub struct Args {
-    /// Also show the stored body, which can contain anything that the service returns.
+    /// Also show the stored response body. It can contain any data that your service returns.
     #[arg(long)]
     show_body: bool,
-    /// Decrypt a response. It needs the configuration, and the keys of `protect` in the environment
-    /// variables that it names.
+    /// Decrypt an encrypted response.
+    ///
+    /// This needs the configuration. The encryption keys must be in the environment variables that
+    /// the setting `protect` specifies.
     #[arg(long)]
     reveal: bool,
     #[command(flatten)]

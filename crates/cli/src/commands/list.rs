@@ -28,46 +28,52 @@ use crate::records::source::{self, Source};
     idempotency list --find ORD-42              (a label, a key, a caller or a request id)\n  \
     idempotency list --summary")]
 pub struct Args {
-    /// A record's short ID, as shown in the access log, or the `record` or `instance` of a refusal.
+    /// Show only this record. Pass the short ID from the access log, or the `record` or `instance`
+    /// field of the filter's error response.
     #[arg(value_name = "SHORT_ID", conflicts_with = "find")]
     record_id: Option<String>,
     #[command(flatten)]
     find: find::Args,
-    /// Only records in these states, separated by commas.
+    /// Show only records in these states, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',')]
     state: Vec<StateFilter>,
-    /// Only failed records with these reasons, such as timeout, separated by commas.
+    /// Show only records that failed for one of these reasons, such as timeout. Separate the
+    /// reasons with commas.
     #[arg(long, value_name = "REASON", value_delimiter = ',', value_parser = parse_reason)]
     reason: Vec<&'static str>,
-    /// Only records that this rule created.
+    /// Show only records that this rule created.
     #[arg(long, value_name = "NAME")]
     rule: Option<String>,
-    /// Only records that were claimed longer ago than this.
+    /// Show only records whose latest attempt began longer ago than this.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     older_than: Option<Duration>,
-    /// Only records that were claimed within this time.
+    /// Show only records whose latest attempt began within this time.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     newer_than: Option<Duration>,
-    /// Show the oldest first: the default.
+    /// Show the oldest records first. This is the default.
     #[arg(long, conflicts_with = "newest")]
     oldest: bool,
-    /// Show the newest first.
+    /// Show the newest records first.
     #[arg(long)]
     newest: bool,
-    /// Show at most this many.
+    /// Show at most this many records.
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
     /// Count the records by state, reason and rule.
     #[arg(long, conflicts_with_all = ["limit", "newest", "oldest"])]
     summary: bool,
-    /// Print one JSON object with all `records`; --json alone prints one record a line.
+    /// Print one JSON object, with all records in its field `records`. With --json alone, the
+    /// command prints one record per line.
     #[arg(long, conflicts_with = "summary")]
     object: bool,
-    /// The value of `store.redis.key_prefix` [default: from --config, or idem:].
+    /// The value of `store.redis.key_prefix` [default: the value in --config, or else idem:].
     #[arg(long, value_name = "TEXT")]
     key_prefix: Option<String>,
-    /// Read the store, its key_prefix and the keys of encrypted labels from this configuration
-    /// [default: idempotency.yaml, without --store or --redis].
+    /// The configuration that specifies the store [default: idempotency.yaml, unless you pass
+    /// --store or --redis].
+    ///
+    /// The command also uses it to find the key_prefix, and the encryption keys for encrypted
+    /// labels.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     #[command(flatten)]
@@ -76,16 +82,17 @@ pub struct Args {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum StateFilter {
-    /// The execution failed, or its outcome is unknown.
+    /// The request failed, or its outcome is unknown.
     Failed,
-    /// The request is running, or its lease has not expired yet.
+    /// The request is running, or its lease has not expired yet. The lease is a time limit that the
+    /// filter renews while the request runs.
     InFlight,
-    /// The lease expired while the request was running.
+    /// The lease expired while the request was running, for example because Envoy crashed.
     Abandoned,
     Completed,
-    /// Written by another version or another program: requests with such a key are refused.
+    /// Another version or another program wrote the record. Requests with its key are refused.
     Unreadable,
-    /// Made by a rule in shadow mode: no retry gets an answer from it.
+    /// A rule in shadow mode wrote the record. The filter never answers a retry from it.
     Shadow,
 }
 

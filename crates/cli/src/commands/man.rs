@@ -12,7 +12,7 @@ use crate::output::Output;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency man /usr/local/share/man/man1")]
 pub struct Args {
-    /// The folder. It is created if it doesn't exist.
+    /// The folder for the pages. It is created if it doesn't exist.
     folder: PathBuf,
 }
 

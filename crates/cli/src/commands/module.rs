@@ -15,8 +15,8 @@ use crate::wasm::{self, MODULE};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency module /etc/envoy/idempotency.wasm")]
 pub struct Args {
-    /// The file, or - for standard output. An existing file is replaced only if it is a Wasm
-    /// module.
+    /// The file to write, or - for standard output. An existing file is replaced only if it is a
+    /// Wasm module.
     file: PathBuf,
 }
 

@@ -19,24 +19,29 @@ use crate::records::name::RecordName;
 use crate::records::source;
 use crate::records::{answer, target};
 
-/// Record how an execution of unknown outcome ended.
+/// Unblock a payment by recording whether it took effect.
+///
+/// Use this command for a failed or abandoned record, after you have found out what happened to its
+/// request. If the request took effect, pass the response that retries should get. If the request
+/// had no effect, pass --release.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
-    The request took effect: retries get this response, and nothing runs.\n    \
+    If the request took effect, store a response. Retries get that response, and don't run.\n    \
         idempotency resolve urn:envoy-idempotency:records/eb19260d --status 201 --data '{\"id\":\"pay-7\"}'\n  \
-    The same for a gRPC call, with its response in binary protobuf:\n    \
+    For a gRPC call that took effect, pass the response in binary protobuf.\n    \
         idempotency resolve --config filter.json eb19260d --grpc-status OK --body payment.bin\n  \
-    It had no effect: the next retry runs.\n    \
+    If the request had no effect, release its key. The next retry then runs.\n    \
         idempotency resolve --redis-key eb19260d --release --note 'not in the ledger'\n  \
-    Release several records after one confirmation:\n    \
+    To release several records with one confirmation, pass them on standard input.\n    \
         idempotency list --reason reset --json | idempotency resolve --redis-key - --release")]
 pub struct Args {
     #[command(flatten)]
     answer: answer::Args,
-    /// The request had no effect: the next retry runs.
+    /// Delete the record, so that the next retry runs. Use this only if the request had no effect.
     #[arg(long, conflicts_with_all = ["status", "grpc_status", "grpc_message", "plain_http", "header", "trailer", "body", "data"])]
     release: bool,
-    /// Correct an earlier resolution: later retries get this response, and nothing runs.
+    /// Correct the response of a record that is already resolved. Later retries get the new
+    /// response, and the request doesn't run again.
     #[arg(long, conflicts_with = "release")]
     replace: bool,
     #[command(flatten)]

@@ -26,12 +26,15 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// How soon a signal is noticed.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Ask the service about each failed record, and store its answer.
+/// Unblock payments automatically, by asking your service for their outcome.
 ///
-/// Each question is a POST, signed as in Standard Webhooks with IDEMPOTENCY_SETTLE_SECRET, and
-/// repeated with backoff. An answer with `x-idempotency-control: outcome=complete` becomes the
-/// record's response, and prints an audit line in JSON. Any other answer changes nothing, and no
-/// record is ever released.
+/// For each failed record, the command sends your service a status query, and repeats the query
+/// with backoff. A status query is a POST that is signed as in Standard Webhooks, with the secret
+/// in IDEMPOTENCY_SETTLE_SECRET.
+///
+/// If your service's response has the header `x-idempotency-control: outcome=complete`, the command
+/// stores that response in the record, and prints an audit line in JSON. Any other response changes
+/// nothing. The command never releases a key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     export IDEMPOTENCY_SETTLE_SECRET=\"whsec_$(openssl rand -base64 32)\"\n  \
@@ -39,17 +42,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
     idempotency settle --url https://pay.internal/settle --redis redis://127.0.0.1 \\\n      \
         --config filter.json --admin-listen 0.0.0.0:9902")]
 pub struct Args {
-    /// The service's endpoint for the questions. It is never the path of the request itself.
+    /// The endpoint of your service that answers status queries. A query is never sent to the path
+    /// of the original request.
     // No parser of clap's, whose error would repeat a token.
     #[arg(long, value_name = "URL")]
     url: String,
-    /// The filter's settings, or an Envoy or mesh file with them [default: idempotency.yaml].
+    /// A file with the filter's settings, or an Envoy or mesh file that contains them [default:
+    /// idempotency.yaml].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The filter to use, if that file has several.
+    /// The name of the filter to use, if the file contains several filters.
     #[arg(long, value_name = "NAME")]
     filter: Option<String>,
-    /// The address of /healthz, /readyz and /metrics.
+    /// Serve /healthz, /readyz and /metrics at this address.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_local)]
     admin_listen: Option<SocketAddr>,
     #[command(flatten)]

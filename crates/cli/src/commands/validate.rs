@@ -22,49 +22,58 @@ const STYLES: Styles = Styles {
 
 /// Check the filter's settings, or the files of Envoy, Istio or Envoy Gateway.
 ///
-/// The files are checked together, as one set.
+/// The command checks the files together, as one set, so it compares Kubernetes resources across
+/// files. It also reads the files that an Envoy file refers to.
 ///
-/// A file (JSON or YAML) has the filter's settings alone, or inside an Envoy bootstrap, xDS file or
-/// /config_dump, EnvoyFilter, WasmPlugin, TrafficExtension, EnvoyExtensionPolicy, EnvoyPatchPolicy,
-/// or ConfigMap. Kubernetes resources are compared across files. Files that an Envoy file refers to
-/// are read too. The command also checks everything that the filter relies on: how it is loaded,
-/// the filters in front of it and behind it, the body reader, the way to Redis, the execution
-/// listener, and retries or mirrors. If a part is missing from the file, the finding is only a
-/// warning.
+/// A file can be JSON or YAML. It can contain the filter's settings alone. The settings can also be
+/// inside an Envoy bootstrap, an xDS file, a /config_dump, an EnvoyFilter, a WasmPlugin, a
+/// TrafficExtension, an EnvoyExtensionPolicy, an EnvoyPatchPolicy or a ConfigMap.
+///
+/// The command also checks everything that the filter relies on. This covers how Envoy loads the
+/// filter, the filters before and after it, the connection to Redis, and retries or mirrors. It
+/// also covers the body reader, which passes request bodies to the filter, and the execution
+/// listener, the internal listener through which the filter calls your service. If one of these
+/// parts is missing from the file, the finding is only a warning.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit code 0: no errors; 1: errors, or warnings with --strict; 2: a file can't be read.\n\
-    The codes in brackets are explained by --explain CODE, and in docs/reference/findings.md."
+    after_help = "Exit code 0 means that there are no errors. Code 1 means errors, or warnings if you pass --strict. \
+    Code 2 means that a file can't be read.\n\n\
+    Each finding has a code in brackets. To look it up, use --explain CODE or docs/reference/findings.md."
 )]
 pub struct Args {
-    /// The files and folders to check; - is standard input [default: idempotency.yaml, or the last output of `protect`].
+    /// The files and folders to check, or - for standard input [default: idempotency.yaml, or the
+    /// file that `protect` last wrote].
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Also report the changes since this file or folder that make retries of earlier requests run
-    /// again or fail; - is standard input. May be repeated.
+    /// Also compare with an older configuration, and report the changes that would make retries of
+    /// earlier requests run again or fail. Pass a file, a folder, or - for standard input. Can be
+    /// repeated.
     #[arg(long, value_name = "OLD")]
     against: Vec<PathBuf>,
     /// Treat warnings as errors.
     #[arg(long)]
     strict: bool,
-    /// Don't report this finding: its code, or for a `config` warning the setting, such as
-    /// on_failure. CODE@PLACE allows it in one place: FILE, FILE:LINE, FILE:PATH, KIND/NAME or
-    /// rule/NAME. May be repeated.
+    /// Don't report the finding with this code. Can be repeated.
+    ///
+    /// For a `config` warning, pass the name of the setting, such as on_failure. To allow a finding
+    /// in only one place, write CODE@PLACE. PLACE is FILE, FILE:LINE, FILE:PATH, KIND/NAME or
+    /// rule/NAME.
     #[arg(long, value_name = "CODE")]
     allow: Vec<String>,
-    /// Check each file alone, and not as one set.
+    /// Check each file on its own, instead of all files as one set.
     #[arg(long)]
     separately: bool,
-    /// Treat a module path that doesn't exist on this machine as an error.
+    /// Report an error if the module's file doesn't exist on this machine.
     #[arg(long)]
     require_module: bool,
-    /// Check the settings as under `run --redis URL`, whatever store they name. No server is asked.
+    /// Check the settings as `run --redis URL` would use them, whichever store they specify. The
+    /// command doesn't connect to the store.
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
-    /// The same for `run --store`.
+    /// Like --redis, but check the settings as `run --store` would use them.
     #[arg(long, value_name = "FILE|URL", conflicts_with = "redis")]
     store: Option<String>,
-    /// Print the meaning and the remedy of a finding's code, and check no file.
+    /// Print what the finding with this code means and how to fix it. No file is checked.
     #[arg(
         long,
         value_name = "CODE",

@@ -16,15 +16,18 @@ use crate::exit::Failure;
 #[group(skip)]
 #[command(group = clap::ArgGroup::new("answer").args(["status", "grpc_status"]))]
 pub struct Args {
-    /// The request took effect: answer retries with this status. It needs the configuration,
-    /// because the rule defines what is stored.
+    /// Store a response with this HTTP status, which retries then get. Use this if the request took
+    /// effect.
+    ///
+    /// The command needs the configuration for this, because the rule defines what is stored.
     #[arg(long, value_name = "STATUS", required_unless_present_any = ["release", "grpc_status"])]
     status: Option<u16>,
-    /// The same for a gRPC call: OK, NOT_FOUND or another status that the rule replays. OK needs
-    /// the response's message in --body or --data, as binary protobuf without gRPC's prefix.
+    /// Like --status, but for a gRPC call. Pass OK, NOT_FOUND or another status that the rule
+    /// replays. With OK, also pass the response message in --body or --data, as binary protobuf
+    /// without gRPC's prefix.
     #[arg(long, value_name = "NAME", value_parser = grpc_answer::parse_code)]
     grpc_status: Option<Code>,
-    /// The text that goes with --grpc-status.
+    /// The status message to send with --grpc-status.
     #[arg(
         long,
         value_name = "TEXT",
@@ -32,18 +35,18 @@ pub struct Args {
         conflicts_with = "status"
     )]
     grpc_message: Option<String>,
-    /// The request was plain HTTP, although its rule also protects gRPC calls. A record doesn't
-    /// show which it was.
+    /// Confirm that the request was plain HTTP, although its rule also protects gRPC calls. The
+    /// record doesn't show which kind of request it was.
     #[arg(long, requires = "status", conflicts_with = "grpc_status")]
     plain_http: bool,
-    /// A header of the response; those that the rule doesn't store are left out. A JSON body gets
-    /// its content-type without one.
+    /// A header of the response. Headers that the rule doesn't store are left out. If the body is
+    /// JSON and you pass no content-type, the command adds that header.
     #[arg(long, short = 'H', value_name = "NAME: VALUE", requires = "answer")]
     header: Vec<String>,
-    /// A trailer of the response; those that the rule doesn't store are left out.
+    /// A trailer of the response. Trailers that the rule doesn't store are left out.
     #[arg(long, value_name = "NAME: VALUE", requires = "answer")]
     trailer: Vec<String>,
-    /// The body of the response; - is standard input.
+    /// A file with the body of the response, or - for standard input.
     #[arg(long, value_name = "FILE", requires = "answer")]
     pub body: Option<PathBuf>,
     /// The body of the response as text.

@@ -26,13 +26,14 @@ pub struct Args {
     /// Don't ask for confirmation.
     #[arg(long)]
     pub yes: bool,
-    /// Change the record only if it still has this owner, as shown by an earlier `list --json`.
+    /// Change the record only if it still has this owner. The owner identifies one attempt of the
+    /// request. Take the value from an earlier `list --json`.
     #[arg(long, value_name = "OWNER")]
     owner: Option<String>,
     /// Show what would be changed, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Who makes the change [default: the value of USER].
+    /// The name of the person who makes the change [default: the environment variable USER].
     #[arg(
         long,
         value_name = "NAME",
@@ -42,7 +43,7 @@ pub struct Args {
         hide_default_value = true
     )]
     by: String,
-    /// The reason, such as a ticket number.
+    /// The reason for the change, such as a ticket number.
     #[arg(
         long,
         value_name = "TEXT",

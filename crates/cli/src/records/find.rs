@@ -23,9 +23,11 @@ pub const HINT: &str =
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub struct Args {
-    /// Search for a whole key, caller, label, segment of the path or request id, such as ORD-42,
-    /// order=ORD-42 or request_id=…; repeat it to narrow the search. With the configuration,
-    /// key=KEY and caller=CALLER find a record in any state, even without labels.
+    /// Search by key, caller, label, path segment or request ID. Pass the whole value, such as
+    /// ORD-42, request_id=… or order=ORD-42.
+    ///
+    /// Repeat the option to narrow the search. If the command has the configuration, key=KEY
+    /// together with caller=CALLER finds a record in any state, even a record without labels.
     #[arg(long, value_name = "[NAME=]VALUE", value_parser = parse_clue, allow_hyphen_values = true)]
     find: Vec<Clue>,
 }

@@ -28,7 +28,7 @@ use crate::output::Output;
 pub struct Args {
     #[command(flatten)]
     pub store: StoreArgs,
-    /// How long to wait for a connection, and for each answer.
+    /// How long to wait for a connection to the store, and for each of its replies.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_duration)]
     timeout: Duration,
 }

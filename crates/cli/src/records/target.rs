@@ -26,35 +26,40 @@ use crate::output::Output;
 #[command(next_help_heading = "Which record")]
 #[group(skip)]
 pub struct Args {
-    /// The `record` of a refusal (64 digits), its `instance` (urn:envoy-idempotency:records/…), or
-    /// anything else that --redis-key takes.
+    /// The record ID (64 digits), or the short ID from the access log.
+    ///
+    /// The filter's error response has the record ID in its field `record`. You can also pass that
+    /// response's `instance` (urn:envoy-idempotency:records/…), or anything else that --redis-key
+    /// accepts.
     #[arg(value_name = "RECORD", conflicts_with_all = ["redis_key", "key", "scope", "scope_file"])]
     record: Option<String>,
-    /// The filter's settings, or an Envoy or mesh file with them [default: idempotency.yaml, if one
-    /// is needed].
+    /// A file with the filter's settings, or an Envoy or mesh file that contains them [default:
+    /// idempotency.yaml, if the command needs a configuration].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The filter to use, if that file has several.
+    /// The name of the filter to use, if the file contains several filters.
     #[arg(long, value_name = "NAME")]
     filter: Option<String>,
-    /// The rule that covers the request; only needed with --key, or for a record that names none,
-    /// if there are several.
+    /// The rule that covers the request. You need this option only if there are several rules, and
+    /// either you pass --key or the record doesn't specify its rule.
     #[arg(long, value_name = "NAME")]
     rule: Option<String>,
-    /// A part of the rule's scope; repeat it for each part except constants. NAME is the header,
-    /// the cookie, the claim, the field of the certificate or the property (joined with dots);
-    /// NAME:number, NAME:integer or NAME:boolean for other values than strings.
+    /// One part of the rule's scope, which identifies the caller. Repeat the option for each part
+    /// that is not a constant. NAME is the name of the header, cookie, claim, certificate field or
+    /// property. Join the segments of a property with dots. If the value is not a string, write
+    /// NAME:number, NAME:integer or NAME:boolean.
     #[arg(long, value_name = "NAME=VALUE", conflicts_with = "redis_key")]
     scope: Vec<String>,
     /// Like --scope, but reads the value from a file. Use it for credentials.
     #[arg(long, value_name = "NAME=FILE", conflicts_with = "redis_key")]
     scope_file: Vec<String>,
-    /// The key header's value, as the client sent it.
+    /// The idempotency key, exactly as the client sent it in the header.
     #[arg(long, value_name = "KEY", required_unless_present_any = ["redis_key", "record"])]
     key: Option<String>,
-    /// The record's key in the store (from `list`), or its short ID (from the access log); - reads
-    /// several from standard input, one per line, or the output of `list --json`.
-    #[arg(long, value_name = "KEY", conflicts_with = "key")]
+    /// The record ID as `list` shows it, or the short ID from the access log. This works with any
+    /// store. Pass - to read several records from standard input, either one per line or as the
+    /// output of `list --json`.
+    #[arg(long, value_name = "ID", conflicts_with = "key")]
     redis_key: Option<String>,
 }
 

@@ -17,13 +17,13 @@ const REQUESTS: &str = "Covered requests";
 
 options! {
     pub struct Handling {
-        /// How long a client waits for the service, before it gets 504 [default: 30s].
+        /// How long a client waits for your service before the client gets 504 [default: 30s].
         #[arg(long, value_name = "DURATION", value_parser = parse_timeout, help_heading = REQUESTS)]
         timeout: Option<Duration> = duration(parse_timeout).comment("How long the service may take to begin its response to a covered request."),
 
-        /// How long a request may run in all. One that ends after its client's 504 is stored, and
-        /// the retry gets its response [default: --timeout; with init --upstream twice that, and at
-        /// least 2m].
+        /// How long a request may run in total. If a request ends after its client got 504, the
+        /// response is still stored, and the retry gets that response [default: the value of
+        /// --timeout, but `init --upstream` writes twice that value, and at least 2m].
         #[arg(long, value_name = "DURATION", value_parser = parse_timeout, conflicts_with = "inline", help_heading = REQUESTS)]
         execute_timeout: Option<Duration> = duration(parse_timeout),
 

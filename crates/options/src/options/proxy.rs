@@ -18,58 +18,63 @@ use crate::values::{parse_duration, parse_local};
 pub const LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 10000);
 const ANY_PORT: &str = "127.0.0.1:0";
 const TOKENS: &str = "Tokens, for --scope jwt:CLAIM";
-const NETWORK: &str = "Behind a proxy, or alone";
+const NETWORK: &str = "Proxies and TLS";
 const OPERATION: &str = "Operation";
 
 // The URLs have no parser of clap's, whose error would repeat a password.
 options! {
     pub struct ProxyOptions {
-        /// The service: http://HOST:PORT, or https://, whose certificate is verified.
+        /// The URL of your service, as http://HOST:PORT or https://HOST:PORT. With https, Envoy
+        /// verifies the service's certificate.
         #[arg(long, value_name = "URL", help_heading = None, display_order = 0)]
         upstream: Option<String> = checked(Address::parse_upstream).comment("The service, and the address for its clients."),
 
-        /// The address for clients; port 0 is any free port [default: 127.0.0.1:10000].
+        /// The address that clients connect to. Port 0 picks any free port [default:
+        /// 127.0.0.1:10000].
         #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = None)]
         listen: Option<SocketAddr> = value(parse_local),
 
-        /// The issuer's public keys: an https:// URL, an http:// URL on this machine, or a file.
+        /// The public signing keys of the token issuer. Pass an https:// URL, an http:// URL on
+        /// this machine, or a file.
         #[arg(long, value_name = "URL|FILE", help_heading = TOKENS)]
         jwks: Option<String> = key_set().comment("A covered request needs a token that these keys verify."),
 
-        /// What a token must have as `iss`.
+        /// The value that a token must have in its `iss` claim.
         #[arg(long, value_name = "ISSUER", help_heading = TOKENS)]
         jwt_issuer: Option<String> = text(),
 
-        /// What a token must have in `aud`; repeat it to accept several.
+        /// A value that a token must have in its `aud` claim. Repeat the option to accept several
+        /// audiences.
         #[arg(long, value_name = "AUDIENCE", help_heading = TOKENS)]
         jwt_audience: Vec<String> = texts(),
 
-        /// What a token must have as `client_id` or `azp`, for an issuer that sets no `aud`; repeat
-        /// it to accept several.
+        /// The value that a token must have in its `client_id` or `azp` claim. Use this if your
+        /// issuer sets no `aud`. Repeat the option to accept several clients.
         #[arg(long, value_name = "ID", help_heading = TOKENS)]
         jwt_client: Vec<String> = texts(),
 
-        /// How far the issuer's clock may differ, at a token's `nbf` and `exp` [default: 1s; 30s
-        /// with init].
+        /// How far the issuer's clock may differ from this machine's when a token's `nbf` and `exp`
+        /// are checked [default: 1s, but `init` writes 30s].
         #[arg(long, value_name = "DURATION", value_parser = parse_clock_skew, help_heading = TOKENS)]
         jwt_clock_skew: Option<Duration> = duration(parse_clock_skew).comment("How far the issuer's clock may differ."),
 
-        /// Addresses besides loopback whose X-Forwarded-* and x-request-id reach the service;
-        /// repeat it for several. With `none`, not even those of loopback do.
+        /// Pass the X-Forwarded-* and x-request-id headers from these addresses on to your service.
+        /// Can be repeated. Loopback addresses are trusted too, unless you pass `none`.
         #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = parse_peers, help_heading = NETWORK)]
         trusted_proxy: Vec<Peers> = list(parse_peers).comment("Whose X-Forwarded-* headers reach the service, besides loopback's."),
 
-        /// Give the service the key in this header, and remove Idempotency-Key, with which a proxy
-        /// written in Go may send a request twice.
+        /// Send the key to your service in this header, and remove the Idempotency-Key header. A
+        /// proxy written in Go may send a request twice if the request has an Idempotency-Key
+        /// header.
         #[arg(long, value_name = "HEADER", value_parser = ForwardedKey::parse_name, help_heading = NETWORK)]
         forward_key_as: Option<String> = value(ForwardedKey::parse_name).comment("The service gets the key in this header alone."),
 
-        /// Serve HTTPS and HTTP/2 with the certificate chain in this PEM file. A renewal needs no
-        /// restart.
+        /// Serve HTTPS and HTTP/2 with the certificate chain in this PEM file. You can renew the
+        /// certificate without a restart.
         #[arg(long, value_name = "FILE", help_heading = NETWORK)]
         tls_cert: Option<PathBuf> = path().comment("HTTPS. A renewed certificate needs no restart."),
 
-        /// The private key of that certificate, as a PEM file.
+        /// The private key for --tls-cert, as a PEM file.
         #[arg(long, value_name = "FILE", help_heading = NETWORK)]
         tls_key: Option<PathBuf> = path(),
 
@@ -77,18 +82,20 @@ options! {
         #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
         admin_listen: Option<SocketAddr> = value(parse_local).comment("/healthz, /readyz and /metrics."),
 
-        /// Also serve the console, in which to find and resolve failed requests. It needs --store.
-        /// Without an address, it takes a free port of 127.0.0.1.
+        /// Also serve the web console, where you can find and unblock payments. This needs --store.
+        /// If you pass no address, the console listens on a free port of 127.0.0.1.
         #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = ANY_PORT, value_parser = parse_local, help_heading = OPERATION)]
         console: Option<SocketAddr> = address_or_switch().comment("The pages on which to find and resolve failed requests."),
 
-        /// Ask the service at this URL about each failed request, and store its answer, as `settle`
-        /// does. It needs --store, and IDEMPOTENCY_SETTLE_SECRET.
+        /// Send a status query to this URL of your service for each failed request, and store the
+        /// answer, as `settle` does. This needs --store and the environment variable
+        /// IDEMPOTENCY_SETTLE_SECRET.
         #[arg(long, value_name = "URL", help_heading = OPERATION)]
         settle: Option<String> =
             checked(Endpoint::parse).comment("The service is asked here about failed requests. It needs IDEMPOTENCY_SETTLE_SECRET."),
 
-        /// Open Envoy's admin interface at this address. Whoever reaches it can stop Envoy.
+        /// Serve Envoy's admin interface at this address. Anyone who can reach this address can
+        /// stop Envoy.
         #[arg(long, value_name = "HOST:PORT", value_parser = parse_local, help_heading = OPERATION)]
         admin: Option<SocketAddr> = value(parse_local).comment("Envoy's admin interface."),
     }

@@ -21,33 +21,34 @@ const REDIS_HEADING: &str = "Redis";
 
 options! {
     pub struct StoreOptions {
-        /// Where the records are: an SQLite file such as records.db,
+        /// The store for the records. Pass an SQLite file such as records.db,
         /// postgres://USER@HOST:PORT/DATABASE, or redis://HOST:PORT.
         #[arg(long, value_name = "FILE|URL", env = STORE_URL, hide_env_values = true, help_heading = RECORDS_HEADING)]
         store: Option<String> =
             file_or_url().comment("The records, which survive a crash. For several instances, take postgres://USER@HOST/DATABASE."),
 
-        /// A file with the password of the store, in place of PGPASSWORD or REDIS_PASSWORD.
+        /// Read the store's password from this file, instead of from PGPASSWORD or REDIS_PASSWORD.
         #[arg(long, value_name = "FILE", help_heading = RECORDS_HEADING)]
         store_password_file: Option<PathBuf> = path(),
 
-        /// Beyond this size of SQLite or of PostgreSQL's table, new keys get 503 [default: 10GiB
-        /// for SQLite].
+        /// The size limit of the SQLite file or the PostgreSQL table. Above this size, requests
+        /// with new keys get 503 [default: 10GiB for SQLite].
         #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = RECORDS_HEADING)]
         store_limit: Option<String> = value(parse_limit).comment("Beyond this size, new keys get 503."),
 
-        /// The address of Redis: redis://HOST:PORT/DATABASE, rediss:// for TLS, unix:///PATH, or
-        /// HOST:PORT. Put the password into the environment variable REDIS_PASSWORD or a file:
-        /// every user of the machine can read the arguments of a process. For several Sentinels or
-        /// nodes of a cluster, repeat the option or separate the URLs with commas.
+        /// The address of Redis, as redis://HOST:PORT/DATABASE, unix:///PATH or HOST:PORT. Use
+        /// rediss:// for TLS. Put the password into the environment variable REDIS_PASSWORD or into
+        /// a file, because every user of the machine can read the arguments of a process. For
+        /// several Sentinels or cluster nodes, repeat the option or separate the URLs with commas.
         #[arg(long, value_name = "URL", env = REDIS_URL, hide_env_values = true, help_heading = REDIS_HEADING)]
         redis: Vec<String> = single_redis_url().comment("The records. A password is in REDIS_PASSWORD, or in redis_password_file."),
 
-        /// Redis is a cluster, and the URL is that of any node.
+        /// Connect to a Redis Cluster. The URL can point to any node.
         #[arg(long, help_heading = REDIS_HEADING)]
         cluster: bool = switch(),
 
-        /// The URLs are those of Sentinels, which know the primary by this name.
+        /// Connect through Redis Sentinel, and ask for the primary with this name. The URLs must
+        /// then point to the Sentinels.
         #[arg(long, value_name = "NAME", conflicts_with = "cluster", value_parser = NonEmptyStringValueParser::new(), help_heading = REDIS_HEADING)]
         sentinel: Option<String> = only_a_flag(),
 
@@ -55,7 +56,7 @@ options! {
         #[arg(long, value_name = "NAME", help_heading = REDIS_HEADING)]
         redis_user: Option<String> = text(),
 
-        /// A file with the password, in place of REDIS_PASSWORD.
+        /// Read the Redis password from this file, instead of from REDIS_PASSWORD.
         #[arg(long, value_name = "FILE", alias = "password-file", help_heading = REDIS_HEADING)]
         redis_password_file: Option<PathBuf> = path(),
 
@@ -130,10 +131,10 @@ pub fn for_reading(arg: clap::Arg) -> clap::Arg {
 pub fn for_envoy(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
         "redis" => arg.long_help(None).help(
-            "Keep the records in Redis, as --store does with such a URL: redis://USER@HOST:PORT, or rediss:// for TLS. For a \
-             cluster, name any node. The password is in REDIS_PASSWORD or a file",
+            "Keep the records in Redis, as --store does with a Redis URL. Pass redis://USER@HOST:PORT, or use rediss:// for TLS. \
+             For a cluster, specify any node. Put the password into REDIS_PASSWORD or into a file",
         ),
-        "cluster" => arg.help("Redis is a cluster. This is only needed if its user may not call INFO"),
+        "cluster" => arg.help("Connect to a Redis Cluster. You need this only if the Redis user may not call INFO"),
         "sentinel" => arg.hide(true),
         _ => arg,
     }

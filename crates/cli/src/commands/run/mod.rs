@@ -33,15 +33,15 @@ const RULE_OPTIONS: [&str; 7] = [
     "grpc",
 ];
 
-/// Protect a service: start Envoy with the filter in front of it.
+/// Start Envoy with the filter in front of your service.
 ///
 /// Each POST and PATCH needs an Idempotency-Key header, and runs at most once per key. A retry gets
-/// the stored response, also if the client had given up on the first attempt. Ctrl-C lets running
-/// requests finish.
+/// the stored response, even if the client gave up on the first attempt. When you press Ctrl-C,
+/// running requests can finish.
 ///
-/// Without --scope and --config, it uses the idempotency.yaml that `init` has written into the
-/// current folder. An option on the command line overrides the same one under `run` in that file,
-/// and none of its rules.
+/// If you pass neither --scope nor --config, the command uses the idempotency.yaml that `init`
+/// wrote into the current folder. An option on the command line overrides the same option under
+/// `run` in that file. It doesn't override the file's rules.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -56,8 +56,8 @@ const RULE_OPTIONS: [&str; 7] = [
 pub struct Args {
     #[command(flatten)]
     rules: RuleArgs,
-    /// A configuration such as `init` writes, in place of --scope. Changes of its rules are
-    /// applied.
+    /// A configuration file, such as the one that `init` writes. Use it instead of --scope. When
+    /// you edit its rules, `run` applies the change without a restart.
     #[arg(long, value_name = "FILE", conflicts_with = "scope")]
     config: Option<PathBuf>,
     #[command(flatten)]

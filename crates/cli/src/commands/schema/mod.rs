@@ -10,8 +10,9 @@ use crate::output::Output;
 
 /// Print the JSON Schema of the filter's settings.
 ///
-/// A JSON Schema (2020-12) with every setting, its meaning, default and bounds: for editors, and
-/// for pipelines without the filter. It can't compare settings with each other; `validate` does.
+/// The schema (JSON Schema 2020-12) describes every setting, with its meaning, its default and its
+/// limits. Use it in an editor, or in a pipeline that doesn't have the filter. A schema can't
+/// compare one setting with another, so use `validate` for those checks.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Print the settings as Markdown tables instead.

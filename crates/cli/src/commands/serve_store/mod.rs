@@ -26,40 +26,50 @@ use crate::running::store_service::store_digest;
 
 const SECOND_TOKEN: &str = "IDEMPOTENCY_STORE_SECOND_TOKEN";
 
-/// Serve PostgreSQL or Redis to filters over HTTP/2, as in a mesh.
+/// Run the store service, which connects filters to PostgreSQL or Redis.
 ///
-/// The service keeps no state, and carries out only the filter's operations. Filters must send the
-/// token in IDEMPOTENCY_STORE_TOKEN, or during a rotation the one in
-/// IDEMPOTENCY_STORE_SECOND_TOKEN. Only on a loopback address is a token optional.
+/// Filters call the store service over HTTP/2, for example in a mesh. The store service keeps no
+/// state, and performs only the operations that the filter needs.
 ///
-/// In the folder of `protect` it needs no flag, and serves the store that the last output names.
+/// Filters must send the token that is in IDEMPOTENCY_STORE_TOKEN. While you rotate the token, they
+/// can also send the token in IDEMPOTENCY_STORE_SECOND_TOKEN. The token is optional only on a
+/// loopback address, or with --no-token.
+///
+/// In the folder where you ran `protect`, the command needs no flags. It then serves the store of
+/// the file that `protect` last wrote.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The IP address and port for the filters, such as 0.0.0.0:9000. Port 0 takes a free one.
+    /// The IP address and port that filters connect to, such as 0.0.0.0:9000. Port 0 picks any free
+    /// port.
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<SocketAddr>,
-    /// The settings with the section `envoy`, or the output of `protect`, in place of --listen and
-    /// --store [default: idempotency.yaml, without those].
+    /// Use this file instead of --listen and --store. Pass the filter's settings with the section
+    /// `envoy`, or the file that `protect` wrote [default: idempotency.yaml, unless you pass
+    /// --listen and --store].
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The IP address and port for /healthz, /readyz and /metrics, which need no token.
+    /// Serve /healthz, /readyz and /metrics at this IP address and port. These paths need no token.
     #[arg(long, value_name = "ADDRESS")]
     admin_listen: Option<SocketAddr>,
-    /// Refuse keys that don't begin with this: the value of `store.redis.key_prefix` [default: idem:].
+    /// Refuse operations on records that don't have this prefix. Set it to the value of
+    /// `store.redis.key_prefix` [default: idem:].
     #[arg(long, value_name = "PREFIX")]
     key_prefix: Option<String>,
-    /// Answer a claim or a result only when this many replicas of Redis have it. It must cover
-    /// every replica that can be promoted.
+    /// Confirm the claim of a key, or a stored result, only after this many Redis replicas have it.
+    /// The number must cover every replica that can be promoted. Otherwise a request can run twice
+    /// after a failover.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
     min_replicas: u32,
-    /// Require no token, because a mesh's mTLS and policy keep everyone else away from --listen.
+    /// Don't require a token. Use this only if your mesh's mTLS and policy let nobody but the
+    /// filters reach --listen.
     #[arg(long)]
     no_token: bool,
-    /// How long to keep serving after SIGTERM, so that the filters' Envoys learn that this instance
-    /// is not ready.
+    /// How long to keep serving after SIGTERM. This gives each Envoy time to learn that this
+    /// instance is no longer ready.
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_drain_time)]
     drain_time: Duration,
-    /// Ask filters to reconnect after this time, which spreads them over new instances.
+    /// Ask filters to reconnect after this time, so that new instances get a share of the
+    /// connections.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse_duration)]
     max_connection_age: Duration,
     #[command(flatten)]

@@ -23,16 +23,17 @@ const MAX_PROXIES: usize = 47;
 /// Wait until every proxy has the filter on all its connections. Internal to the Helm chart.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Where the proxies serve /stats/prometheus. Each address of a name is one proxy.
+    /// Where the proxies serve /stats/prometheus. Each address that a host name resolves to counts
+    /// as one proxy.
     #[arg(value_name = "HOST:PORT", required = true)]
     hosts: Vec<String>,
-    /// When to give up.
+    /// How long to wait before giving up.
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     timeout: Duration,
-    /// The pause between two polls.
+    /// The time between two polls.
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = humantime::parse_duration)]
     interval: Duration,
-    /// A listener that must have the backstop, and the name of that in the statistics.
+    /// A listener that must have the backstop, and the backstop's name in the statistics.
     #[arg(long = "backstop", value_name = "LISTENER=NAME")]
     backstops: Vec<Backstop>,
 }
