@@ -6,7 +6,7 @@ use idempotency::config::{Config, RecordFormat, RedisConfig};
 use idempotency::quota::demand::COUNTED_LIFE;
 
 const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
-const SHARE: &str = "; a single caller gets three quarters of the quotas";
+const SHARE: &str = ". A single caller can use three quarters of the quotas";
 
 /// What has the records of a configuration with `store.redis`.
 #[derive(Clone, Copy)]
@@ -46,7 +46,7 @@ pub fn estimate(config: &Config, server: Server) -> (Option<f64>, Option<String>
         .min_by(|(a, _), (b, _)| a.total_cmp(b));
     if let Some((rate, note)) = tightest {
         let note = match limit_option {
-            Some(option) => format!("with responses of 1 KiB ({option})"),
+            Some(option) => format!("with responses of 1 KiB (limited by {option})"),
             None => note.to_owned(),
         };
         let has_quota = store.max_bytes.is_some() || store.max_records.is_some();
@@ -77,8 +77,9 @@ pub fn memory_warning(config: &Config, server: Server) -> Option<String> {
     let available = max_memory >> 20;
     (available < needed).then(|| {
         format!(
-            "Redis has {available} MiB, but the quotas of one Envoy can take {needed} MiB. Once Redis is full, every new payment \
-             gets 503\n  -> raise its maxmemory to {needed}mb for each Envoy, or lower store.redis.max_records and max_bytes"
+            "Redis has {available} MiB, but the quotas of one Envoy allow {needed} MiB of records. Once Redis is full, \
+             every new payment gets 503\n  -> raise Redis's maxmemory to {needed}mb for each Envoy, or lower the \
+             quotas store.redis.max_records and max_bytes"
         )
     })
 }
@@ -90,9 +91,10 @@ pub fn size_limit_warning(config: &Config, size_limit: u64) -> Option<String> {
 
     (available < needed).then(|| {
         format!(
-            "envoy.store_limit is {available} MiB, but the quotas of one Envoy can take {needed} MiB. So the database is full before \
-             the quotas are, and every new payment gets 503\n  -> raise the limit, or remove store.redis.max_records and max_bytes, \
-             which then follow from it"
+            "envoy.store_limit is {available} MiB, but the quotas of one Envoy allow {needed} MiB of records. So the \
+             database fills up before the quotas are reached, and then every new payment gets 503\n  -> raise \
+             envoy.store_limit, or remove store.redis.max_records and max_bytes, so that the quotas are derived from \
+             envoy.store_limit"
         )
     })
 }
@@ -118,9 +120,9 @@ pub fn lower_rate_warning(old: &Config, new: &Config, server: Server) -> Option<
 
     (new_rate < old_rate * NOTABLY_LESS).then(|| {
         format!(
-            "with this change, the store sustains {} new keys per second instead of {}. Beyond that, payments are refused, or \
-             lose their replay\n  -> if you need more, raise the store's limits, or shorten record_ttl: \
-             docs/deploy/sql.md#size-and-quotas",
+            "with this change, the store sustains {} new keys per second instead of {}. Above that rate, payments are \
+             refused, or their responses are not stored for replay\n  -> if you need more, raise the store's limits, \
+             or shorten record_ttl. See docs/deploy/sql.md#size-and-quotas",
             format_rate(new_rate),
             format_rate(old_rate)
         )
@@ -159,12 +161,15 @@ fn record_limits(
         .map(|records| f64::from(records) / COUNTED_LIFE);
 
     [
-        (by_maxmemory, "with responses of 1 KiB (maxmemory of Redis)"),
+        (
+            by_maxmemory,
+            "with responses of 1 KiB (limited by maxmemory of Redis)",
+        ),
         (
             by_max_bytes,
-            "with responses of 1 KiB (store.redis.max_bytes)",
+            "with responses of 1 KiB (limited by store.redis.max_bytes)",
         ),
-        (by_max_records, "(store.redis.max_records)"),
+        (by_max_records, "(limited by store.redis.max_records)"),
     ]
 }
 

@@ -26,23 +26,27 @@ pub fn skip_executed(
         .zip(manager.list_mut(LOGS))
     {
         let reason_for_both = if filter.is_native {
-            Some("the native module doesn't mark the response of an execution".to_owned())
+            Some(
+                "the native module doesn't mark which responses come from detached requests"
+                    .to_owned(),
+            )
         } else if has_direct_rule(filter.config) {
-            Some("a direct execution has only the first".to_owned())
+            Some("a request with `execution: detached_direct` has only the first line".to_owned())
         } else {
             hop.log_needs(log)
-                .map(|needed| format!("the second may lack {needed}"))
+                .map(|needed| format!("this log needs {needed}, which the second line may lack"))
         };
 
         let message = if let Some(reason) = reason_for_both {
             format!(
-                "a detached request has two lines in this log: one for the client, and one for the call to your service. They \
-                 can't be merged, because {reason}"
+                "a detached request has two lines in this log: one for the client's request, and one for the call to \
+                 your service, which continues if the client disconnects. The two lines can't be merged, because \
+                 {reason}"
             )
         } else {
             add_filter(part)?;
-            "the execution listener writes the line of a detached request. This one adds its own if the client has left, or has got \
-             another response"
+            "a detached request is written to this log by the internal listener that calls your service. Your own \
+             listener adds a second line only if the client has disconnected, or has received a different response"
                 .to_owned()
         };
         changes.push(Diagnostic::at(log.line, message));

@@ -33,7 +33,8 @@ pub fn add(
     let is_local = match (own_address, settings.address) {
         (Some(own), asked) => {
             if asked.is_some() {
-                let message = "envoy.admin has no effect, because the file has an admin interface: remove the setting";
+                let message = "envoy.admin has no effect, because this file already has an admin interface. Remove the \
+                    setting";
                 let warning = Diagnostic::at(own.span().line, message);
                 notices.warnings.add(Harm::Minor, [warning]);
             }
@@ -44,7 +45,8 @@ pub fn add(
             asked.ip().is_loopback()
         }
         (None, None) => {
-            let message = "envoy.admin_layer has no effect without an admin interface: add `admin: 127.0.0.1:9901` beside it";
+            let message = "envoy.admin_layer has no effect without an admin interface. Add `admin: 127.0.0.1:9901` to \
+                the section `envoy`";
             notices
                 .warnings
                 .add(Harm::Minor, [Diagnostic::general(message)]);
@@ -55,14 +57,15 @@ pub fn add(
     let has_added_layer = settings.has_layer && runtime::add_admin_layer(root)?;
     if has_added_layer {
         notices.changes.push(Diagnostic::general(
-            "layered_runtime has an admin layer, so that a restart of your service can pause payments",
+            "layered_runtime has an admin layer, which lets the restart script pause payments while your service \
+             restarts",
         ));
     }
 
     let has_added_power = has_added_layer || own_address.is_none();
     if has_added_power && !is_local {
-        let message = "other machines may reach the admin interface, and can then stop Envoy or change it\n  -> keep it on \
-                       loopback, or behind a firewall";
+        let message = "other machines may reach the admin interface, and can then stop Envoy or change its settings\n  \
+            -> keep the admin interface on a loopback address, or behind a firewall";
         notices
             .warnings
             .add(Harm::ChosenRisk, [Diagnostic::general(message)]);
@@ -88,7 +91,8 @@ fn add_interface(
     }
 
     notices.changes.push(Diagnostic::general(format!(
-        "the admin interface is at {address}, for the metrics and for a drain. Whoever reaches it can stop Envoy"
+        "the admin interface is at {address}, so that you can read the metrics and drain Envoy. Anyone who can reach \
+         this address can stop Envoy"
     )));
     Ok(())
 }

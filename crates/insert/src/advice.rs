@@ -15,13 +15,16 @@ pub fn warn_of_rules(config: &Config, is_native: bool, warnings: &mut Warnings) 
 
     if let Some(rate) = config.sustained_keys_per_100_seconds() {
         let remedy = if is_native {
-            "replace the store by store.redis.url, such as redis://10.0.0.1:6379. A detached rule then needs execute_cluster"
+            "replace the store with store.redis.url, such as redis://10.0.0.1:6379. A detached rule then needs \
+             execute_cluster"
         } else {
-            "add --redis HOST:PORT (for `protect`: a URL in envoy.store, in place of store.shared_data)"
+            "add --redis HOST:PORT. With `protect`, set envoy.store to the URL of a store instead, and remove \
+             store.shared_data"
         };
         risks.push(Diagnostic::general(format!(
-            "the embedded store forgets its records at a restart, and each Envoy has its own, so retries then run again. It takes {}.{:02} \
-             new keys per second\n  -> {remedy}",
+            "the embedded store forgets its records at a restart, and each Envoy has its own records. So a retry runs \
+             again after a restart, or if it reaches another Envoy. This store sustains {}.{:02} new keys per \
+             second\n  -> {remedy}",
             rate / 100,
             rate % 100
         )));
@@ -30,13 +33,13 @@ pub fn warn_of_rules(config: &Config, is_native: bool, warnings: &mut Warnings) 
     risks.extend(rule_warning(
         config,
         |rule| rule.on_abandoned == OnAbandoned::Takeover,
-        "a request that is running when Envoy crashes runs again",
+        "if Envoy crashes while a request is running, the retry runs that request again",
         "on_abandoned: retain",
     ));
     risks.extend(rule_warning(
         config,
         |rule| rule.execute_timeout().is_none(),
-        "a client that times out cancels its request, and its retry gets 424",
+        "if a client times out, Envoy cancels its request, and its retry gets 424",
         "execution: detached",
     ));
 
@@ -77,10 +80,12 @@ pub fn warn_of_listener(
     if manager.uses_rds() || !lists_all_routes {
         let warning = Diagnostic::at(
             manager.route_source_span().line,
-            "routes from RDS, from scopes or from a matcher are not changed, and keep their timeouts\n  -> see that none hedges or \
-             mirrors a covered request, or has retries that the retry guard doesn't cover, now or later. One that retries \
-             refused HTTP/2 streams must tell the guard so: docs/reference/execution.md#refused-http2-streams. Or list the routes \
-             in route_config, which ends this warning",
+            "routes from RDS, from scoped_routes or from a matcher are not changed, and keep their timeouts\n  -> make \
+             sure, now and whenever these routes change, that none of them hedges or mirrors a request that a rule \
+             covers, or has retries that the retry guard can't stop. The retry guard is what keeps the router from \
+             sending a request twice. A route that retries refused HTTP/2 streams needs metadata for the retry guard: \
+             see docs/reference/execution.md#refused-http2-streams. Alternatively, list the routes in route_config, \
+             which ends this warning",
         );
         warnings.add(Harm::ChosenRisk, [warning]);
     }
@@ -92,9 +97,10 @@ pub fn discovered_listeners_warning(root: &Part) -> Option<Diagnostic> {
 
     Some(Diagnostic {
         line: source.line(),
-        message: "the listeners from LDS get no filter, so each retry through them runs again\n  -> if one takes covered \
-                  requests, move them to static_resources and remove lds_config, which ends this warning. If you \
-                  can't, see docs/reference/envoy.md#listeners-from-lds"
+        message: "the listeners from LDS get no filter, so every retry that goes through them runs again\n  -> if any \
+            of these listeners receives requests that a rule covers, move them to static_resources and remove \
+            lds_config, which ends this warning. If you can't move the listeners, see \
+            docs/reference/envoy.md#listeners-from-lds"
             .to_owned(),
     })
 }

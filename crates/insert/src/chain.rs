@@ -31,7 +31,8 @@ pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<us
     let before_router = match filters.split_last() {
         Some((last, rest)) if last.is_router() => rest,
         _ => {
-            let message = "the last of these http_filters is not the router: add it";
+            let message =
+                "the last of these http_filters is not the router. Add the router at the end";
             return Err(Diagnostic::at(manager.span().line, message));
         }
     };
@@ -56,8 +57,8 @@ pub fn position(manager: ConnectionManager<'_>, inputs: Inputs<'_>) -> Result<us
     if let Some(transcoder) = in_front.iter().find(|filter| filter.is_transcoder()) {
         return Err(Diagnostic::at(
             transcoder.span().line,
-            "the idempotency filter must be in front of the transcoder, and behind the filters that follow it: move the \
-             transcoder right before the router",
+            "the idempotency filter must come before the transcoder, but after the filters that now follow the \
+             transcoder. To make that possible, move the transcoder right before the router",
         ));
     }
 
@@ -181,7 +182,8 @@ pub fn provide_claims(
 
     if let Some(provided) = provided_keys.first() {
         let message = format!(
-            "jwt_authn leaves the claims under {provided}, and a scope reads {key}: set metadata_key: {provided} in that scope"
+            "jwt_authn stores the claims under the metadata key {provided}, but a rule's scope reads them from {key}. \
+             Set metadata_key: {provided} in that scope"
         );
         return Err(Diagnostic::at(first_provider.span_at(&[PAYLOAD]).line, message).into());
     }
@@ -193,15 +195,16 @@ pub fn provide_claims(
     });
     if let Some((setting, line)) = other_use {
         let message = format!(
-            "{setting} is {key} too, so the claims can't go there: give the scope another metadata_key"
+            "{setting} already uses the metadata key {key}, so the claims can't be stored there. Give the rule's scope \
+             another metadata_key"
         );
         return Err(Diagnostic::at(line, message).into());
     }
 
     if providers.len() > 1 && config.active_rules().any(has_claims_without_issuer) {
         let message = format!(
-            "jwt_authn has several providers, which may give two callers the same claim: add \
-             {{ jwt_claim: iss, metadata_key: {key} }} to the scope"
+            "jwt_authn has several providers, so two different callers may have the same value in a claim. To tell \
+             them apart, add {{ jwt_claim: iss, metadata_key: {key} }} to the scope"
         );
         return Err(Diagnostic::at(first_provider.line, message).into());
     }
@@ -213,7 +216,9 @@ pub fn provide_claims(
                 .and_then(|typed_config| typed_config.at_mut(&["providers", name]));
             require_editable(provider_part, provider.span())?.set(PAYLOAD, Part::from_text(key));
 
-            let message = format!("the provider {name} has {PAYLOAD}: {key}, for the scope");
+            let message = format!(
+                "the provider {name} has {PAYLOAD}: {key}, so that the rule's scope can read the token's claims"
+            );
             changes.push(Diagnostic::at(provider.line, message));
         }
     }
@@ -264,7 +269,8 @@ pub fn exempt_own_replies(
 
     changes.push(Diagnostic::at(
         replies.line().unwrap_or(manager.span().line),
-        "local_reply_config has a first mapper, which leaves the filter's responses as they are",
+        "local_reply_config has a new first mapper, so that your own mappers and formats don't change the filter's \
+         responses",
     ));
     Ok(())
 }

@@ -41,8 +41,9 @@ pub fn mark(
     );
     notices.changes.push(Diagnostic::at(
         listener.span().line,
-        "traffic_direction is INBOUND, so that a drain closes this listener. If your service calls through it, say to its \
-         ledger, a drain fails the running payments: give those calls an OUTBOUND listener",
+        "traffic_direction is INBOUND, so that a drain closes this listener. If your service also sends its own \
+         requests through this listener, for example to its ledger, a drain makes running payments fail. In that \
+         case, give those requests a separate OUTBOUND listener",
     ));
     Ok(())
 }
@@ -50,8 +51,10 @@ pub fn mark(
 fn warning(unmarked: &[Listener<'_>]) -> Diagnostic {
     Diagnostic::general(format!(
         "a drain can't close these listeners, because they have no traffic_direction: {}\n  -> add `traffic_direction: \
-         INBOUND` beside the address of each listener for clients, and of any that hands connections to one. If a listener \
-         is for your service's own calls, which running payments need, add `traffic_direction: OUTBOUND`, and name it with `idempotency drain --keep-open`",
+         INBOUND` beside the address of each listener that clients call, and of each listener that hands connections \
+         to such a listener. A listener for your service's outgoing requests must stay open, because running payments \
+         need it. For that listener, add `traffic_direction: OUTBOUND`, and pass its name to `idempotency drain \
+         --keep-open`",
         describe_all(unmarked)
     ))
 }

@@ -45,16 +45,19 @@ impl Guarded {
 
     /// Words the change for the user.
     pub fn describe(&self, config: &Config) -> String {
-        const GUARD: &str = "the router has the retry guard, so that no retry sends a request of an enforced rule twice";
+        const GUARD: &str = "the router has the retry guard, a set of filters that keeps it from sending a request of \
+            an enforced rule twice";
 
         if config.enforced_rules().next().is_none() {
-            return "the router is prepared for enforced rules. There is none, so it retries every request as before".to_owned();
+            return "the router's retries are restricted only for enforced rules. No rule is enforced, so the router \
+                retries every request as before".to_owned();
         }
 
         match self {
-            Self::Neither => "the router retries a request of an enforced rule only if it has not reached the service".to_owned(),
+            Self::Neither => "the router retries a request of an enforced rule only if the request has not reached the \
+                service".to_owned(),
             Self::MainListener => GUARD.to_owned(),
-            Self::Both(need) => format!("{GUARD}. Detached requests need it too, because {}", need.reason),
+            Self::Both(need) => format!("{GUARD}. Detached requests need the retry guard too, because {}", need.reason),
         }
     }
 }
@@ -62,7 +65,7 @@ impl Guarded {
 fn find_need(inputs: Inputs<'_>, detachment: &Detachment<'_>) -> Option<GuardNeed> {
     let hop = &detachment.hop;
     if detachment.is_repeated() {
-        let reason = "the execution listener chooses their route again";
+        let reason = "the internal listener that sends them to your service chooses their route a second time";
         return Some(GuardNeed::seen(reason, hop.execution.span()));
     }
 

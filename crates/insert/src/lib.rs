@@ -161,7 +161,7 @@ pub fn insert(file: &File, insertion: &Insertion<'_>) -> Result<Inserted, Error>
     for line in &printed.written_out {
         changes.push(Diagnostic::at(
             *line,
-            "the alias is written out, because only one of its places changes",
+            "this YAML alias is written out in full, because only one of its uses changes",
         ));
     }
 

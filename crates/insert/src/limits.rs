@@ -43,7 +43,7 @@ fn raise_buffer(
 
     let limit = buffer_limit(config).to_string();
     let reason = format!(
-        "not {}, since the filter holds a whole request body",
+        "from {}, because the filter buffers the whole request body",
         buffer.value
     );
     set_and_describe(root, path, buffer, &limit, &reason).map(Some)
@@ -63,7 +63,7 @@ fn raise_idle_timeout(
 
     let timeout = idle_timeout(config).to_string();
     let reason = format!(
-        "not {}s, since a client waits in silence for its response",
+        "from {}s, because the stream is idle while a client waits for its response",
         idle.value
     );
     set_and_describe(root, manager.path(), &idle, &timeout, &reason).map(Some)
@@ -86,6 +86,6 @@ fn set_and_describe<T>(
     };
     parent.set_before(next_field, field.name, Part::parse(value)?);
 
-    let message = format!("{} is {value}, {reason}", field.name);
+    let message = format!("{} is raised to {value} {reason}", field.name);
     Ok(Diagnostic::at(field.span.line, message))
 }

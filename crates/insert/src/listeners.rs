@@ -8,13 +8,13 @@ use crate::diagnostic::{Diagnostic, Error};
 
 /// What to do if the listener to protect comes from LDS. The steps need no settings file, because
 /// `init` can't write one for such a bootstrap.
-pub const DYNAMIC_LISTENER_ADVICE: &str = "move the listener to static_resources.listeners of the bootstrap. Or add the \
-    filter to it by hand. This command prints the parts: `idempotency init --scope header:NAME --path /PREFIX \
-    --on-abandoned retain - | idempotency envoy-snippet - --redis HOST:PORT`. Then run `idempotency validate`, \
-    which finds the routes whose retries would repeat a payment";
+pub const DYNAMIC_LISTENER_ADVICE: &str = "move the listener to static_resources.listeners of the bootstrap. \
+    Alternatively, add the filter to the listener by hand. This command prints the parts to add: `idempotency init \
+    --scope header:NAME --path /PREFIX --on-abandoned retain - | idempotency envoy-snippet - --redis HOST:PORT`. Then \
+    run `idempotency validate`, which finds the routes whose retries would repeat a payment";
 
 /// Follows the flag `--listener` in a message.
-const AS_SETTING: &str = "(for `protect`: envoy.listeners)";
+const AS_SETTING: &str = "(`protect` uses the setting envoy.listeners instead)";
 
 /// Like [`select`], for a command that may have the names from a setting.
 pub fn choose<'m>(
@@ -75,7 +75,8 @@ pub fn left_out_warning(
         return None;
     }
     Some(Diagnostic::general(format!(
-        "these listeners stay unprotected: {}\n  -> add --listener for each that leads to the same service {AS_SETTING}",
+        "these listeners stay unprotected: {}\n  -> add --listener for each of them that leads to the same service \
+         {AS_SETTING}",
         left_out.join(", ")
     )))
 }
@@ -97,8 +98,8 @@ fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {
         return Ok(());
     };
 
-    let message =
-        "it has the idempotency filter already: give the file without it, which stays the source";
+    let message = "this file has the idempotency filter already. Use your original file, without the filter, and keep \
+        making your changes there";
     Err(Diagnostic {
         line: is_in_bootstrap(&filter.path).then_some(filter.settings.line),
         message: message.into(),
@@ -109,14 +110,14 @@ fn check_filter_is_absent(manifest: &Manifest) -> Result<(), Diagnostic> {
 fn check_choice(listeners: &[Listener<'_>], wanted: &[String]) -> Result<(), Error> {
     if listeners.is_empty() {
         let message = format!(
-            "it has no listener for HTTP under static_resources\n  -> {DYNAMIC_LISTENER_ADVICE}"
+            "this file has no listener for HTTP under static_resources\n  -> {DYNAMIC_LISTENER_ADVICE}"
         );
         return Err(Diagnostic::general(message).into());
     }
 
     if wanted.is_empty() && listeners.len() > 1 {
         return Err(Error::Choice(format!(
-            "it has several listeners for HTTP: choose with --listener, among {}",
+            "this file has several listeners for HTTP, so choose with --listener, among {}",
             describe_all(listeners)
         )));
     }
@@ -124,7 +125,7 @@ fn check_choice(listeners: &[Listener<'_>], wanted: &[String]) -> Result<(), Err
     for name in wanted {
         if !listeners.iter().any(|listener| listener.is_called(name)) {
             return Err(Error::Choice(format!(
-                "--listener {name}: the listeners for HTTP are {}",
+                "--listener {name} matches no listener: the listeners for HTTP are {}",
                 describe_all(listeners)
             )));
         }

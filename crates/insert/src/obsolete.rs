@@ -99,13 +99,14 @@ fn refusal(extension: &Node) -> Option<Diagnostic> {
     let name = extension.text_field("name")?;
     let message = if is_of_v2_api(extension) {
         format!(
-            "{name} is configured by the v2 API, which Envoy 1.36 and newer don't read: give it a typed_config of v3"
+            "{name} is configured by the v2 API, which Envoy 1.36 and newer don't support. Give it a typed_config of \
+             the v3 API"
         )
     } else {
         let successor = successor(extension, name)?;
         format!(
-            "{name} is an obsolete name, which Envoy 1.36 and newer don't know: write envoy.{successor}, with a \
-             typed_config that has its \"@type\""
+            "{name} is an obsolete name, which Envoy 1.36 and newer don't know. Instead, write envoy.{successor}, with \
+             a typed_config that has its \"@type\""
         )
     };
     Some(Diagnostic::at(extension.line, message))

@@ -92,7 +92,7 @@ fn check_name_is_free(part: &Part, existing: &[NodeAtPath]) -> Result<(), Diagno
     };
 
     let message = format!(
-        "the filter needs the name {} for a part of its own: rename yours",
+        "the filter needs the name {} for a listener or cluster of its own, so rename yours",
         taken.name()
     );
     Err(Diagnostic {

@@ -99,8 +99,8 @@ impl Routes {
             }
 
             let message = format!(
-                "a rule in shadow mode leaves this route as it is, but once it is enforced, its requests must lose their {} \
-                 [{}]\n  -> generate the file again when you change the mode",
+                "a rule in shadow mode leaves this route as it is. Once you enforce the rule, its requests can no \
+                 longer have the route's {} [{}]\n  -> generate the file again when you change the mode",
                 plan.losses(),
                 codes.join("] [")
             );
@@ -280,14 +280,16 @@ impl Routes {
 
         let split = match plan.takes {
             Takes::Methods => format!(
-                "the route is split: its {methods} requests lose their {losses}, also those that no rule covers, since a split by path would miss other spellings of a covered one. Other methods keep them"
+                "the route is split in two, so that its {methods} requests no longer have the route's {losses}. This \
+                 includes requests that no rule covers, because a split by path would miss other spellings of a \
+                 covered path. Nothing changes for other methods"
             ),
-            Takes::UnsafeMethods => {
-                format!("the route is split: only safe methods such as GET keep their {losses}")
-            }
+            Takes::UnsafeMethods => format!(
+                "the route is split in two, so that only safe methods such as GET keep the route's {losses}"
+            ),
             Takes::Detours => format!(
-                "the route is split: {methods} requests lose their {losses} if their path has a dot segment or an escaped \
-                 slash, which can lead to a rule"
+                "the route is split in two, so that {methods} requests no longer have the route's {losses} if their \
+                 path has a dot segment or an escaped slash. Such a path can match a rule once it is normalized"
             ),
         };
 
@@ -299,7 +301,8 @@ impl Routes {
                     ""
                 };
                 format!(
-                    "{split}. The retry guard doesn't cover these retries, because {}{kept}",
+                    "{split}. The retry guard, which keeps the router from sending a request twice, can't stop these \
+                     retries, because {}{kept}",
                     gap.reason()
                 )
             }
@@ -310,9 +313,9 @@ impl Routes {
     /// Warns if the split takes the retries from requests that the filter doesn't protect.
     fn uncovered_warning(&self, plan: &Plan) -> Option<Diagnostic> {
         let message = format!(
-            "the route's {} requests that no rule covers are no longer retried, because {}\n  -> \
-             remove that cause. Or give each path that needs retries a route of its own in front of this \
-             one, and then ignore this warning",
+            "the route's {} requests that no rule covers are no longer retried, because {}\n  -> remove that cause. \
+             Alternatively, give each path that needs retries its own route before this route, and then ignore this \
+             warning",
             self.methods.join(" and "),
             plan.uncovered_loss?.reason()
         );
@@ -327,7 +330,8 @@ impl Routes {
             is_by_header,
         } = &plan.resets
         else {
-            let marked = "the route's metadata lets the retry guard pass the retry of a refused HTTP/2 stream";
+            let marked = "the route has new metadata, so that the router can still retry an HTTP/2 stream that your \
+                service has refused. The retry guard would otherwise stop that retry";
             return (plan.resets == Resets::Marked).then(|| marked.to_owned());
         };
 
@@ -340,7 +344,7 @@ impl Routes {
         } else if !inline_prefixes.is_empty() {
             let prefixes = Vec::from_iter(inline_prefixes.iter().map(String::as_str)).join(" or ");
             requests.push(format!(
-                "{} requests that begin with {prefixes}",
+                "{} requests whose path begins with {prefixes}",
                 self.methods.join(" and ")
             ));
         }
@@ -354,7 +358,7 @@ impl Routes {
             format!("retried only on {}", SAFE_RETRIES.join(","))
         };
         Some(format!(
-            "{} are {retried}, since the retry guard can't tell a refused HTTP/2 stream from a request that ran",
+            "{} are {retried}, because the retry guard can't tell a refused HTTP/2 stream from a request that has run",
             requests.join(", and ")
         ))
     }
@@ -380,11 +384,12 @@ impl Plan {
             other_limits += &format!(" and its {name}");
         }
         if self.limits_tries() {
-            other_limits += " and its limit for each try";
+            other_limits += " and its per-try timeout";
         }
 
         let message = format!(
-            "a detached request has execute_timeout ({new_timeout}) in place of the route's timeout ({old_timeout}){other_limits}"
+            "a detached request keeps running if its client disconnects. Its time limit is the rule's execute_timeout \
+             ({new_timeout}), which replaces the route's timeout ({old_timeout}){other_limits}"
         );
         notices.changes.push(Diagnostic::at(line, message));
         let warning = self.shortening_warning(&self.execute_timeouts);
@@ -393,8 +398,9 @@ impl Plan {
         for (execute_timeout, rule) in &self.execute_timeouts {
             if *execute_timeout > limit {
                 let message = format!(
-                    "the route ends requests of rule {rule} after {new_timeout}, the shortest execute_timeout of its rules\n  -> give \
-                     the rules the same execute_timeout, or let no route take the paths of both"
+                    "the route ends requests of rule {rule} after {new_timeout}, because that is the shortest \
+                     execute_timeout of the rules that share this route\n  -> give the rules the same \
+                     execute_timeout, or give the paths of each rule their own route"
                 );
                 let warning = Diagnostic::at(line, message);
                 notices.warnings.add(Harm::Failures, [warning]);
@@ -411,15 +417,16 @@ impl Plan {
         let remedy = match self.longest_seconds {
             Some(seconds) if seconds <= limit.as_secs_f64() => return None,
             Some(seconds) if seconds >= MAX_EXECUTE_SECONDS => format!(
-                "set execute_timeout: 1h, its maximum, and give covered requests a route with at most timeout: \
-                 {MAX_EXECUTE_SECONDS}s. A longer request needs an inline rule"
+                "set execute_timeout: 1h, which is the maximum, and give the rule's requests a route with at most \
+                 timeout: {MAX_EXECUTE_SECONDS}s. A request that takes longer needs a rule with `execution: inline`"
             ),
             Some(seconds) => format!("raise execute_timeout above {seconds}s"),
             // The remedy below leaves this route to streams, which need it without a limit.
             None if self.is_secondary => return None,
             None => format!(
-                "the route has no time limit, but an execution needs one. If {new_timeout} is enough, give covered requests a \
-                 route with timeout: {}. Otherwise raise execute_timeout, and give it that time",
+                "the route has no time limit, but a detached request needs one. If {new_timeout} is enough, give the \
+                 rule's requests a route with timeout: {}. Otherwise, raise execute_timeout, and give that route the \
+                 same timeout",
                 Seconds::from(*limit)
             ),
         };

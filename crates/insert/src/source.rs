@@ -49,23 +49,26 @@ pub fn check_kind(file: &File, kind: &FileKind) -> Result<(), Error> {
         FileKind::Bootstrap => return Ok(()),
         FileKind::BrokenJson => return Ok(check_no_template(file)?),
         FileKind::ConfigMap(_) => {
-            "save that entry as a file, and give that file. `kubectl create configmap --from-file` takes the result"
+            "save that entry as a file, and use that file instead. To put the result into a ConfigMap, use `kubectl \
+             create configmap --from-file`"
         }
         FileKind::TemplateInConfigMap => {
-            "fill them in, save the bootstrap as a file, and give that file"
+            "the placeholders need values, so fill them in, save the bootstrap as a file, and use that file instead"
         }
         FileKind::ConfigDump => {
-            "give the file that this Envoy starts from. If Istio or Envoy Gateway configures it, use the Helm chart: \
-             docs/deploy/choose.md"
+            "use the file that this Envoy starts from. If Istio or Envoy Gateway configures this Envoy, use the Helm \
+             chart instead. See docs/deploy/choose.md"
         }
         FileKind::Listeners => DYNAMIC_LISTENER_ADVICE,
         FileKind::Routes | FileKind::Clusters => {
-            "give the file that Envoy starts from, with the listener"
+            "use the file that Envoy starts from, which must contain the listener"
         }
         FileKind::MeshResource(_) => {
-            "in Istio and Envoy Gateway, the Helm chart adds the filter: docs/deploy/choose.md"
+            "with Istio or Envoy Gateway, use the Helm chart to add the filter. See docs/deploy/choose.md"
         }
-        FileKind::Secret => "if it holds one, decode that entry, and give it as a file",
+        FileKind::Secret => {
+            "if the Secret contains a bootstrap, decode that entry, save it as a file, and use that file instead"
+        }
         FileKind::Rules => {
             "give the file that Envoy gets with -c. For `envoy-snippet`, the order is: idempotency envoy-snippet RULES --into \
              BOOTSTRAP"
@@ -73,7 +76,10 @@ pub fn check_kind(file: &File, kind: &FileKind) -> Result<(), Error> {
         FileKind::Resource(_) | FileKind::Other => "give the file that Envoy gets with -c",
     };
 
-    let message = format!("it is {kind}, and the filter needs a bootstrap of Envoy\n  -> {advice}");
+    let message = format!(
+        "it is {kind}, but the filter can only be added to a bootstrap, which is Envoy's main configuration file\n  -> \
+         {advice}"
+    );
     Err(Diagnostic::general(message).into())
 }
 

@@ -43,7 +43,7 @@ fn a_redis_that_is_smaller_than_the_quotas_gets_a_warning_until_it_has_the_advis
     folder
         .run("protect")
         .expect(0, "Redis has 100 MiB, but the quotas")
-        .expect(0, "raise its maxmemory to 2091mb");
+        .expect(0, "raise Redis's maxmemory to 2091mb");
 
     redis.command(&["CONFIG", "SET", "maxmemory", "2091mb"]);
     let ended = folder.run("protect").expect(0, "");
@@ -106,7 +106,7 @@ async fn a_redis_behind_a_store_service_gets_the_same_warnings() {
 
 #[test]
 fn a_database_that_is_smaller_than_the_quotas_gets_a_warning() {
-    const WARNING: &str = "but the quotas of one Envoy can take";
+    const WARNING: &str = "but the quotas of one Envoy allow";
     let folder = Folder::new(&[POSTGRES, "store_limit: 16MiB"]);
     let with_derived_quotas = folder.protect_offline().expect(0, "");
     assert!(!with_derived_quotas.err.contains(WARNING));

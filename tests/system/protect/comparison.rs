@@ -12,7 +12,7 @@ fn a_missing_output_is_a_first_run_and_says_so() {
 
     folder
         .protect_offline()
-        .expect(0, "this is a first run, and nothing is compared");
+        .expect(0, "this is a first run, and there is no earlier");
 
     let second = without_writing(&folder, || folder.protect_offline()).expect(0, "");
     assert!(!second.err.contains("first run"), "{second:?}");

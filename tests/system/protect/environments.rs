@@ -6,7 +6,7 @@ use testkit::{Port, Postgres, RedisServer, StoreService, cli, exit};
 
 use super::{Folder, REDIS, without_writing};
 
-const SHARED_OUTPUT: &str = "`protect` wrote that from idempotency.yaml";
+const SHARED_OUTPUT: &str = "`protect` wrote that file from idempotency.yaml";
 
 #[test]
 fn each_file_of_init_gets_its_own_output_and_store() {

@@ -51,7 +51,7 @@ fn an_output_that_cannot_be_compared_is_not_replaced() {
         folder.0.put("protected.yaml", content);
 
         without_writing(&folder, || folder.protect_offline())
-            .expect(exit::USAGE, "Restore the one that Envoy runs with");
+            .expect(exit::USAGE, "Restore the file that Envoy runs with");
     }
 }
 

@@ -10,8 +10,7 @@ use testkit::{
 
 use super::{Folder, POSTGRES, REDIS};
 
-const UNAPPLIED: &str =
-    "has not applied the edits of idempotency.yaml, so this command goes by protected.yaml";
+const UNAPPLIED: &str = "has not applied your edits to idempotency.yaml yet, so this command ignores them and uses protected.yaml";
 
 #[test]
 fn operator_commands_ask_to_run_protect_first() {
@@ -109,7 +108,7 @@ fn assert_an_edited_bootstrap_gets_a_warning_but_a_comment_does_not(store: &str,
     folder.edit("envoy.yaml", "num_retries: 2", "num_retries: 3");
     folder
         .run("list")
-        .expect(0, "has not applied the edits of envoy.yaml");
+        .expect(0, "has not applied your edits to envoy.yaml");
 }
 
 #[test]

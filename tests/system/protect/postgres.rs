@@ -50,7 +50,7 @@ async fn after_a_refused_edit_a_restarted_store_service_has_the_same_records() {
     assert!(
         store_service
             .log_text()
-            .contains("has not applied the edits")
+            .contains("has not applied your edits")
     );
     let is_back = async || ask(&envoy, Protocol::Http1, &payment).await.status != 503;
     eventually("Envoy reaches the store service", is_back).await;
@@ -106,9 +106,10 @@ async fn the_first_run_after_envoy_snippet_refuses_a_store_that_was_never_served
     folder
         .0
         .put("idempotency.yaml", &format!("{section}{settings}"));
-    folder
-        .run("serve-store")
-        .expect(exit::USAGE, "doesn't name the store");
+    folder.run("serve-store").expect(
+        exit::USAGE,
+        "doesn't say which store the store service uses",
+    );
     without_writing(&folder, || folder.run("protect"))
         .expect(exit::FINDINGS, "envoy.store has no records");
     folder

@@ -60,13 +60,13 @@ fn the_run_that_enforces_says_what_becomes_of_the_routers_retries() {
     folder.edit("idempotency.yaml", "mode: enforce", "mode: shadow");
     folder
         .protect_offline()
-        .expect(0, "it retries every request as before");
+        .expect(0, "the router retries every request as before");
 
     folder.edit("idempotency.yaml", "mode: shadow", "mode: enforce");
 
     folder
         .protect_offline()
-        .expect(0, "only if it has not reached the service");
+        .expect(0, "only if the request has not reached the service");
 }
 
 const KEYS_PER_SECOND: u64 = 10;
@@ -84,7 +84,7 @@ fn protect_prints_the_rate_that_redis_sustains() {
     redis.edit("idempotency.yaml", "rules:", &quota);
     redis.protect_offline().expect(
         0,
-        "sustains 10.0 new keys per second with responses of 1 KiB (store.redis.max_bytes)",
+        "sustains 10.0 new keys per second with responses of 1 KiB (limited by store.redis.max_bytes)",
     );
 }
 
@@ -94,7 +94,7 @@ fn protect_prints_the_rate_that_postgres_sustains() {
     let postgres = Folder::new(&[POSTGRES, &format!("store_limit: {}", 3 * BYTES)]);
     postgres.protect_offline().expect(
         0,
-        "sustains 10.0 new keys per second with responses of 1 KiB (envoy.store_limit)",
+        "sustains 10.0 new keys per second with responses of 1 KiB (limited by envoy.store_limit)",
     );
 }
 

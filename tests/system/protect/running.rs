@@ -11,7 +11,7 @@ use testkit::{
 use super::{Folder, REDIS, SHOP, without_writing};
 
 const SETTINGS: &str = "idempotency.yaml";
-const ONLY_THE_OUTPUT: &str = "compared only with protected.yaml, which must be the deployed one";
+const ONLY_THE_OUTPUT: &str = "compared only with the previous protected.yaml";
 
 /// A folder whose output is deployed, and a payment that has run there.
 struct Deployment {
@@ -160,7 +160,7 @@ async fn a_store_service_that_still_serves_the_trial_database_keeps_the_rule_fro
 
     folder.edit(SETTINGS, "mode: shadow", "mode: enforce");
     let refused = without_writing(&folder, || folder.run("protect"))
-        .expect(exit::FINDINGS, "serves another store than envoy.store")
+        .expect(exit::FINDINGS, "serves a different store than envoy.store")
         .expect(exit::FINDINGS, "restart `serve-store`");
     assert!(!refused.err.contains(&trial), "{refused:?}");
 

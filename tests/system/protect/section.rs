@@ -28,7 +28,7 @@ fn a_wrong_setting_gets_its_line_and_a_remedy() {
         (&["store: redis://127.0.0.1:1/2"], "can only use database 0"),
         (&[REDIS, "store_limit: 1GiB"], "envoy.store_limit: not for Redis"),
         (&[REDIS, "redis_ca: ca.pem"], "envoy.redis_ca: only with a rediss:// store"),
-        (&[REDIS, "redis_user: shop"], "name its file as envoy.store_password_file"),
+        (&[REDIS, "redis_user: shop"], "specify that file as envoy.store_password_file"),
         (&[REDIS, "sentinel: main"], "add `store_service: 127.0.0.1:9000`"),
         (&[POSTGRES, "cluster: true"], "envoy.cluster: not for PostgreSQL"),
         (&[POSTGRES, "store_service: 0.0.0.0:9000"], "seen_by_envoy.address"),

@@ -44,7 +44,9 @@ fn protect_logs_in_with_only_the_credentials_that_envoy_has() {
 
     folder.0.put("password", "s3cret");
     // `protect` prints the `maxmemory` of Redis, which it can only read after a login.
-    folder.run("protect").expect(0, "(maxmemory of Redis)");
+    folder
+        .run("protect")
+        .expect(0, "(limited by maxmemory of Redis)");
     assert!(!folder.text("protected.yaml").contains("s3cret"));
 }
 
@@ -56,7 +58,7 @@ fn assert_the_password_variable_is_ignored(folder: &Folder) {
         .run()
         .expect(
             exit::UNREACHABLE,
-            "name its file as envoy.store_password_file",
+            "specify that file as envoy.store_password_file",
         );
 }
 

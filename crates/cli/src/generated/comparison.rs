@@ -13,8 +13,8 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, error_line};
 use crate::run_file::RunLoader;
 
-pub const NOT_WRITTEN: &str =
-    "nothing is written. Once you have taken the safe way, pass the code in brackets to --allow";
+pub const NOT_WRITTEN: &str = "nothing was written. First make the change safely, as each error advises. Then run \
+    this command again with --allow CODE, where CODE is the code in square brackets";
 
 /// What a generated file is compared with.
 #[derive(Clone, Copy)]
@@ -245,9 +245,9 @@ fn not_compared(error: &InputError) -> Finding {
         Code::NotCompared,
         ("", Span::NONE),
         format!(
-            "the old file is not compared, so retries of earlier requests may run again: {error}"
+            "the new file is not compared with the old one, so retries of earlier requests may run again: {error}"
         ),
-        "give --against the configuration that is running".to_owned(),
+        "pass the configuration that is running now to --against".to_owned(),
     )
 }
 

@@ -65,7 +65,7 @@ pub fn describe_password_flaw(file: &Path) -> Option<String> {
     let flaw = password_flaw(&password, Some(file))?;
 
     Some(format!(
-        "{flaw}, and Envoy sends it to Redis as it is. Unless that is the password, correct the file"
+        "{flaw}, and Envoy sends it to Redis as it is. Correct the file, unless that really is the password"
     ))
 }
 
@@ -79,7 +79,8 @@ pub fn describe_line_break(file: &Path) -> Option<String> {
     let name = file.to_string_lossy();
     let quoted = shlex::try_quote(&name).unwrap_or(name.clone());
     Some(format!(
-        "{name} ends with a line break, which Envoy sends as a part of the password, so Redis will refuse it: \
-         run `password=$(tr -d '\\r\\n' < {quoted}) && printf %s \"$password\" > {quoted}`"
+        "{name} ends with a line break. Envoy sends the line break as part of the password, so Redis will refuse the \
+         login. To remove the line break, run `password=$(tr -d '\\r\\n' < {quoted}) && printf %s \"$password\" > \
+         {quoted}`"
     ))
 }

@@ -43,7 +43,7 @@ impl LastOutput {
             // A file that can't be parsed has its own error.
             settings.plugin(None)?;
             return Err(Failure::usage(format!(
-                "{missing} is missing, and {} has no section `envoy` that would tell it",
+                "{missing} is missing, and {} has no section `envoy` to take it from",
                 settings.name
             )));
         };
@@ -136,7 +136,7 @@ impl LastOutput {
         }
 
         Some(format!(
-            "`idempotency protect` has not applied the edits of {}, so this command goes by {}",
+            "`idempotency protect` has not applied your edits to {} yet, so this command ignores them and uses {}",
             self.edited.join(" and "),
             self.path.display()
         ))
@@ -147,13 +147,14 @@ impl LastOutput {
         let name = self.path.display();
         let address = self.admin_address.as_ref().ok_or_else(|| {
             Failure::usage(format!(
-                "{name} has no admin interface: add `admin: 127.0.0.1:9901` under `envoy`, run `idempotency protect`, and restart Envoy"
+                "{name} has no admin interface. To get one, add `admin: 127.0.0.1:9901` under `envoy`, run \
+                 `idempotency protect`, and restart Envoy"
             ))
         })?;
 
         admin_url(address, &self.folder).ok_or_else(|| {
             Failure::usage(format!(
-                "the admin interface of {name} has no fixed address: give its URL"
+                "the admin interface of {name} has no fixed address, so pass its URL to this command"
             ))
         })
     }
@@ -173,7 +174,7 @@ fn locate(settings: &File, named: Option<PathBuf>) -> Result<Option<PathBuf>, Fa
 
     match named {
         Some(path) => Err(Failure::usage(format!(
-            "{} is missing or empty, and this command goes by what Envoy loads: run `idempotency protect` first",
+            "{} is missing or empty. This command reads the file that Envoy loads, so run `idempotency protect` first",
             path.display()
         ))),
         None => Ok(None),

@@ -49,7 +49,8 @@ impl Notes {
         let settings = notes.get(SETTINGS).unwrap_or(&Node::NULL);
         let store = StoreSettings::from_output(settings).map_err(|error| {
             Failure::usage(format!(
-                "{}: its notes on the store can't be read: {}. Use the version of this command that wrote it",
+                "{}: the store settings that `protect` saved in this file can't be read: {}. Use the version of \
+                 `idempotency` that wrote the file",
                 file.name, error.0
             ))
         })?;

@@ -41,9 +41,9 @@ impl SharedOutput {
         let owner = self.owner.display();
 
         format!(
-            "{settings} names the output {output}, but `protect` wrote that from {owner}, so it has the rules and the store of \
-             {owner}\n  -> give {settings} another envoy.output, and run `idempotency protect {settings}`. If {settings} replaces \
-             {owner}, remove {owner} instead"
+            "{settings} has {output} as its output, but `protect` wrote that file from {owner}. So {output} has the \
+             rules and the store of {owner}\n  -> set another envoy.output in {settings}, and run `idempotency \
+             protect {settings}`. If {settings} replaces {owner}, remove {owner} instead"
         )
     }
 

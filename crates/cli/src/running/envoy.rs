@@ -20,9 +20,9 @@ impl RunningEnvoy {
     /// Reads its `/config_dump`. The error is a clause that says why that failed.
     pub fn ask(address: &str) -> Result<Self, String> {
         let admin = Admin::at(&Address::parse(address)?)?;
-        let text = admin
-            .config_dump()
-            .map_err(|why| format!("no Envoy shows its configuration at {address} ({why})"))?;
+        let text = admin.config_dump().map_err(|why| {
+            format!("Envoy's configuration can't be fetched from {address} ({why})")
+        })?;
 
         let dump = File {
             name: "the running Envoy".to_owned(),

@@ -38,7 +38,7 @@ impl<'c> HeaderList<'c> {
             field: "allow_headers",
             header: "access-control-allow-headers",
             verb: "allow",
-            purpose: "send a key",
+            purpose: "send an idempotency key",
             needed: key_headers.collect(),
         }
     }
@@ -58,7 +58,7 @@ impl<'c> HeaderList<'c> {
             field: "expose_headers",
             header: "access-control-expose-headers",
             verb: "expose",
-            purpose: "read the filter's answers",
+            purpose: "read the filter's response headers",
             needed: answer_headers.collect(),
         }
     }

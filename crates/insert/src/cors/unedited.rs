@@ -44,7 +44,8 @@ pub fn warn_of_unedited(
 
     for list in [HeaderList::allowed(config), HeaderList::exposed(config)] {
         for (line, missing) in gaps(&chain.manager, &list, cors_filter.is_some()) {
-            let cause = "CORS is set here by a fixed header or a script, which is not changed";
+            let cause =
+                "CORS is set here by a fixed header or a script, which this command doesn't change";
             let gap = warning(line, cause, &list, &missing, list.header);
             warnings.add(Harm::Failures, [gap]);
         }
@@ -52,7 +53,7 @@ pub fn warn_of_unedited(
         // The lines of another file are not those of the bootstrap, so its warnings point to where
         // it is named.
         let line = manager.route_source_span().line;
-        let cause = "the CORS of these routes is set elsewhere, and is not changed";
+        let cause = "CORS for these routes is set outside this listener, where this command doesn't change it";
         if let Some(table) = &other_table {
             for (_, missing) in gaps(&table.node, &list, cors_filter.is_some()) {
                 let gap = warning(line, cause, &list, &missing, list.header);

@@ -76,8 +76,8 @@ fn raise(cluster: &NodeAtPath, root: &mut Part, notices: &mut Notices) -> Result
     field_or_empty(part, BREAKERS)?.push("thresholds", Part::parse(THRESHOLD)?);
 
     let message = format!(
-        "{} gets a circuit breaker for priority HIGH, so that detached requests don't take the \
-         connections of others",
+        "{} gets a circuit breaker for priority HIGH, which detached requests use. They keep running if their client \
+         disconnects, and could otherwise use up the connections that other requests need",
         cluster.name()
     );
     notices
@@ -102,9 +102,9 @@ fn warn_of_default_breakers(cluster: &NodeAtPath, notices: &mut Notices) {
     let warning = Diagnostic {
         line: is_in_bootstrap(&cluster.path).then_some(cluster.node.line),
         message: format!(
-            "{} has Envoy's default circuit breakers: one caller's detached requests can fill \
-             them, so that all others wait or fail\n  -> if it gets detached requests, raise \
-             max_connections and max_requests in its {BREAKERS}",
+            "{} has Envoy's default circuit breakers. Detached requests keep running if their client disconnects, so \
+             one caller can reach these limits, and all other requests then wait or fail\n  -> if this cluster gets \
+             detached requests, raise max_connections and max_requests in its {BREAKERS}",
             cluster.name()
         ),
     };

@@ -49,8 +49,8 @@ pub fn count_only_clients(
     let limit = value.integer().filter(fits_monitor);
     let Some(limit) = limit.filter(|_| runtime::is_static(manifest)) else {
         let message = format!(
-            "{KEY} counts each detached request as a connection, also after its client has left, \
-             so fewer clients fit\n  -> set the limit with {MONITOR} in overload_manager"
+            "{KEY} counts each detached request as a connection, even after its client has disconnected, so fewer \
+             clients can connect\n  -> set the limit with {MONITOR} in overload_manager instead"
         );
         let warning = Diagnostic::at(value.line, message);
         notices.warnings.add(Harm::Failures, [warning]);
@@ -64,8 +64,8 @@ pub fn count_only_clients(
     field_or_empty(root, "overload_manager")?.push("resource_monitors", monitor);
 
     let message = format!(
-        "a resource monitor takes over the limit of {limit} connections, since {KEY} would count \
-         detached requests too"
+        "a resource monitor now enforces your limit of {limit} connections, because {KEY} would also count each \
+         detached request as a connection"
     );
     notices.changes.push(Diagnostic::at(value.line, message));
     Ok(())

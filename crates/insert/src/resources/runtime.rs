@@ -17,7 +17,8 @@ const STATIC_LAYER: &str = "static_layer";
 const BREAKER_LIMITS: [&str; 4] = ["connections", "pending_requests", "requests", "retries"];
 const ADMIN_LAYER: &str = "{ name: admin, admin_layer: {} }";
 const KEY: &str = "redis.drain_close_enabled";
-const HARM: &str = "a draining Envoy closes the filter's link to Redis, and some requests get 503";
+const HARM: &str =
+    "while Envoy drains, it closes the filter's connection to Redis, so some requests get 503";
 
 /// Adds a runtime layer with the key. It only warns if the user has given the key another value,
 /// or has a `redis_proxy`, which the key would change too.
@@ -45,8 +46,8 @@ pub fn keep_link_open(
         let warning = Diagnostic {
             line: is_in_bootstrap(&listener.path).then_some(listener.node.line),
             message: format!(
-                "{HARM}\n  -> set `{KEY}: 0` in a static_layer of {RUNTIME}. A drain then also leaves \
-                 the connections of your own redis_proxy open"
+                "{HARM}\n  -> set `{KEY}: 0` in a static_layer of {RUNTIME}. A drain will then also leave the \
+                 connections of your own redis_proxy open"
             ),
         };
         notices.warnings.add(Harm::Failures, [warning]);
@@ -55,7 +56,8 @@ pub fn keep_link_open(
 
     add_layer(root)?;
     notices.changes.push(Diagnostic::general(format!(
-        "{RUNTIME} sets {KEY} to 0, so that no redis_proxy closes its connections while Envoy drains"
+        "{RUNTIME} sets {KEY} to 0, so that the filter can still reach Redis while Envoy drains. The setting keeps the \
+         connections of every redis_proxy open"
     )));
     Ok(())
 }

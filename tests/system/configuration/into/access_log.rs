@@ -171,7 +171,7 @@ async fn a_format_that_needs_the_clients_connection_keeps_both_lines() {
     let source = edit(&shop("logging.yaml"), "%RESPONSE_FLAGS%", "%PROTOCOL%");
     let protected = protect(&source);
     protected.assert_says(TWO_LINES);
-    protected.assert_says("may lack %PROTOCOL%");
+    protected.assert_says("this log needs %PROTOCOL%");
 
     let service = FakeService::start().await;
     let envoy = protected.start(&service).await;

@@ -184,7 +184,7 @@ async fn a_later_filter_cannot_use_the_exception_for_refused_streams() {
     shop["static_resources"]["clusters"][0]["http2_protocol_options"] = json!({});
     move_cluster(&mut shop, "shop", service.addr());
     let inserted = insert(INLINE_RULE, &shop.to_string(), &[])
-        .expect(0, "pass the retry of a refused HTTP/2 stream");
+        .expect(0, "the router can still retry an HTTP/2 stream");
 
     let script = "function envoy_on_request(handle) handle:headers():replace('x-envoy-retry-on', 'reset') end";
     let asking = json!({"name": "asking", "typed_config": {

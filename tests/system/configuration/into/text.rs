@@ -105,7 +105,7 @@ fn a_route_is_split_only_where_the_guard_is_not_certain_and_the_message_says_why
         let ended = insert(rules, &shop, &[]).expect(0, "");
 
         let parts = [
-            "the route is split: its PATCH and POST".to_owned(),
+            "the route is split in two, so that its PATCH and POST".to_owned(),
             format!("these retries, because {reason}"),
             format!("(compare line {line} of envoy.yaml)"),
         ];
@@ -204,11 +204,11 @@ fn each_change_is_listed_with_its_line_in_the_source() {
     // A text on the shop's line that a change concerns, and what the list of changes says.
     #[rustfmt::skip]
     let rows = [
-        ("32768", "per_connection_buffer_limit_bytes is 2097152, not 32768"),
-        ("10s", "stream_idle_timeout is 130s, not 10s"),
-        ("local_reply_config", "local_reply_config has a first mapper"),
+        ("32768", "per_connection_buffer_limit_bytes is raised to 2097152 from 32768"),
+        ("10s", "stream_idle_timeout is raised to 130s from 10s"),
+        ("local_reply_config", "local_reply_config has a new first mapper"),
         (ROUTER, "the router retries a request of an enforced rule only if"),
-        ("- match: { prefix: / }", "a detached request has execute_timeout (2m) in place of the route's timeout (15s)"),
+        ("- match: { prefix: / }", "a detached request keeps running if its client disconnects. Its time limit is the rule's execute_timeout (2m), which replaces the route's timeout (15s)"),
         ("allow_headers", "CORS also allows the header idempotency-key"),
         ("login:", "the provider login has payload_in_metadata: jwt"),
     ];
@@ -458,7 +458,7 @@ fn assert_the_transcoder_moves_to_the_execution_listener() {
 
     // The transcoder changes the path, so each of the three routes can get the call, and a warning.
     assert_eq!(
-        ended.err.matches("also those that no rule covers").count(),
+        ended.err.matches("includes requests that no rule").count(),
         3,
         "{}",
         ended.err
@@ -499,7 +499,7 @@ fn what_would_lose_its_meaning_runs_inline_or_is_refused_with_its_line_and_a_rem
     let rows = [
         (cluster(retries), "retry_on: reset", "allow only retry_on"),
         (edit(SHOP, "stream_idle_timeout: 10s", upgrade), "websocket", "remove filters"),
-        (edit(SHOP, "issuer: issuer", "payload_in_metadata: own"), "payload_in_metadata", "set metadata_key: own"),
+        (edit(SHOP, "issuer: issuer", "payload_in_metadata: own"), "payload_in_metadata", "Set metadata_key: own"),
         (edit(SHOP, "providers:", "providers:\n                other: { issuer: other }"), "other:", "jwt_claim: iss"),
         (edit(SHOP, "  - name: shop\n    load", "  - name: idempotency-execute\n    load"), "idempotency-execute", "rename yours"),
     ];

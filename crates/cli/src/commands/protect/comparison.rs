@@ -51,7 +51,7 @@ fn name_envoy(finding: &mut Finding, envoy: &RunningEnvoy) {
     );
 
     if finding.code == Code::ChangedStore {
-        finding.message += ". That may be another environment's Envoy: if so, pass --offline";
+        finding.message += ". If that is another environment's Envoy, pass --offline";
     }
 }
 
@@ -63,26 +63,27 @@ pub fn check_unnamed_store(
     was_served: Option<bool>,
     allow: &[String],
 ) {
-    let unnamed = format!("{last_output} doesn't name the store behind the store service");
+    let unnamed = format!("{last_output} doesn't say which store the store service uses");
 
     let (doubt, advice) = match was_served {
         Some(true) => {
             return comparison.note(format!(
-                "{unnamed}, so make sure that envoy.store is the one that it serves. From now on, a change is compared"
+                "{unnamed}, so make sure that envoy.store is that store. From now on, `protect` notices if the store \
+                 changes"
             ));
         }
         Some(false) => (
             "envoy.store has no records",
-            "give envoy.store the URL with which `serve-store` runs",
+            "set envoy.store to the URL that `serve-store` runs with",
         ),
         None => (
-            "envoy.store was not asked for its records",
+            "`protect` has not checked whether envoy.store has records",
             "run this once without --offline",
         ),
     };
 
     let message = format!(
-        "{unnamed}, and {doubt}. If it is another store, retries of earlier requests would run again"
+        "{unnamed}, and {doubt}. If envoy.store is a different store, retries of earlier requests would run again"
     );
     comparison.add_unless_allowed(error(Code::ChangedStore, message, advice.to_owned()), allow);
 }
@@ -95,9 +96,12 @@ fn output_under_another_name(files: &Files) -> Option<Finding> {
     Some(error(
         Code::NotCompared,
         format!(
-            "{output} is missing, but {earlier} was generated from the same settings, so this is no first run"
+            "{output} is missing, but this is not a first run, because {earlier} was generated from the same settings"
         ),
-        format!("rename {earlier} to {output}, or name it as envoy.output, so that it is compared"),
+        format!(
+            "rename {earlier} to {output}, or set envoy.output to {earlier}, so that `protect` can check for unsafe \
+             changes"
+        ),
     ))
 }
 

@@ -14,7 +14,7 @@ use crate::generated::comparison::Comparison;
 use crate::running::envoy::{RunningEnvoy, admin_url};
 use crate::running::store_service::{ask_for_digest, store_digest};
 
-const OFFLINE: &str = "--offline is given";
+const OFFLINE: &str = "you passed --offline";
 const NO_ADMIN: &str = "Envoy has no admin interface with a fixed address";
 
 /// What answers at the folder's addresses. Each error is a clause that says why nothing is known.
@@ -102,13 +102,14 @@ impl Deployed {
         }
 
         let message = format!(
-            "the store service at {} serves another store than envoy.store. After its next restart, it would lack the records \
-             that Envoy writes until then, and retries of those requests would run again",
+            "the store service at {} serves a different store than envoy.store. When the store service next restarts, \
+             it switches to envoy.store, which won't have the records that Envoy has written until then. Retries of \
+             those requests would run again",
             service.address
         );
-        let advice = "if no Envoy enforces a rule yet, restart `serve-store`, and run this command again. Otherwise the records \
-                      are in the store that it serves, so name that one as envoy.store, and pass --allow changed-store. If it is \
-                      another environment's service, pass --offline";
+        let advice = "if no Envoy enforces a rule yet, restart `serve-store`, and run this command again. Otherwise, \
+            your records are in the store that the store service uses now, so set envoy.store to that store, and pass \
+            --allow changed-store. If this store service belongs to another environment, pass --offline";
         comparison.add_unless_allowed(error(Code::ChangedStore, message, advice.to_owned()), allow);
     }
 
@@ -123,13 +124,15 @@ impl Deployed {
 
         match (&self.envoy, service_gap) {
             _ if is_first_run && self.protected_envoy().is_none() => Some(format!(
-                "{output} is missing or empty, so this is a first run, and nothing is compared"
+                "{output} is missing or empty, so this is a first run, and there is no earlier configuration to \
+                 compare with"
             )),
             (Err(why), _) => Some(format!(
-                "{why}, so the result is compared only with {output}, which must be the deployed one"
+                "{why}, so the new configuration is compared only with the previous {output}. If that file is not the \
+                 one that is deployed, an unsafe change can go unnoticed"
             )),
             (Ok(_), Some(why)) => Some(format!(
-                "{why}, so make sure that it serves envoy.store when Envoy uses it"
+                "{why}. Before Envoy uses the store service, make sure that it serves the store in envoy.store"
             )),
             (Ok(_), None) => None,
         }

@@ -44,7 +44,7 @@ impl Files {
 
         let bootstrap = File::read(&section.path(&section.file)).map_err(|InputError(why)| {
             Failure::usage(format!(
-                "envoy.file: {why}: name the file with which your Envoy starts"
+                "envoy.file: {why}. Specify the file that your Envoy starts with"
             ))
         })?;
         let output = section.path(&section.output);
@@ -112,14 +112,15 @@ impl Last {
 
         let unusable = |InputError(why)| {
             Failure::usage(format!(
-                "envoy.output: {why}\n  -> `protect` replaces only a file with the filter, and compares with it. Restore the \
-                 one that Envoy runs with, or name another output"
+                "envoy.output: {why}\n  -> `protect` checks for unsafe changes by comparing with this file, so it only \
+                 replaces an Envoy configuration that has the filter. Restore the file that Envoy runs with, or set \
+                 envoy.output to another file"
             ))
         };
         let file = File::read(path).map_err(unusable)?;
         let plugin = file.plugin(None).map_err(unusable)?;
         if plugin.is_bare {
-            let why = format!("{} is no file of Envoy", file.name);
+            let why = format!("{} is not an Envoy configuration", file.name);
             return Err(unusable(InputError(why)));
         }
         let config = Loaded::new(&file, &plugin).map_err(unusable)?.config;
@@ -152,7 +153,7 @@ fn has_module(path: &Path, bootstrap: &File) -> Result<bool, Failure> {
     let is_named_by_user = String::from_utf8_lossy(&bootstrap.bytes).contains(&*name);
     if is_named_by_user && !String::from_utf8_lossy(&content).contains("idempotency") {
         return Err(Failure::usage(format!(
-            "envoy.module: it would replace {}, which {} needs: name another file",
+            "envoy.module: it would replace {}, which {} needs. Choose another file name",
             path.display(),
             bootstrap.name
         )));
@@ -178,7 +179,7 @@ fn check_destinations(settings: &Path, section: &EnvoySection) -> Result<(), Fai
 
         if let Some(other) = taken.iter().find(|other| is_taken(other)) {
             return Err(Failure::usage(format!(
-                "envoy.{setting}: it would replace {}, which is still needed: name another file",
+                "envoy.{setting}: it would replace {}, which is still needed. Choose another file name",
                 other.display()
             )));
         }

@@ -30,27 +30,30 @@ use crate::output::Output;
 
 /// Add the filter to your own Envoy.
 ///
-/// Writes the Wasm module, and a copy of your Envoy's file with the filter, as the section `envoy`
-/// of idempotency.yaml says. `init --envoy` writes that section. Run it after each change, and then
-/// restart Envoy.
+/// Writes two files: the Wasm module, and a copy of your Envoy's configuration with the filter added.
+/// The settings come from the section `envoy` of idempotency.yaml, which `init --envoy` writes. Run
+/// this command again after each change to your files, and then restart Envoy.
 ///
-/// It compares the result with its last output, and with the running Envoy and store service if they
-/// answer. If a retry of an earlier request could run again, it writes neither file.
+/// Before it writes anything, it compares the new configuration with the one that it wrote last. It
+/// also compares with the running Envoy and the running store service, if they answer. If the change
+/// could let a retry of an earlier request run again, it writes neither file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: idempotency protect\n\n\
-    Exit code 0: written; 1: the change affects retries; 2: a file or a setting is wrong; 3: the store can't be used; \
-    4: a request could run twice with your Envoy's file.")]
+    Exit code 0: the files were written; 1: the change is unsafe for retries of earlier requests; 2: a file or a \
+    setting is wrong; 3: the store can't be used; 4: your Envoy's file can't be protected, for example because a \
+    request could run twice.")]
 pub struct Args {
-    /// The filter's settings, with the section `envoy` [default: idempotency.yaml].
+    /// The file with the filter's settings. It needs the section `envoy` [default: idempotency.yaml].
     file: Option<PathBuf>,
-    /// Accept the finding with this code, for this one run. May be repeated.
+    /// Accept a warning or an unsafe change, for this run only. CODE is the code that its message has
+    /// in square brackets. May be repeated.
     #[arg(long, value_name = "CODE")]
     allow: Vec<String>,
-    /// Print all differences from your Envoy's file, and not only the new ones.
+    /// Print all differences from your Envoy's file, including those that an earlier run printed.
     #[arg(long)]
     all_changes: bool,
-    /// Don't connect to the store, Envoy or the store service: in CI, during an outage, or if another
-    /// environment runs on this machine.
+    /// Don't connect to the store, Envoy or the store service. Use this in CI, during an outage, or
+    /// if another environment runs on this machine.
     #[arg(long)]
     offline: bool,
 }
@@ -119,11 +122,13 @@ fn no_section(settings: &ConfigFile) -> Failure {
 
     Failure::usage(if !settings.plugin.is_bare {
         format!(
-            "{name} is not the filter's settings: name idempotency.yaml, which `idempotency init --envoy FILE` writes"
+            "{name} doesn't contain the filter's settings. Specify idempotency.yaml, which `idempotency init --envoy \
+             FILE` writes"
         )
     } else if settings.run.is_some() {
         format!(
-            "{name} has the section `run`, so it is for `idempotency run`. For your own Envoy, write one with `idempotency init --envoy FILE`"
+            "{name} has the section `run`, so it is for `idempotency run`. To write the settings for your own Envoy, \
+             run `idempotency init --envoy FILE`"
         )
     } else {
         format!(

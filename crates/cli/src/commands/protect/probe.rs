@@ -18,20 +18,22 @@ use crate::generated::link::DEFAULT_CA;
 
 /// As long as the commands on records wait without `--timeout`.
 const TIMEOUT: Duration = Duration::from_secs(5);
-const REMEDY: &str = "correct envoy.store and its login, or start the store. If this machine can't use it, as in CI or \
-                      during an outage, pass --offline";
-const REPLICA: &str = "Redis has a replica, but Envoy can't wait until that has a record. After a failover, retries of the \
-    latest payments can run again\n  -> add envoy.store_service, and start `serve-store` with --min-replicas \
-    (docs/reference/redis.md#replicas). Or use PostgreSQL with a synchronous standby, or never promote the replica";
-const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until that has a record, retries of \
-    the latest payments can run again after a failover\n  -> make sure that `serve-store` runs with --min-replicas \
-    (docs/reference/redis.md#replicas), which `protect` can't see";
+const REMEDY: &str = "check envoy.store and its credentials, or start the store. If this machine can't use the store, \
+    for example in CI or during an outage, pass --offline";
+const REPLICA: &str = "Redis has a replica, but Envoy can't wait until a record has been replicated. After a failover, \
+    the latest records may be missing, so retries of those payments can run again\n  -> add envoy.store_service, and \
+    start `serve-store` with --min-replicas (docs/reference/redis.md#replicas). Alternatively, use PostgreSQL with a \
+    synchronous standby, or never promote the replica";
+const REPLICA_BEHIND_SERVICE: &str = "Redis has a replica. Unless the store service waits until each record has been \
+    replicated, retries of the latest payments can run again after a failover\n  -> make sure that `serve-store` runs \
+    with --min-replicas (docs/reference/redis.md#replicas). `protect` can't check that";
 
 /// The clients of the stores give advice for a command with flags.
 #[rustfmt::skip]
 const ADVICE_FOR_SETTINGS: [(&str, &str); 9] = [
     (LOGIN_ADVICE, "check envoy.store_password_file and envoy.redis_user"),
-    ("set REDIS_PASSWORD, or name a file with --redis-password-file", "name its file as envoy.store_password_file"),
+    ("set REDIS_PASSWORD, or name a file with --redis-password-file", "put the password into a file, and specify that \
+        file as envoy.store_password_file"),
     ("--redis or IDEMPOTENCY_REDIS_URL", "envoy.store"),
     ("--redis-ca, --redis-client-cert", "envoy.redis_ca"),
     ("--redis-ca", "envoy.redis_ca"),
@@ -83,7 +85,8 @@ impl<'a> Probe<'a> {
         if let Some(file) = &self.section.store.password_file {
             read_password(&self.section.path(file)).map_err(|error| {
                 Failure::usage(format!(
-                    "envoy.store_password_file: {error}\n  -> write the password into that file. If only other machines have it, pass --offline"
+                    "envoy.store_password_file: {error}\n  -> write the password into that file. If the file exists \
+                     only on other machines, pass --offline"
                 ))
             })?;
         }
@@ -191,7 +194,7 @@ fn ask_as_envoy(
     let redis = idempotency_runner::check_redis(login, config).map_err(with_remedy)?;
     if redis.is_cluster && !section.store.is_redis_cluster() {
         return Err(Failure::usage(
-            "envoy.store is a node of a Redis Cluster: add `cluster: true` beside it",
+            "envoy.store is a node of a Redis Cluster, so add `cluster: true` to the section `envoy`",
         ));
     }
     Ok(redis)

@@ -19,8 +19,8 @@ use crate::generated::insertion::{print_change, print_warnings};
 use crate::output::Output;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const NO_LIMIT: &str =
-    "the store has no limit, so one caller can fill its disk: set envoy.store_limit";
+const NO_LIMIT: &str = "the store has no size limit, so one caller can fill its disk. To prevent that, set \
+    envoy.store_limit";
 
 pub struct Report<'a> {
     pub section: &'a EnvoySection,
@@ -86,7 +86,8 @@ impl Report<'_> {
         }
         if shown.len() < all.len() {
             output.print_error(&format!(
-                "note: --all-changes also shows the differences from {} that an earlier run has reported ({})",
+                "note: differences from {} that an earlier run reported are not shown again ({} in all). To see them, \
+                 pass --all-changes",
                 self.files.bootstrap.name,
                 all.len() - shown.len()
             ));
@@ -109,8 +110,8 @@ impl Report<'_> {
 
         if self.replaces_module() && self.section.store.service.is_some() {
             messages.push(format!(
-                "the module is now of version {VERSION}, and an older store service may refuse its requests\n  -> upgrade and restart \
-                 every `serve-store` before you restart Envoy"
+                "the Wasm module is now version {VERSION}, and an older store service may refuse its requests\n  -> \
+                 upgrade and restart every `serve-store` before you restart Envoy"
             ));
         }
 

@@ -49,7 +49,8 @@ pub fn for_envoy(section: &EnvoySection, config: &Config) -> Result<Option<Store
     };
     if connection.user().is_some() && connection.password_file.is_none() {
         return Err(Failure::usage(
-            "the user of Redis needs a password: name its file as envoy.store_password_file",
+            "the Redis user needs a password. Put the password into a file, and specify that file as \
+             envoy.store_password_file",
         ));
     }
 

@@ -48,7 +48,7 @@
   remedy: move it right before the router.
   given: { filters: *limit_first, execution: "on_abandoned: retain" }
   then: { filters: *limit_last }
-  remains: [a client that times out]
+  remains: [if a client times out]
   is_inline: true
 
 # Ways around the filter

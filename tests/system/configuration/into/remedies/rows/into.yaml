@@ -6,7 +6,7 @@
   given: { flags: "", plugin: "store: { shared_data: {} }" }
   then: { flags: --redis 127.0.0.1:6379 }
 - says: the embedded store forgets
-  remedy: replace the store by store.redis.url, such as redis://10.0.0.1:6379. A detached rule then needs execute_cluster
+  remedy: replace the store with store.redis.url, such as redis://10.0.0.1:6379. A detached rule then needs execute_cluster
   given: { flags: --host native, plugin: "store: { shared_data: {} }" }
   then: { plugin: "store: { redis: { url: 'redis://127.0.0.1:6379' } }\nexecute_cluster: idempotency-execute" }
 - says: "[record-format]"
@@ -17,13 +17,13 @@
   remedy: remove header_prefix
   given: { root: "header_prefix: x-shop", action: "internal_redirect_policy: { redirect_response_codes: [303] }", execution: "on_abandoned: retain" }
   then: { root: "" }
-  remains: [a client that times out cancels its request]
+  remains: [Envoy cancels its request]
   is_inline: true
-- says: running when Envoy crashes runs again
+- says: if Envoy crashes while a request is running
   remedy: "set on_abandoned: retain"
   given: { rule: "on_abandoned: takeover" }
   then: { rule: "on_abandoned: retain" }
-- says: a client that times out cancels its request
+- says: Envoy cancels its request
   remedy: "set execution: detached"
   given: { execution: "on_abandoned: retain" }
   then: { rule: "execution: detached" }
@@ -59,14 +59,14 @@
     scope: "scope: [{ header: x-user }]"
     filters: "- { name: authz, typed_config: { '@type': $HTTP.ext_authz.v3.ExtAuthz, grpc_service: {}, decoder_header_mutation_rules: { disallow_system: true } } }"
   then: { table: "internal_only_headers: [x-user]" }
-- says: jwt_authn leaves the claims under own
-  remedy: "set metadata_key: own in that scope"
+- says: jwt_authn stores the claims under the metadata key own
+  remedy: "Set metadata_key: own in that scope"
   given:
     scope: *claim
     filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { payload_in_metadata: own } } } }"
   then: { scope: "scope: [{ jwt_claim: sub, metadata_key: own }]" }
-- says: header_in_metadata is jwt too
-  remedy: give the scope another metadata_key
+- says: header_in_metadata already uses the metadata key jwt
+  remedy: Give the rule's scope another metadata_key
   given:
     scope: *claim
     filters: "- { name: jwt, typed_config: { '@type': $HTTP.jwt_authn.v3.JwtAuthentication, providers: { login: { header_in_metadata: jwt } } } }"
@@ -84,11 +84,11 @@
   given: { action: "timeout: 600s" }
   then: { execution: &longer "execution: detached\nexecute_timeout: 601s" }
 - says: a detached request now fails after 2m
-  remedy: "give covered requests a route with timeout: 120s"
+  remedy: "give the rule's requests a route with timeout: 120s"
   given: { action: "timeout: 0s" }
   then: { routes: "- { match: { prefix: /payments }, route: { cluster: shop, timeout: 120s } }" }
 - says: a detached request now fails after 2m
-  remedy: raise execute_timeout, and give it that time
+  remedy: raise execute_timeout, and give that route the same timeout
   given: { action: "timeout: 0s\nmax_stream_duration: { max_stream_duration: 0s }" }
   then: { execution: *longer, action: "timeout: 601s" }
 - says: a detached request now fails after 2m
@@ -108,7 +108,7 @@
   given: { rules: &refunds "- { name: refunds, match: { path: { prefix: /refunds } }, scope: shared, execution: detached, execute_timeout: 1m }" }
   then: { execution: "execution: detached\nexecute_timeout: 1m" }
 - says: the route ends requests of rule payments after 1m
-  remedy: or let no route take the paths of both
+  remedy: or give the paths of each rule their own route
   given: { rules: *refunds }
   then: { match: "match: { prefix: /payments }", routes: "- { match: { prefix: /refunds }, route: { cluster: shop } }" }
 
@@ -119,7 +119,7 @@
   then: { action: "retry_policy: { retry_on: 5xx }" }
 
 # Listeners
-- says: it has several listeners for HTTP
+- says: this file has several listeners for HTTP
   remedy: choose with --listener
   given:
     listeners: &second |
@@ -157,17 +157,17 @@
   remedy: move them to static_resources and remove lds_config
   given: { root: "dynamic_resources: { lds_config: { ads: {} } }" }
   then: { root: "", listeners: *second, flags: *both }
-- says: routes from RDS, from scopes or from a matcher are not changed
+- says: routes from RDS, from scoped_routes or from a matcher are not changed
   remedy: list the routes in route_config
   given: { table: "vhds: { config_source: { ads: {} } }" }
   then: { table: "" }
 
 # Refusals
 - says: the last of these http_filters is not the router
-  remedy: add it
+  remedy: Add the router
   given: { router: "- { name: envoy.filters.http.cors }" }
   then: { filters: "- { name: envoy.filters.http.cors }", router: "- { name: envoy.filters.http.router }" }
-- says: must be in front of the transcoder
+- says: must come before the transcoder
   remedy: move the transcoder right before the router
   given: { filters: "- { name: envoy.filters.http.grpc_json_transcoder }\n- { name: envoy.filters.http.cors }" }
   then: { filters: "- { name: envoy.filters.http.cors }\n- { name: envoy.filters.http.grpc_json_transcoder }" }
@@ -176,7 +176,7 @@
   given: { router: "- { name: envoy.router }" }
   then: { router: &typed_router "- { name: envoy.filters.http.router, typed_config: { '@type': $HTTP.router.v3.Router } }" }
 - says: is configured by the v2 API
-  remedy: give it a typed_config of v3
+  remedy: Give it a typed_config of the v3 API
   given: { router: "- { name: envoy.filters.http.router, config: {} }" }
   then: { router: *typed_router }
 - says: the filter needs the name idempotency-execute
@@ -185,7 +185,7 @@
   then: { clusters: "- { name: executions, connect_timeout: 1s }" }
 
 # CORS
-- says: so a browser may be unable to send a key
+- says: so a browser may be unable to send an idempotency key
   remedy: add idempotency-key to access-control-allow-headers
   given: { host: "response_headers_to_add: [{ header: { key: access-control-allow-headers, value: authorization } }]" }
   then: { host: "response_headers_to_add: [{ header: { key: access-control-allow-headers, value: 'authorization,idempotency-key' } }]" }
