@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::rc::Rc;
 
 use idempotency::config::{Config, Mode, OnAbandoned, OnFailure, Rule};
 use idempotency_manifest::{InputError, Loaded};
@@ -170,23 +171,24 @@ pub fn warn_of_unused_vouches(inputs: Inputs<'_>, used: &[String]) -> Vec<Diagno
         .collect()
 }
 
-/// The rules of a group that release the key of a cancelled request.
-fn releasing_rules<'c>(group: &Group<'_>, config: &'c Config) -> Vec<&'c str> {
+fn rules_of<'c>(group: &Group<'_>, config: &'c Config) -> impl Iterator<Item = &'c Rule> {
     config
         .rules
         .iter()
         .filter(|rule| group.rules.contains(rule.name.as_str()))
+        .map(Rc::as_ref)
+}
+
+/// The rules of a group that release the key of a cancelled request.
+fn releasing_rules<'c>(group: &Group<'_>, config: &'c Config) -> Vec<&'c str> {
+    rules_of(group, config)
         .filter(|rule| rule.mode == Mode::Enforce && rule.on_unknown == OnFailure::Release)
         .map(|rule| rule.name.as_str())
         .collect()
 }
 
 fn waits_for_service(group: &Group<'_>, config: &Config) -> bool {
-    config
-        .rules
-        .iter()
-        .filter(|rule| group.rules.contains(rule.name.as_str()))
-        .any(|rule| !rule.wait_for_service.is_zero())
+    rules_of(group, config).any(|rule| !rule.wait_for_service.is_zero())
 }
 
 /// Names all causes, each with its places, and all that the user must do about them.
