@@ -48,13 +48,14 @@ async fn a_failed_restart_ends_the_pause() {
     for (arguments, status, message) in [
         ("-- sh -c 'exit 7'", 7, "failed with status 7"),
         ("--timeout 1 -- tail -f /dev/null", 124, "has not ended"),
-        (&never_ready, 1, "has not answered"),
-        (&never_ready, 1, "curl: (7)"),
         (&redirected, 1, "redirects with status 302"),
         ("-- no-such-program", 1, "no such command"),
     ] {
         site.assert_fails(arguments, status, message).await;
     }
+
+    let screen = site.assert_fails(&never_ready, 1, "has not answered").await;
+    assert!(screen.contains("curl: (7)"), "{screen}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -54,8 +54,9 @@ impl ProtectedShop {
         terminal
     }
 
-    /// The script must fail without a call of `systemctl`, and leave no pause behind.
-    pub async fn assert_fails(&mut self, arguments: &str, status: i32, message: &str) {
+    /// The script must fail without a call of `systemctl`, and leave no pause behind. Returns
+    /// its output.
+    pub async fn assert_fails(&mut self, arguments: &str, status: i32, message: &str) -> String {
         let mut terminal = self.call(arguments);
         let ended = terminal.finish(&mut self.shop).await;
 
@@ -65,6 +66,7 @@ impl ProtectedShop {
         assert!(!screen.contains("can't end the pause"), "{screen}");
         assert!(terminal.systemctl_calls.is_empty(), "{arguments}");
         assert!(!self.front.is_paused().await, "{arguments}");
+        screen
     }
 
     pub async fn assert_payments_pass(&self) {
