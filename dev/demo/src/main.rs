@@ -149,7 +149,8 @@ fn listener_at(upstream: &str) -> SocketAddr {
 
 /// Becomes `idempotency run`, unless that has to be stopped again.
 async fn in_front_of(upstream: &str) -> Running {
-    let (service, addresses) = (listener_at(upstream), addresses());
+    let service = listener_at(upstream);
+    let addresses = addresses();
     let mut command = command::in_front_of(&format!("http://{service}"), addresses);
     command.args(["--scope", "header:x-account-id", "--on-abandoned", "retain"]);
 
@@ -190,7 +191,8 @@ async fn natively_in_front_of(upstream: &str) -> Running {
 
 async fn on_one_envoy() -> Option<Running> {
     let service = Service::start();
-    let (file, upstream) = ("envoy/detached.yaml", service.fake_service().addr());
+    let file = "envoy/detached.yaml";
+    let upstream = service.fake_service().addr();
     let mut envoys = if native::is_asked_for(0) {
         Envoys::Own(vec![start_native(file, upstream).await])
     } else {
@@ -198,10 +200,8 @@ async fn on_one_envoy() -> Option<Running> {
     };
     let envoy = envoys.proxies().remove(0);
 
-    let (url, admin) = (
-        format!("http://{}", envoy.addr),
-        format!("http://{}", envoy.admin),
-    );
+    let url = format!("http://{}", envoy.addr);
+    let admin = format!("http://{}", envoy.admin);
     println!("Envoy             {url}  (admin: {admin})");
     println!("payments service  http://{upstream}");
     let settles = matches!(envoys, Envoys::OfTheCommand(_));
@@ -262,7 +262,8 @@ async fn on_redis() -> Option<Running> {
     let mut redis = Redis::start_with(&["--appendonly", "yes", "--appendfsync", "always"]).await;
 
     let start = async || {
-        let (service, redis) = ([service.fake_service().addr()], [redis.addr()]);
+        let service = [service.fake_service().addr()];
+        let redis = [redis.addr()];
         let mut bootstrap = shipped(
             "envoy/redis.yaml",
             &[("payments", &service), ("redis", &redis)],
@@ -319,7 +320,8 @@ async fn on_redis_cluster() -> Option<Running> {
 }
 
 async fn with_the_console() -> Option<Running> {
-    let (service, redis) = (Service::start(), Redis::start().await);
+    let service = Service::start();
+    let redis = Redis::start().await;
     let clusters = [
         ("payments", &[service.fake_service().addr()][..]),
         ("redis", &[redis.addr()]),
@@ -330,7 +332,8 @@ async fn with_the_console() -> Option<Running> {
             .await,
     ];
 
-    let (mut story, envoy) = (introduce(service, &envoys), Proxy::from(&envoys[0]));
+    let mut story = introduce(service, &envoys);
+    let envoy = Proxy::from(&envoys[0]);
     println!(
         "Redis             {}\nconfiguration     {}",
         redis.addr(),

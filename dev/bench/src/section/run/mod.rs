@@ -85,7 +85,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     let memory = Instance::start(bench, "memory", &command, &Rule::Default, &[], None)?;
     let instances: Vec<&Instance> = [&redis, &memory]
         .into_iter()
-        .chain(old.iter().map(|(it, _)| it))
+        .chain(old.iter().map(|(instance, _)| instance))
         .chain(&durable)
         .collect();
 
@@ -102,14 +102,14 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         Variant::first("redis_bare", plugin(compact("idem:"), rule)).at(upstream::PAYMENT),
     ];
     let own_redis = RedisServer::start();
-    let envoys = variants.each_ref().map(|it| {
+    let envoys = variants.each_ref().map(|variant| {
         Proxy::start(
             2,
             Around {
                 upstream: bench.upstream,
                 redis: &own_redis,
             },
-            std::slice::from_ref(it),
+            std::slice::from_ref(variant),
         )
     });
     let [plain, bare] = [0, 1].map(|at| Subject {
@@ -125,9 +125,10 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
         .try_for_each(|database| on("new", database).map(Instance::stop))?;
     let served = unserved
         .each_ref()
-        .map(|it| Served::start(&command, &it.address(), it.server()));
+        .map(|database| Served::start(&command, &database.address(), database.server()));
 
-    let (folder, server) = (Scratch::new(), Postgres::start());
+    let folder = Scratch::new();
+    let server = Postgres::start();
     let by_hand = [
         ByHand::sqlite(&folder.path().join("keys.db"))?,
         ByHand::postgres(&server.url())?,
@@ -190,7 +191,8 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     println!("  postgres: {}", bytes["postgres_parts"]);
     bytes["postgres_steady"] = steady::measure(bench, &command)?;
 
-    let (small, large) = (new_databases(), new_databases());
+    let small = new_databases();
+    let large = new_databases();
     let filled = |name, database, records| {
         on(name, database)?.stop();
         database.fill(records)?;
@@ -206,7 +208,7 @@ pub fn measure(bench: &Bench) -> Fallible<Value> {
     ];
 
     let pairs = few.iter().zip(&many).flat_map(|(few, many)| {
-        [few, many].map(|it| Contender::from_run(it, &[&few.subject.name]))
+        [few, many].map(|instance| Contender::from_run(instance, &[&few.subject.name]))
     });
     let growth = compare(pairs.collect(), bench.effort)?;
 
@@ -280,7 +282,10 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
     let mut order: Vec<usize> = (0..contenders.len()).collect();
 
     for round in 0..=effort.rounds {
-        let before: Vec<Spent> = contenders.iter().map(|it| (it.spent)()).collect();
+        let before: Vec<Spent> = contenders
+            .iter()
+            .map(|contender| (contender.spent)())
+            .collect();
         let mut counts = vec![0; order.len()];
         let end = Instant::now() + effort.time * u32::try_from(order.len())?;
         while Instant::now() < end {
@@ -303,7 +308,7 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
                 .iter()
                 .zip(before)
                 .zip(counts)
-                .map(|((it, before), count)| (it.spent)().each_since(before, count))
+                .map(|((contender, before), count)| (contender.spent)().each_since(before, count))
                 .collect(),
         );
     }
@@ -327,18 +332,18 @@ fn compare(mut contenders: Vec<Contender>, effort: Effort) -> Fallible<Value> {
             line += &format!("{time:>11.0}");
         }
 
-        for (other, it) in contenders
+        for (other, baseline) in contenders
             .iter()
             .enumerate()
-            .filter(|(_, it)| against.contains(&it.name))
+            .filter(|(_, contender)| against.contains(&contender.name))
         {
             line += "  ";
             for (part, word) in PARTS.into_iter().enumerate().skip(PARTS.len() - 3) {
                 let times = round(middle(&|round| round[at][part] / round[other][part]), 2);
-                row["times"][it.name][word] = json!(times);
+                row["times"][baseline.name][word] = json!(times);
                 line += &format!(" {times:.2}");
             }
-            line += &format!(" {}", it.name);
+            line += &format!(" {}", baseline.name);
         }
 
         println!("{line}");

@@ -38,7 +38,8 @@ fn is_payment(seen: &Seen) -> bool {
 
 impl Service {
     pub async fn start(verifier: Verifier) -> Self {
-        let (service, counter) = (FakeService::start().await, FakeService::start().await);
+        let service = FakeService::start().await;
+        let counter = FakeService::start().await;
         let counted = service.clone();
         let count = move |_, _| {
             std::future::ready(Reply::ok(format!(
