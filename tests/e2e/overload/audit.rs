@@ -13,8 +13,8 @@ use testkit::storm::history::{History, Rest, Scenario, millis};
 use testkit::*;
 
 use super::clients::{Clients, Connection, Outcome};
+use super::overload_testbed::OverloadTestbed;
 use super::service::{Payment, SMALL};
-use super::site::OverloadTestbed;
 
 /// Service must be normal this long after the load has ended and its backlog could have been sent.
 pub const RECOVERY: Duration = Duration::from_secs(5);

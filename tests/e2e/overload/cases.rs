@@ -11,8 +11,8 @@ use testkit::*;
 use super::audit::{Allowance, MIB, RECOVERY};
 use super::clients::{Connection, Flaw, Outcome};
 use super::light::LightCaller;
+use super::overload_testbed::{Execution::Inline, OverloadTestbed, compact};
 use super::service::{Payment, SMALL};
-use super::site::{Execution::Inline, OverloadTestbed, compact};
 use super::storage::Kind;
 
 /// A number of requests that would overflow the stack if one callback answered them all: Envoy

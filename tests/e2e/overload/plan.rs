@@ -12,8 +12,8 @@ use testkit::{Rng, Speed};
 
 use super::audit::MIB;
 use super::clients::Flaw;
+use super::overload_testbed::Execution;
 use super::service::{Payment, SMALL};
-use super::site::Execution;
 use super::storage::Kind;
 
 /// The number of requests in a burst.

@@ -16,8 +16,8 @@ use tokio::time::sleep_until;
 use super::audit::{Allowance, MIB, RECOVERY};
 use super::clients::{DRAIN_TIME, Flaw, Outcome};
 use super::light::LightCaller;
+use super::overload_testbed::{OverloadTestbed, compact, push, shipped_for_cluster};
 use super::plan::{BURST, Fault, Load, Round};
-use super::site::{OverloadTestbed, compact, push, shipped_for_cluster};
 use super::storage::Kind;
 
 /// What a request sends to Redis beside its response, generously.

@@ -8,9 +8,9 @@ use serde_json::json;
 use testkit::{PATIENCE, unique_key};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use crate::deployed_app::{Answer, DeployedApp};
 use crate::issuer::Issuer;
 use crate::nginx::Nginx;
-use crate::site::{Answer, DeployedApp};
 
 /// `caller` is the header that identifies a client.
 pub async fn serves_its_clients(site: &DeployedApp<'_>, caller: (&str, &str)) {

@@ -7,9 +7,9 @@ use testkit::{PATIENCE, Redis, poll_until, unique_key};
 
 use crate::application::Application;
 use crate::claims::{a_payment_runs_once_across_a_refresh, payment, serves_its_clients};
+use crate::deployed_app::{Answer, DeployedApp};
 use crate::issuer::Issuer;
 use crate::nginx::Nginx;
-use crate::site::{Answer, DeployedApp};
 
 /// The options of `init` that make room for the upload of 1.1 MB in `claims.rs`.
 const UPLOADS: [&str; 2] = ["--max-body", "2MiB"];

@@ -13,11 +13,11 @@
 mod application;
 mod claims;
 mod command;
+mod deployed_app;
 mod drain;
 mod frameworks;
 mod issuer;
 mod nginx;
 mod restart;
 mod sidecar;
-mod site;
 mod systemd;

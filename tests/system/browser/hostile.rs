@@ -9,7 +9,7 @@ use testkit::*;
 
 use crate::browser::Browser;
 use crate::looks;
-use crate::shop::{Failure, ShopBehindEnvoy, charge, page, record_page, redis_key};
+use crate::shop_behind_envoy::{Failure, ShopBehindEnvoy, charge, page, record_page, redis_key};
 
 /// Markup that breaks out of an attribute and a text area. It has no space, so it is a valid
 /// request id, and a line can't break in it.

@@ -6,7 +6,7 @@ use testkit::*;
 use crate::browser::Browser;
 use crate::hostile::{assert_inert, hostile};
 use crate::looks;
-use crate::shop::{Failure, ShopBehindEnvoy, charge, page};
+use crate::shop_behind_envoy::{Failure, ShopBehindEnvoy, charge, page};
 
 /// The checks share one browser and one Envoy, and look at the same three failed records.
 #[tokio::test(flavor = "multi_thread")]

@@ -17,4 +17,4 @@ mod labels;
 mod looks;
 mod overview;
 mod resolving;
-mod shop;
+mod shop_behind_envoy;

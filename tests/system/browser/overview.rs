@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 use crate::browser::Browser;
 use crate::looks;
-use crate::shop::{ShopBehindEnvoy, charge, redis_key};
+use crate::shop_behind_envoy::{ShopBehindEnvoy, charge, redis_key};
 
 /// A script for Redis that copies the record `KEYS[1]` to `ARGV[1]` new keys. A store key has 64
 /// hex digits, so the script extends the 40 of a SHA-1 by 24.

@@ -9,7 +9,7 @@ use testkit::*;
 
 use crate::browser::Browser;
 use crate::looks;
-use crate::shop::{Failure, ShopBehindEnvoy, TRACE_ID, charge, page, record_page};
+use crate::shop_behind_envoy::{Failure, ShopBehindEnvoy, TRACE_ID, charge, page, record_page};
 
 const RECEIPT: &str = "{\n  \"id\": \"pay_7\",\n  \"amount\": 4200\n}";
 

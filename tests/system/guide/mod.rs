@@ -1,7 +1,7 @@
 //! The example of docs/guides/partially-applied-handlers.md, which is in examples/payments/, behind `idempotency run --settle`.
 
+mod example_shop;
 mod moments;
 mod network;
 mod provider;
-mod shop;
 mod storm;

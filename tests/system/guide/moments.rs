@@ -14,9 +14,9 @@ use testkit::{
     Barrier, PATIENCE, Protocol, Request, Response, eventually, poll_until, refusal, send_once,
 };
 
+use super::example_shop::{ExampleShop, SECRET, is_final};
 use super::network::Point::{self, *};
 use super::provider::TOO_MUCH;
-use super::shop::{ExampleShop, SECRET, is_final};
 
 /// The instance that never crashes. Each crash has one of its own.
 const STEADY: usize = 0;

@@ -14,8 +14,8 @@ use testkit::{
 };
 use tokio::time::sleep;
 
+use super::example_shop::{ExampleShop, FINAL_WITHIN, is_final};
 use super::network::Point::{self, *};
-use super::shop::{ExampleShop, FINAL_WITHIN, is_final};
 
 const PAYMENTS: usize = 200;
 const AMOUNT: u32 = 100;

@@ -17,9 +17,9 @@
     reason = "a real process runs in real time"
 )]
 
+mod config_history;
 mod in_postgres;
 mod in_redis;
-mod note;
 mod service;
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -31,7 +31,7 @@ use idempotency_records::time::millis;
 use idempotency_sql_store::Location;
 use serde_json::Value;
 
-use self::note::{ConfigHistory, Instance, LEASE};
+use self::config_history::{ConfigHistory, Instance, LEASE};
 pub use self::service::Earlier;
 use self::service::{Service, digest};
 use crate::Setup;

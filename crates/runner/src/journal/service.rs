@@ -15,8 +15,8 @@ use idempotency_records::time::millis;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-pub use super::note::Service;
-use super::note::{ConfigHistory, HistoryEntry};
+pub use super::config_history::Service;
+use super::config_history::{ConfigHistory, HistoryEntry};
 use crate::change;
 use crate::options::Options;
 
@@ -160,7 +160,7 @@ fn file_digest(path: &Path) -> Option<String> {
 mod tests {
     use serde_json::json;
 
-    use super::super::note::{Instance, MAX_ENTRIES};
+    use super::super::config_history::{Instance, MAX_ENTRIES};
     use super::*;
 
     const MINUTE: u64 = 60_000;

@@ -7,7 +7,7 @@
 //! `x-tail` (twice) and `x-tail-bin`.
 
 mod driver;
-mod site;
+mod grpc_testbed;
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use testkit::{all_at_once, eventually, files};
 
 use self::driver::{Call, Driver, Library, Outcome, message};
-use self::site::GrpcTestbed;
+use self::grpc_testbed::GrpcTestbed;
 
 /// The scenarios share one Envoy and one service. Each library runs all of them at each listener.
 #[tokio::test(flavor = "multi_thread")]

@@ -5,8 +5,8 @@ use testkit::cli::run_in;
 use testkit::{Request, eventually};
 
 use crate::restart::front::{Front, pausable_file, payment};
+use crate::restart::protected_shop::{ProtectedShop, start_held_request};
 use crate::restart::shop::{Server, Shop};
-use crate::restart::site::{ProtectedShop, start_held_request};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn behind_run_other_requests_pass() {

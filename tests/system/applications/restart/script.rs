@@ -10,8 +10,8 @@ use testkit::{FakeService, Port, Reply, Request, eventually, unique_key};
 use crate::command::replaced;
 use crate::restart::front::{Front, guides_file, pausable_file, payment, shop_cluster};
 use crate::restart::page;
+use crate::restart::protected_shop::{ProtectedShop, start_held_request};
 use crate::restart::shop::{Server, Shop};
-use crate::restart::site::{ProtectedShop, start_held_request};
 use crate::restart::terminal::Terminal;
 
 const RESTART: &str = "-- systemctl restart shop";

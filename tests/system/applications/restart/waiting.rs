@@ -7,8 +7,8 @@ use testkit::merge::parse_yaml;
 
 use crate::restart::load::{Load, Tally};
 use crate::restart::page;
+use crate::restart::protected_shop::ProtectedShop;
 use crate::restart::remedies::restart_repeatedly;
-use crate::restart::site::ProtectedShop;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_fail_no_order() {

@@ -3,7 +3,7 @@
 use testkit::cli::run;
 use testkit::{Postgres, new_payment};
 
-use super::shop::PaymentsFixture;
+use super::payments_fixture::PaymentsFixture;
 
 /// The server's processes whose commit waits for the standby.
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";

@@ -4,7 +4,7 @@ use testkit::cli::{Running, url};
 use testkit::postgres::PgBouncer;
 use testkit::{Client, FakeService, Postgres, Protocol, Reply, Rng, all_at_once, new_payment};
 
-use super::shop::PaymentsFixture;
+use super::payments_fixture::PaymentsFixture;
 
 /// Functions that stand before the server's own in the search path, and add `fake.jump` to its time.
 const FAKE_CLOCK: &str = "CREATE SCHEMA fake;

@@ -2,8 +2,8 @@
 
 mod failover;
 mod faults;
+mod payments_fixture;
 mod psql;
 mod race;
 mod restore;
-mod shop;
 mod start;

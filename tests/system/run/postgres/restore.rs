@@ -10,7 +10,7 @@ use testkit::postgres::program;
 use testkit::scratch::Scratch;
 use testkit::{FakeService, Postgres, eventually, process};
 
-use super::shop::PaymentsFixture;
+use super::payments_fixture::PaymentsFixture;
 use crate::run::key_age::{Payment, start};
 
 /// The command `name` as docs/deploy/sql.md shows it, with this server and this backup file.
