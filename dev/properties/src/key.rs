@@ -1,6 +1,6 @@
 //! Compares key parsing with an RFC 9651 parser, and checks that refusals do not leak the key.
 
-use idempotency::config::{KeyFormat, KeyPolicy, KeySyntax};
+use idempotency::config::{KeyFormat, KeyPolicy, KeySyntax, REFUSAL_KINDS};
 use idempotency::http::headers::HeaderBlock;
 use idempotency::record::Reason;
 use idempotency::request::key::{IdempotencyKey, KeyError, parse_key};
@@ -137,9 +137,13 @@ pub fn problem_detail(data: &[u8]) {
     let number = u64::from_le_bytes(std::array::from_fn(|at| {
         key.get(at).copied().unwrap_or_default()
     }));
-    for problem in [
+    let problems = [
         Problem::MissingKey { place: text.clone() },
+        Problem::InvalidKey { why: text.clone() },
         Problem::InvalidScope { why: text.clone() },
+        Problem::InvalidRequest { why: text.clone() },
+        Problem::GrpcNotProtected,
+        Problem::UpgradeNotProtected,
         Problem::PayloadTooLarge { limit: number },
         Problem::InFlight { retry_after: number },
         Problem::Failed { reason: Reason::ALL[key.len() % Reason::ALL.len()] },
@@ -150,8 +154,15 @@ pub fn problem_detail(data: &[u8]) {
         Problem::StoreUnavailable,
         Problem::StoreFull,
         Problem::OverShare,
+        Problem::ExecutionUnavailable,
         Problem::Misconfigured,
-    ] {
+    ];
+    for &(kind, _, _) in REFUSAL_KINDS {
+        let is_listed = problems.iter().any(|problem| problem.kind() == kind);
+        assert!(is_listed, "no problem has the kind {kind}");
+    }
+
+    for problem in problems {
         let is_not_kept = matches!(problem, Problem::ResponseNotKept { .. });
         check(problem, &text, if is_not_kept { &headers } else { &[] });
     }

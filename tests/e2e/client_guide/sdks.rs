@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use idempotency::config;
+use idempotency::config::{self, REFUSAL_KINDS};
 use idempotency::headers::HeaderBlock;
 use idempotency::response::refusal::Problem;
 use idempotency::response::refusal_reply::RefusalContext;
@@ -171,6 +171,15 @@ fn relayed(fake_service: &FakeService) -> Vec<Case> {
     cases.collect()
 }
 
+fn assert_each_kind_has_a_case(cases: &[Case]) {
+    for &(kind, _, _) in REFUSAL_KINDS {
+        let has_case = cases
+            .iter()
+            .any(|case| case.error.is_some_and(|(_, code, _)| code == kind));
+        assert!(has_case, "no case raises the kind {kind}");
+    }
+}
+
 /// Starts the filter with the rules that the cases' paths name.
 async fn api(fake_service: &FakeService) -> Envoy {
     let detached = |on_unknown| json!({"execution": "detached", "execute_timeout": "3s", "on_unknown": on_unknown});
@@ -274,6 +283,7 @@ async fn sdks_report_each_refusal_and_retry_only_retryable_ones() {
         twin(),
         twin().raises(CONFLICT, "in-flight", "still being executed"),
     ]);
+    assert_each_kind_has_a_case(&cases);
 
     let envoy = api(&fake_service).await;
     // Counts the lines of the access log with this status and path. An empty status matches all.

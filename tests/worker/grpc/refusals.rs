@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use idempotency::config::load;
+use idempotency::config::{REFUSAL_KINDS, load};
 use idempotency::http::headers::HeaderBlock;
 use idempotency::metrics::Counter;
 use idempotency::record::Reason;
@@ -100,7 +100,7 @@ fn each_problem_has_its_code_and_only_a_temporary_one_has_a_pushback() {
     };
 
     // A row has the problem, its gRPC status, and its pushback in milliseconds.
-    for (problem, code, pushback) in [
+    let rows = [
         (Problem::InFlight { retry_after: 3 }, 14, Some(3000)),
         (Problem::StoreUnavailable, 14, Some(1000)),
         (Problem::StoreFull, 14, Some(5000)),
@@ -119,8 +119,15 @@ fn each_problem_has_its_code_and_only_a_temporary_one_has_a_pushback() {
         (not_kept(ClaimEnd::Complete), 6, None),
         (not_kept(ClaimEnd::Fail(Reason::Truncated)), 9, None),
         (Problem::GrpcNotUnary { why: "It streams" }, 12, None),
+        (Problem::UpgradeNotProtected, 12, None),
         (Problem::Misconfigured, 13, None),
-    ] {
+    ];
+    for &(kind, _, _) in REFUSAL_KINDS {
+        let is_listed = rows.iter().any(|(problem, _, _)| problem.kind() == kind);
+        assert!(is_listed, "no row has the kind {kind}");
+    }
+
+    for (problem, code, pushback) in rows {
         assert_grpc_refusal(&problem, code, pushback);
     }
 }
