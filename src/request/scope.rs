@@ -561,7 +561,7 @@ mod tests {
         ]
     }
 
-    /// See chuanghiduoc/nestjs-fastify-nx#168.
+    /// One user can belong to several tenants, and must not get one tenant's response in another.
     #[test]
     fn the_same_subject_under_another_tenant_is_another_scope() {
         let parts = [claim("sub"), header("x-org")];
@@ -577,7 +577,8 @@ mod tests {
         );
     }
 
-    /// See RamaAditya49/titen#104.
+    /// A client may refresh its token before a retry. If that changes the scope, the retry runs
+    /// again.
     #[test]
     fn a_claim_survives_a_new_token_and_a_credential_does_not() {
         let request = |token| {
