@@ -17,47 +17,57 @@ const REQUESTS: &str = "Covered requests";
 #[derive(Debug, Clone, clap::Args)]
 #[group(skip)]
 pub struct RuleArgs {
-    /// Who the caller is, since each has keys of its own: jwt:CLAIM of a verified token,
-    /// header:NAME, cookie:NAME, authorization, or shared for all callers together.
+    /// How the filter recognizes the caller. Pass jwt:CLAIM, header:NAME, cookie:NAME,
+    /// authorization or shared.
+    ///
+    /// Each caller has its own keys. jwt:CLAIM uses a claim of a verified token, and authorization
+    /// uses the Authorization header. With shared, all clients count as one caller. Clients must
+    /// not be able to forge the value, or they could get another caller's responses.
     #[arg(long, value_parser = Caller::parse, display_order = 1)]
     pub scope: Option<Caller>,
-    /// Cover only the paths that begin like this, such as /api/; repeat it for several [default:
+    /// Protect only the paths that begin with this prefix, such as /api/. Can be repeated [default:
     /// all paths].
     #[arg(long, value_name = "PREFIX", value_parser = parse_prefix, display_order = 2)]
     pub path: Vec<String>,
-    /// Let a request without a key pass unprotected, in place of 400.
+    /// Forward a request that has no key without protection, instead of refusing it with 400.
     #[arg(long, display_order = 3)]
     pub optional_key: bool,
     #[command(flatten)]
     pub handling: Handling,
-    /// What a record says about its request until that has completed, separated by commas: method,
-    /// path, key, caller, error [default: none; method,path,key with init --upstream or --envoy, and
-    /// also caller if the scope is a claim].
+    /// The details that a record keeps until its request has completed, so that you can tell which
+    /// request has failed.
+    ///
+    /// Choose among method, path, key, caller and error, and separate them with commas. By default,
+    /// there are no labels. But `init --upstream` and `init --envoy` write method,path,key by
+    /// default, and add caller if the scope is jwt:CLAIM.
     #[arg(long, value_name = "LABELS", value_delimiter = ',', value_parser = parse_label, help_heading = REQUESTS)]
     pub labels: Vec<LabelWord>,
-    /// The longest body of a request, up to 16MiB [default: 1MiB].
+    /// The size limit for the body of a request. It can be at most 16MiB [default: 1MiB].
     #[arg(long, value_name = "SIZE", value_parser = parse_max_body, help_heading = REQUESTS)]
     pub max_body: Option<String>,
-    /// What a retry gets if Envoy crashed during the first attempt [default: takeover; retain with
-    /// init --upstream or --envoy].
+    /// What happens to a retry if Envoy crashed during the first attempt [default: takeover, but
+    /// `init --upstream` and `init --envoy` write retain].
     #[arg(long, value_enum, value_name = "WHAT", help_heading = REQUESTS)]
     pub on_abandoned: Option<OnAbandoned>,
-    /// Pass responses on as they arrive, for services that stream. A client that disconnects then
-    /// cancels its request, and its retry gets 424.
+    /// Pass each response on to the client as it arrives. Use this if your service streams.
+    ///
+    /// If the client disconnects, Envoy then cancels the request, and the retry gets 424.
     #[arg(long, help_heading = REQUESTS)]
     pub inline: bool,
-    /// Protect unary gRPC calls too, with the key in the metadata idempotency-key. Calls that send
-    /// a stream are refused. Messages and JSON bodies are then compared by value, not by their
-    /// bytes: docs/reference/run.md#grpc.
+    /// Also protect unary gRPC calls. A call sends its key in the metadata, as idempotency-key.
+    ///
+    /// Calls in which the client sends a stream are refused. With this option, the filter compares
+    /// a retry's gRPC message or JSON body with the first attempt's by value, not byte by byte. See
+    /// docs/reference/run.md#grpc.
     #[arg(long, help_heading = REQUESTS)]
     pub grpc: bool,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub enum OnAbandoned {
-    /// After a minute, the request runs again, with the header x-idempotency-attempt: 2.
+    /// After a minute, a retry runs the request again, with the header x-idempotency-attempt: 2.
     Takeover,
-    /// The request never runs again: the retry gets 424 until the record expires or you resolve it.
+    /// The request doesn't run again. Retries get 424 until the record expires or you resolve it.
     Retain,
 }
 
@@ -167,7 +177,8 @@ impl RuleArgs {
     pub fn check_scope(&self, has_keys: bool) -> Result<(), Failure> {
         if matches!(self.scope, Some(Caller::Jwt(_))) && !has_keys {
             return Err(Failure::usage(
-                "--scope jwt: needs --jwks, --jwt-issuer and --jwt-audience or --jwt-client, which verify a token",
+                "--scope jwt: needs --jwks, --jwt-issuer, and either --jwt-audience or --jwt-client, so that Envoy can verify \
+                 the tokens",
             ));
         }
         Ok(())
@@ -192,13 +203,16 @@ fn parse_label(text: &str) -> Result<LabelWord, &'static str> {
         LabelWord::Error,
     ];
     words.into_iter().find(|word| label_name(*word) == text.trim()).ok_or(
-        "expected method, path, key, caller or error; a value such as an order id needs `labels` in a file: docs/operate/resolve.md#labels",
+        "expected method, path, key, caller or error. To store another value, such as an order ID, use the setting \
+         `labels` in idempotency.yaml. See docs/operate/resolve.md#labels",
     )
 }
 
 fn parse_prefix(text: &str) -> Result<String, &'static str> {
     if text.contains(['*', '{']) {
-        return Err("a prefix has no wildcard: /api/ covers every path below it");
+        return Err(
+            "expected a prefix with no wildcard. For example, /api/ already covers every path below it",
+        );
     }
 
     let is_list = [",/", ";/", "|/", ", ", " /"]
@@ -206,7 +220,7 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
         .any(|separator| text.contains(separator));
     if is_list {
         return Err(
-            "expected one prefix: repeat the option for several, as in --path /payments --path /refunds",
+            "expected one prefix. For several prefixes, repeat the option, as in --path /payments --path /refunds",
         );
     }
 
@@ -224,7 +238,8 @@ fn parse_prefix(text: &str) -> Result<String, &'static str> {
 fn parse_max_body(text: &str) -> Result<String, &'static str> {
     if parse_size(text)? > MAX_BODY_BYTES {
         return Err(
-            "expected at most 16MiB, because Envoy holds the body; docs/reference/settings.md has \"unlimited\" for more",
+            "expected at most 16MiB, because Envoy keeps the body in memory. For larger bodies, set \
+             max_request_body_bytes to \"unlimited\" in a configuration file. See docs/reference/settings.md",
         );
     }
     Ok(text.trim().to_owned())

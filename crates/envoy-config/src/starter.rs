@@ -78,12 +78,12 @@ pub struct Preamble {
 /// The embedded store.
 pub struct Memory {
     pub size: Size,
-    /// The lines of the comment above its size.
+    /// The comments above its size. Each may have several lines.
     pub notes: [String; 2],
 }
 
 pub struct RunSetting {
-    /// The comment above the setting, if not empty.
+    /// The comment above the setting, if not empty. It may have several lines.
     pub about: &'static str,
     pub name: &'static str,
     pub value: Value,
@@ -133,8 +133,9 @@ impl Memory {
     /// A store of this size, with the standard comment.
     pub fn plain(size: Size) -> Self {
         let notes = [
-            "In Envoy's memory, until it stops; `idempotency run --store records.db` keeps the records.",
-            "It takes max_records / record_ttl new keys per second, and up to max_bytes of memory.",
+            "The records are kept in Envoy's memory, so they are lost when Envoy stops.\n\
+             To keep them, use `idempotency run --store records.db`.",
+            "This store has room for max_records / record_ttl new keys per second, and uses up to max_bytes of memory.",
         ];
         Self {
             size,

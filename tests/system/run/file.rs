@@ -369,7 +369,7 @@ fn init_writes_every_option_and_no_secret_and_the_snippet_leaves_them_out() {
         .expect(0, "next: idempotency run\n");
     let yaml = read(scratch.path().join("idempotency.yaml"));
     assert!(
-        yaml.lines().count() < 50 && yaml.contains("on_abandoned: retain"),
+        yaml.lines().count() < 58 && yaml.contains("on_abandoned: retain"),
         "{yaml}"
     );
     assert!(

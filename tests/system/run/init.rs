@@ -19,7 +19,7 @@ fn the_file_is_short_and_valid_alone_and_in_a_bootstrap() {
         let folder = tempfile::tempdir().unwrap();
         let run = |arguments: &[&str]| run_in(folder.path(), arguments);
         run(&[&["init"], options].concat()).expect(0, "--config idempotency.yaml");
-        assert!(read(folder.path().join("idempotency.yaml")).lines().count() < 35);
+        assert!(read(folder.path().join("idempotency.yaml")).lines().count() < 41);
         run(&["validate", "--strict", "idempotency.yaml"]).expect(0, "ok, rule default");
 
         let whole = run(&["envoy-snippet", "idempotency.yaml", "--whole"])

@@ -120,9 +120,9 @@ fn options_apply_unless_they_contradict_a_recipe() {
         ("--recipe stripe --record-ttl 1h", exit::USAGE, "--record-ttl: the recipe stripe keeps records for at least"),
         ("--recipe checkout --inline", exit::USAGE, "--inline: the recipe checkout is detached"),
         ("--recipe slack --timeout 5s", 0, "execute_timeout: 5s"),
-        ("--recipe slack --inline --timeout 5s", exit::USAGE, "give it to `idempotency run`"),
-        ("--recipe mcp --timeout 5s", exit::USAGE, "give it to `idempotency run`"),
-        ("--recipe adyen --rate 10", exit::USAGE, "lower it"),
+        ("--recipe slack --inline --timeout 5s", exit::USAGE, "Pass --timeout to `idempotency run`"),
+        ("--recipe mcp --timeout 5s", exit::USAGE, "Pass --timeout to `idempotency run`"),
+        ("--recipe adyen --rate 10", exit::USAGE, "Lower --rate"),
         ("--recipe strpie", exit::USAGE, "a similar value exists: 'stripe'"),
         ("--recipe none", exit::USAGE, "possible values: stripe, github"),
     ];

@@ -1,2 +1,2 @@
-# The name under which `run` and `envoy-snippet` set up detached execution in Envoy.
+# The Envoy cluster through which the filter sends detached requests. `run` and `envoy-snippet` create it for you.
 execute_cluster: idempotency-execute

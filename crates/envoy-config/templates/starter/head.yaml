@@ -1,21 +1,22 @@
 {%- if envoy.is_empty() -%}
-# Check this file with `idempotency validate`. `idempotency schema` describes every setting.
+# To check this file, run `idempotency validate`. For a description of every setting, run `idempotency schema`.
 {%- else -%}
-# After each change, run `idempotency protect`, and restart Envoy. `idempotency schema` describes every setting.
+# After each change to this file, run `idempotency protect`, and then drain and restart Envoy.
+# For a description of every setting, run `idempotency schema`.
 {%- endif %}
 {%- if self.has_section() %}
 
 {% if envoy.is_empty() -%}
-# The options of `idempotency run`. Paths are relative to this file.
+# The options of `idempotency run`. File paths are relative to the folder of this file.
 run:
 {%- else -%}
-# The options of `idempotency protect`. Paths are relative to this file.
+# The options of `idempotency protect`. File paths are relative to the folder of this file.
 envoy:
 {%- endif %}
   {%- for setting in run.iter().chain(envoy.iter()) %}
-  {%- if !setting.about.is_empty() %}
-  # {{ setting.about }}
-  {%- endif %}
+  {%- for comment in setting.about.lines() %}
+  # {{ comment }}
+  {%- endfor %}
   {{ setting.name }}: {{ setting.value }}
   {%- endfor %}
 {%- endif %}
@@ -23,14 +24,18 @@ envoy:
 
 store:
   {%- for note in memory.notes %}
-  # {{ note }}
+  {%- for comment in note.lines() %}
+  # {{ comment }}
+  {%- endfor %}
   {%- endfor %}
   shared_data: { max_records: {{ memory.size.max_records }}, max_bytes: {{ memory.size.max_bytes }} }
 {%- endif %}
 {%- if let Some(quotas) = quotas %}
 
 store:
-  # Quotas for each Envoy. They hold {{ quotas.capacity() }}, with responses of 1 KiB, also for a single caller.
-  # Give Redis {{ quotas.redis_mebibytes() }} MiB for each Envoy, and more for restarts, after which it counts from zero.
+  # These quotas limit what each Envoy may store. When a quota is used up, requests with new keys get 503.
+  # They are enough for {{ quotas.capacity() }} with responses of 1 KiB, even if one caller sends all the keys.
+  # Give Redis {{ quotas.redis_mebibytes() }} MiB of memory for each Envoy. Add more for restarts, because a restarted Envoy counts
+  # from zero while its old records are still in Redis.
   redis: { max_records: {{ quotas.max_records }}, max_bytes: {{ quotas.mebibytes }}MiB }
 {%- endif %}

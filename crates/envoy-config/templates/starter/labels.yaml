@@ -1,7 +1,8 @@
-# Stored until a request has completed, so that you can tell which one has failed.
+# Details that a record keeps until its request has completed, so that you can tell which request has failed.
 labels: [{{ self.names().join(", ") }}]
 {%- if suggests_caller %}
-# `settle` can only resolve records that were stored with the label `caller`. Labels are readable in the store,
-# so use the next line instead only if the scope's header isn't a secret. An API key is one.
+# `idempotency settle` can only resolve records that were stored with the label `caller`. To add that label, use
+# the next line instead. Don't add it if the header in `scope` is a secret such as an API key, because labels are
+# readable in the store.
 # labels: [{{ self.names().join(", ") }}, caller]
 {%- endif %}

@@ -4,32 +4,38 @@ defaults:
   {%- if !head.envoy.is_empty() %}
   {% include "starter/shadow.yaml" %}
   {%- endif %}
-  # Who the caller is: each has keys of its own. Clients must not be able to pose as another caller.
+  # How the filter recognizes the caller. Each caller has its own keys. Clients must not be able to forge this value,
+  # or they could get another caller's responses. It must also stay the same for a retry, or the retry runs again.
   scope: {% if let Caller::Shared = scope %}shared{% else %}[{{ scope }}]{% endif %}
   {%- if is_key_optional %}
-  # A request without a key passes unprotected.
+  # A request without a key is forwarded to your service without protection.
   missing_key: pass
   {%- endif %}
   {%- if let Some(max_body) = max_body %}
-  # A longer request gets 413.
+  # A request with a larger body gets 413.
   max_request_body_bytes: {{ max_body }}
   {%- endif %}
-  # How long a retry gets the stored response.
+  # How long a response is stored for retries. After this time, a request with the same key runs again.
+  # So make it longer than any client keeps retrying.
   record_ttl: {{ self::shown(*record_ttl) }}
   {%- if let Some(failed_ttl) = self.failed_ttl() %}
-  # How long the retry of a failed request gets 424. After that, it runs again. Raise it with record_ttl.
+  # How long a failed request stays blocked, which means that its retries get 424. After this time, a retry runs again.
+  # If you raise record_ttl, keep this setting at least as long.
   failed_ttl: {{ self::shown(failed_ttl.clone()) }}
   {%- endif %}
   {%- if is_inline %}
-  # Responses stream. A client that disconnects cancels its request, and its retry gets 424.
+  # With `inline`, the client gets the response as it arrives, so your service can stream. But if the client
+  # disconnects, Envoy cancels the request, and the retry gets 424.
   execution: inline
   {%- else %}
-  # A request runs to its end even if its client gives up, so that the retry gets the response.
-  # The response is buffered: a service that streams needs `inline`.
+  # With `detached`, a request runs to its end even if the client disconnects, so that the retry gets the response.
+  # The filter buffers the whole response, so use `inline` instead if your service streams its responses.
   execution: detached
+  # How long a request may run. Set this well above your slowest request, because a request that takes longer is
+  # cut off, and its retries get 424.
   execute_timeout: {{ self::shown(self.execute_timeout()) }}
   {%- if let Some(limit) = self.respond_timeout() %}
-  # After this time the client gets 504, which tells it to retry with the same key, and the request goes on.
+  # After this time, the client gets 504, which tells it to retry with the same key. The request keeps running.
   respond_timeout: {{ self::shown(limit.clone()) }}
   {%- endif %}
   {%- if waits_for_service %}
@@ -37,26 +43,29 @@ defaults:
   wait_for_service: {{ self::shown(timeouts.wait_for_service()) }}
   {%- endif %}
   {%- endif %}
-  # A retry waits while the first attempt is running.
+  # If the first attempt is still running, a retry waits for its response. After wait_timeout, the retry gets 409.
   in_flight: wait
   wait_timeout: {{ self::shown(self.wait_timeout()) }}
-  # After a crash of Envoy, `takeover` runs an unfinished request again, and `retain` answers 424.
+  # What happens to a retry if Envoy crashed during the first attempt. With `retain`, the retry gets 424.
+  # With `takeover`, the retry runs, although your service may already have processed the first attempt.
   on_abandoned: {{ on_abandoned }}
   {%- if self.compares_values() %}
-  # A retry may arrive on another port, and may write the same {% if has_grpc %}message, {% endif %}JSON, form or upload in another way.
+  # A retry must be the same request as the first attempt, or it gets 422. This setting lets it arrive on another port.
+  # It also lets the retry encode the same {% if has_grpc %}gRPC message, {% endif %}JSON, form or upload differently.
   fingerprint: { authority: host, body: { as: value } }
   {%- else %}
-  # A retry may arrive on another port.
+  # A retry must be the same request as the first attempt, or it gets 422. This setting lets it arrive on another port.
   fingerprint: { authority: host }
   {%- endif %}
   {%- if !labels.words.is_empty() %}
   {{ labels|indent(2) }}
   {%- endif %}
 
-# The first rule that matches applies.{% if !is_key_optional %} Its requests need an Idempotency-Key header.{% endif %}
+# The filter uses the first rule that matches a request.{% if !is_key_optional %} A protected request needs an Idempotency-Key header.{% endif %}
 rules:
 {%- if has_grpc %}
-# Health checks and reflection need no key. Exempt the methods that take a stream in the same way.
+# This rule turns the filter off for health checks and reflection, so that they need no key.
+# Add a similar rule for each method to which the client sends a stream, because the filter refuses such calls.
 - name: grpc-tools
   match: { path: { regex: '/grpc\.(health|reflection)\.[A-Za-z0-9.]+/[A-Za-z]+' } }
   mode: "off"
@@ -65,7 +74,7 @@ rules:
 - name: {{ name }}
   match: { methods: [POST, PATCH]{% if let Some(prefix) = prefix %}, path: { prefix: {{ prefix }} }{% endif %} }
   {%- if has_grpc %}
-  # The key of a gRPC call is in its metadata.
+  # Protect gRPC calls too. A call sends its key in the metadata, as idempotency-key.
   grpc: protect
   {%- endif %}
 {%- endfor %}

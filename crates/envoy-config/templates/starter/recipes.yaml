@@ -7,7 +7,7 @@ defaults:
   {%- endif %}
   {#- A webhook's scope has the port, so its fingerprint makes no difference. #}
   {%- if has_apis %}
-  # A retry of an API call may arrive on another port.
+  # A retry of an API call must be the same request, or it gets 422. This setting lets it arrive on another port.
   fingerprint: { authority: host }
   {%- endif %}
   {%- if !labels.words.is_empty() %}
@@ -15,7 +15,7 @@ defaults:
   {%- endif %}
 {%- endif %}
 
-# The first rule that matches applies. Change the paths to those of your service.
+# The filter uses the first rule that matches a request. Change the paths below to the paths of your service.
 rules:
 {{ rules|join("\n\n") }}
 {%- if has_detached && !head.has_section() %}

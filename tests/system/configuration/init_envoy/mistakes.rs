@@ -6,7 +6,8 @@ use testkit::exit::{REFUSED, USAGE};
 
 use super::{Folder, PAYMENTS, POSTGRES, REDIS, SHOP, with_second_listener};
 
-/// Runs the command line beside this `envoy.yaml`, and checks that it fails and writes nothing.
+/// Runs the command line beside this `envoy.yaml`, and checks that it fails, writes nothing, and
+/// doesn't refer to a line of the file that it hasn't written.
 #[track_caller]
 fn assert_refused(bootstrap: &str, line: &str, code: i32, remedy: &str) {
     let folder = Folder::with(bootstrap);
@@ -14,6 +15,7 @@ fn assert_refused(bootstrap: &str, line: &str, code: i32, remedy: &str) {
     let ended = folder.run(line).expect(code, remedy);
 
     assert!(!ended.err.contains("hunter2"), "{ended:?}");
+    assert!(!ended.err.contains("idempotency.yaml: line"), "{ended:?}");
     assert!(!folder.0.path().join("idempotency.yaml").exists(), "{line}");
     assert_eq!(folder.text("envoy.yaml"), bootstrap);
 }
@@ -23,7 +25,7 @@ fn each_wrong_option_gets_an_error_with_a_remedy() {
     // The options after `init --envoy envoy.yaml`, and a part of the error message.
     #[rustfmt::skip]
     let rows = [
-        (PAYMENTS.to_owned(), "--envoy needs --store: redis://"),
+        (PAYMENTS.to_owned(), "--envoy needs --store. Pass redis://"),
         (REDIS.to_owned(), "--envoy needs --scope"),
         (format!("{REDIS} --recipe openai"), "--envoy needs --scope"),
         (format!("{PAYMENTS} --store records.db"), "only `run` creates its file"),
@@ -31,15 +33,20 @@ fn each_wrong_option_gets_an_error_with_a_remedy() {
         (format!("{PAYMENTS} --store redis://:hunter2@127.0.0.1:1"), "put it into a file"),
         (format!("{PAYMENTS} --store postgres://shop:hunter2@127.0.0.1:1/shop"), "put it into a file"),
         (format!("{PAYMENTS} {REDIS} --redis 127.0.0.1:2"), "leave out one"),
-        (format!("{PAYMENTS} {REDIS} --store-limit 1GiB"), "not for Redis"),
+        (format!("{PAYMENTS} {REDIS} --store-limit 1GiB"), "not for Redis or the embedded store. Leave it out, and pass --rate"),
+        (format!("{PAYMENTS} --store embedded --store-limit 1GiB"), "only for PostgreSQL"),
+        (format!("{PAYMENTS} --store embedded --cluster"), "nothing was written"),
+        (format!("{PAYMENTS} {POSTGRES} --store-limit 1TiB"), "write 1024GiB for 1 TiB"),
+        (format!("{PAYMENTS} {REDIS} --rate 0.5"), "expected a whole number of at least 1"),
+        (format!("{PAYMENTS} {REDIS} --rate 0"), "expected a whole number of at least 1"),
         (format!("{PAYMENTS} {POSTGRES} --store-limit 1GiB --rate 5"), "leave out one"),
-        (format!("{PAYMENTS} {REDIS} --rate 100000"), "give a lower --rate"),
+        (format!("{PAYMENTS} {REDIS} --rate 100000"), "Lower --rate"),
         (format!("{PAYMENTS} {REDIS} --inline --timeout 5s"), "the timeout of its route"),
         (format!("{PAYMENTS} {REDIS} --redis-client-cert a --redis-client-key b"), "log in with a password"),
         (format!("{PAYMENTS} {REDIS} --upstream http://127.0.0.1:1"), "cannot be used with '--upstream"),
         (format!("{PAYMENTS} {REDIS} --listen 127.0.0.1:1"), "cannot be used with '--listen"),
         (format!("{PAYMENTS} {REDIS} --jwks keys.json"), "cannot be used with '--jwks"),
-        (format!("{PAYMENTS} {REDIS} envoy.yaml --force"), "name another file to write"),
+        (format!("{PAYMENTS} {REDIS} envoy.yaml --force"), "Specify another file to write"),
     ];
 
     for (options, remedy) in rows {
@@ -59,7 +66,7 @@ fn listener_and_rate_are_refused_without_the_option_envoy() {
         SHOP,
         &format!("init {REDIS} --rate 5"),
         USAGE,
-        "unless you give --envoy",
+        "unless you also pass --envoy",
     );
 }
 

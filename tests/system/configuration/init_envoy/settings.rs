@@ -137,7 +137,7 @@ fn postgresql_gets_no_limit_unless_the_user_asks_for_one() {
 
     folder
         .init(&format!("{POSTGRES} {PAYMENTS}"))
-        .expect(0, "write the file with --rate");
+        .expect(0, "again with --force and --rate");
 
     assert!(!folder.text("idempotency.yaml").contains("store_limit"));
     let config = config_of(&folder.protect());
@@ -214,6 +214,10 @@ fn the_options_of_the_store_become_settings() {
         (
             &format!("{POSTGRES} --store-limit 2GiB"),
             "{ store_limit: 2GiB }",
+        ),
+        (
+            &format!("{POSTGRES} --store-limit 1024GiB"),
+            "{ store_limit: 1024GiB }",
         ),
     ] {
         let settings = Folder::with(SHOP).settings(&format!("{options} {PAYMENTS}"));

@@ -14,8 +14,8 @@ use envoy_config::starter::{Caller, Memory, Preamble, RunSetting};
 use idempotency::config::{Config, ConfigErrors};
 use idempotency_manifest as manifest;
 use idempotency_options::{
-    Client, ConfigFile, Given, Handling, ProxyOptions, Settings, StoreArgs, for_envoy,
-    parse_duration,
+    Client, ConfigFile, EnvoySection, Given, Handling, ProxyOptions, Settings, StoreArgs,
+    for_envoy, parse_duration,
 };
 use idempotency_sql_store::ServerKind;
 use serde_json::json;
@@ -30,25 +30,31 @@ use crate::rule_args::RuleArgs;
 const MAX_RECORDS: u64 = 1 << 24;
 /// Advice to set a namespace. `init` generates none, because writing the file again would then
 /// change the store keys.
-const OWN_NAMESPACE: &str = "If several applications share this store, give each its own `namespace` under `defaults` before its \
-                             first request, or one gets the other's responses.";
-const NO_QUOTAS: &str = "PostgreSQL gets no limit and no quotas, so monitor its disk: one caller's flood can fill it. To limit \
-                         each caller's share, write the file with --rate.";
+const OWN_NAMESPACE: &str = "If several applications share this store, give each its own `namespace` under `defaults`, and do \
+                             so before the application's first request. Otherwise, one application can get the stored \
+                             responses of another.";
+const NO_QUOTAS: &str = "These settings have no size limit and no quotas for PostgreSQL. Monitor its disk, because a single \
+                         caller who sends a flood of requests can fill it. To limit how much each caller can store, run \
+                         `init` again with --force and --rate.";
 const SHARED_RECORDS: &str = "These listeners share their records, so that a retry can arrive at any of them. If they lead to \
-                              different services, such as a sandbox and the live one, a request can get the other service's \
+                              different services, such as a sandbox and production, a request can get the other service's \
                               response. To separate them, add `{ property: [destination, port] }` to the list `scope` before \
                               you enforce.";
 
-/// Write a short configuration with comments.
+/// Write the filter's settings into a new file, with comments that explain them.
 ///
-/// With --upstream, the file also has the options of `run`, and the other subcommands need no flag
-/// in its folder. The records are then in records.db beside it, unless you give --store. Without
-/// --upstream, the file is for `run --config` or `envoy-snippet`. The scope is header:x-account-id
-/// unless you give another.
+/// To add the filter to your own Envoy, pass --envoy, --scope and --store. The store is
+/// redis://HOST:PORT or postgres://…, or the word `embedded` for a trial. `init` then writes a rule
+/// for payments in shadow mode, in which the filter only counts what it would do. Next, run
+/// `idempotency protect`.
 ///
-/// With --envoy, the file is for `protect`, which adds the filter to your own Envoy. It has the rule
-/// for payments, in shadow mode. Give --scope, and --store: redis://HOST:PORT, postgres://…, or
-/// the word embedded for a trial.
+/// To let `idempotency run` start an Envoy in front of your service, pass --upstream. The file then
+/// also contains the options of `run`, so the other subcommands need no flags when you run them in
+/// the file's folder. Unless you pass --store, the records are kept in records.db in that folder.
+///
+/// With neither --envoy nor --upstream, you get a file for `run --config` or `envoy-snippet`.
+///
+/// Without --envoy, --scope is optional, and defaults to header:x-account-id.
 #[derive(Debug, clap::Args)]
 #[command(
     mut_args = for_envoy,
@@ -61,36 +67,46 @@ const SHARED_RECORDS: &str = "These listeners share their records, so that a ret
     idempotency init --scope header:x-account-id --rate 50"
 )]
 pub struct Args {
-    /// The file to write; - is standard output.
+    /// The file to write, or - for standard output.
     #[arg(default_value = NAME)]
     file: PathBuf,
-    /// The bootstrap of your own Envoy, for `protect`.
+    /// The configuration file (bootstrap) of your own Envoy, to which `protect` will add the filter.
     #[arg(long, value_name = "FILE", display_order = 4, conflicts_with_all = options_of_run())]
     envoy: Option<PathBuf>,
-    /// With --envoy, the listener to protect, by its name or its port; repeat it for several
-    /// [default: the only one for HTTP].
+    /// The name or port of the listener to protect. This needs --envoy. Repeat the option for
+    /// several listeners [default: the HTTP listener, if there is only one].
     #[arg(long, value_name = "NAME", requires = "envoy", display_order = 5)]
     listener: Vec<String>,
     #[command(flatten)]
     rules: RuleArgs,
-    /// Write the rule for this sender of webhooks or this API; repeat it for several.
+    /// Write a ready-made rule for this webhook sender or API. Can be repeated.
     #[arg(long, value_name = "NAME", value_parser = recipe::parser(), display_order = 4)]
     recipe: Vec<String>,
     /// Replace the file if it exists.
     #[arg(long, display_order = 100)]
     force: bool,
-    /// How long a retry gets the stored response, and at least how long it gets the 424 of a
-    /// failure [default: 24h, or the recipe's].
+    /// How long a response is stored for retries [default: 24h, or the recipe's value].
+    ///
+    /// A failed request stays blocked for at least as long, which means that its retries get 424.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = "Records")]
     record_ttl: Option<Duration>,
-    /// How many new keys per second the embedded store, or that of --envoy, must sustain [default:
-    /// 10, or less if a recipe keeps them beyond a day; no limit for PostgreSQL].
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Records", conflicts_with = "upstream")]
+    /// How many new keys per second the store must have room for [default: 10].
+    ///
+    /// `init` uses this number to size the embedded store, which keeps the records in Envoy's
+    /// memory. With --envoy, it also sizes the quotas for Redis or the size limit for PostgreSQL.
+    /// Without this option, PostgreSQL gets no limit, and a recipe that keeps its records for more
+    /// than a day gets a rate below 10.
+    #[arg(long, value_name = "N", value_parser = parse_rate, help_heading = "Records", conflicts_with = "upstream")]
     rate: Option<u32>,
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
     proxy: ProxyOptions,
+}
+
+fn parse_rate(text: &str) -> Result<u32, &'static str> {
+    let rate = text.parse::<u32>().ok().filter(|rate| *rate >= 1);
+    rate.ok_or("expected a whole number of at least 1, such as 50")
 }
 
 /// The options that describe the proxy of `run`, and so don't fit a user's own Envoy.
@@ -132,7 +148,7 @@ pub fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
 
     if args.proxy.settle.is_some() {
         for gap in idempotency_settle::gaps(&config) {
-            output.warn(&format!("--settle: {gap}: see docs/operate/resolve.md#labels. --labels method,path,key,caller adds them, unless the caller is a secret such as an API key"));
+            output.warn(&format!("--settle: {gap}. `settle` needs the labels key and caller, and --labels method,path,key,caller adds them. Don't add the label caller if the caller is identified by a secret such as an API key. See docs/operate/resolve.md#labels"));
         }
     }
     output.warn_of(StoreArgs::unread_variables("init"));
@@ -198,7 +214,7 @@ fn from_recipes(args: &Args, rules: &mut Rules) -> Result<String, Failure> {
 fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
     let invalid = |why: String| {
         Failure::usage(format!(
-            "these options give a configuration with an error: {why}"
+            "nothing was written, because these options result in invalid settings: {why}"
         ))
     };
 
@@ -206,6 +222,10 @@ fn check(name: &str, yaml: &str, output: &Output) -> Result<Config, Failure> {
         name: name.to_owned(),
         bytes: yaml.into(),
     };
+    // `ConfigFile::parse` would report these errors at lines of a file that is never written.
+    EnvoySection::read(&file.plugin(None)?, name)
+        .map_err(|errors| invalid(ConfigErrors(errors).to_string()))?;
+
     let file = ConfigFile::parse(file, None)?;
     if let Some(section) = &file.envoy {
         return section
@@ -235,7 +255,7 @@ impl Args {
     fn check_without_envoy(&self) -> Result<(), Failure> {
         if self.rate.is_some() && self.store.is_named() {
             return Err(Failure::usage(
-                "--rate cannot be used with --store or --redis, unless you give --envoy: leave it out",
+                "--rate cannot be used with --store or --redis, unless you also pass --envoy. Leave out --rate",
             ));
         }
         self.rules.check_scope(self.proxy.jwks.is_some())
@@ -270,13 +290,13 @@ impl Args {
     fn preamble(&self, memory: Memory, is_inline: bool) -> Result<Preamble, Failure> {
         if memory.size.max_records > MAX_RECORDS && !self.has_run() {
             let remedy = if self.recipe.is_empty() {
-                "shorten --record-ttl"
+                "Lower --rate or shorten --record-ttl"
             } else {
-                "lower it"
+                "Lower --rate"
             };
             return Err(Failure::usage(format!(
-                "--rate: that takes {} records, and the embedded store holds {MAX_RECORDS}: {remedy}, or leave \
-                 out --rate and use `idempotency run --store records.db`",
+                "--rate: this rate needs room for {} records, but the embedded store can hold only \
+                 {MAX_RECORDS}. {remedy}. Alternatively, leave out --rate and use `idempotency run --store records.db`",
                 memory.size.max_records
             )));
         }
@@ -359,7 +379,7 @@ fn write(args: &Args, yaml: &str) -> Result<(), Failure> {
             let name = args.file.display();
             if error.kind() == ErrorKind::AlreadyExists {
                 Failure::refused(format!(
-                    "{name} exists: name another file, or replace it with --force"
+                    "{name} already exists. Pass --force to replace it, or specify another file"
                 ))
             } else {
                 Failure::usage(format!("{name}: {error}"))

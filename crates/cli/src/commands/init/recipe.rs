@@ -18,8 +18,9 @@ use crate::rule_args::{OnAbandoned, RuleArgs};
 /// The part of a recipe's scope that `--scope` replaces.
 const CALLER: &str = "{ header: x-account-id }";
 
-pub const NEEDS_STORE: &str = "A sender delivers an event again for days, and a restart empties this store: \
-                               for webhooks, use `idempotency run --store records.db`.";
+pub const NEEDS_STORE: &str = "The embedded store loses its records when Envoy restarts, but a webhook sender can repeat an \
+                               event for days.\n\
+                               So for webhooks, use `idempotency run --store records.db`.";
 
 /// The chosen recipes.
 pub struct Rules(Vec<Rule>);
@@ -72,7 +73,8 @@ impl Rules {
             .any(|word| [LabelWord::Key, LabelWord::Caller].contains(word))
         {
             return Err(Failure::usage(
-                "--labels: the key and the caller of a recipe can hold a token: choose among method, path and error",
+                "--labels: a recipe can't have the labels key and caller, because their values can hold a token, and labels \
+                 are readable in the store. Choose among method, path and error",
             ));
         }
 
@@ -96,7 +98,8 @@ impl Rules {
                 Ok(())
             }
             _ => Err(Failure::usage(
-                "--path: a recipe has one path: give one of each, or change the paths in the file",
+                "--path: a recipe has one path, so you can combine only one --path with one --recipe. For several recipes, \
+                 leave out --path, and change the paths in the file",
             )),
         }
     }
@@ -111,7 +114,7 @@ impl Rules {
 
         if !has_caller {
             return Err(Failure::usage(
-                "--scope: a recipe for webhooks has the scope that its sender needs: leave it out",
+                "--scope: a recipe for webhooks has its own scope, which fits the sender. Leave out --scope",
             ));
         }
         Ok(())
@@ -123,7 +126,7 @@ impl Rules {
         for rule in &mut self.0 {
             if record_ttl < rule.record_ttl() {
                 let why = format!(
-                    "keeps records for at least {}, or a late retry runs again",
+                    "keeps records for at least {}, because a late retry would otherwise run again",
                     shown(rule.record_ttl())
                 );
                 return Err(rule.contradiction("--record-ttl", &why));
@@ -144,7 +147,7 @@ impl Rules {
     fn set_execution(&mut self, args: &RuleArgs, has_run: bool) -> Result<(), Failure> {
         if args.grpc {
             return Err(Failure::usage(
-                "--grpc: a recipe has the rule that its requests need: leave the option out",
+                "--grpc: a recipe is a complete rule, so it can't be combined with --grpc. Leave out --grpc",
             ));
         }
         if args.inline {
@@ -161,7 +164,8 @@ impl Rules {
             if args.inline && rule.is_detached() {
                 return Err(rule.contradiction(
                     "--inline",
-                    "is detached, so that a retry after a time-out gets the response",
+                    "is detached, which lets a request finish after its client has timed out, so that the retry gets \
+                     the response",
                 ));
             }
             if rule.is_detached() {
@@ -171,7 +175,7 @@ impl Rules {
                 Some(OnAbandoned::Retain) if rule.is_webhook() => {
                     return Err(rule.contradiction(
                         "--on-abandoned",
-                        "must run an unfinished event again, or it is lost",
+                        "must run an unfinished event again after a crash, because the event would otherwise be lost",
                     ));
                 }
                 Some(asked) => rule.0.set("on_abandoned", asked.setting()),
@@ -189,12 +193,14 @@ impl Rules {
 
         if args.handling.execute_timeout.is_some() {
             return Err(Failure::usage(
-                "--execute-timeout: the rules of these recipes are inline, so a request ends with its client: leave the option out",
+                "--execute-timeout: this option applies only to detached rules. The rules of these recipes are inline, so a \
+                 request ends when its client disconnects. Leave out --execute-timeout",
             ));
         }
         if args.handling.timeout.is_some() && !has_run {
             return Err(Failure::usage(
-                "--timeout: the rules of these recipes are inline, so the file has no time limit: give it to `idempotency run`",
+                "--timeout: the rules of these recipes are inline, so the file has no setting for a time limit. Pass --timeout \
+                 to `idempotency run` instead",
             ));
         }
         Ok(())
@@ -212,10 +218,10 @@ impl Rules {
         let restart = if self.has_webhooks() {
             NEEDS_STORE
         } else {
-            "A restart empties this store; `idempotency run --store records.db` keeps the records."
+            "The records are lost when Envoy restarts. To keep them, use `idempotency run --store records.db`."
         };
         let capacity = format!(
-            "In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory."
+            "The embedded store is in Envoy's memory. It has room for {per_day} new keys a day, and uses up to max_bytes."
         );
 
         Memory {
@@ -280,7 +286,7 @@ impl Rule {
             Some(WAIT_FOR_SERVICE_COMMENT),
         );
         if let Some(limit) = timeouts.respond_timeout(execute_timeout) {
-            let comment = "After this time the client gets 504, and the request goes on.";
+            let comment = "After this time, the client gets 504. The request keeps running.";
             self.0.insert_below(
                 "execute_timeout",
                 "respond_timeout",
@@ -315,7 +321,7 @@ impl Rule {
 
     fn contradiction(&self, option: &str, why: &str) -> Failure {
         Failure::usage(format!(
-            "{option}: the recipe {} {why}: leave the option out",
+            "{option}: the recipe {} {why}. Leave out {option}",
             self.0.recipe.name
         ))
     }

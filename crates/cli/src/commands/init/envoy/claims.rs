@@ -31,8 +31,9 @@ pub fn caller(
     {
         return Err(Failure::usage(at(
             chain.line,
-            "--scope jwt: no jwt_authn among these http_filters verifies a token\n  -> add envoy.filters.http.jwt_authn. If \
-             something else authenticates the caller, give the header that it sets: --scope header:NAME",
+            "--scope jwt: these http_filters have no jwt_authn filter that verifies tokens\n  -> add \
+             envoy.filters.http.jwt_authn. If something else authenticates the caller and sets a header, pass --scope \
+             header:NAME with that header instead",
         )));
     }
 
@@ -49,8 +50,9 @@ pub fn caller(
     let metadata_key = written_key.unwrap_or(METADATA_KEY);
     for provider in providers_left_out(survey) {
         let message = format!(
-            "the provider {} has no payload_in_metadata, so an enforced rule answers its tokens with 400\n  -> if they are \
-             for covered requests, set payload_in_metadata: {metadata_key}",
+            "the provider {} has no payload_in_metadata, so the filter can't read the claims of its tokens. Once you \
+             enforce, a protected request with such a token gets 400\n  -> if clients use these tokens for protected \
+             requests, set payload_in_metadata: {metadata_key}",
             provider.name
         );
         output.warn(&at(provider.line, &message));
@@ -75,8 +77,8 @@ fn check_providers(providers: &[&TokenProvider]) -> Result<(), (usize, String)> 
         && let Some((line, other)) = keyed.find(|(_, key)| *key != first)
     {
         let why = format!(
-            "--scope jwt: the providers leave their claims under {first} and {other}, and a scope reads one place\n  -> \
-             give them the same payload_in_metadata"
+            "--scope jwt: the providers put their claims under different metadata keys, {first} and {other}, but a \
+             scope can read only one metadata key\n  -> give them the same payload_in_metadata"
         );
         return Err((line, why));
     }
@@ -86,8 +88,8 @@ fn check_providers(providers: &[&TokenProvider]) -> Result<(), (usize, String)> 
     let unbound = providers.iter().find(|provider| provider.issuer.is_none());
     if let Some(provider) = unbound.filter(|_| names.len() > 1) {
         let why = format!(
-            "--scope jwt: the provider {} has no issuer, so its tokens can pose as the callers of another provider\n  -> \
-             set its issuer",
+            "--scope jwt: the provider {} has no issuer, so one of its tokens could impersonate a caller of another \
+             provider\n  -> set its issuer",
             provider.name
         );
         return Err((provider.line, why));

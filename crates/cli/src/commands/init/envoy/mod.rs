@@ -71,7 +71,7 @@ fn read(args: &Args, bootstrap: &Path) -> Result<Survey, Failure> {
 
     if bootstrap == Path::new("-") {
         return Err(Failure::usage(format!(
-            "--envoy: `protect` reads the file again, so it can't be standard input: {REMEDY}"
+            "--envoy: the file can't be standard input, because `protect` must read it again later\n  -> {REMEDY}"
         )));
     }
     let file = File::read(bootstrap)
@@ -80,7 +80,7 @@ fn read(args: &Args, bootstrap: &Path) -> Result<Survey, Failure> {
     let name = &file.name;
     if args.file.canonicalize().ok() == bootstrap.canonicalize().ok() {
         return Err(Failure::usage(format!(
-            "{name} is your bootstrap, which stays as it is: name another file to write"
+            "{name} is your Envoy configuration, which `init` never overwrites. Specify another file to write"
         )));
     }
 
@@ -104,15 +104,16 @@ fn preamble(
 
 fn missing_scope() -> Failure {
     Failure::usage(
-        "--envoy needs --scope, which says who the caller is: jwt:CLAIM, header:NAME, cookie:NAME, authorization or shared \
-         (docs/guides/payments.md#tell-callers-apart)",
+        "--envoy needs --scope, which tells the filter how to recognize the caller. Pass jwt:CLAIM, header:NAME, \
+         cookie:NAME, authorization or shared. See docs/guides/payments.md#tell-callers-apart",
     )
 }
 
 fn check_timeout(args: &Args, is_inline: bool) -> Result<(), Failure> {
     if is_inline && args.rules.handling.timeout.is_some() {
         return Err(Failure::usage(
-            "--timeout: an inline request has the timeout of its route: set that in your bootstrap, and leave the option out",
+            "--timeout: an inline request is limited by the timeout of its route. Set that timeout in your Envoy \
+             configuration, and leave out --timeout",
         ));
     }
     Ok(())

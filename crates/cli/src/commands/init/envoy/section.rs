@@ -21,12 +21,12 @@ pub fn files(args: &Args, bootstrap: &Path) -> Vec<RunSetting> {
         setting(
             "file",
             json!(args.path_for_file(bootstrap).to_string_lossy()),
-            "Your bootstrap, which stays as it is, and its copy with the filter, which Envoy loads.",
+            "Your own Envoy configuration. `protect` reads this file, and never changes it.",
         ),
         setting(
             "output",
             json!(unused_output_name(&args.file, bootstrap)),
-            "",
+            "`protect` writes a copy of your configuration with the filter to this file. Start Envoy with this file.",
         ),
     ];
     if !args.listener.is_empty() {
@@ -43,14 +43,16 @@ pub fn admin(survey: &Survey) -> Vec<RunSetting> {
         settings.push(setting(
             "admin",
             json!(unused_address(survey, ADMIN_PORT)),
-            "Envoy's admin interface, for metrics and for a drain. Whoever reaches it can stop Envoy.",
+            "The address of Envoy's admin interface, which you need for metrics and for `idempotency drain`.\n\
+             Keep it private, because anyone who can reach it can stop Envoy.",
         ));
     }
     if survey.admin != Admin::Exposed && !survey.has_admin_layer {
         settings.push(setting(
             "admin_layer",
             json!(true),
-            "Lets the admin interface change Envoy's runtime, to restart your service: docs/operate/restart.md.",
+            "Lets the admin interface change Envoy's runtime settings. You need this to pause payments while your\n\
+             service restarts. See docs/operate/restart.md.",
         ));
     }
 

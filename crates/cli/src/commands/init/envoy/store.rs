@@ -16,8 +16,8 @@ use super::section::{setting, unused_address};
 use crate::commands::init::{Args, MAX_RECORDS};
 use crate::exit::Failure;
 
-const CHOICES: &str = "redis://HOST:PORT or postgres://USER@HOST/DATABASE. For a trial, `--store embedded` keeps the records \
-                       in Envoy's memory";
+const CHOICES: &str = "redis://HOST:PORT or postgres://USER@HOST/DATABASE. For a trial, pass `--store embedded`, which keeps \
+                       the records in Envoy's memory";
 
 /// The store must hold `rate` new keys per second for the time `span`.
 #[derive(Clone, Copy)]
@@ -52,17 +52,24 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
                 survey,
                 StoreSettings::DEFAULT_SERVICE.port()
             )),
-            "Envoy reaches the store through `idempotency serve-store`, which listens here.",
+            "Envoy reaches the store through `idempotency serve-store`, which listens at this address.\n\
+             That command must run whenever Envoy runs.",
         ));
     }
 
     if let Some(limit) = &options.store_limit {
-        if args.rate.is_some() {
+        if !matches!(kind, Kind::Sql(_)) {
             return Err(Failure::usage(
-                "--rate and --store-limit both say how large the store is: leave out one",
+                "--store-limit: with --envoy, this option is only for PostgreSQL, not for Redis or the embedded store. \
+                 Leave it out, and pass --rate with the number of new keys per second that you expect",
             ));
         }
-        let about = "Beyond this size, new keys get 503.";
+        if args.rate.is_some() {
+            return Err(Failure::usage(
+                "--rate and --store-limit both set the size of the store, so leave out one of them",
+            ));
+        }
+        let about = "When the store reaches this size, requests with new keys get 503.";
         preamble
             .envoy
             .push(setting("store_limit", json!(limit), about));
@@ -77,7 +84,8 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
         Kind::Sql(ServerKind::Postgres) => preamble.envoy.push(setting(
             "store_limit",
             json!(format!("{}MiB", quotas(demand)?.database_mebibytes())),
-            "Beyond this size, new keys get 503. It is for one Envoy; `idempotency protect` says what it sustains.",
+            "When the store reaches this size, requests with new keys get 503. The size is calculated for one Envoy.\n\
+             `idempotency protect` prints how many new keys per second it is enough for.",
         )),
     }
     Ok(preamble)
@@ -87,21 +95,23 @@ pub fn preamble(args: &Args, survey: &Survey, demand: Demand) -> Result<Preamble
 fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
     let urls = match (&options.store, options.redis.as_slice()) {
         (None, []) => {
-            return Err(Failure::usage(format!("--envoy needs --store: {CHOICES}")));
+            return Err(Failure::usage(format!(
+                "--envoy needs --store. Pass {CHOICES}"
+            )));
         }
         (Some(_), [_, ..]) => {
             return Err(Failure::usage(
-                "--store and --redis name a store each: leave out one",
+                "--store and --redis both specify a store, so leave out one of them",
             ));
         }
         (Some(word), []) if word == StoreSettings::EMBEDDED => {
-            let about =
-                "Only for a trial: after a restart, or in another Envoy, a retry runs again.";
+            let about = "Use the embedded store only for a trial. It keeps the records in the memory of one Envoy,\n\
+                         so a retry runs again after a restart, or if it reaches another Envoy.";
             return Ok((Kind::Embedded, setting("store", json!(word), about)));
         }
         (Some(file), []) if !file.contains("://") => {
             return Err(Failure::usage(format!(
-                "--store: SQLite is not for --envoy, since only `run` creates its file: give {CHOICES}"
+                "--store: you can't use SQLite with --envoy, because only `run` creates its file. Pass {CHOICES}"
             )));
         }
         (Some(url), []) => vec![url.clone()],
@@ -115,8 +125,8 @@ fn address(options: &StoreOptions) -> Result<(Kind, RunSetting), Failure> {
         several => json!(several),
     };
 
-    let about =
-        "The records, which all your Envoys share. A password belongs in store_password_file.";
+    let about = "The store for the records. All your Envoys must use the same store.\n\
+                 Don't put a password into this URL. Save it in a file, and set store_password_file to that file's path.";
     Ok((kind, setting("store", value, about)))
 }
 
@@ -139,12 +149,12 @@ fn access(args: &Args) -> Result<Vec<RunSetting>, Failure> {
     let options = &args.store.options;
     if options.redis_client_cert.is_some() {
         return Err(Failure::usage(
-            "--redis-client-cert: `protect` has no setting for a client certificate: log in with a password",
+            "--redis-client-cert: `protect` has no setting for a client certificate, so log in with a password instead",
         ));
     }
     if options.store_password_file.is_some() && options.redis_password_file.is_some() {
         return Err(Failure::usage(
-            "--store-password-file and --redis-password-file name a password each: leave out one",
+            "--store-password-file and --redis-password-file both specify a password, so leave out one of them",
         ));
     }
 
@@ -180,9 +190,9 @@ fn memory(demand: Demand) -> Result<Memory, Failure> {
     let per_day = size.keys_per_day(demand.record_ttl);
     let notes = [
         format!(
-            "In Envoy's memory. It takes {per_day} new keys a day, and up to max_bytes of memory."
+            "The embedded store is in Envoy's memory. It has room for {per_day} new keys a day, and uses up to max_bytes."
         ),
-        "Remove these lines when envoy.store names a server.".to_owned(),
+        "Remove this section when you change envoy.store to Redis or PostgreSQL.".to_owned(),
     ];
     Ok(Memory { size, notes })
 }
@@ -196,8 +206,8 @@ fn quotas(demand: Demand) -> Result<Quotas, Failure> {
 fn check_records(records: u64, limit: u64) -> Result<(), Failure> {
     if records > limit {
         return Err(Failure::usage(format!(
-            "--rate: that takes {records} records, and one Envoy can have {limit}: give a lower --rate, which is for \
-             each Envoy, or shorten --record-ttl"
+            "--rate: this rate needs room for {records} records, but one Envoy can have only {limit}. Lower --rate, \
+             which is the rate of a single Envoy, or shorten --record-ttl"
         )));
     }
     Ok(())
